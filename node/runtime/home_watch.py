@@ -39,6 +39,7 @@ POLL_EVERY_S = 15.0
 PAUSE_S = 0.2
 """The pause after each 500 rows, so that readers and the ledger get the processor."""
 ROOM_BYTES_MIN = 1 << 20
+_STOCK = "trade/book.db"
 _MEND = "caretrace vault verify --backup FOLDER/vault"
 
 
@@ -60,6 +61,7 @@ class HomeIntegrityWatch:
         )
         self._damaged_files: dict[str, DataLoss] = {}
         self._incomplete: list[DataLoss] = []
+        self._damaged_goods_keys: list[bytes] = []
         self._looking = trio.Lock()
         self.losses = list(self._update_inventory().values())
         """What is lost or damaged, except what the operator has accepted."""
@@ -106,7 +108,8 @@ class HomeIntegrityWatch:
         due = await in_thread(schedule.choose_files, reads_only=True) | (paths.keys() & self._damaged_files.keys())
         await self.read_databases_and_keys(due)
         self._damaged_lines = Counter(await _slowly(self._check_lines(due)))
-        await in_thread(schedule.record_results, due, {*self._damaged_files, *self._damaged_lines})
+        damaged = {*self._damaged_files, *self._damaged_lines, *([_STOCK] if self._damaged_goods_keys else [])}
+        await in_thread(schedule.record_results, due, damaged)
         await self.quick_check()
 
     async def read_databases_and_keys(self, names: set[str] | None = None) -> None:
@@ -116,6 +119,9 @@ class HomeIntegrityWatch:
             if self._boxes.path.name in self._damaged_files:
                 await in_thread(self._boxes.drop_index)
             await _slowly(self._boxes.complete_index())
+        if names is None or _STOCK in names or self._damaged_goods_keys:
+            with suppress(sqlite3.Error):  # The file is named already.
+                self._damaged_goods_keys = await in_thread(self._parts.trade.book.damaged_keys, reads_only=True)
         self._incomplete = await in_thread(self._find_incomplete, reads_only=True)
         await self.quick_check()
 
@@ -182,10 +188,9 @@ class HomeIntegrityWatch:
         own = f"staff/{self._parts.config.name}"
         if self._inventory.path_of(own).exists() and not self._parts.staff.of(self._parts.config.name).time_ms:
             losses.append(DataLoss("", f"{own} is damaged; it held this hospital's list of staff", restore_advice(own)))
-        with suppress(sqlite3.Error):
-            for key in self._parts.trade.book.damaged_keys():
-                what = "a key of goods in trade/book.db is damaged, so these goods cannot be shipped or dispensed"
-                losses.append(DataLoss(f"key of goods {key.hex()}", what, restore_advice("trade/book.db")))
+        for key in self._damaged_goods_keys:
+            what = f"a key of goods in {_STOCK} is damaged, so these goods cannot be shipped or dispensed"
+            losses.append(DataLoss(f"key of goods {key.hex()}", what, restore_advice(_STOCK)))
         return losses
 
     def _full_disks(self) -> list[DataLoss]:

@@ -17,6 +17,7 @@ from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 
 DAY_MS = 86_400_000
 KEPT_MS = 365 * DAY_MS
+EXPIRY_CHECKS_AT_ONCE = 1000
 KEPT_MAX = 256
 """How many visits, and how many messages, are kept under one MRN."""
 _PURPOSE = b"CARETRACE/visits/1"
@@ -160,19 +161,15 @@ class VisitHistoryStore:
                 self._rows.put(self._digest(each).encode(), msgspec.msgpack.encode(newest))
 
     def expire(self, now_ms: int) -> None:
-        """Drop the histories without a message in ``KEPT_MS``. That reads them all, so it happens once a day."""
+        """Drop the histories without a message in ``KEPT_MS``. Each call checks some, in at most one pass a day."""
         if now_ms < self._expired_ms + DAY_MS:
             return
-        self._expired_ms = now_ms
-
-        def is_old(history: VisitHistory) -> bool:
-            return max(history.messages.values(), default=0) < now_ms - KEPT_MS
-
-        for name in [
-            name for name, row in self._rows.items() if is_old(msgspec.msgpack.decode(row, type=VisitHistory))
-        ]:
+        names, has_more = self._rows.sweep_names(EXPIRY_CHECKS_AT_ONCE)
+        if not has_more:
+            self._expired_ms = now_ms
+        for name in names:
             with self._rows.store.transaction():
-                if is_old(self._read(name)):
+                if max(self._read(name).messages.values(), default=0) < now_ms - KEPT_MS:
                     self._rows.remove(name)
 
     def _read(self, name: bytes) -> VisitHistory:

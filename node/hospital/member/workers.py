@@ -108,6 +108,10 @@ class Worker(ABC, Generic[Key]):
         self._rescan_at = -math.inf
         self._wake.set()
 
+    def _rescan_within(self, delay_s: float) -> None:
+        """Let ``pending_jobs`` ask for an early next call, if it returns a long list in parts."""
+        self._rescan_at = min(self._rescan_at, trio.current_time() + delay_s)
+
     def pending_count(self) -> int:
         """Count the unfinished jobs. The first ``pending_jobs`` of a run counts as one, until it has returned."""
         return len(self.pending) + self._is_starting

@@ -49,10 +49,12 @@ CREATE INDEX IF NOT EXISTS by_partner ON lists (partner, patient, digest);
 CREATE TABLE IF NOT EXISTS places (place BLOB PRIMARY KEY, patient BLOB NOT NULL) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS by_patient ON places (patient);
 CREATE TABLE IF NOT EXISTS missed (patient BLOB PRIMARY KEY, boxes BLOB NOT NULL);
+CREATE TABLE IF NOT EXISTS indexed_up_to (slot INTEGER NOT NULL);
 CREATE TABLE IF NOT EXISTS uses (
     patient BLOB, place BLOB, made_on TEXT, used_s INTEGER, used_on TEXT, PRIMARY KEY (patient, place)
 ) WITHOUT ROWID;
 """
+_INDEXED = "key boxes indexed up to"
 _LISTS = "SELECT patient, digest, signed, coalesce(boxes, x''), partner FROM lists LEFT JOIN missed USING (patient)"
 
 
@@ -218,15 +220,22 @@ class WrappedKeyBackupStore:
 
     def complete_index(self) -> Iterator[None]:
         """Add the lists that the file lacks or has outdated. This yields after each list, so callers can pause."""
-        rows = self._rows.items()
-        while some := dict(islice(rows, ROWS_AT_ONCE)):
+        store = self._rows.store
+        slot = store.get_metadata(_INDEXED) or 0
+        # File and store both note how far the last call came. If they differ, one of them was restored.
+        is_continued = self._select("SELECT 1 FROM indexed_up_to WHERE slot = ?", slot)
+        written = self._rows.names_written_after(slot if is_continued else 0)
+        while some := dict(islice(written, ROWS_AT_ONCE)):
             marks = ", ".join("?" * len(some))
             query = f"SELECT patient, digest FROM lists WHERE patient IN ({marks})"  # noqa: S608
-            indexed = {row[0]: row[1] for row in self._select(query, *some)}
-            for patient, content in some.items():
-                if indexed.get(patient) != sha256(msgspec.msgpack.decode(content, type=_Row).signed).digest():
+            indexed = {row[0]: row[1] for row in self._select(query, *some.values())}
+            for patient in some.values():
+                if (row := self._row(patient)) and indexed.get(patient) != sha256(row.signed).digest():
                     self._index_again(patient)
                 yield
+            with self._opened() as file:
+                file.execute("REPLACE INTO indexed_up_to (rowid, slot) VALUES (1, ?)", (max(some),))
+            store.set_metadata(_INDEXED, max(some))
 
     def drop_index(self) -> None:
         """Remove a damaged file, unless it may still have the lists of release 0.5.0. Only usage data is lost."""
@@ -262,6 +271,8 @@ ENTRIES_MAX = 32
 LIST_BYTES_MAX = 48 * 1024
 REQUESTS_PER_HOUR = 100
 INVENTORY_PAGE = 4096
+EQUAL_LISTS_PER_S = 500
+"""The pace of a comparison with another member, while it finds no difference."""
 RETRY_S = 60.0
 PAUSE_S = 0.05
 """Between two exchanges in the background. A peer answers 100 requests a second, including those for records."""
@@ -626,7 +637,10 @@ class KeyBackupService(Worker[str]):
         own = await in_thread(self._store.digests, peer, after, INVENTORY_PAGE, reads_only=True)
         ends = [page[-1][0] for page in (own, theirs.digests) if len(page) == INVENTORY_PAGE and page[-1][0] > after]
         end = min(ends, default=None)
-        for patient in sorted({patient for patient, _ in set(own) ^ set(theirs.digests)}):
+        differing = {patient for patient, _ in set(own) ^ set(theirs.digests)}
+        if end is not None and not differing:
+            await trio.sleep(len(own) / EQUAL_LISTS_PER_S)
+        for patient in sorted(differing):
             if end is None or patient <= end:
                 # Attack: a peer lists invented patients without end.
                 self._patient(patient)

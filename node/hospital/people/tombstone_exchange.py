@@ -87,18 +87,20 @@ class TombstoneExchange(Worker[str]):
     @override
     async def work(self, keys: Sequence[str]) -> Iterable[str]:
         """Compare with these members at once."""
-        member, returned = self._context.member, list[bytes]()
-        own, summary = await in_thread(lambda: (self._file.of(member), self._file.summary(member)))
+        member, returned = self._context.member, set[bytes]()
+        summary = await in_thread(self._file.summary, member)
 
         async def compare(peer: str) -> bool:
             if (answer := await self._ask(peer, member)) is None or answer.summary == summary:
                 return answer is not None
-            theirs = await self._all_at(peer, member)
-            returned.extend(theirs or ())
-            return theirs is not None and await self._offer(peer, [*{*own} - {*theirs}])
+            if (theirs := await self._all_at(peer, member)) is None:
+                return False
+            own = {*await in_thread(self._file.of, member)}
+            returned.update({*theirs} - own)
+            return await self._offer(peer, [*own - {*theirs}])
 
         await run_jobs_concurrently([peer for peer in keys if peer != member], compare)
-        new = await in_thread(self._keep_own, {*returned} - {*own})
+        new = await in_thread(self._keep_own, returned)
         if new or (member in keys and not self.has_asked_all):
             self.has_asked_all |= member in keys
             self._on_round()

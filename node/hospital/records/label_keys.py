@@ -36,6 +36,7 @@ log = logging.getLogger("caretrace.custody")
 LANDING_S = 600
 AGAIN_S = 30.0
 LOOK_EVERY_S = 24 * 3600.0
+KEYS_PER_MINUTE = 100
 
 
 class _Use(NamedTuple):
@@ -135,9 +136,12 @@ class LabelKeyStore(Worker[bytes]):
 
     @override
     async def pending_jobs(self) -> list[bytes]:
-        """Return all patients with a key here, because rules also expire, and a backup may have restored keys."""
+        """Return the next patients with a key here, because rules also expire, and a backup may have restored keys."""
         self._uses = {patient: use for patient, use in self._uses.items() if self._context.now_s() <= use.until_s}
-        return await in_thread(self._data_keys.labelled_patients)
+        patients, has_more = await in_thread(self._data_keys.sweep_labelled_patients, KEYS_PER_MINUTE)
+        if has_more:
+            self._rescan_within(60)
+        return patients
 
     @override
     async def work(self, keys: Sequence[bytes]) -> list[bytes]:

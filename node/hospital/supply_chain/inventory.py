@@ -1,6 +1,6 @@
 """Lists for a member's operator: stock, shipments, reports about recalled lots, and open quarantines."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from itertools import islice
 
@@ -9,7 +9,7 @@ import msgspec
 from caretrace.answers import product as answers
 from caretrace.keys.did import encode_did
 from caretrace.protocol.product import Run, UnitsQuarantined, UnusableDispensed, lot_id
-from caretrace.protocol.product_state import HOLDINGS, LOTS, QUARANTINES, SERIES, holds, unit_count
+from caretrace.protocol.product_state import HOLDINGS, LOTS, QUARANTINES, SERIES, SeriesEntry, holds, unit_count
 from node.hospital.supply_chain.deliveries import REPORT
 from node.hospital.supply_chain.implants import ImplantRegistry
 from node.hospital.supply_chain.recalls import RecallReportWorker
@@ -130,8 +130,24 @@ class Inventory:
             shares = REPORT.decode(report).shares
             held, dispensed = sum(share.held for share in shares), sum(share.dispensed for share in shares)
             holders.append(answers.RecallReport(member=member, held=held, dispensed=dispensed))
-        entries = {series: SERIES.get(self._ledger.state, series) for series in self._book.series()}
-        of_lot = {series: entry for series, entry in entries.items() if entry is not None and entry.lot == lot}
+        here = self._find_here(self._series_by_lot()[lot], self._recalled_implants_by_lot()[lot])
+        return LotDistribution(holders=holders, here=here)
+
+    def _series_by_lot(self) -> defaultdict[bytes, dict[bytes, SeriesEntry]]:
+        found = defaultdict[bytes, dict[bytes, SeriesEntry]](dict)
+        for series in self._book.series():
+            if entry := SERIES.get(self._ledger.state, series):
+                found[entry.lot][series] = entry
+        return found
+
+    def _recalled_implants_by_lot(self) -> defaultdict[bytes, list[answers.ImplantedDevice]]:
+        found = defaultdict[bytes, list[answers.ImplantedDevice]](list)
+        for each in self._implants.listed(recalled=True):
+            found[lot_id(each.gtin, each.lot)].append(each)
+        return found
+
+    def _find_here(self, of_lot: dict[bytes, SeriesEntry], implants: list[answers.ImplantedDevice]) -> answers.LotHere:
+        """Return where the packs of one lot are, given its series and its recalled implants."""
         given = [(series, number, who) for series in of_lot for number, who in self._recipients(series)]
         if any(entry.recalled and self._stock.has_serials(series) for series, entry in of_lot.items()):
             given = [each for each in given if self._stock.recalled(each[0], (Run(each[1], 1),))]
@@ -145,14 +161,9 @@ class Inventory:
             for number in range(run.first, run.first + run.count)
         )
         serials = map(self._serials.printed, islice(recalled, SERIALS_SHOWN_MAX))
-        implants = self._implants.listed(recalled=True)
-        unscanned = [
-            (each.patient, each.possibly)
-            for each in implants
-            if not each.scanned and each.patient and lot_id(each.gtin, each.lot) == lot
-        ]
+        unscanned = [(each.patient, each.possibly) for each in implants if not each.scanned and each.patient]
         patients = {*map(encode_did, recipients - wards.keys()), *(patient for patient, _ in unscanned)}
-        here = answers.LotHere(
+        return answers.LotHere(
             held=sum(map(unit_count, stock.values())),
             recalled=[serial for serial in serials if serial is not None],
             recalled_packs=sum(unit_count(self._stock.recalled(*each)) for each in stock.items()),
@@ -160,7 +171,6 @@ class Inventory:
             possibly=sorted({patient for patient, is_possible in unscanned if is_possible}),
             wards=sorted(wards.values()),
         )
-        return LotDistribution(holders=holders, here=here)
 
     def given_unusable(self, lot: bytes) -> list[answers.UnusablePack]:
         """Return the packs of a lot that were reported as dispensed when they were already unusable.
@@ -182,14 +192,15 @@ class Inventory:
     def recalls(self) -> list[answers.RecallNotice]:
         """Return the recalls of packs that this member has or has dispensed, the most serious class first."""
         state, found = self._ledger.state, list[answers.RecallNotice]()
-        entries = [entry for series in self._book.series() if (entry := SERIES.get(state, series)) is not None]
-        of_implants = [lot_id(each.gtin, each.lot) for each in self._implants.listed(recalled=True)]
-        in_part = {*(entry.lot for entry in entries if entry.recalled), *of_implants}
-        for name in dict.fromkeys((*(entry.lot for entry in entries), *of_implants)):
-            lot = LOTS.get(state, name)
-            if lot is None or (lot.level is None and name not in in_part):
+        series, implants = self._series_by_lot(), self._recalled_implants_by_lot()
+        for name in dict.fromkeys((*series, *implants)):
+            lot, is_in_part = (
+                LOTS.get(state, name),
+                implants[name] or any(each.recalled for each in series[name].values()),
+            )
+            if lot is None or (lot.level is None and not is_in_part):
                 continue
-            here = self.of_lot(name).here
+            here = self._find_here(series[name], implants[name])
             if here.recalled or here.recalled_packs or here.patients or here.wards:
                 found.append(
                     answers.RecallNotice(

@@ -36,6 +36,8 @@ class LostStockRecovery:
         If some packs have left a commission, the others return once that loss is ``accepted``. Until then it is
         reported.
         """
+        if self._serials.count_series() == len(self._settled):
+            return []
         found = []
         for series in sorted({*self._serials.series()} - self._settled):
             if (entry := SERIES.get(state, series)) is None:

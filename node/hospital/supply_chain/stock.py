@@ -172,6 +172,11 @@ _PRODUCTS = "CREATE TABLE products (gtin TEXT PRIMARY KEY, name TEXT NOT NULL, s
 _RECALL_TASKS = "CREATE TABLE recall_tasks (task BLOB PRIMARY KEY, pharmacist BLOB, time_s INTEGER) WITHOUT ROWID"
 _LATER_TABLES = (_MISSED, _SCANNED, _LOT_IMPLANTS, _PRODUCTS, _RECALL_TASKS)
 _SCHEMA = FileSchema(_TABLES, [methodcaller("execute", table) for table in _LATER_TABLES])
+# Jumps through an index from one series to the next, past the rows of all dispensed packs.
+_DISTINCT_SERIES = """WITH RECURSIVE found (id) AS (
+    SELECT min(series) FROM {0} UNION ALL SELECT (SELECT min(series) FROM {0} WHERE series > id) FROM found
+    WHERE id NOT NULL
+) SELECT id FROM found WHERE id NOT NULL"""
 _NOT_ADOPTED = ("own_reports", "outbox", "answered")
 
 
@@ -518,8 +523,8 @@ class StockStore:
 
     def series(self) -> list[bytes]:
         """Return each series whose units this member has or had."""
-        query = "SELECT series FROM places UNION SELECT series FROM patients UNION SELECT series FROM parts"
-        return [row[0] for row in self._rows(query)]
+        tables = ("places", "patients", "parts")
+        return sorted({row[0] for table in tables for row in self._rows(_DISTINCT_SERIES.format(table))})
 
     def ended_series(self) -> list[bytes]:
         """Return each series whose units this member has taken out of use, for example to make other packs."""

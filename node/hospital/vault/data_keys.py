@@ -272,9 +272,9 @@ class DataKeyStore:
         """Overwrite and remove the label key of a patient."""
         self.store.erase(f"{_LABEL}-{patient.hex()}")
 
-    def labelled_patients(self) -> list[bytes]:
-        """Return the patients whose label keys are here."""
-        return [*{patient for patient, _ in ErasableRows(self.store, _LABEL).items()}]
+    def sweep_labelled_patients(self, limit: int) -> tuple[list[bytes], bool]:
+        """Return the next patients whose label key is here, and whether this pass over them has more."""
+        return ErasableRows(self.store, _LABEL).sweep_names(limit)
 
     def get_value(self, name: bytes) -> bytes | None:
         """Return the value that was stored under a name from another system; None if there is none.

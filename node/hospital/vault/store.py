@@ -60,6 +60,8 @@ T = TypeVar("T")
 
 log = logging.getLogger("caretrace.custody")
 
+_DAMAGED_ROW = "row %d of the store is damaged; see caretrace vault verify --backup"
+_CURSOR_BYTES = 7  # The beginning of a tag's hash, as far as it fits into an integer of SQLite.
 ROWS_AT_ONCE = 500
 BACKUP_WAIT_S = 30.0
 _is_synced = ContextVar("is_synced", default=True)
@@ -161,7 +163,7 @@ class CustodyStore:
             elif strict:
                 raise RowDamagedError(f"row {slot} of the store or its key is damaged")
             else:
-                log.error("row %d of the store is damaged; see caretrace vault verify --backup", slot)
+                log.error(_DAMAGED_ROW, slot)
 
     def scan(
         self, after: bytes = b"", end: bytes = b"\xff" * 20
@@ -231,6 +233,21 @@ class CustodyStore:
         with translate_store_errors(), self._for_reading() as files:
             count, last = files.reader.execute(query, (*tag_range(kind), slot)).fetchone() if files else (0, None)
         return count, max(last or 0, slot)
+
+    def rows_written_after(self, kind: str, after: int) -> Iterator[tuple[int, str, bytes]]:
+        """Yield slot, name and content of the intact rows of a kind that were written after a slot, in that order."""
+
+        def read() -> list[tuple[int, bytes]]:
+            query = "SELECT slot, tag FROM items WHERE tag > ? AND tag < ? AND +slot > ?"
+            with self._for_reading() as files:
+                return sorted(files.reader.execute(query, (*tag_range(kind), after))) if files else []
+
+        for slot, tag in self._repairing(read):
+            try:
+                if row := self._repairing(self._tagged, tag):
+                    yield slot, *row
+            except RowDamagedError:
+                log.error(_DAMAGED_ROW, slot)
 
     def get_metadata(self, name: str) -> int | None:
         """Return a number that belongs to this database alone: a restored or repaired one does not have it."""
@@ -670,7 +687,25 @@ class ErasableRows:
     def items(self) -> Iterator[tuple[bytes, bytes]]:
         """Yield all names and contents, in no order."""
         for name, content in self.store.items(self._kind):
-            yield bytes.fromhex(name.partition("-")[2]), content
+            yield _name_within_kind(name), content
+
+    def names_written_after(self, after: int) -> Iterator[tuple[int, bytes]]:
+        """Yield slot and name of the rows that were written after a slot, in that order."""
+        return ((slot, _name_within_kind(name)) for slot, name, _ in self.store.rows_written_after(self._kind, after))
+
+    def sweep_names(self, limit: int) -> tuple[list[bytes], bool]:
+        """Return the next names of a pass over all rows, and whether it has more. A restart continues the pass."""
+        (prefix, end), note = tag_range(self._kind), f"swept {self._kind}"
+        cursor = self.store.get_metadata(note) or 0
+        rows = list(islice(self.store.scan(prefix + cursor.to_bytes(_CURSOR_BYTES, "big"), end), limit + 1))
+        following = int.from_bytes(rows.pop()[1][len(prefix) :][:_CURSOR_BYTES], "big") if len(rows) > limit else 0
+        if following != cursor:
+            self.store.set_metadata(note, following)
+        return [_name_within_kind(row[0]) for _, _, row in rows if row], bool(following)
 
     def _name(self, name: bytes) -> str:
         return f"{self._kind}-{name.hex()}"
+
+
+def _name_within_kind(name: str) -> bytes:
+    return bytes.fromhex(name.partition("-")[2])
