@@ -2,7 +2,8 @@
 
 ``python -m tests.cluster.measure_aged_network FOLDER ENTRIES ...`` creates four nodes with gateways, and ingests a
 chart of 750 records. For each size it ages the network, starts it, kills all nodes, and starts them again. It prints
-the processor time of all nodes together. Ten million entries take 3 GB and a few minutes.
+processor times: of the median node for a start and an idle minute, and of all nodes for the median of three requests.
+Ten million entries take 3 GB and a few minutes.
 """
 
 import signal
@@ -46,11 +47,13 @@ def measure(cluster: Cluster, did: str) -> dict[str, float]:
         send_signal(place, signal.SIGKILL)
     until(lambda: all(place.pid is None for place in cluster.places))
     start(cluster.folder)
-    figures: dict[str, float] = {"start_ms": round(1000 * sum(map(cpu_seconds, cluster.places)))}
-    north, *_, west = (NodeClient(each.name, each.socket, PATIENCE_S) for each in cluster.places)
-    time.sleep(15)  # Until the work that each start causes is done.
-    figures["idle_minute_ms"] = cost_ms(cluster, partial(time.sleep, 60))
-    figures["first_patient_list_ms"] = cost_ms(cluster, lambda: north.get(f"/v1/people/{did}/represented", Json))
+    figures = {"start_ms": round(1000 * median(map(cpu_seconds, cluster.places)))}
+    *others, west = (NodeClient(each.name, each.socket, PATIENCE_S) for each in cluster.places)
+    before_s = {place: cpu_seconds(place) for place in cluster.places}
+    time.sleep(60)
+    figures["first_minute_ms"] = round(1000 * median(cpu_seconds(place) - each for place, each in before_s.items()))
+    lists = (partial(node.get, f"/v1/people/{did}/represented", Json) for node in others)
+    figures["first_patient_list_ms"] = median(cost_ms(cluster, each) for each in lists)
     figures["chart_ms"] = median(cost_ms(cluster, partial(read_chart, cluster, did)) for _ in range(3))
     time.sleep(5)
     audit = partial(west.get, "/v1/audit/network", Json, member="west")

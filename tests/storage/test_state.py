@@ -126,8 +126,8 @@ class Interrupted(Database):
     def get(self, key: bytes) -> bytes | None:
         return self._interrupted(super().get(key))
 
-    def scan(self, *bounds):
-        return self._interrupted(list(super().scan(*bounds)))
+    def read_range(self, *bounds):
+        return self._interrupted(list(super().read_range(*bounds)))
 
     def _interrupted(self, value):
         if self.meanwhile is not None:

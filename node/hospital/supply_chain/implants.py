@@ -10,7 +10,7 @@ kind of entry would tell all members that the patient has an implant.
 
 import logging
 from collections.abc import Callable, Iterator
-from functools import cache
+from functools import cache, partial
 from typing import Annotated
 
 import msgspec
@@ -258,7 +258,7 @@ class ImplantRegistry:
         among them, and counts as recalled. An entry names the patient only while they permit it.
         """
         lines = []
-        recall_of = cache(self._recall_of)
+        recall_of = cache(partial(self._recall_of, cache(self._lots.partly_recalled_lots)))
         for each in self._implants(patient, lambda gtin, lot: not recalled or any(recall_of(gtin, lot))):
             level, has_recalled_packs = recall_of(each.gtin, each.lot)
             is_certain = level is not None or (each.is_scanned and each.is_named_by_recall)
@@ -281,11 +281,11 @@ class ImplantRegistry:
                 )
         return lines
 
-    def _recall_of(self, gtin: str, lot: str) -> tuple[int | None, bool]:
+    def _recall_of(self, partly_recalled: Callable[[str], set[bytes]], gtin: str, lot: str) -> tuple[int | None, bool]:
         """Return the class of a recall of the whole lot, if any, and whether single packs of it are recalled."""
         entry = LOTS.get(self._context.state, lot_id(gtin, lot))
         level = None if entry is None else entry.level
-        return level, self._lots.is_partly_recalled(gtin, lot)
+        return level, lot_id(gtin, lot) in partly_recalled(gtin)
 
     def _implants(self, patient: bytes | None, is_wanted: Callable[[str, str], bool]) -> Iterator[Implant]:
         state = self._context.state

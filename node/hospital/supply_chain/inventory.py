@@ -194,10 +194,8 @@ class Inventory:
         state, found = self._ledger.state, list[answers.RecallNotice]()
         series, implants = self._series_by_lot(), self._recalled_implants_by_lot()
         for name in dict.fromkeys((*series, *implants)):
-            lot, is_in_part = (
-                LOTS.get(state, name),
-                implants[name] or any(each.recalled for each in series[name].values()),
-            )
+            lot = LOTS.get(state, name)
+            is_in_part = implants[name] or any(each.recalled for each in series[name].values())
             if lot is None or (lot.level is None and not is_in_part):
                 continue
             here = self._find_here(series[name], implants[name])

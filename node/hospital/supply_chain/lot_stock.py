@@ -103,7 +103,12 @@ class LotStock:
 
     def is_partly_recalled(self, gtin: str, lot: str) -> bool:
         """Tell whether single packs of a lot are recalled."""
-        return any(each.recalled for each in self.series(gtin, lot).values())
+        return lot_id(gtin, lot) in self.partly_recalled_lots(gtin)
+
+    def partly_recalled_lots(self, gtin: str) -> set[bytes]:
+        """Return the ids of a product's lots of which single packs are recalled."""
+        entries = (SERIES.get(self._context.state, series) for series in self._serials.series(gtin))
+        return {entry.lot for entry in entries if entry and entry.recalled}
 
     def choose_for_dispensing(self, gtin: str, lot: str, quantity: int) -> list[Pack]:
         """Return packs for a patient or a ward.

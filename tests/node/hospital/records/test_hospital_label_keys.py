@@ -486,6 +486,23 @@ async def test_a_hospital_that_has_lost_the_key_files_labelled_records_closed_an
     assert ward.north.label_keys.outdated_rules == {PIA.key}
 
 
+async def test_a_start_checks_only_some_label_keys_and_each_minute_the_next(
+    ward: Labelling, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("node.hospital.records.label_keys.KEYS_PER_MINUTE", 2)
+    worker, started, counts = ward.north.label_keys, trio.current_time(), []
+    for number in range(3):
+        await worker.get_or_create(bytes([number]) * 32)
+
+    for passed_s in (0, 59, 61):
+        with monkeypatch.context() as patch:
+            patch.setattr(trio, "current_time", lambda now=started + passed_s: now)
+            await worker.step()
+        counts.append(len(worker.pending))
+
+    assert counts == [2, 2, 3]
+
+
 async def test_old_exclusions_shut_all_new_labels_if_the_key_stayed_at_a_hospital_that_is_gone(ward: Labelling) -> None:
     ward.let_read()
     await ward.hide("HIV")
