@@ -2,6 +2,7 @@
 
 ``make_fixtures.py`` runs it with the Python, the rules and the tests of that release.
 Of all ledgers that the tests make it keeps as few blocks as show each kind of outcome once.
+With ``--every-chain`` it keeps them all: a new rule may decide otherwise, without a new kind of outcome.
 """
 
 import json
@@ -91,7 +92,8 @@ def replayed(genesis: Genesis, blocks: Iterable[Any]) -> Iterator[Block]:
 
 
 class Recorder:
-    def __init__(self, out: Path, least_version: int) -> None:
+    def __init__(self, out: Path, least_version: int, keeps_all: bool) -> None:
+        self.keeps_all = keeps_all
         self.out = out
         self.least_version = least_version
         self.is_watching = True
@@ -136,7 +138,9 @@ class Recorder:
             shows = {
                 kind(t, OUTCOME.decode(o)) for _, ts, outcomes in blocks for t, o in zip(ts, outcomes, strict=True)
             }
-            if shows - self.shown:
+            if self.keeps_all:
+                self.chains.append(Chain(ledger.genesis, tuple(replayed(ledger.genesis, blocks))))
+            elif shows - self.shown:
                 chain = Chain(ledger.genesis, tuple(replayed(ledger.genesis, blocks))).as_far_as_new(self.shown)
                 self.shown |= chain.shows()
                 self.chains.append(chain)
@@ -149,7 +153,7 @@ class Recorder:
 
             more_refusals.refuse_more()
             self.keep()
-        chosen, shown = [], set[str]()
+        chosen, shown = [each for each in self.chains if self.keeps_all and each.blocks], set[str]()
         while shown != self.shown:
             best = max((chain.as_far_as_new(shown) for chain in self.chains), key=lambda chain: chain.worth(shown))
             chosen.append(best)
@@ -161,7 +165,9 @@ class Recorder:
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--recorded-calls", type=Path, required=True, help="where to write the recorded calls")
     parser.addoption("--least-version", type=int, default=0, help="record only networks founded with this or later")
+    parser.addoption("--every-chain", action="store_true", help="also keep ledgers without a new kind of outcome")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.pluginmanager.register(Recorder(config.getoption("--recorded-calls"), config.getoption("--least-version")))
+    options = map(config.getoption, ("--recorded-calls", "--least-version", "--every-chain"))
+    config.pluginmanager.register(Recorder(*options))

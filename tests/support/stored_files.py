@@ -37,9 +37,9 @@ class Stored:
         return answer_of(caretrace(*arguments, "--json", folder=self.folder), exit_code)
 
 
-def unpack(folder: Path) -> Stored:
-    """Unpack the fixtures of version 0 into a folder."""
-    with tarfile.open(FIXTURES / "stored.tar.xz") as archive:
+def unpack(folder: Path, version: int = 0) -> Stored:
+    """Unpack the fixtures of a protocol version into a folder."""
+    with tarfile.open(FIXTURES.with_name(f"version_{version}") / "stored.tar.xz") as archive:
         # Python has this filter from 3.11.4 on, and Debian 12 has 3.11.2.
         archive.extraction_filter = getattr(tarfile, "data_filter", None)
         archive.extractall(folder)  # noqa: S202 - our own fixture
