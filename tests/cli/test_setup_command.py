@@ -181,6 +181,17 @@ def test_the_ehr_is_saved_only_if_it_has_the_test_patient(folder: Path) -> None:
     assert "keys" in (folder / "caretrace-jwks.json").read_text()
 
 
+@pytest.mark.parametrize(("further", "partners"), [("", None), ("south\nnone\n", ["south"])])
+def test_answers_piped_in_the_order_of_release_0_7_0_still_work(folder: Path, further: str, partners: Any) -> None:
+    with mock_ehr() as ehr:
+        ehr.put(patient("p1", "4711", "Weiß", "Otto"), entry("AllergyIntolerance", "a1", "Penicillin", "p1"))
+        answers = f"{ehr.base}\nother\nnone\n{SYSTEM}\nnone\nyes\n4711\n{further}"
+        done = caretrace("setup", "ehr", "--home", "north", folder=folder, piped=answers)
+
+    assert done.returncode == 0, done.stderr
+    assert (saved(folder)["register_without_key"], saved(folder).get("discovery_partners")) == (True, partners)
+
+
 def test_the_drop_in_serves_port_443_and_keeps_what_another_part_has_set(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

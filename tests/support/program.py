@@ -43,12 +43,12 @@ def shell(*arguments: str, folder: Path, more: Mapping[str, str] | None = None) 
     )
 
 
-def caretrace(*arguments: str, folder: Path, more: Mapping[str, str] | None = None) -> Done:
+def caretrace(*arguments: str, folder: Path, more: Mapping[str, str] | None = None, piped: str = "") -> Done:
     """Run a command in this process, in a folder, without a terminal; an error that it does not know is raised."""
     variables: dict[str, str | None] = {name: None for name in os.environ if is_ours(name)}
     variables |= {"HOME": str(folder), **(more or {})}
     with chdir(folder):
-        result = CliRunner(env=variables).invoke(root, list(arguments), catch_exceptions=False)
+        result = CliRunner(env=variables).invoke(root, list(arguments), piped, catch_exceptions=False)
     return Done(list(arguments), result.exit_code, result.stdout, result.stderr)
 
 
