@@ -242,7 +242,10 @@ _NOT_COVERED = {
     "no-log": "it sends no log of its own system to CareTrace",
     "no-number": "it has linked no hospital number to this key. Ask it to do so",
     "no-answer": "it did not answer. Try again later",
-    "not-asked": "it answers only if the patient or a delegate signs. Use --looks with their key in the wallet",
+    "not-asked": (
+        "it answers only if the patient or a delegate signs. Use --looks with their key in the wallet; "
+        "a chart without a key must be claimed first"
+    ),
 }
 
 
@@ -398,7 +401,9 @@ class AccessHistory:
         passes = []
         for did in first.patients:
             key = keys.get(did) or (self._signer or keys.get(session.caller or "") if did == self._did else None)
-            is_needed = did != self._did or any((each.patient, each.state) == (did, "not-asked") for each in first.logs)
+            is_needed = len(first.patients) > 1 or any(
+                (each.patient, each.state) == (did, "not-asked") for each in first.logs
+            )
             if key and is_needed and (self._may_prompt or session.unlock_without_prompt(key)):
                 passes.append(_sign_pass(session, key, did))
         self._whose["pass"] = passes

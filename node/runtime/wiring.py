@@ -385,6 +385,7 @@ class NodeComponents(ReplicaComponents):
             has_care_relationship,
             self.registrar,
             self.clearance.other_files.restricting_charts,
+            self.file_notices.log_discovery,
         )
         files, tell = self.clearance.other_files, self.file_notices.log_possible_match
         self.namesakes = UnclaimedChartMatchWorker(self.context, files, self.patient_search, tell)
@@ -419,7 +420,9 @@ class NodeComponents(ReplicaComponents):
         self.sealer = CheckpointWorker(self.context, self.own_log, lambda: not self.why_out_of_service())
         policy = StaffNamePolicy(self.config.log_names, self.config.log_names_reason)
         zone = zone_of(hospital_zone_name(self.config.log_sources))
-        self.patient_logs = PatientLogService(self.context, self.own_log, policy, self.patient_numbers, zone)
+        self.patient_logs = PatientLogService(
+            self.context, self.own_log, policy, self.patient_numbers, self.clearance.other_files, zone
+        )
 
     def _make_research(self, home: Home) -> None:
         self.matching = StudyMatcher(self.context, self.genesis.parameters)

@@ -288,7 +288,9 @@ class MemberNode:
         for_studies = (records, self.matching, self.data_keys)
         self.study_data = ResearchComponents(context, self.gatekeeper, self.reader, *for_studies, chain.foreseen)
         self.catalogue = RecordSearchService(self.context, self.held, self.clearance)
-        self.patient_logs = PatientLogService(self.context, self.own_log, StaffNamePolicy(), self.patient_numbers)
+        self.patient_logs = PatientLogService(
+            self.context, self.own_log, StaffNamePolicy(), self.patient_numbers, self.clearance.other_files
+        )
         self.key_boxes = KeyBackupService(self.context, WrappedKeyBackupStore(folder / "key_boxes.db", self.store))
         data = PatientDataStores(
             self.data_keys, self.patient_numbers, names, notes, self._forget_mail, self.own_log.forget
@@ -318,6 +320,7 @@ class MemberNode:
             has_care_relationship,
             self.registrar,
             self.clearance.other_files.restricting_charts,
+            self.notices.log_discovery,
         )
         self.namesakes = UnclaimedChartMatchWorker(
             context, self.clearance.other_files, self.patient_search, self.notices.log_possible_match

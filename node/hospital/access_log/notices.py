@@ -1,4 +1,4 @@
-"""Logs notices for a patient: reads in a wrong chart, a chart that may be theirs, and lookups for a recall.
+"""Logs notices for a patient: reads in a wrong chart, a chart that may be theirs, and lookups of their name.
 
 They have the form of an access in a staff role, so that releases 0.5.0 and 0.6.0 show and verify them.
 """
@@ -44,6 +44,14 @@ class ChartNoticeLogger:
             line = _line(now_ms, who, name, "read", "telephone numbers for a recall", "")
             self._own_log.ingest([Access(each, line, role) for each in new], now_ms, is_delivery=False)
             self._lookups.update((pharmacist, each) for each in new)
+
+    def log_discovery(self, patient: bytes, member: str, clinician: bytes | None) -> None:
+        """Tell a patient that another member has found them: for its clinician's consent request, or for a visit."""
+        who, name = member, self._staff.of(member).hospital or member
+        if clinician:
+            who, name = encode_did(clinician), f"{self._staff.name_of(clinician, member) or 'staff'} of {name}"
+        what = "name, in a search by another hospital"
+        self._add(patient, [(_line(self._context.wall_ms(), who, name, "read", what, ""), "")])
 
     def log_possible_match(self, patient: bytes, member: str) -> None:
         """Tell a patient that a member has an unclaimed chart that matches their name and birth date."""

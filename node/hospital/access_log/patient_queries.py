@@ -13,7 +13,7 @@ import msgspec
 
 from caretrace.answers.access_log import SourceDays
 from caretrace.keys.did import DidError, encode_did, is_did, parse_did
-from caretrace.protocol.codec import DecodeError, Uint, encode
+from caretrace.protocol.codec import Bytes32, DecodeError, Uint, encode
 from caretrace.protocol.signatures import SignatureError, verify_signature
 from node.hospital.access_log.checkpoints import (
     AccessLog,
@@ -31,10 +31,11 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.member.peer_service import RAW, MessageCodec, PeerService
 from node.hospital.member.threads import in_thread
+from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import PEOPLE
-from node.ledger.contracts.signers import reads_as_patient
+from node.ledger.contracts.signers import is_unclaimed, reads_as_patient
 
 log = logging.getLogger("caretrace.own_log")
 
@@ -42,6 +43,7 @@ log = logging.getLogger("caretrace.own_log")
 LINES_TIMEOUT_S, PROOFS_TIMEOUT_S = 3.0, 20.0
 PASS_S_MAX = 2 * 3600
 PAGE_LINES_MAX = 1000
+MATCHES_MAX = 64
 SAME_TIME_LINES_MAX = 10_000
 ANSWER_BYTES_MAX = 7 << 20
 
@@ -100,6 +102,7 @@ class EntriesResponse(msgspec.Struct, frozen=True, kw_only=True):
         knows_number: whether the member knows an MRN of this patient.
         logs: the short names of the patient's ids that have entries.
         sources: the days that each of the member's systems has delivered. Release 0.5.0 does not say that.
+        matches: the unclaimed charts that the member has matched with this one. Releases up to 0.7.0 know none.
     """
 
     lines: tuple[DisclosedEntry, ...]
@@ -110,6 +113,7 @@ class EntriesResponse(msgspec.Struct, frozen=True, kw_only=True):
     names: Names
     reason: str
     sources: Annotated[list[SourceDays], msgspec.Meta(max_length=1000)] = []
+    matches: Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=MATCHES_MAX)] = ()
 
 
 class _Request(msgspec.Struct, frozen=True):
@@ -145,13 +149,20 @@ class PatientLogService:
     """Serves one patient's entries and proofs, from this member's access log and from those of other members."""
 
     def __init__(
-        self, context: MemberContext, own_log: AccessLog, policy: StaffNamePolicy, numbers: MrnIndex, zone: Zone = None
+        self,
+        context: MemberContext,
+        own_log: AccessLog,
+        policy: StaffNamePolicy,
+        numbers: MrnIndex,
+        relations: ChartRelationStore,
+        zone: Zone = None,
     ) -> None:
         """Tell patients as much about the staff as ``policy`` says."""
         self._context = context
         self._log = own_log
         self.policy = policy
         self._numbers = numbers
+        self._relations = relations
         self._zone = zone
 
     def patient_of(self, signed_pass: str, member: str) -> bytes | None:
@@ -225,6 +236,7 @@ class PatientLogService:
                     names=self.policy.names,
                     reason=self.policy.reason,
                     sources=self._log.coverage(self._zone),
+                    matches=self._unclaimed_matches(parse_did(patient)) if is_did(patient) else (),
                 )
             case CheckpointsQuery():
                 ids = (each for each, mask in masks.items() if mask.log == query.log)
@@ -232,6 +244,14 @@ class PatientLogService:
             case ProofQuery():
                 proofs = (self._log.prove(each, query.line, with_name=with_names) for each in masks)
                 return next((encode(proof) for proof in proofs if proof), None)
+
+    def _unclaimed_matches(self, chart: bytes) -> tuple[bytes, ...]:
+        """Only the owner of a key is told: an unclaimed chart has nobody but guardians to ask for it."""
+        state = self._context.state
+        links = () if is_unclaimed(state, chart) else self._relations.relations(chart).graded
+        # Another hospital's desk may have scanned a stranger's code. Its word counts once the traits are compared.
+        matched = (each.chart for each in links if each.grade == "match" and (each.traits or each.is_own_match))
+        return tuple(each for each in matched if is_unclaimed(state, each))[:MATCHES_MAX]
 
     def _lines(self, ids: Sequence[str], query: EntriesQuery) -> tuple[list[StoredLogEntry], bool]:
         """Return the newest entries, and whether there are older ones."""

@@ -193,6 +193,7 @@ class DiscoveryResponder:
             found = await in_thread(self._store.mrns_of, link.chart) or (encode_did(link.chart),)
             entry = SearchLogEntry(time_ms=self._context.wall_ms(), who="admission", member=peer, found=found[:1])
             await in_thread(self._search.notes.add, entry)
+            await in_thread(self._search.log_discovery, link.chart, peer, None)
         elif link.grade == "possible":
             stored = (await in_thread(self._relations.relations, link.chart)).link_to(asking)
             own = replace(own, is_review=bool(stored and stored.is_review))

@@ -158,8 +158,10 @@ class PatientSearch:
         treats: Treats,
         files: EmergencyRegistrar,
         restricting_charts: Callable[[StateReader, bytes], Iterable[bytes]],
+        log_discovery: Callable[[bytes, str, bytes | None], None],
     ) -> None:
-        """Search ``names``, and log each search in ``notes``."""
+        """Search ``names``, and log each search in ``notes``. ``log_discovery`` tells a patient who has found them."""
+        self.log_discovery = log_discovery
         self._context = context
         self.names = names
         self.notes = notes
@@ -549,6 +551,8 @@ class PatientSearch:
                 if not await in_thread(self._is_blocked, request.practitioner, each.did)
             }
             await self._note(request.practitioner, peer, [*found.values()], name=name, birth_date=born)
+            for did in found:
+                await in_thread(self.log_discovery, did, peer, request.practitioner)
         except VaultError as error:
             log.error("cannot answer the patient search of %s: %s", peer, error)
             return None

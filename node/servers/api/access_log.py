@@ -80,6 +80,7 @@ from node.hospital.access_log.patient_queries import (
 )
 from node.hospital.access_log.store import END_MS, AccessLogError
 from node.hospital.access_log.summary import summarize
+from node.hospital.ehr.discovery import hospital_of_chart
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
 from node.hospital.vault.errors import VaultError
@@ -438,6 +439,7 @@ class _Person(NamedTuple):
     passes: dict[str, str]
     is_partial: bool = False
     """This member cannot read which charts it has merged with theirs."""
+    is_delegate: bool = False
 
 
 class _Part(NamedTuple):
@@ -445,6 +447,8 @@ class _Part(NamedTuple):
 
     entries: Sequence[tuple[int, _AccessEvent]]
     has_more: bool = False
+    matches: Sequence[bytes] = ()
+    """The patient's unclaimed charts, as the log's member knows them."""
 
 
 class AccessHistoryRoutes:
@@ -486,6 +490,14 @@ class AccessHistoryRoutes:
                     nursery.start_soon(ask, member, patient)
             for did in {"all": dids, "linked": dids[1:], "none": []}[trails]:
                 viewer = delegate if is_withheld else self._viewer(request, who, did)
+                parts.append(await self._trail(viewer, parse_did(did), query))
+        # The trail of a matched chart is on the ledger. Its hospital's own log opens only with the claim.
+        matches = {each for part in parts for each in part.matches if is_unclaimed(self._ledger.state, each)}
+        for did in sorted({*map(encode_did, matches)} - {*dids}):
+            dids.append(did)
+            await ask(hospital_of_chart(self._ledger.state, parse_did(did)), did)
+            if trails != "none":
+                viewer = None if dids[0] in who.passes else self._viewer(request, who, did)
                 parts.append(await self._trail(viewer, parse_did(did), query))
         entries, following = _merged(parts, limit)
         self._add_names(entries)
@@ -559,7 +571,7 @@ class AccessHistoryRoutes:
         merged = dids if is_delegate else await in_thread(self._add_merged_charts, dids, reads_only=True)
         signed = ((services.patient_logs.patient_of(each, self._member), each) for each in whose.passes)
         passes = {encode_did(did): each for did, each in signed if did}
-        return _Person([*map(encode_did, merged or dids)], passes, is_partial=merged is None)
+        return _Person([*map(encode_did, merged or dids)], passes, is_partial=merged is None, is_delegate=is_delegate)
 
     def _add_merged_charts(self, dids: Sequence[bytes]) -> list[bytes] | None:
         """Return charts with the unclaimed ones that this hospital has merged with them; None if it cannot tell."""
@@ -612,7 +624,9 @@ class AccessHistoryRoutes:
         return answer
 
     def _may_ask(self, who: _Person, member: str, patient: str) -> bool:
-        return member == self._member or (patient in who.passes and member in self._members(patient))
+        if member == self._member:
+            return patient in who.ids
+        return patient in who.passes and member in self._members(patient)
 
     async def _first(
         self,
@@ -659,7 +673,7 @@ class AccessHistoryRoutes:
         # Attack: a member returns entries outside the period, so that the pages never end.
         lines = [each for each in found.lines if query.from_ms <= each.line.time_ms < query.until_ms]
         entries = [(each.line.time_ms, self._entry(about, each)) for each in lines]
-        return about, _Part(entries, found.has_more and bool(lines))
+        return about, _Part(entries, found.has_more and bool(lines), () if who.is_delegate else found.matches)
 
     def _entry(self, about: LogCoverage, shown: DisclosedEntry) -> EhrLook | RepeatLook:
         # Commands derive the same fields from a proof.

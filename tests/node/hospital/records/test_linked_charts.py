@@ -177,7 +177,7 @@ async def test_the_patient_is_told_once_of_the_hospital_and_of_nothing_in_its_fi
     }
 
 
-async def test_a_patients_list_has_the_reads_of_a_duplicate_only_while_her_hospital_has_merged_it(town: Town) -> None:
+async def test_a_patients_list_has_the_reads_of_an_unclaimed_chart_only_while_it_is_matched(town: Town) -> None:
     duplicate = (await town.north.registrar.register(["urn:north|2"], PERSON)).did
     record = await town.add("allergy", patient=duplicate, at="north")
     assert await town.reads(record, patient=duplicate, at="north") + await town.reads(town.allergy) == ["ok", "ok"]
@@ -187,11 +187,11 @@ async def test_a_patients_list_has_the_reads_of_a_duplicate_only_while_her_hospi
         looks = (await town.ask("north", "GET", "/v1/looks", params={"patient": encode_did(VERA.key)}))["looks"]
         return {each["patient"] for each in looks if each["action"] == "read"}
 
-    assert not await charts_read_after(ChartLink(town.second, "match")), "it is another hospital's"
     assert not await charts_read_after(ChartLink(duplicate, "possible"))
     assert not await charts_read_after(ChartLink(duplicate, "match", is_confirmed_there=True))
     assert await charts_read_after(ChartLink(duplicate, "match")) == {encode_did(duplicate)}
     assert not await charts_read_after(ChartLink(duplicate, "distinct"))
+    assert await charts_read_after(ChartLink(town.second, "match")) == {encode_did(town.second)}
 
 
 async def test_sensitive_records_stay_closed_until_every_hospital_has_answered_once(town: Town) -> None:
