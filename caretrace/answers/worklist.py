@@ -40,3 +40,10 @@ class Worklist(Struct, kw_only=True):
 
     tasks: list[WorklistTask]
     total: int
+
+
+class DiscoveryResult(Struct, kw_only=True):
+    """What a hospital has found for a patient. The ``outcome`` is ``match``, ``possible``, ``none`` or ``waiting``."""
+
+    member: str
+    outcome: str

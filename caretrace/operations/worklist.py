@@ -4,8 +4,9 @@ from typing import Literal
 
 from msgspec import Struct
 
-from caretrace.answers.worklist import Worklist
-from caretrace.operations.operation import NoQuestion, Operation, ShortText
+from caretrace.answers.emergency import LinkedFiles
+from caretrace.answers.worklist import DiscoveryResult, Worklist
+from caretrace.operations.operation import NoQuestion, OfPatient, Operation, ShortText
 
 Decision = Literal["same", "different", "done"]
 
@@ -18,5 +19,15 @@ class TaskDecision(Struct, forbid_unknown_fields=True):
     by: ShortText = ""
 
 
+class HospitalToAsk(Struct, forbid_unknown_fields=True):
+    """The hospital (``member``) that may have another chart of a ``patient``, and who says so."""
+
+    patient: ShortText
+    member: ShortText
+    by: ShortText = ""
+
+
 WORKLIST = Operation("GET /v1/patient-files/worklist", NoQuestion, Worklist)
 DECIDE_TASK = Operation("POST /v1/patient-files/worklist", TaskDecision, Worklist)
+ASK_HOSPITAL = Operation("POST /v1/patient-files/discoveries", HospitalToAsk, DiscoveryResult)
+MATCHED_CHARTS = Operation("GET /v1/patient-files/matches", OfPatient, LinkedFiles)

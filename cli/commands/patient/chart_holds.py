@@ -23,6 +23,7 @@ from caretrace.operations.patient_names import (
     Separation,
     WrongClaim,
 )
+from caretrace.operations.worklist import ASK_HOSPITAL, HospitalToAsk
 from cli.command import CliCommand, CommandResult
 from cli.commands.patient.names import move_mrns
 from cli.commands.patient.unclaimed import find_chart
@@ -126,8 +127,11 @@ def _freezes(found: Freezes, if_none: str, change: str = "") -> CommandResult:
 @_patient
 @click.option("--separate", metavar="DID", help="Mark this chart as another person's. Nobody can undo it.")
 @click.option("--reason", help="How you know that. The hospital's node keeps it.")
+@click.option("--ask", "member", metavar="MEMBER", help="First ask this hospital, which learns who the patient is.")
 @reading_command
-def other_files(session: Session, patient: str, separate: str | None, reason: str | None) -> CommandResult:
+def other_files(
+    session: Session, patient: str, separate: str | None, reason: str | None, member: str | None
+) -> CommandResult:
     """List the charts that may be the same person's. Their exclusions apply to this one.
 
     They were matched at an admission or a merge, fit the same emergency search, or their MRN has moved here. Separate
@@ -136,6 +140,8 @@ def other_files(session: Session, patient: str, separate: str | None, reason: st
     if (separate is None) is not (reason is None):
         raise usage_error("--separate and --reason require each other", "--separate DID --reason TEXT")
     did = find_chart(session, patient).patient
+    if member is not None:
+        call_operation(session, ASK_HOSPITAL, HospitalToAsk(did, member, current_os_user_name()))
     if separate is None or reason is None:
         found, _ = call_operation(session, OTHER_FILES, OfPatient(did))
     else:

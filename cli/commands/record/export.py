@@ -6,20 +6,23 @@ import click
 
 from caretrace.answers.record import Record
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Json, convert_response
-from caretrace.client.lookup import find_did, resolve_id_prefix
-from caretrace.client.many_reads import BatchRecordReader, RecordToRead
+from caretrace.client.http import convert_response
+from caretrace.client.lookup import call_operation, fetch_person, find_did, resolve_id_prefix
+from caretrace.client.many_reads import BatchRecordReader, RecordToRead, Result
+from caretrace.client.matched_charts import list_matched_charts, not_permitted_gap
 from caretrace.client.provisions import parse_category, parse_purpose
-from caretrace.client.record_lists import gap_json_fields, has_transient_gap, list_records, wait_for_ehrs
+from caretrace.client.record_lists import RecordListing, gap_json_fields, has_transient_gap, list_records, wait_for_ehrs
 from caretrace.client.session import Session
+from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did
+from caretrace.operations.emergency import EMERGENCIES, EmergenciesQuestion
 from caretrace.protocol.ids import IdKind
 from cli.access_log import patient_auth_query
 from cli.command import CliCommand, CommandResult
 from cli.layout import format_table, printable
 from cli.options import FOLDER, signing_command
 from cli.progress import Progress
-from cli.record_files import MissingRecord, add_file_extensions
+from cli.record_files import MissingRecord, RecordFile, add_file_extensions
 from cli.summary import StatusMark, Summary, format_count
 
 
@@ -48,7 +51,7 @@ def export_records(
     """Read all records of a patient that you may read, and write each to a file.
 
     Of a corrected record, you get the newest version. Up to 64 records of a hospital share one permit. The patient's
-    trail shows each record.
+    trail shows each record. Clinicians also get the matched charts, each under its own permission.
     """
     key, did = session.only_key(reader), find_did(session, who)
     if code is None and case_id is None and did == encode_did(key.did):
@@ -56,32 +59,77 @@ def export_records(
     if (code is None) is (case_id is None):
         raise usage_error("choose --purpose or --case", "--purpose CODE, or --case CASE")
     named = set(map(parse_category, categories))
-    query = patient_auth_query(session, key, did)
-    wait_for_ehrs(session, did, **query)
-    listed = list_records(session, did, **query)
-    notes = printable("\n".join(listed.notes()))
-    wanted = [
+    charts = _list_charts(session, key, did)
+    wanted = {chart: records for chart, each in charts.items() if (records := _select_records(each, named))}
+    listed = RecordListing(
+        [],
+        [gap for each in charts.values() for gap in each.gaps],
+        [copy for each in charts.values() for copy in each.ehr_copies],
+        charts[did].is_withheld,
+    )
+    if not wanted:
+        notes = printable("\n".join(listed.notes()))
+        raise CareTraceError("record.not_found", "there is no such record of this patient that can be read", hint=notes)
+    out.mkdir(mode=0o700, parents=True, exist_ok=True)
+    case = resolve_id_prefix(session, IdKind.CASE, case_id) if case_id else None
+    results = dict[str, RecordFile | MissingRecord]()
+    for chart, records in wanted.items():
+        own_case = _find_open_case(session, key, chart) if case and chart != did else case
+        reads = BatchRecordReader(session, key, out.joinpath, parse_purpose(code) if code else "", own_case)
+        read = _fetch_records(reads, records) if code or own_case else {}
+        if chart != did and all(
+            isinstance(each, CareTraceError) and each.code == "consent.denied" for each in read.values()
+        ):
+            listed.gaps.extend(map(not_permitted_gap, sorted({each.custodian for each in records})))
+        else:
+            results.update(add_file_extensions(out, read.items()))
+    return _export_result(results, listed, out)
+
+
+def _list_charts(session: Session, key: Key, patient: str) -> dict[str, RecordListing]:
+    def list_chart(chart: str) -> RecordListing:
+        query = patient_auth_query(session, key, chart)
+        wait_for_ehrs(session, chart, **query)
+        return list_records(session, chart, **query)
+
+    # On its socket, the node cannot tell a patient or a delegate from its operator.
+    if session.caller or fetch_person(session, encode_did(key.did), only_keys=True).kind == "practitioner":
+        return list_matched_charts(session, patient, list_chart)
+    return {patient: list_chart(patient)}
+
+
+def _select_records(listed: RecordListing, categories: set[str]) -> list[RecordToRead]:
+    return [
         RecordToRead(each.record, each.custodian)
         for each in convert_response(listed.records, list[Record])
         if each.newest == each.record
         and each.servable
-        and (not named or named & set(each.categories or [each.category]))
+        and (not categories or categories & set(each.categories or [each.category]))
     ]
-    if not wanted:
-        raise CareTraceError("record.not_found", "there is no such record of this patient that can be read", hint=notes)
-    out.mkdir(mode=0o700, parents=True, exist_ok=True)
-    case = resolve_id_prefix(session, IdKind.CASE, case_id) if case_id else None
-    reads = BatchRecordReader(session, key, out.joinpath, parse_purpose(code) if code else "", case)
-    came, rows, missing = list[Json](), list[list[object]](), dict[str, MissingRecord]()
+
+
+def _find_open_case(session: Session, key: Key, chart: str) -> str | None:
+    page, _ = call_operation(session, EMERGENCIES, EmergenciesQuestion(practitioner=encode_did(key.did)))
+    return next((each.case for each in page.cases if each.patient == chart and each.permits), None)
+
+
+def _fetch_records(reads: BatchRecordReader, wanted: list[RecordToRead]) -> dict[str, Result]:
+    results = {}
     with Progress("fetched", "records") as progress:
-        for record, read in add_file_extensions(out, reads.read(wanted)):
-            came.append({"record": record} | read._asdict())
-            if isinstance(read, MissingRecord):
-                missing[record] = read
-                rows.append([record, None, None, read.why])
-            else:
-                rows.append([record, read.file, read.bytes, "read"])
-            progress.tell(len(came), len(wanted))
+        for record, read in reads.read(wanted):
+            results[record] = read
+            progress.tell(len(results), len(wanted))
+    return results
+
+
+def _export_result(results: dict[str, RecordFile | MissingRecord], listed: RecordListing, out: Path) -> CommandResult:
+    notes = printable("\n".join(listed.notes()))
+    came = [{"record": record} | read._asdict() for record, read in results.items()]
+    missing = {record: read for record, read in results.items() if isinstance(read, MissingRecord)}
+    rows: list[list[object]] = [
+        [record, None, None, read.why] if isinstance(read, MissingRecord) else [record, read.file, read.bytes, "read"]
+        for record, read in results.items()
+    ]
     text = format_table(["RECORD", "FILE", "BYTES", "OUTCOME"], rows, "no records")
     lacks = gap_json_fields(listed.gaps, listed.ehr_copies, is_withheld=listed.is_withheld)
     fields = {"out": str(out), "records": came, "missing": len(missing)} | lacks

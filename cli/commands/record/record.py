@@ -6,6 +6,7 @@ from codecs import getincrementaldecoder
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -188,14 +189,19 @@ def _with_conversion(session: Session, added: CommandResult, made: FiledRecord, 
 @click.option("--linked", is_flag=True, help="Also those of other DIDs that the patient has told this hospital of.")
 @reading_command
 def list_records(session: Session, who: str, linked: bool) -> CommandResult:
-    """List a patient's records, the newest first. If a name has keys for several hospitals, list the records of all."""
+    """List a patient's records, the newest first. If a name has keys for several hospitals, list the records of all.
+
+    Clinicians and operators also get those of the charts that hospitals have matched with this one.
+    """
     # Imported late: only this command needs it.
     from caretrace.client import record_lists
+    from caretrace.client.matched_charts import list_matched_charts
 
     dids = [find_did(session, who)] if is_did(who) else find_dids(session, who)
-    lists = [record_lists.list_records(session, did, linked="true" if linked else None) for did in dids]
+    list_chart = partial(record_lists.list_records, session, linked="true" if linked else None)
+    lists = [each for did in dids for each in list_matched_charts(session, did, list_chart).values()]
     found = [record for each in lists for record in each.records]
-    if linked or len(dids) > 1:
+    if linked or len(lists) > 1:
         # The wallet and the hospital may both know that two DIDs belong to the same patient.
         found = list({convert_response(each, Record).record: each for each in found}.values())
         found.sort(key=lambda each: convert_response(each, Record).height, reverse=True)

@@ -339,6 +339,13 @@ class AdtCleanupWorker(SingleJobWorker):
         await in_thread(self._progress.histories.expire, now_ms)
         async with self._progress.change(HOSPITAL) as progress:
             progress.problems = await in_thread(lambda: [*filter(self._is_open, progress.problems)])
+            merges = [each for each in progress.problems if each.code == MERGED]
+        try:
+            for each in merges:
+                await self._index.review_old_merge(each.entry.partition("/")[2], *each.candidates)
+        except RegistrationError as error:
+            log.warning("a merge of an earlier release cannot be given to the desk now; the node retries: %s", error)
+            return False
         return True
 
     def _is_open(self, found: SyncProblem) -> bool:

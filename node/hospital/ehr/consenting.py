@@ -3,8 +3,10 @@
 If such a person is admitted, their hospital is asked for the chart, even if it is no discovery partner.
 """
 
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
+from itertools import islice
 
 import msgspec
 from typing_extensions import override
@@ -13,7 +15,7 @@ from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.consent import ConsentGranted, Provision
 from caretrace.protocol.declaring import StateReader
 from node.formats.fhir.patient_matching import Demographics, name_tokens
-from node.hospital.ehr.discovery_messages import TRAITS_SERVICE, ChartRequest
+from node.hospital.ehr.discovery_messages import TRAITS_SERVICE, ChartRequest, PatientTraits
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.member.patient_worker import PatientWorker
@@ -29,6 +31,7 @@ from node.ledger.views.people import all_patients
 from node.ledger.views.rendering import walk_linked_list
 
 _SCANNED = b"the consents of earlier releases are indexed"
+_UNNAMED_PER_RESCAN, _UNNAMED_PER_VISIT = 256, 4
 
 
 def has_consented_to(state: StateReader, patient: bytes, member: str, now_ms: int) -> bool:
@@ -50,7 +53,11 @@ def has_consented_to(state: StateReader, patient: bytes, member: str, now_ms: in
 
 
 class ConsentingPatientIndex(PatientWorker):
-    """Fetches the name of each such patient from their hospital, and stores only keyed digests of it."""
+    """Fetches the name of each such patient from their hospital, and stores only keyed digests of it.
+
+    A patient can consent before their hospital knows their name. Those *unnamed* patients are asked for again: in turns
+    at each rescan, and the newest ones at each visit.
+    """
 
     name = "consenting_patients"
     stored_as = b"consenting patients to index"
@@ -66,6 +73,12 @@ class ConsentingPatientIndex(PatientWorker):
         """``on_namesake`` gets this hospital's charts that have the name and birth date of a consenting patient."""
         super().__init__(context, data_keys)
         self._names, self._on_namesake = names, on_namesake
+        self._unnamed, self._newest_unnamed = data_keys.rows("unnamed"), deque[bytes](maxlen=_UNNAMED_PER_VISIT)
+        self._turns: Iterator[bytes] = iter(())
+
+    def retry_newest_unnamed(self) -> None:
+        """Ask again for the names of those who have consented last."""
+        self.enqueue(*self._newest_unnamed)
 
     def hospitals_for(self, person: Demographics) -> set[str]:
         """Return the hospitals of the consenting patients with a name and birth date. This blocks."""
@@ -80,7 +93,7 @@ class ConsentingPatientIndex(PatientWorker):
     async def pending_jobs(self) -> set[bytes]:
         """Return the unfinished patients. Once, add those who consented before this worker first ran."""
         if await in_thread(self._data_keys.get_value, _SCANNED, reads_only=True):
-            return await super().pending_jobs()
+            return await super().pending_jobs() | await in_thread(self._next_unnamed, reads_only=True)
         patients = (did for did, _ in all_patients(self._context.ledger))
         self.enqueue(*await in_thread(lambda: [*filter(self._hospital_of, patients)], reads_only=True))
         due = await super().pending_jobs()
@@ -93,7 +106,9 @@ class ConsentingPatientIndex(PatientWorker):
         silent, left = set[str](), []
         for patient in patients:
             member = self._hospital_of(patient)
-            if member and (member in silent or not await self._index_patient(patient, member)):
+            if not member:
+                await self._mark_unnamed(patient, is_unnamed=False)
+            elif member in silent or not await self._index_patient(patient, member):
                 silent.add(member)
                 left.append(patient)
         return left
@@ -103,10 +118,31 @@ class ConsentingPatientIndex(PatientWorker):
         try:
             traits = await TRAITS_SERVICE.request(self._context.peers, member, request)
         except (PeerUnreachableError, DecodeError) as error:
-            return str(error) == NO_SUCH_SERVICE
-        for chart in await in_thread(self._store_digests, patient, traits.to_demographics()) if traits else ():
+            traits = PatientTraits() if str(error) == NO_SUCH_SERVICE else None
+        if traits is None:
+            return False
+        person = traits.to_demographics()
+        for chart in await in_thread(self._store_digests, patient, person):
             await self._on_namesake(chart)
-        return traits is not None
+        await self._mark_unnamed(patient, is_unnamed=not _row_names(person))
+        return True
+
+    async def _mark_unnamed(self, patient: bytes, *, is_unnamed: bool) -> None:
+        if is_unnamed == bool(await in_thread(self._unnamed.get, patient, reads_only=True)):
+            return
+        if is_unnamed:
+            await in_thread(self._unnamed.put, patient, b"\x01")
+            self._newest_unnamed.append(patient)
+        else:
+            await in_thread(self._unnamed.remove, patient)
+            if patient in self._newest_unnamed:
+                self._newest_unnamed.remove(patient)
+
+    def _next_unnamed(self) -> set[bytes]:
+        if due := {*islice(self._turns, _UNNAMED_PER_RESCAN)}:
+            return due
+        self._turns = iter([did for did, _ in self._unnamed.items()])
+        return {*islice(self._turns, _UNNAMED_PER_RESCAN)}
 
     def _store_digests(self, patient: bytes, person: Demographics) -> list[bytes]:
         """Return this hospital's other charts with the same name and birth date."""

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from functools import partial
 
+import trio
 from msgspec.structs import replace
 from typing_extensions import override
 
@@ -44,7 +45,13 @@ from node.ledger.contracts.signers import DELEGATES, is_unclaimed
 from node.ledger.contracts.treatment import other_treating_members
 from node.ledger.network.peers import NO_SUCH_SERVICE
 
+DESK_WAIT_S = 8.0
+
 log = logging.getLogger("caretrace.source")
+
+
+class DiscoveryError(Exception):
+    """A hospital that the desk has named cannot be asked for a patient."""
 
 
 def hospital_of_chart(state: StateReader, chart: bytes) -> str:
@@ -99,24 +106,60 @@ class DiscoveryWorker(PatientWorker):
         self.consenting = ConsentingPatientIndex(context, data_keys, store.names, partial(self.request, is_visit=True))
 
     async def request(self, chart: bytes, *, is_visit: bool, is_first: bool = False) -> None:
-        """Store which hospitals must compare a chart: those of its links, and for a visit also the partners.
+        """Store which hospitals must compare a chart.
 
+        These are the hospitals of its links and of consenting namesakes, and for a visit also the partners.
         With ``is_first``, leave out those that have compared it before.
         """
         state, relations = self._context.state, await in_thread(self._relations.relations, chart)
         members = {hospital_of_chart(state, each.chart) for each in relations.graded}
-        if is_visit and (traits := await self._traits_of(chart)):
-            members |= {current_member_name(each, state) for each in self._config.discovery_partners}
+        if is_visit and not is_first:
+            self.consenting.retry_newest_unnamed()
+        if traits := await self._traits_of(chart):
+            members |= self._partners() if is_visit else set()
             members |= await in_thread(self.consenting.hospitals_for, traits.to_demographics())
         members &= {*other_treating_members(state, self._context.member)}
         members -= relations.discovered_at | relations.to_ask if is_first else set()
         if members and is_sponsor_or_custodian(state, self._context.member, chart):
-
-            def marked(now: ChartRelations) -> ChartRelations:
-                return replace(now, to_ask=now.to_ask | members, revision=now.revision + 1)
-
-            await in_thread(self._relations.change, chart, marked)
+            await self._mark_to_ask(chart, members)
             self.enqueue(chart)
+
+    async def ask_hospital(self, chart: bytes, member: str) -> None:
+        """Have a hospital compare a chart now, because the desk names it. If it is offline, it is asked again later.
+
+        Raises:
+            DiscoveryError: it cannot be asked for this patient.
+        """
+        state, own = self._context.state, self._context.member
+        member, hospitals = current_member_name(member, state), other_treating_members(state, own)
+        if member not in hospitals:
+            raise DiscoveryError(f"name another hospital that treats patients: {', '.join(hospitals)}")
+        if not (self._index.system and is_sponsor_or_custodian(state, own, chart)):
+            raise DiscoveryError("this hospital writes no chart for this patient, or has no patient_number_system")
+        if not await self._traits_of(chart):
+            raise DiscoveryError("a patient who is unidentified, held or protected, or objects, is named to nobody")
+        await self._mark_to_ask(chart, {member})
+        try:
+            with trio.move_on_after(DESK_WAIT_S):
+                await self._update_chart(chart, set())
+        finally:
+            self.enqueue(chart)
+        if member in self._outdated:
+            raise DiscoveryError(f"{member} must upgrade before it can compare patients; scan the patient's code")
+
+    def unsearched_partners(self, relations: ChartRelations) -> set[str]:
+        """Return the partners whose release could not compare a chart, unless the desk has matched one of theirs."""
+        matched = {hospital_of_chart(self._context.state, each) for each in relations.matched}
+        return (self._partners() & relations.too_old) - matched
+
+    def _partners(self) -> set[str]:
+        return {current_member_name(each, self._context.state) for each in self._config.discovery_partners}
+
+    async def _mark_to_ask(self, chart: bytes, members: set[str]) -> None:
+        def marked(now: ChartRelations) -> ChartRelations:
+            return replace(now, to_ask=now.to_ask | members, revision=now.revision + 1)
+
+        await in_thread(self._relations.change, chart, marked)
 
     async def store_link(self, chart: bytes, link: ChartLink) -> None:
         """Store a link, have the members keep its restrictions, and tell this hospital's patient of it."""
@@ -152,8 +195,7 @@ class DiscoveryWorker(PatientWorker):
         ]
         if unknown:
             return f"discovery_partners names no member that treats patients: {', '.join(unknown)}"
-        partners = {current_member_name(each, state) for each in self._config.discovery_partners}
-        outdated = ", ".join(sorted(partners & self._outdated))
+        outdated = ", ".join(sorted(self._partners() & self._outdated))
         return outdated and f"admissions find no charts at these partners until they upgrade: {outdated}"
 
     def on_connected(self, _member: str) -> None:
@@ -183,7 +225,8 @@ class DiscoveryWorker(PatientWorker):
         if is_own and self._treatments.current(chart):
             await self.request(chart, is_visit=True, is_first=True)
         relations = await in_thread(self._relations.relations, chart)
-        left = await run_jobs_concurrently(sorted(relations.to_ask), partial(self._ask, chart, relations, silent))
+        asked = relations.to_ask | self.unsearched_partners(relations)
+        left = await run_jobs_concurrently(sorted(asked), partial(self._ask, chart, relations, silent))
         try:
             if is_own and not await in_thread(self._index.is_held, chart):
                 await self._treatments.extend_to_matches(chart)
@@ -193,7 +236,9 @@ class DiscoveryWorker(PatientWorker):
 
         def settled(now: ChartRelations) -> ChartRelations:
             to_ask = frozenset(left) if now.revision == relations.revision else now.to_ask
-            return replace(now, to_ask=to_ask, discovered_at=now.discovered_at | (relations.to_ask - {*left}))
+            answered = asked - {*left}
+            too_old = (now.too_old - answered) | (answered & self._outdated)
+            return replace(now, to_ask=to_ask, discovered_at=now.discovered_at | answered, too_old=too_old)
 
         await in_thread(self._relations.change, chart, settled)
         return not left

@@ -83,7 +83,7 @@ class BulkImporter:
         if not (numbers := first.mrns(self._system)):
             return ChartImportResult(None, "source.no_number" if person.ids else "source.no_patient", nothing)
         resource = person.resources[0]
-        is_known = bool(await self._owner(first))
+        is_known = bool(chart := await self._owner(first))
         if not is_known and (not registers or is_replaced(resource)):
             return ChartImportResult(None, "patient.unknown", nothing)
         # A Patient that was only remembered has no labels.
@@ -92,6 +92,8 @@ class BulkImporter:
         if obstacle := await in_thread(self._obstacle, numbers, is_known):
             return ChartImportResult(None, obstacle, nothing)
         try:
+            if chart:
+                await self._merges.report_export(chart, first)
             patient, is_new = await self._registrar.register(numbers, demographics_of([resource]))
         except RegistrationError as error:
             if error.is_passing:

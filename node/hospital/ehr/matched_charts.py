@@ -20,7 +20,7 @@ from node.hospital.people.patient_search import is_clinician
 from node.ledger.contracts.entries import PEOPLE, Practitioner, is_member_or_successor
 from node.ledger.views.access import PractitionerAccess
 
-LINKED = "linked"
+LINKED, OLD_PARTNER = "linked", "old_partner"
 
 Coverage = Callable[[bytes, SyncCoverageQuery], Awaitable[ChartSyncCoverage | None]]
 
@@ -80,6 +80,8 @@ class MatchedChartFinder:
         causes = await in_thread(self._gap_causes, chart, query.is_own, reads_only=True)
         if not causes or not (query.is_own or self._triggers.of(chart, is_requested=False, with_demands=False)):
             return found
+        if OLD_PARTNER in causes:
+            self._index.discovery.enqueue(chart)  # It may have upgraded.
         found = found or ChartSyncCoverage()
         return replace(found, lacks=(*dict.fromkeys((*found.lacks, *(CoverageGap(each, ()) for each in causes))),))
 
@@ -95,6 +97,7 @@ class MatchedChartFinder:
             "identity": is_reviewed or len(matches) < len(relations.matched),
             "possible_match": not is_own and any(each.grade == "possible" for each in relations.graded),
             "matching": not is_own and bool(relations.to_ask - relations.discovered_at),
+            OLD_PARTNER: not is_own and bool(self._index.discovery.unsearched_partners(relations)),
             "not_copied": is_treated and not may_add_records(context.state, chart, context.member, context.wall_ms()),
             LINKED: bool(matches),
         }

@@ -120,6 +120,13 @@ class MergeReconciler:
             return person.without({each for each, mrn in mrns.items() if mrn not in own})
         return person.without({each for each, mrn in mrns.items() if mrn in matched})
 
+    async def report_export(self, chart: bytes, person: EhrPerson) -> None:
+        """Let the index take the real name of an exported patient whom it knows by a placeholder."""
+        mrns, people = person.mrns(self._system), person.resources
+        is_changed = await self._numbers.differences(chart, mrns, traits_of(people))
+        if is_changed and not await self._index.check_delivery(chart, mrns, people, is_update=False):
+            await self._index.store_delivery(chart, mrns, people, is_confirmed=False)
+
     async def require_own(self, target: SyncTarget) -> list[SyncProblem]:
         """Check the patient of an export, and return the chart's open problems.
 

@@ -1,10 +1,10 @@
 """Feeds events into the master patient index, and carries out their effects."""
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import assert_never
+from typing import Any, assert_never
 
 from caretrace.protocol.treatment import Reason
-from node.formats.fhir.patient_matching import Demographics, IdentityTraits
+from node.formats.fhir.patient_matching import Demographics, IdentityTraits, traits_of
 from node.hospital.ehr.discovery import DiscoveryWorker
 from node.hospital.ehr.merged_restrictions import MrnRestrictionCopier
 from node.hospital.ehr.sync_triggers import may_add_records
@@ -16,6 +16,7 @@ from node.hospital.people import mpi
 from node.hospital.people.linked_charts import ChartLink, ChartRelationStore, LinkGrade
 from node.hospital.people.mpi_store import MpiStore, find_chart_by_mrns, mrn_without_hospital_system
 from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.people.protections import protection_flags_from_delivery
 from node.hospital.people.unclaimed import OBJECTED, RegistrationError
 from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, is_member_or_successor
 from node.ledger.contracts.signers import is_unclaimed
@@ -48,7 +49,7 @@ class MasterPatientIndex:
         """Use a node's components."""
         self._context, self._registrar, self._numbers = context, store.registrar, store.numbers
         self.store, self.relations, self.treatments = store, relations, treatments
-        self._restrictions, self._discovery, self._visits = restrictions, discovery, visits
+        self._restrictions, self.discovery, self._visits = restrictions, discovery, visits
 
     async def apply(self, event: mpi.IndexEvent) -> None:
         """Store an event, and carry out its effects."""
@@ -63,7 +64,7 @@ class MasterPatientIndex:
                 case mpi.CloseVisit(chart, reason, has_died):
                     await self.treatments.discharge(chart, reason, has_died=has_died)
                 case mpi.RematchChart(chart, was_held):
-                    await self._discovery.request(chart, is_visit=self.treatments.current(chart) is not None)
+                    await self.rematch_chart(chart)
                     if was_held:
                         await self.resync(chart)
                 case mpi.CopyRestrictions(old, new, is_merge):
@@ -76,6 +77,37 @@ class MasterPatientIndex:
                     await self._separate_mrns(effect)
                 case _:
                     assert_never(effect)
+
+    async def rematch_chart(self, chart: bytes) -> None:
+        """Compare a chart with other hospitals' again, because its demographics have changed."""
+        if self.store.system:
+            await self.discovery.request(chart, is_visit=self.treatments.current(chart) is not None)
+
+    async def check_delivery(
+        self, chart: bytes, numbers: Sequence[str], people: Sequence[dict[str, Any]], *, is_update: bool
+    ) -> list[str]:
+        """Return the traits in which Patients from the gateway or from a file cannot be a chart's person."""
+        unfamiliar = await self._numbers.differences(chart, numbers, traits_of(people))
+        report = await in_thread(self.store.report_of_delivery, chart, numbers, people)
+        return await in_thread(lambda: self.store.check_delivery(report, unfamiliar, is_update=is_update))
+
+    async def store_delivery(
+        self, chart: bytes, numbers: Sequence[str], people: Sequence[dict[str, Any]], *, is_confirmed: bool
+    ) -> None:
+        """Store Patients that have passed ``check_delivery``, or that somebody has confirmed."""
+        names, traits = self.store.names, traits_of(people)
+        report = await in_thread(self.store.report_of_delivery, chart, numbers, people)
+        if flags := protection_flags_from_delivery(people):
+            await self._registrar.protections.learn(await in_thread(self._numbers.mrns_of, chart), flags)
+        if report.mrn and not is_confirmed and await self._numbers.differences(chart, numbers, traits):
+            await self.apply(report)
+        before = await in_thread(names.by_did, chart)
+        await self._numbers.learn(chart, numbers, traits)
+        await in_thread(names.learn, chart, numbers, report.person)
+        for number in numbers if is_confirmed and people else ():
+            await self.confirm_person(number, report.person)
+        if await in_thread(names.by_did, chart) != before:
+            await self.rematch_chart(chart)
 
     async def chart_of(self, *mrns: str) -> bytes | None:
         """Return the chart with one of these MRNs."""
@@ -101,15 +133,21 @@ class MasterPatientIndex:
     async def link_charts(self, chart: bytes, other: bytes, grade: LinkGrade, by: str = "") -> None:
         """Store how a chart is related to another one, tell its hospital, and adjust the treatments."""
         link = ChartLink(other, grade, by=by, is_review=grade == "possible")
-        await self._discovery.store_link(chart, link)
+        await self.discovery.store_link(chart, link)
         for each in (chart, other):
-            if await in_thread(self.store.mrns_of, each):
-                await self._discovery.request(each, is_visit=False)
+            if bool(self.store.system) and await in_thread(self._numbers.mrns_of, each):
+                await self.discovery.request(each, is_visit=False)
                 await self.resync(each)
             await self.treatments.extend_to_matches(each)
         if await in_thread(self.store.mrns_of, other) and grade != "ended":
             await self._share_matches(chart, other, is_merged=grade == "match")
             await self._share_matches(other, chart, is_merged=grade == "match")
+
+    async def review_old_merge(self, duplicate: str, survivor: str) -> None:
+        """Give the desk a merge of two charts that release 0.7.0 only noted. The EHR may have undone it since."""
+        chart, other = await self.chart_of(duplicate), await self.chart_of(survivor)
+        if chart and other and chart != other and not (await in_thread(self.relations.relations, chart)).link_to(other):
+            await self.link_charts(chart, other, "possible")
 
     async def _share_matches(self, source: bytes, target: bytes, *, is_merged: bool) -> None:
         """Give a merged chart the matches that another one has at other hospitals, or take them back."""
@@ -164,7 +202,7 @@ class MasterPatientIndex:
             if link.chart != target and link.grade in ("match", "possible"):
                 await self.link_charts(target, link.chart, link.grade if link.by else "possible", link.by)
         if is_empty:
-            await self._discovery.request(source, is_visit=False)
+            await self.discovery.request(source, is_visit=False)
 
     async def open_visit_reason(self, mrns: Sequence[str]) -> Reason | None:
         """Return the kind of the visit that has begun under one of these MRNs, and still needs a treatment."""
@@ -185,7 +223,7 @@ class MasterPatientIndex:
             raise
         await in_thread(self._registrar.record_readmission, chart, stated, person)
         chart = await self._writable_chart(chart, entry.mrn, person)
-        await self._discovery.request(chart, is_visit=True)
+        await self.discovery.request(chart, is_visit=True)
         await self.treatments.begin(chart, admission.reason)
 
     async def _writable_chart(self, chart: bytes, mrn: str, person: Demographics) -> bytes:
@@ -201,7 +239,7 @@ class MasterPatientIndex:
         if has_withdrawn or objection or await registrar.is_closed(chart):
             return chart
         own, numbers = await registrar.register_second_chart(mrn, person), await in_thread(self._numbers.mrns_of, chart)
-        await self._discovery.store_link(own, ChartLink(chart, "match", by="the registration desk"))
+        await self.discovery.store_link(own, ChartLink(chart, "match", by="the registration desk"))
         await in_thread(self.store.names.learn, chart, numbers, person)
         cause = ChangeCause(self._context.wall_ms(), "admission", "this hospital writes a chart of its own")
         await self._numbers.link(own, numbers, cause)
@@ -227,7 +265,7 @@ class MasterPatientIndex:
             return
         await self.link_charts(chart, other, "possible" if before and before.by else effect.grade)
         for each in (chart, other):
-            await self._discovery.request(each, is_visit=self.treatments.current(each) is not None)
+            await self.rematch_chart(each)
 
     async def _separate_mrns(self, effect: mpi.SeparateMrns) -> None:
         """Unlink two people. A chart with the MRNs of both keeps the one who fits it, or else the older MRN."""

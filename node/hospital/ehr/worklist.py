@@ -152,6 +152,8 @@ class IdentityReviewWorklist:
     def _link_tasks(self, by: str) -> Iterator[_Task]:
         for chart, link in self._index.relations.links_to_review():
             first, second = self._entry_of(chart), self._entry_of(link.chart)
+            if not first.mrn and (known := self._store.names.by_did(chart)):
+                first = self._store.load(known.number)  # Such as a national identifier.
             decide = partial(self._index.link_charts, chart, link.chart, by=by)
             actions: dict[Decision, Callable[[], Awaitable[object]]] = {"different": partial(decide, "distinct")}
             # Each of two keys keeps control of its chart, so only a move of the MRN joins them.

@@ -94,6 +94,7 @@ class ChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
         announced: those of them whose hospital has learned of the move.
         graded: the links of the master patient index. Each is stored under both of its charts.
         to_ask, discovered_at: the hospitals that must compare the chart, and those that have done so once.
+        too_old: those of them whose release could not compare it.
         revision: counts the requests for that, so that an outdated response settles none.
         extended_to: the charts on which this hospital has declared a treatment only because of this one's.
         follows_restore: it was registered while ``lost_mrns`` listed patients.
@@ -111,6 +112,7 @@ class ChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     graded: tuple[ChartLink, ...] = ()
     to_ask: frozenset[str] = frozenset()
     discovered_at: frozenset[str] = frozenset()
+    too_old: frozenset[str] = frozenset()
     revision: int = 0
     extended_to: frozenset[bytes] = frozenset()
     follows_restore: bool = False
@@ -166,7 +168,7 @@ class RelatedCharts(NamedTuple):
     moved: tuple[tuple[bytes, bytes], ...] = ()
 
 
-_JOINED_SETS = ("told_of", "former", "to_ask", "discovered_at", "extended_to")
+_JOINED_SETS = ("told_of", "former", "to_ask", "discovered_at", "too_old", "extended_to")
 _NONE = ChartRelations()
 _CHANGING = RLock()
 
@@ -194,7 +196,12 @@ class ChartRelationStore:
         with _CHANGING, self._rows.store.transaction():
             before = self.relations(patient)
             if (after := changed(before)) != before:
-                asked = ChartRelations(to_ask=after.to_ask, discovered_at=after.discovered_at, revision=after.revision)
+                asked = ChartRelations(
+                    to_ask=after.to_ask,
+                    discovered_at=after.discovered_at,
+                    too_old=after.too_old,
+                    revision=after.revision,
+                )
                 kept, other = (self._unrelated, self._rows) if after == asked else (self._rows, self._unrelated)
                 kept.put(patient, msgspec.msgpack.encode(after))
                 other.remove(patient)

@@ -1,17 +1,17 @@
 """The master patient index (MPI) of one hospital, as a pure state machine (docs/adr/0080).
 
-The ADT feed, the EHR's Patient resources and the registration desk supply events. ``step`` returns the changed entries
-and the effects, which ``node.hospital.ehr.patient_index`` carries out. Each effect is idempotent.
+The ADT feed, the EHR's Patient resources and the registration desk supply events. ``apply_mpi_event`` returns the
+changed entries and the effects, which ``node.hospital.ehr.patient_index`` carries out. Each effect is idempotent.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Literal, NamedTuple, assert_never
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from caretrace.protocol.treatment import Reason
-from node.formats.fhir.patient_matching import Demographics
+from node.formats.fhir.patient_matching import Demographics, name_tokens
 from node.hospital.people.identity_rules import (
     apply_update,
     compare_traits,
@@ -274,6 +274,32 @@ def _is_overlay(entry: IndexEntry, event: DemographicsReceived) -> bool:
     is_doubtful = event.describes_another or (event.is_read and not entry.state.is_reported)
     has_other_name = compare_traits(entry.person, real).get("family name") is False
     return is_doubtful or has_other_name or not is_mistyped_date(baseline.birth_date, real.birth_date)
+
+
+def find_delivery_conflicts(
+    entry: IndexEntry, event: DemographicsReceived, unfamiliar: Sequence[str], *, is_update: bool
+) -> list[str]:
+    """Return the traits for which a delivered Patient is refused. Its sender can be asked, so the MRN is not held.
+
+    ``unfamiliar`` are the traits that fit no earlier delivery, in any spelling or order of names. They are accepted if
+    they replace placeholders. A Patient that ``is_update`` may also correct what an A08 may.
+    """
+    known, real = entry.person, event.real
+    traits = compare_traits(known, real)
+    if traits.get("national identifier") is False:
+        return ["national identifier"]
+    baseline = entry.state.baseline
+    conflicts = conflicting_traits(baseline, real)
+    if not unfamiliar:
+        # In another order of names, Paul Thomas fits any Thomas.
+        is_new_name = traits.get("family name") is False and {*name_tokens(real.given)}.isdisjoint(
+            name_tokens(known.name)
+        )
+        return ["name"] if "given name" in conflicts and is_new_name and event.on_file != "known" else []
+    is_comparable = bool(known.given and name_tokens(real.given) and real.birth_date) and not entry.state.hold
+    changes_real_name = "name" in unfamiliar and bool(baseline.given)
+    is_overlay = _is_overlay(entry, event) if is_update else bool(conflicts) or changes_real_name
+    return [] if is_comparable and not is_overlay and "birth order" not in unfamiliar else [*unfamiliar]
 
 
 def _hold_mrn(entry: IndexEntry, event: DemographicsReceived) -> IndexTransition:

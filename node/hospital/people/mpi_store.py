@@ -37,6 +37,7 @@ from node.hospital.people.mpi import (
     MrnsRelated,
     MrnState,
     apply_mpi_event,
+    find_delivery_conflicts,
 )
 from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex, load_patient_value
 from node.hospital.people.unclaimed import PatientRegistrar
@@ -147,6 +148,27 @@ class MpiStore:
             other_mrns=tuple(sanitise_text("|".join(each)) for each in others)[:KEPT_MAX],
         )
         return DemographicsReceived(mrn=mrn, person=person, real=self.real_traits(person))
+
+    def report_of_delivery(
+        self, chart: bytes, numbers: Sequence[str], people: Sequence[dict[str, Any]]
+    ) -> DemographicsReceived:
+        """Return the event for delivered Patients with some identifiers. It has no MRN if none is the chart's."""
+        prefix = f"{self._config.national_identifier_system}|"
+        national = (each for each in numbers if prefix != "|" and each.startswith(prefix))
+        national_id = next((each.removeprefix(prefix) for each in national if not is_placeholder_identifier(each)), "")
+        person = replace(demographics_of(people), national_id=sanitise_text(national_id))
+        known = (each for each in self.numbers.identifying(numbers) if self.numbers.owner(each) == chart)
+        mrn = min(known, key=lambda each: (not self.own_mrn(each), each.startswith("|")), default="")
+        return DemographicsReceived(mrn=mrn, person=person, real=self.real_traits(person), may_hold=False)
+
+    def check_delivery(self, report: DemographicsReceived, unfamiliar: Sequence[str], *, is_update: bool) -> list[str]:
+        """Apply ``find_delivery_conflicts`` to the stored entry. While names are withheld, only digests compare."""
+        if not report.mrn or self.names.are_withheld:
+            return [*unfamiliar]
+        entry = self.load(report.mrn)
+        # The desk, a table or a delivery may have filled a blank since the last event.
+        entry = entry.changed(baseline=fill_blanks(entry.state.baseline, self.real_traits(entry.person)))
+        return find_delivery_conflicts(entry, self._with_stored_facts(entry, report), unfamiliar, is_update=is_update)
 
     def _stored_spelling(self, mrn: str) -> str:
         return (

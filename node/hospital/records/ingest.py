@@ -36,7 +36,6 @@ from node.formats.fhir.file_formats import (
     read_file_as_resource,
 )
 from node.formats.fhir.patient_matching import (
-    IdentityTraits,
     identifier_pairs_of,
     patient_identifiers_in,
     patients_in,
@@ -633,7 +632,8 @@ async def _require_patient(parts: IngestComponents, patient: bytes, resource: di
         raise IngestError(IngestErrorKind.INVALID, "patient.another", detail, field="patient", hint=hint)
     for each in patients_in(resource):
         own = [f"{system}|{value}" for system, value in identifier_pairs_of(each)]
-        await require_same_person(parts, patient, own, traits_of([each]))
+        if differences := await parts.patient_numbers.differences(patient, own, traits_of([each])):
+            raise unconfirmed_person_error(differences)
 
 
 async def _require_documents(
@@ -655,18 +655,11 @@ async def _require_documents(
     return (NOT_COMPARED,) if await has_unverifiable_patient(parts.patient_numbers, patient, documents) else ()
 
 
-async def require_same_person(
-    parts: IngestComponents, patient: bytes, numbers: Sequence[str], traits: IdentityTraits
-) -> None:
-    """Refuse a name or birth date that differs from the one stored for these MRNs.
-
-    Raises:
-        IngestError: says what differs.
-    """
-    if differences := await parts.patient_numbers.differences(patient, numbers, traits):
-        detail = f"this hospital knows the MRN with another {' and '.join(differences)}"
-        hint = "check who the patient is; if it is the same person, confirm it: caretrace record import --confirm"
-        raise IngestError(IngestErrorKind.CONFLICT, "patient.unconfirmed", detail, field="patient", hint=hint)
+def unconfirmed_person_error(differences: Sequence[str]) -> IngestError:
+    """Return the refusal of a Patient who differs in some traits from the one with their MRN."""
+    detail = f"this hospital knows the MRN with another {' and '.join(differences)}"
+    hint = "check who the patient is; if it is the same person, confirm it: caretrace record import --confirm"
+    return IngestError(IngestErrorKind.CONFLICT, "patient.unconfirmed", detail, field="patient", hint=hint)
 
 
 def log_reclassification(by: str, record: str, denied: Sequence[str], replaced: Sequence[str] = ()) -> None:

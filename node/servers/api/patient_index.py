@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from datetime import date
 from functools import partial
 from itertools import islice
-from typing import Annotated, Any
+from typing import Annotated
 
 import msgspec
 import trio
@@ -34,7 +34,6 @@ from caretrace.operations.operation import ShortText
 from caretrace.operations.patient_names import NameSearch, NameToForget, NumbersToMove, TypedName
 from node.formats.fhir.patient_matching import (
     Demographics,
-    demographics_of,
     parse_birth_dates,
     sanitise_text,
     traits_of,
@@ -46,10 +45,9 @@ from node.hospital.people import patient_search
 from node.hospital.people.demographics_store import NamedPatient, normalise_mrn
 from node.hospital.people.mrn_index import ChangeCause
 from node.hospital.people.patient_search import PATIENTS_MAX, MatchedPatient, PatientSearchError, is_clinician
-from node.hospital.people.protections import protection_flags_from_delivery
 from node.hospital.people.search_log import SearchLogEntry
 from node.hospital.people.unclaimed import RegistrationError
-from node.hospital.records.ingest import require_same_person
+from node.hospital.records.ingest import unconfirmed_person_error
 from node.hospital.records.misfiled import MrnMover, MrnMoveRequest
 from node.hospital.services import NodeServices
 from node.ledger.contracts.emergency import emergency_opener_refusal_code
@@ -83,11 +81,15 @@ Numbers = Annotated[tuple[str, ...], Query(max_length=64, description="each as s
 
 
 class PeopleOfFile(msgspec.Struct, forbid_unknown_fields=True):
-    """The Patient resources of a delivery. With ``same_person``, their names and birth dates are confirmed."""
+    """The Patient resources of a delivery. With ``same_person``, their names and birth dates are confirmed.
+
+    An ``update`` of a Patient may correct a mistyped birth date, as an ADT message may.
+    """
 
     people: tuple[FhirPatient, ...] = ()
     same_person: bool = False
     by: ShortText = ""
+    update: bool = False
 
 
 class MrnRoutes:
@@ -121,29 +123,27 @@ class MrnRoutes:
         """
         did, numbers = parse_did_param(patient, "patient"), self._services.patient_numbers
         stated = await read_body(request, PeopleOfFile)
+        index = self._services.source.index
         if keep and confirmed:
-            index = self._services.source.index
             chart = await index.chart_of(*filter(None, map(index.store.own_mrn, number)))
             if chart and chart != did and await index.may_match_shown_code(chart, did):
                 if not stated.same_person:
-                    await require_same_person(self._services.filing, chart, number, traits_of(stated.people))
+                    await self._require_fit(chart, number, stated)
                 await _match_shown_code(self._services, request, stated.by, chart, did)
                 did = chart
         standing = await numbers.compare(did, number, is_confirmed=confirmed)
         if standing == "another":
             detail = "an MRN in the file belongs to another patient at this member"
             raise ProblemError(409, "patient.another", detail, field="number")
-        traits = traits_of(stated.people)
         if not stated.same_person:
-            await require_same_person(self._services.filing, did, number, traits)
+            await self._require_fit(did, number, stated)
         if keep:
             cause = change_author_and_reason(
                 self._services, request, stated.by, "confirmed in place of a link that nobody had confirmed"
             )
             await numbers.remember(did, number, cause if confirmed else None)
-            await self._learn(did, number, stated.people)
-            if stated.same_person and stated.people:
-                await _confirm_person(self._services, number, demographics_of(stated.people))
+            with translate_index_errors():
+                await index.store_delivery(did, number, stated.people, is_confirmed=stated.same_person)
         ignored = [each for each in number if not numbers.may_identify(each)]
         return NumberComparison(patient=encode_did(did), standing=standing, ignored=ignored or UNSET)
 
@@ -157,17 +157,16 @@ class MrnRoutes:
     )
     async def check(self, request: Request, patient: PatientDid, number: Numbers = ()) -> MatchingPatient:
         """Refuse ``people`` whose name or birth date conflicts with these MRNs. Otherwise store their new details."""
-        did, people = parse_did_param(patient, "patient"), (await read_body(request, PeopleOfFile)).people
-        await require_same_person(self._services.filing, did, number, traits_of(people))
-        await self._learn(did, number, people)
+        did, stated = parse_did_param(patient, "patient"), await read_body(request, PeopleOfFile)
+        await self._require_fit(did, number, stated)
+        with translate_index_errors():
+            await self._services.source.index.store_delivery(did, number, stated.people, is_confirmed=False)
         return MatchingPatient(patient=patient)
 
-    async def _learn(self, did: bytes, numbers: Sequence[str], people: Sequence[dict[str, Any]]) -> None:
-        await self._services.patient_numbers.learn(did, numbers, traits_of(people))
-        await in_thread(self._services.patient_search.names.learn, did, numbers, demographics_of(people))
-        if marks := protection_flags_from_delivery(people):
-            own = await in_thread(self._services.patient_numbers.mrns_of, did)
-            await self._services.registrar.protections.learn(own, marks)
+    async def _require_fit(self, did: bytes, numbers: Sequence[str], stated: PeopleOfFile) -> None:
+        index = self._services.source.index
+        if conflicts := await index.check_delivery(did, numbers, stated.people, is_update=stated.update):
+            raise unconfirmed_person_error(conflicts)
 
     @route(
         "GET /v1/patient-numbers",
@@ -227,12 +226,6 @@ async def _match_shown_code(services: NodeServices, request: Request, by: str, c
     who = change_author_and_reason(services, request, by, "").by or "operator"
     with translate_index_errors():
         await services.source.index.link_charts(chart, shown, "match", who)
-
-
-async def _confirm_person(services: NodeServices, numbers: Sequence[str], person: Demographics) -> None:
-    with translate_index_errors():
-        for number in numbers:
-            await services.source.index.confirm_person(number, person)
 
 
 def require_patient_did(services: NodeServices, text: str) -> bytes:
@@ -407,7 +400,11 @@ class PatientNameRoutes:
             for each in mistyped:
                 await in_thread(self._numbers.unlink, each)
             await in_thread(names.forget, mistyped)
-            await _confirm_person(self._services, [number] * stated.same_person, typed)
+            with translate_index_errors():
+                if stated.same_person:
+                    await self._services.source.index.confirm_person(number, typed)
+                if did:
+                    await self._services.source.index.rematch_chart(did)
             if did and shown:
                 await _match_shown_code(self._services, request, stated.by, did, shown)
             self._services.source.lost_mrns.rescan()

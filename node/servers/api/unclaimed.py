@@ -74,6 +74,8 @@ class UnclaimedChartRoutes:
         except RegistrationError as error:
             status = 503 if error.is_passing else 409
             raise ProblemError(status, error.code, str(error), hint=hint_for_code(error.code)) from None
+        if is_new:
+            await self._services.source.index.rematch_chart(did)
         unclaimed = is_unclaimed(self._services.ledger.state, did)
         return FileRegistration(patient=encode_did(did), new=is_new, unclaimed=unclaimed)
 

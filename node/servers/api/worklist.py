@@ -1,21 +1,26 @@
 """The routes of the registration desk's worklist, and of the matches that result."""
 
+import logging
+
 from fastapi import Request
 
 from caretrace.answers.emergency import LinkedFile, LinkedFiles
-from caretrace.answers.worklist import Worklist
+from caretrace.answers.worklist import DiscoveryResult, Worklist
 from caretrace.keys.did import encode_did
 from caretrace.operations import worklist as operations
-from caretrace.operations.worklist import TaskDecision
+from caretrace.operations.worklist import HospitalToAsk, TaskDecision
 from node.formats.fhir.patient_matching import sanitise_text
-from node.hospital.ehr.discovery import hospital_of_chart
+from node.hospital.ehr.discovery import DiscoveryError, hospital_of_chart, is_sponsor_or_custodian
 from node.hospital.ehr.matched_charts import LINKED
 from node.hospital.ehr.worklist import WorklistError
+from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
 from node.servers.api import authorization
-from node.servers.api.patient_index import change_author_and_reason, translate_index_errors
+from node.servers.api.patient_index import change_author_and_reason, require_patient_did, translate_index_errors
 from node.servers.api.responses import PatientDid, ProblemError, parse_did_param, read_body
 from node.servers.api.routes import DESK, JSON, OWN_DATA, Reveals, route
+
+log = logging.getLogger("caretrace.custody")
 
 
 class WorklistRoutes:
@@ -45,16 +50,44 @@ class WorklistRoutes:
             raise ProblemError(status, error.code, str(error), hint=hint) from None
         return await self.worklist()
 
-    @route("GET /v1/patient-files/matches", reveals=Reveals.REGISTRATION, people=authorization.practitioners)
+    @route(
+        operations.ASK_HOSPITAL.name,
+        reveals=Reveals.IDENTITY,
+        offices=[DESK],
+        view=OWN_DATA,
+        body=JSON.of(HospitalToAsk),
+    )
+    async def ask_hospital(self, request: Request) -> DiscoveryResult:
+        """Ask a hospital for its chart of a patient. It learns their demographics, and need not be a partner."""
+        stated, services = await read_body(request, HospitalToAsk), self._services
+        chart, member = require_patient_did(services, stated.patient), sanitise_text(stated.member).lower()
+        by = change_author_and_reason(services, request, sanitise_text(stated.by) or "operator", "").by
+        try:
+            with translate_index_errors():
+                await services.source.discovery.ask_hospital(chart, member)
+        except DiscoveryError as error:
+            raise ProblemError(409, "patient.not_discoverable", str(error)) from None
+        log.info("%s has asked %s for a patient's chart", by, member)
+        known, state = await in_thread(services.source.index.relations.relations, chart), services.ledger.state
+        grades = {each.grade for each in known.graded if is_sponsor_or_custodian(state, member, each.chart)}
+        otherwise = "waiting" if member in known.to_ask else "none"
+        return DiscoveryResult(
+            member=member, outcome=next((e for e in ("possible", "match") if e in grades), otherwise)
+        )
+
+    @route(operations.MATCHED_CHARTS.name, reveals=Reveals.REGISTRATION, people=authorization.practitioners)
     async def matched_charts(self, request: Request, patient: PatientDid) -> LinkedFiles:
         """The same person's other charts, for a clinician who may read this chart or one of them; otherwise none.
 
-        ``unanswered`` names the hospitals that may know more.
+        ``unanswered`` names the hospitals that may know more. The operator gets the matches that this hospital has.
         """
         chart, finder = parse_did_param(patient, "patient"), self._services.source.matches
-        if (asked := request.scope.get("asked")) is None or not asked.is_own_staff:
+        asked = request.scope.get("asked")
+        if asked is None and "login" not in request.scope:
+            return LinkedFiles(linked=self._show_charts(await in_thread(finder.known_matches, chart)), unanswered=[])
+        if asked is None or not asked.is_own_staff:
             return LinkedFiles(linked=[], unanswered=[])
-        reader, state = asked.caller.did, self._services.ledger.state
+        reader = asked.caller.did
         gaps = (await self._services.gaps.find(chart)).gaps if finder.may_read(reader, chart) else []
         found = await finder.find(chart, reader, gaps)
         matches = [*dict.fromkeys(each for some in found.values() for each in some)]
@@ -62,7 +95,8 @@ class WorklistRoutes:
         waiting = (
             each for each in gaps if each.cause == "matching" or (each.cause == LINKED and each.member not in found)
         )
-        return LinkedFiles(
-            linked=[LinkedFile(patient=encode_did(each), member=hospital_of_chart(state, each)) for each in shown],
-            unanswered=sorted({each.member for each in waiting}),
-        )
+        return LinkedFiles(linked=self._show_charts(shown), unanswered=sorted({each.member for each in waiting}))
+
+    def _show_charts(self, charts: list[bytes]) -> list[LinkedFile]:
+        state = self._services.ledger.state
+        return [LinkedFile(patient=encode_did(each), member=hospital_of_chart(state, each)) for each in charts]

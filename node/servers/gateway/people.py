@@ -286,7 +286,7 @@ async def update_patient(asked: FhirRequest) -> Response:
             is_move = False  # The node matches this hospital's chart with that DID instead.
     if is_move or moved.moved:
         asked = replace(asked, headers={**asked.headers, _CONFIRM: "true"})
-    patient = await _identify(asked, [resource], may_link=True)
+    patient = await _identify(asked, [resource], may_link=True, is_update=True)
     counts = {"moved": len(moved.moved), "not-moved": len(moved.undecided) + len(moved.refused)}
     headers = (
         {f"x-caretrace-{name}": str(count) for name, count in counts.items()} if is_move or any(counts.values()) else {}
@@ -346,7 +346,9 @@ async def resolve_bundle_patients(
     return [found[place] for place in range(len(entries))]
 
 
-async def _identify(asked: FhirRequest, people: Sequence[Resource], *, may_link: bool) -> LocalPatient:
+async def _identify(
+    asked: FhirRequest, people: Sequence[Resource], *, may_link: bool, is_update: bool = False
+) -> LocalPatient:
     """Return the patient that Patient resources are about, and store what is new of them.
 
     New MRNs are stored only beside a DID or after a merge. The DID confirms them: the patient has shown it.
@@ -375,7 +377,13 @@ async def _identify(asked: FhirRequest, people: Sequence[Resource], *, may_link:
         # Without a DID, identifiers that have no system are left out, as they are in records.
         own = [_with_system(each) for each in own if did or not each.startswith("|")]
         compared = await _compare(
-            asked, people, patient=patient.patient, number=own, keep="true", confirmed=str(bool(did)).lower()
+            asked,
+            people,
+            is_update=is_update,
+            patient=patient.patient,
+            number=own,
+            keep="true",
+            confirmed=str(bool(did)).lower(),
         )
         if {*own} <= {*compared.get("ignored", ())}:
             detail = f"{', '.join(own)[:200]}: this hospital does not accept these identifiers as MRNs"
@@ -385,13 +393,14 @@ async def _identify(asked: FhirRequest, people: Sequence[Resource], *, may_link:
     patient = patient.named(own)
     if patient.named_by and any(map(strip_patient_to_demographics, people)):
         keep = {"keep": "true"} if may_link and _is_confirmed(asked) else {}
-        await _compare(asked, people, patient=patient.patient, number=patient.named_by, **keep)
+        await _compare(asked, people, is_update=is_update, patient=patient.patient, number=patient.named_by, **keep)
     return patient
 
 
-async def _compare(asked: FhirRequest, people: Sequence[Resource], **query: object) -> Json:
+async def _compare(asked: FhirRequest, people: Sequence[Resource], *, is_update: bool, **query: object) -> Json:
     """Let the node compare names and birth dates with those that it knows. Only with ``keep`` can they be confirmed."""
     body = {"people": [strip_patient_to_demographics(each) for each in people], "same_person": _is_confirmed(asked)}
+    body |= {"update": True} if is_update else {}
     try:
         return await asked.post(_NUMBERS if "keep" in query else f"{_NUMBERS}/check", Json, body, **query)
     except ProblemError as problem:

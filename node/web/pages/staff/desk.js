@@ -5,6 +5,7 @@ import { codeField, codeImage } from '../codes.js';
 import { loadDeskRecoveryWords } from '../desk_recovery.js';
 import { html, omitted } from '../template.js';
 import { doing, h, say } from '../view.js';
+import { hospitalsToAsk } from './ask_hospital.js';
 import { checkCard, readScan } from './desk_codes.js';
 import { familySteps } from './desk_family.js';
 import { factsOf, FILES, finder, findPeople, nameForm, nameOf, put, statusOf, typedIn, withFile } from './desk_people.js';
@@ -129,6 +130,7 @@ class Desk {
       await this.#refresh(visitor, stored);
       say(words('desk.saved'));
     }));
+    const askHospital = () => this.#go(visitor, 'askHospital.title', hospitalsToAsk(here, String(person.patient), this.worklist.refresh));
     const addChild = () => this.#go(visitor, 'family.add', familySteps(here, visitor));
     const mayRecover = Boolean(file?.desk_recovery ?? file?.keys_to_confirm);
     const lost = doing(async () => this.#go(visitor, 'desk.lost',
@@ -146,6 +148,7 @@ class Desk {
           <button id="lost-key" @click=${lost}>${words('desk.lostKey')}</button>`
     : html`<button id="to-letter" ?hidden=${!file && !this.here.hospitals.registers_without_key} @click=${doing(() => this.#letter(visitor))}>${words(file ? 'desk.showLetter' : 'desk.noPhone')}</button>`}
         <button id="correct" @click=${correct}>${words('desk.correct')}</button>
+        ${file ? html`<button id="ask-hospital" @click=${askHospital}>${words('askHospital.title')}</button>` : omitted}
       </div>
       ${file || !this.here.hospitals.registers_without_key ? omitted : html`<p class="soft">${words('desk.noPhoneHint')}</p>`}`);
     this.#step.querySelector('input').focus();

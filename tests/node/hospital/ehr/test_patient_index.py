@@ -1,5 +1,7 @@
 """New names, newborns, unidentified patients, merges and overlays, as the ward and the desk see them."""
 
+import json
+
 import pytest
 
 from caretrace.keys.did import encode_did
@@ -184,3 +186,35 @@ async def test_a_restore_reports_no_lost_mrn_at_a_hospital_that_makes_no_unclaim
     north.region.chain.register(Actor("a patient who never had an MRN"))
 
     assert await north.tasks() == []
+
+
+@in_region
+async def test_an_update_through_the_gateway_passes_the_overlay_check_of_an_adt_message(north):
+    gateway = await north.gateway()
+    await gateway.token(LABORATORY)
+
+    async def update(mrn, *person):
+        north.put_patient(mrn, *person)
+        sent, query = north.ehr.resources[f"Patient/p{mrn}"], {"identifier": f"{north.system}|{mrn}"}
+        return (await gateway.send(LABORATORY, "PUT", "/Patient", params=query, json=sent)).status_code
+
+    for mrn, change in enumerate(("birth date", "newborn", "identified"), 181):
+        old, new = CHANGES[change]
+        await north.admit(str(mrn), *old)
+        assert await update(str(mrn), *new) == 200
+        assert [await north.region.find_in_emergency(*each) for each in (new, old)] == [[north.chart(str(mrn))]] * 2
+        assert await update(str(mrn), "Lena Miller", new[1]) == 409
+
+    assert await update("181", "Ida Alt", "1992-01-02") == 409
+    assert await update("183", "Paul Uwe", "1971-07-07") == 409
+
+
+@in_region
+async def test_an_export_names_an_unidentified_patient_but_overlays_nobody(north):
+    await north.admit("132", "Alpha Trauma", "1900-01-01")
+
+    for name in ("Uwe Kern", "Bruno Klee"):
+        north.put_patient("132", name)
+        patient = json.dumps(north.ehr.resources["Patient/p132"]).encode()
+        await north.node.source.exports.import_patient("Patient/p132", patient, {}, None, registers=True)
+        assert north.node.patient_search.names.by_did(north.chart("132")).person.name == "Uwe Kern"

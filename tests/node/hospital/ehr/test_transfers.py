@@ -7,6 +7,8 @@ import pytest
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.people import Delegate
+from caretrace.protocol.signatures import sign
+from node.hospital.access_log.entries import log_fetch_grant_signing_bytes
 from node.hospital.ehr.discovery_messages import MATCHES_SERVICE, ChartRequest
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.people.mrn_index import ChangeCause
@@ -14,7 +16,7 @@ from node.hospital.people.unclaimed import Objection
 from node.ledger.network.peers import NO_SUCH_SERVICE
 from tests.support.ehr_network import FOR_SOUTH
 from tests.support.small_ledger import Actor
-from tests.support.two_ehrs import DIAGNOSIS, ELI, HIV, in_region
+from tests.support.two_ehrs import DIAGNOSIS, ELI, HIV, NATIONAL, in_region
 
 pytestmark = pytest.mark.slow
 BOTH = ["Contrast", "Penicillin"]
@@ -202,7 +204,7 @@ async def test_only_the_desk_matches_an_adolescent_whose_parent_would_see_the_tr
 
 
 @in_region
-async def test_a_partner_with_an_older_release_is_a_warning_until_it_compares_patients(north, south):
+async def test_a_partner_with_an_older_release_is_a_gap_and_a_warning_until_it_compares_patients(north, south):
     await transfer(north, south)
     request, discovery = south.node.peers.request, south.node.source.discovery
 
@@ -212,9 +214,82 @@ async def test_a_partner_with_an_older_release_is_a_warning_until_it_compares_pa
         return await request(member, service, *more)
 
     south.node.peers.request = as_older_release
-    assert await south.see("901") == ["Contrast"]
+    assert await south.see("901") == ["Contrast", "source.old_partner"]
+    await south.region.settle()
     assert "north" in discovery.warning()
 
     south.node.peers.request = request
-    await south.report("A01", "901", "again")
+    await south.see("901")
     assert (await south.see("901"), discovery.warning()) == (BOTH, "")
+
+
+@pytest.mark.parametrize("is_admitted_first", [False, True])
+@in_region
+async def test_a_consent_counts_although_her_hospital_learns_her_name_only_later(north, south, is_admitted_first):
+    north.region.chain.register(ada := Actor("ada"))
+    north.region.chain.grant(ada, FOR_SOUTH)
+    north.put_patient("101", "Ada Berg", national="X123")
+    north.put_fact("101", "Penicillin")
+    if is_admitted_first:
+        await south.admit("901", "Ada Berg", national="X123", allergy="Contrast")
+    await north.region.settle()
+
+    await north.scan_code("101", ada)
+    if is_admitted_first:
+        south.start()
+    else:
+        await south.admit("901", "Ada Berg", national="X123", allergy="Contrast")
+
+    assert await south.see("901") == BOTH
+
+
+@in_region
+async def test_the_desk_asks_a_hospital_that_is_no_partner(north, south):
+    await north.admit("101", "Ada Berg", national="X123", allergy="Penicillin")
+    await south.admit("901", "Ada Berg", national="X123", allergy="Contrast")
+    await south.admit("902", "Unknown Male", "")
+
+    async def ask(mrn, member):
+        return await south.desk("/v1/patient-files/discoveries", patient=encode_did(south.chart(mrn)), member=member)
+
+    assert [await ask("901", "nowhere"), await ask("902", "north")] == ["patient.not_discoverable"] * 2
+    assert ((await ask("901", "North"))["outcome"], await south.see("901")) == ("match", BOTH)
+
+
+@in_region
+async def test_a_chart_with_only_a_national_identifier_gets_a_task_for_its_possible_match(north, south):
+    north.region.chain.grant(await north.register_with_key("101", "Ada Berg"), FOR_SOUTH)
+    await north.region.settle()
+    person = {"name": [{"given": ["Ada"], "family": "Berg"}], "birthDate": "1960-01-02"}
+    chart = (await south.desk("/v1/patient-files", numbers=[f"{NATIONAL}|X123"], people=[person]))["patient"]
+
+    await south.decide("match", "same")
+
+    assert await south.tasks() == []
+    assert [*map(encode_did, north.node.source.matches.known_matches(north.chart("101")))] == [chart]
+
+
+@pytest.mark.parametrize("unclaimed_at", ["north", "south"])
+@in_region
+async def test_she_sees_the_reads_of_her_unclaimed_chart_at_either_node(north, south, unclaimed_at):
+    south.start(discovery_partners=("north",))
+    ada, chain = await north.register_with_key("101", "Ada Berg", "X123"), north.region.chain
+    site, did = getattr(north.region, unclaimed_at), encode_did(ada.key)
+    await site.admit("901", "Ada Berg", national="X123", allergy="Contrast")
+    if site is north:
+        await north.merge("901", "101")
+    assert await site.see("901") == ["Contrast"]
+
+    async def list_accesses(at):
+        until_s = chain.wall_ms() // 1000 + 600
+        signature = sign(ada.seed, log_fetch_grant_signing_bytes(chain.genesis.chain_id, at.name, did, until_s))
+        page = await at.desk(f"/v1/looks?patient={did}&pass={did}.{did}.{until_s}.{signature.hex()}")
+        return [(each["patient"], each.get("what") or each["action"]) for each in page["looks"]]
+
+    read, discovery = (encode_did(site.chart("901")), "read"), (did, "name, in a search by another hospital")
+    for accesses in (await list_accesses(north), await list_accesses(south)):
+        assert (read in accesses, discovery in accesses) == (True, site is south)
+
+    await site.node.source.index.link_charts(site.chart("901"), ada.key, "distinct", "the desk")
+    await north.region.settle()
+    assert read not in await list_accesses(north)

@@ -1,0 +1,63 @@
+"""Lists the records of a chart together with those of the charts that hospitals have matched with it."""
+
+from collections.abc import Callable
+
+from caretrace.answers.emergency import LinkedFiles
+from caretrace.answers.gaps import RecordGap
+from caretrace.client.errors import CareTraceError, Exit
+from caretrace.client.lookup import call_operation
+from caretrace.client.record_lists import RecordListing
+from caretrace.client.session import Session
+from caretrace.operations.operation import OfPatient
+from caretrace.operations.worklist import MATCHED_CHARTS
+
+_LINKED = "linked"
+
+
+def list_matched_charts(
+    session: Session, patient: str, list_chart: Callable[[str], RecordListing]
+) -> dict[str, RecordListing]:
+    """Return the listing of a chart and of each of its matches, by DID. A chart that is refused is a gap.
+
+    Raises:
+        CareTraceError: all are refused, or a request fails.
+    """
+    listings, refusals = dict[str, RecordListing](), dict[str, CareTraceError]()
+
+    def list_with_matches(chart: str) -> LinkedFiles:
+        try:
+            listings[chart] = list_chart(chart)
+        except CareTraceError as error:
+            if error.exit_code != Exit.REFUSED:
+                raise
+            refusals[chart] = error
+        is_linked = chart in refusals or any(each.cause == _LINKED for each in listings[chart].gaps)
+        return _fetch_matches(session, chart) if is_linked else LinkedFiles(linked=[], unanswered=[])
+
+    matches = {patient: list_with_matches(patient)}
+    matches |= {each.patient: list_with_matches(each.patient) for each in matches[patient].linked}
+    if not listings:
+        raise refusals[patient]
+    for chart, found in matches.items():
+        if chart in refusals:
+            named = (each.member for some in matches.values() for each in some.linked if each.patient == chart)
+            listings[chart] = RecordListing([], [not_permitted_gap(next(named, session.status.member))], [], False)
+        # A match of a match is not listed, so it stays a gap.
+        elif found.linked and not found.unanswered and all(each.patient in matches for each in found.linked):
+            listings[chart] = listings[chart]._replace(gaps=[e for e in listings[chart].gaps if e.cause != _LINKED])
+    return listings
+
+
+def not_permitted_gap(member: str) -> RecordGap:
+    """Return the gap for a hospital's chart that needs a permission of its own."""
+    return RecordGap(member=member, cause="not_permitted", types=[])
+
+
+def _fetch_matches(session: Session, chart: str) -> LinkedFiles:
+    """Patients and delegates get none, and nodes up to release 0.7.0 lack the route. The gap then stays."""
+    try:
+        return call_operation(session, MATCHED_CHARTS, OfPatient(chart))[0]
+    except CareTraceError as error:
+        if error.exit_code == Exit.UNREACHABLE:
+            raise
+        return LinkedFiles(linked=[], unanswered=[])
