@@ -42,6 +42,8 @@ def test_the_desk_needs_an_agreement_and_a_check_and_leaves_a_provable_trace(tmp
         proved = desk("audit patient pia --prove")
         (entry,) = (each for each in proved["entries"] if each["action"] == "confirm-recovery")
         assert (proved["complete"], entry["detail"]) == (True, "signed by the hospital south")
+        seen_by_south = desk(f"audit patient {shown['patient']} --wallet {tmp_path / 'clerk'}", "south")
+        assert [each["action"] for each in seen_by_south["entries"]] == ["confirm-recovery"]
         assert desk("patient recover show pia")["under_way"][0]["confirming_desk"] == "south"
         assert desk.refusal("patient recover finish pia --as phone", 4) == "recovery.too_soon"
         desk("patient recover object --as pia")

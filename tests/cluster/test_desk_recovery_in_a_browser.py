@@ -83,6 +83,7 @@ def test_id_checks_at_two_hospitals_and_seven_days_bring_her_account_back(
             desk.resize(*DESKTOP)
             desk.press("nav a", "Registration")
             add_person(desk, "Olga Lind", "3.2.1950", "16")
+            desk.resize(*PHONE)
             check_id(desk, new, "does not know whose account")
             desk.see("#visitor h3", "The seven days have begun")
         new.see("#second-step", "Until")

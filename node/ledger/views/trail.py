@@ -74,6 +74,7 @@ from node.ledger.contracts.signers import (
     load_key_owner,
     load_signing_keys,
     may_act_for_patient,
+    member_of_desk,
 )
 from node.ledger.views.rendering import format_id, format_time_ms, format_time_s, show_events, show_permit_basis
 from node.ledger.views.study import add_study_fields
@@ -526,6 +527,8 @@ def _of_people(state: StateReader, people: Iterable[bytes]) -> Parties:
     for did in people:
         if (person := PEOPLE.get(state, did)) is not None:
             yield from (person.member, did)
+        elif member := member_of_desk(state, did):
+            yield member
 
 
 def _of_fields(state: StateReader, thing: object) -> Parties:
