@@ -17,7 +17,7 @@ from cli.session import home_of_node
 from cli.summary import StatusMark
 from node.home import load_config
 
-_PAGE = "see docs/operating/logins.md"
+_PAGE = "see docs/operating/sso.md"
 _LINE_MAX = 1 << 16
 _CLAIM_SHOWN_MAX = 120
 client_secret_option = click.option(

@@ -48,7 +48,7 @@ from node.hospital.sso.tokens import (
     sanitise_line,
 )
 
-_PAGE = "see docs/operating/logins.md"
+_PAGE = "see docs/operating/sso.md"
 _USUAL_ROLE_CLAIMS = ("roles", "groups", "role")
 _REASSIGNED = ("upn", "email", "preferred_username", "unique_name")
 """Claims whose value may change, or later belong to somebody else."""

@@ -102,19 +102,11 @@ def test_every_command_of_a_page_does_in_its_order_what_it_says(machines: Machin
 
 def test_every_page_is_typed_or_needs_another_system() -> None:
     # A provider of logins, an EHR, systemd's journal, a proxy, a load balancer.
-    needing = {"logins.md", "patients-without-a-key.md", "hl7.md", "patient-identity.md"}
+    needing = {"sso.md", "patients-without-a-key.md", "hl7.md", "patient-identity.md"}
     needing |= {"security-events.md", "network.md", "data-centre.md", "standby.md", "patient-pages.md"}
     # A fault, a bucket, or a member to remove.
     needing |= {"repair.md", "reopen.md", "storage.md", "members.md"}
-    typed = {
-        *PAGES,
-        "officers.md",
-        "go-live.md",
-        "access-log.md",
-        "source.md",
-        "ingest.md",
-        "mail.md",
-        "maintenance.md",
-    }
+    typed = {*PAGES, "officers.md", "go-live.md", "access-log.md", "source.md", "mail.md", "maintenance.md"}
+    typed = (typed | {"ingest.md"}) - {"../upgrading.md"}
 
-    assert {path.name for path in FOLDER.iterdir()} == (typed | needing) - {"../upgrading.md"}
+    assert {path.name for path in FOLDER.iterdir()} == typed | needing

@@ -2,7 +2,7 @@
 
 Holds are not on the ledger. The hospital signs each hold and sends it to all members. They apply it to their copies,
 and return it to a node that was restored from an older backup. Stored and signed names call a hold a "closure"
-(docs/spec/records.md, Closures).
+(docs/spec/records.md, Chart holds).
 """
 
 import logging
