@@ -7,10 +7,11 @@ and the reader signs the rest. So a withheld record does not count as read, and 
 import logging
 import math
 from collections.abc import Callable, Mapping
+from contextlib import nullcontext
 from functools import partial
 
 from caretrace.keys.encryption import seal_disclosed_keys
-from caretrace.protocol.access import READS_MAX, DiscloseRecords, RecordsDisclosed
+from caretrace.protocol.access import DISCLOSED_MAX, READS_MAX, DiscloseRecords, RecordsDisclosed
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.transaction import Transaction, encode_envelope, sign_body
@@ -38,7 +39,7 @@ log = logging.getLogger("caretrace.custody")
 
 
 class DisclosureService:
-    """Discloses this member's records to practitioners at all members, including its own."""
+    """Discloses this member's records to readers at all members, including its own."""
 
     def __init__(
         self, context: MemberContext, releases: KeyReleaseService, foreseen: Callable[[], StateReader]
@@ -112,11 +113,13 @@ class DisclosureService:
         expected = Disclosure(transaction.id, context.ledger.head.height + 1, transaction.body.signers[0], event)
         records, draft = dict(zip(expected.accesses, event.records, strict=True)), StateOverlay(state)
         draft.apply(expected.permit_writes())
-        with self._gathering.preparing():
+        # A full page is worth a block. The reader then works on it while this node opens the next one.
+        is_full = len(records) == DISCLOSED_MAX
+        with nullcontext() if is_full else self._gathering.preparing():
             opened = await self._releases.open_records(peer, records, draft, room_bytes)
             if opened.withheld:
                 return _withhold({records[access]: error for access, error in opened.withheld.items()})
-            if event.case is None:
+            if event.case is None and not is_full:
                 await self._gathering.wait(len(records))
         outcome = await self._releases.commit_envelope(transaction.envelope)
         if (committed := load_disclosure(context.ledger, transaction.id)) is None:

@@ -5,7 +5,7 @@
 * ``limit_to_member`` limits a member's service clients and staff to what concerns that member.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial, wraps
 from typing import Any, NamedTuple
@@ -43,7 +43,9 @@ from node.ledger.contracts.entries import (
 )
 from node.ledger.contracts.members import EVIDENCE
 from node.ledger.contracts.people import has_enrolled_practitioners
-from node.ledger.contracts.record_state import legal_claim_ends_s
+from node.ledger.contracts.policy import RecordFacts
+from node.ledger.contracts.record_classes import AccessDecisionCache
+from node.ledger.contracts.record_state import legal_claim_ends_s, require_record
 from node.ledger.contracts.signers import DELEGATES, RECOVERIES, load_key_owner, may_act_for_patient
 from node.ledger.contracts.study import OPEN_STUDIES
 from node.ledger.views.access import PractitionerAccess
@@ -429,30 +431,52 @@ def caller_acts_for_patient(request: Request, patient: bytes) -> bool:
     return asked is not None and asked.acts_for_patient(patient)
 
 
-def record_visibility_filter(
-    request: Request, patient: bytes, services: NodeServices
-) -> Callable[[bytes], Awaitable[bool]]:
-    """Return a function that tells whether the caller may know of one of a patient's records.
+RecordFilter = Callable[[Sequence[bytes]], Awaitable[Sequence[bytes]]]
+
+
+def record_visibility_filter(request: Request, patient: bytes, services: NodeServices) -> RecordFilter:
+    """Return a function that selects, among a patient's records, those that the caller may know of.
 
     Practitioners see the records that they may read, as far as this member knows what their holders would decide.
     A record that is denied only as a precaution is listed too, so that reading it reports the gap.
     """
     asked: AuthorizationContext | None = request.scope.get("asked")
     is_patients = asked is None or asked.acts_for_patient(patient)
-    treatment = None if asked is None or is_patients else asked.treatment(patient)
     is_fresh = False
 
-    async def is_seen(record: bytes) -> bool:
+    async def select_visible(records: Sequence[bytes]) -> Sequence[bytes]:
         nonlocal is_fresh
-        if treatment is None or not treatment.covers(record):
-            return is_patients
+        if asked is None or is_patients:
+            return records
         if not is_fresh:
+            if not await _select_covered(asked, patient, records, lambda _: None):
+                return ()
             await services.wholes.refresh(patient)
             is_fresh = True
-        known = await in_thread(services.held.known, record, reads_only=True)
-        return treatment.covers(record, known and known.without_uncertain_links())
+        return await _select_covered(asked, patient, records, services.held.knowledge().known)
 
-    return is_seen
+    return select_visible
+
+
+async def _select_covered(
+    asked: AuthorizationContext, patient: bytes, records: Sequence[bytes], known: Callable[[bytes], RecordFacts | None]
+) -> list[bytes]:
+    """Return the records that a practitioner may read, both by the ledger's facts and by the ``known`` ones."""
+    if (access := asked.treatment(patient)) is None:
+        return []
+    # No block may come between these two: they must know the same consents.
+    classes = AccessDecisionCache[bool](asked.state, asked.caller.did, patient, asked.time_ms // 1000, is_holder=True)
+
+    def is_covered(record: bytes) -> bool:
+        entry = require_record(asked.state, record)
+        if not classes.decide(record, entry, partial(access.covers, record)):
+            return False
+        if (facts := known(record)) is None:
+            return True
+        facts = facts.without_uncertain_links()
+        return classes.decide(record, entry, partial(access.covers, record, facts), known=facts)
+
+    return await in_thread(lambda: [*filter(is_covered, records)], reads_only=True)
 
 
 def not_yours_error() -> ProblemError:

@@ -4,7 +4,7 @@ Related routes are in ``record_ingest``, ``record_corrections``, ``record_erasur
 """
 
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from itertools import islice
 from operator import attrgetter
@@ -23,7 +23,9 @@ from caretrace.protocol.ids import IdKind
 from node.formats.fhir.relevance import Relevance
 from node.formats.fhir.search import FILED_BY
 from node.hospital.ehr.gap_messages import FRESH_KINDS, SyncCoverageQuery
+from node.hospital.ehr.gaps import ChartCompleteness
 from node.hospital.ehr.unserved import gaps_of_departed_members
+from node.hospital.member.batching import run_both, run_concurrently
 from node.hospital.records.conversion_status import ConversionStatus
 from node.hospital.records.delayed_release import DelayedReleaseError
 from node.hospital.records.record_search import FOUND_MAX, RelevanceRequest, SearchRequest
@@ -31,10 +33,12 @@ from node.hospital.services import NodeServices, add_custodian_fields, find_crea
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
 from node.ledger.contracts.people import LINKS_MAX
 from node.ledger.contracts.record import CORRECTIONS
+from node.ledger.contracts.record_state import require_record
 from node.ledger.views.record import show_record
 from node.ledger.views.rendering import LIST_LENGTH_MAX, walk_linked_list
 from node.servers.api import authorization
 from node.servers.api.authorization import (
+    RecordFilter,
     caller_acts_for_patient,
     caller_did,
     not_yours_error,
@@ -59,6 +63,8 @@ from node.servers.api.routes import PACKED, Reveals, route
 # --- Lists of records, and releases -----------------------------------------------------------------------------------
 
 RECORDS_MAX = 1 << 40
+RECORDS_PER_TURN = 128
+"""A list pauses after so many records, because consensus runs in the same loop."""
 RecordsBefore = Annotated[str, Query(max_length=64 * (LINKS_MAX + 1), description="`next` from the previous page")]
 Pass = Annotated[str, Query(alias="pass", max_length=512, description="shows that the patient or a delegate asks")]
 _decode_release = msgspec.msgpack.Decoder(tuple[Bytes32, Bytes64]).decode
@@ -88,7 +94,7 @@ class RecordRoutes:
         linked: bool = False,
         before: RecordsBefore = "",
         limit: Limit = LIST_LENGTH_MAX,
-        overview: Annotated[str, Query(max_length=64, description="counts, summary, or a category")] = "",
+        overview: Annotated[str, Query(max_length=64, description="counts, summary, early, or a category")] = "",
         signed_pass: Pass = "",
         export: bool = False,
     ) -> RecordPage | RecordOverview:
@@ -96,6 +102,8 @@ class RecordRoutes:
 
         ``linked``: also those of other DIDs that the patient told this member of, at most ``limit`` for each DID.
         ``overview``: count all records by category instead, and name only those of a category or of the summary.
+        ``early`` names the summary's safety records that can be read at the same time as the allergies. There are none
+        if a consent counts reads, because the allergies must get those.
         The patient's own request makes hospitals synchronise the chart from their EHRs; in full with ``export``.
         Only a record's newest version names more than 64 ``versions``.
         """
@@ -105,28 +113,50 @@ class RecordRoutes:
         others = [link.other for link in list_patient_links(self._services, did) if link.other] if linked else []
         patients = list(dict.fromkeys([did, *others]))
         question = SyncCoverageQuery(fresh=FRESH_KINDS, is_own=is_for_patient, is_export=is_for_patient and export)
-        files = [await self._services.gaps.find(each, question) for each in (() if before else patients)]
-        gaps, is_seen = [gap for each in files for gap in each.gaps], _seen_by(request, self._services, did)
-        for each in () if before else patients:
-            gaps += await gaps_of_departed_members(self._ledger.state, each, is_seen)
-        found = await _page_of_records(self._services, patients, is_seen, before, RECORDS_MAX if overview else limit)
-        found.incomplete = gaps or UNSET
-        found.ehr_copies = [copy for each in files for copy in each.ehr_copies] or UNSET
-        await add_custodian_fields(self._services, found.records)
         if not is_for_patient:
             # Attack: simultaneous entries in two trails show that both belong to one person. So only one is logged.
             await self._services.listings.log_listing(did, caller_did(request))
+        reader, unlisted = None if is_own else caller_did(request), () if before else patients
+        files, conversions = await self._find_gaps_and_conversions(unlisted, question, did, reader, overview)
+        gaps, select = [gap for each in files for gap in each.gaps], _seen_by(request, self._services, did)
+        for each in unlisted:
+            gaps += await gaps_of_departed_members(self._ledger.state, each, partial(_is_selected, select))
+        found = await _page_of_records(self._services, patients, select, before, RECORDS_MAX if overview else limit)
+        found.incomplete = gaps or UNSET
+        found.ehr_copies = [copy for each in files for copy in each.ehr_copies] or UNSET
+        await add_custodian_fields(self._services, found.records)
         if not overview:
             found.withheld = bool(await caller_if_records_hidden(request, self._services, did)) or UNSET
             return found
-        reader = None if is_own else caller_did(request)
-        shown = await _show_overview(self._services, did, reader, found.records, overview)
+        shown = await _show_overview(self._services, did, reader, found.records, overview, conversions)
         shown.newest = found.records[0].record if found.records else UNSET
         shown.incomplete, shown.ehr_copies = found.incomplete, found.ehr_copies
         asked: authorization.AuthorizationContext | None = request.scope.get("asked")
-        if asked and not is_own and (access := asked.treatment(did)) and access.scope is not None:
-            shown.scope = sorted(access.scope)
+        if asked and not is_own and (access := asked.treatment(did)):
+            shown.scope = UNSET if access.scope is None else sorted(access.scope)
+            if overview == "early" and any(
+                access.is_counted(IdKind.RECORD.parse(each.record)) for each in shown.records
+            ):
+                shown.records = []
         return shown
+
+    async def _find_gaps_and_conversions(
+        self, charts: Sequence[bytes], question: SyncCoverageQuery, patient: bytes, reader: bytes | None, overview: str
+    ) -> tuple[list[ChartCompleteness], ConversionStatus]:
+        """Ask for the gaps of some charts, and for an overview's converted originals, in one round trip."""
+        catalogue, before = self._services.catalogue, PEOPLE.get(self._ledger.state, patient)
+
+        async def find_gaps() -> list[ChartCompleteness]:
+            return [await self._services.gaps.find(each, question) for each in charts]
+
+        if not overview or (overview == "counts" and not reader):
+            return await find_gaps(), ConversionStatus()
+        if not reader:
+            return await find_gaps(), await catalogue.local_conversions(patient)
+        gaps, conversions = await run_both(find_gaps, partial(catalogue.conversions, patient, reader))
+        # Asking for the gaps may have brought new records.
+        is_unchanged = PEOPLE.get(self._ledger.state, patient) == before
+        return gaps, conversions if is_unchanged else await catalogue.conversions(patient, reader)
 
     def _has_pass(self, request: Request, patient: bytes, signed_pass: str) -> bool:
         """Tell whether the patient or a delegate asks on the node's socket, where requests have no signature."""
@@ -142,7 +172,8 @@ class RecordRoutes:
             if (current := await self._services.deposits.current_id(raw)) == raw:
                 raise not_found_error("record", "record.not_found")
             return _redirect_to_new_id(IdKind.RECORD.id(current))
-        if not await record_visibility_filter(request, parse_did_param(shown.patient, "patient"), self._services)(raw):
+        select_visible = record_visibility_filter(request, parse_did_param(shown.patient, "patient"), self._services)
+        if not await select_visible([raw]):
             raise not_yours_error()
         if await is_record_hidden(request, self._services, raw):
             raise withheld_error()
@@ -167,20 +198,28 @@ class RecordRoutes:
         return RecordRelease(record=record, released=True)
 
 
-def _seen_by(request: Request, services: NodeServices, patient: bytes) -> Callable[[bytes], Awaitable[bool]]:
-    """Return a function that tells whether a record is in the caller's list of a patient's records."""
-    is_permitted = record_visibility_filter(request, patient, services)
+def _seen_by(request: Request, services: NodeServices, patient: bytes) -> RecordFilter:
+    """Return a function that selects, among the records of one chart, those in the caller's list for a patient."""
+    select_visible = record_visibility_filter(request, patient, services)
 
-    async def is_seen(record: bytes) -> bool:
-        return await is_permitted(record) and not await is_record_hidden(request, services, record, patient)
+    async def select_seen(records: Sequence[bytes]) -> Sequence[bytes]:
+        visible = await select_visible(records)
+        for chart in {patient, require_record(services.ledger.state, visible[0]).patient} if visible else ():
+            if await caller_if_records_hidden(request, services, chart):
+                return [each for each in visible if not await is_record_hidden(request, services, each, patient)]
+        return visible
 
-    return is_seen
+    return select_seen
+
+
+async def _is_selected(select: RecordFilter, record: bytes) -> bool:
+    return bool(await select([record]))
 
 
 async def _page_of_records(
     services: NodeServices,
     patients: Sequence[bytes],
-    is_seen: Callable[[bytes], Awaitable[bool]],
+    select: RecordFilter,
     before: str,
     limit: int,
 ) -> RecordPage:
@@ -196,25 +235,25 @@ async def _page_of_records(
     for text in before.split(",") if before else ():
         raw = parse_id_param(IdKind.RECORD, text, "before")
         entry = RECORDS.get(state, raw)
-        if entry is None or entry.patient not in patients or not await is_seen(raw):
+        if entry is None or entry.patient not in patients or not await select([raw]):
             raise not_found_error("record", "record.not_found")
         last[entry.patient] = raw
     for patient in patients:
-        person, told = PEOPLE.get(state, patient), 0
+        person, seen = PEOPLE.get(state, patient), list[bytes]()
         newest = person.newest_record if isinstance(person, Patient) else None
-        for record, _ in walk_linked_list(newest, partial(RECORDS.get, state), RECORDS_MAX, last.get(patient)):
-            # Checking many consents takes time, and consensus runs in the same loop.
+        chain = walk_linked_list(newest, partial(RECORDS.get, state), RECORDS_MAX, last.get(patient))
+        while len(seen) <= limit and (some := [record for record, _ in islice(chain, RECORDS_PER_TURN)]):
             await trio.lowlevel.checkpoint()
-            if not await is_seen(record):
-                continue
-            # Attack: "next" reveals to a practitioner that there are more records, which they may not know of.
-            if told == limit:
-                goes_on = True
-                break
+            seen += await select(some)
+        # Attack: "next" reveals to a practitioner that there are more records, which they may not know of.
+        goes_on |= len(seen) > limit
+        for place, record in enumerate(seen[:limit]):
+            if place % RECORDS_PER_TURN == 0:
+                await trio.lowlevel.checkpoint()
             listed = show_record(state, record, is_in_list=True)
             assert listed is not None, "a chain leads to records that exist"
             shown.append(listed)
-            last[patient], told = record, told + 1
+            last[patient] = record
     if len(patients) > 1:
         shown.sort(key=attrgetter("height"), reverse=True)
     return RecordPage(
@@ -235,36 +274,37 @@ _WITH_LASTING = ("medication", "condition", "vital-signs", "imaging", "procedure
 """Custodians are asked about these categories only if the summary cannot read all of their records."""
 _FOR_SAFETY = ("medication", "condition", "document")
 """A summary reads all current medicines, problems and alerts, however many there are. Alerts are documents."""
+_PARTS = {"summary": (*SUMMARY_COUNTS,), "early": (*_FOR_SAFETY, "device", "genetics")}
+"""The categories in the overviews that have several."""
 _UNDATED = 10_000
 
 
 async def _show_overview(
-    services: NodeServices, patient: bytes, reader: bytes | None, records: Sequence[Record], listed: str
+    services: NodeServices,
+    patient: bytes,
+    reader: bytes | None,
+    records: Sequence[Record],
+    listed: str,
+    conversions: ConversionStatus,
 ) -> RecordOverview:
     """Count a patient's current records by category. They are given as in a list, the newest first.
 
-    ``listed`` is a category or ``summary``. These ``records`` are named, with only what a reader needs to open them.
+    ``listed`` is a category or one of ``_PARTS``. Its ``records`` are named, with only what a reader needs of them.
     The ledger knows only their years. For a practitioner, the ``reader``, the custodians sort them by date,
     and tell their relevance.
     """
     kinds = defaultdict[str, list[Record]](list)
-    conversions = await services.catalogue.conversions(patient, reader) if reader else ConversionStatus()
-    if reader is None and listed != "counts":
-        conversions = await services.catalogue.local_conversions(patient)
     originals = {IdKind.RECORD.id(each.record): each for each in conversions.originals}
     withheld = {*map(IdKind.RECORD.id, conversions.withheld)}
     for each in records:
         if each.newest == each.record and each.servable and each.record not in withheld:
             kinds[each.category].append(each)
-    async with trio.open_nursery() as nursery:
-        for kind, same in kinds.items():
-            same.sort(key=lambda each: -_year(each))
-            if reader and kind in _SORTED_TYPES and listed in ("summary", kind) and len(same) > SUMMARY_COUNTS[kind]:
-                nursery.start_soon(_sort_by_date, services, patient, reader, kind, same)
-    named = {kind: same for kind, same in kinds.items() if listed in ("summary", kind)}
-    relevances = await _relevances(services, patient, reader, named) if reader else {}
+    for same in kinds.values():
+        same.sort(key=lambda each: -_year(each))
+    named = {kind: same for kind, same in kinds.items() if kind in _PARTS.get(listed, (listed,))}
+    relevances = await _sort_and_find_relevances(services, patient, reader, named) if reader else {}
     summary = [each for kind in SUMMARY_COUNTS for each in _for_summary(kind, kinds.get(kind, []), relevances)]
-    shown = summary if listed == "summary" else kinds.get(listed, [])
+    shown = [each for each in summary if each.category in named] if listed in _PARTS else kinds.get(listed, [])
     disputes = await _find_disputes(services, shown)
     return RecordOverview(
         kinds=[
@@ -303,6 +343,19 @@ async def _find_disputes(services: NodeServices, records: Sequence[Record]) -> d
     pending = [record for record, entry in entries.items() if entry.refusal is None]
     withdrawn = await services.messages.withdrawn_corrections.find(pending)
     return {IdKind.RECORD.id(each): "open" if each in pending else "declined" for each in entries.keys() - withdrawn}
+
+
+async def _sort_and_find_relevances(
+    services: NodeServices, patient: bytes, reader: bytes, kinds: Mapping[str, list[Record]]
+) -> dict[str, Relevance]:
+    """Have the custodians sort the long categories by date, and return the relevances of the newest records."""
+    long = [kind for kind in _SORTED_TYPES if len(kinds.get(kind, [])) > SUMMARY_COUNTS[kind]]
+    sortings = [partial(_sort_by_date, services, patient, reader, kind, kinds[kind]) for kind in long]
+    find_relevances = partial(_relevances, services, patient, reader, kinds)
+    if any(len(kinds[kind]) > FOUND_MAX for kind in long):  # The order then decides which records to ask about.
+        await run_concurrently(sortings)
+        return await find_relevances()
+    return (await run_both(partial(run_concurrently, sortings), find_relevances))[1]
 
 
 async def _relevances(

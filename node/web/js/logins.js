@@ -5,7 +5,7 @@ import { Trouble } from './errors.js';
 import { proven, required } from './ledger.js';
 import { ask, post } from './node.js';
 
-const TOGETHER_MAX = 64;
+const TOGETHER_MAX = 200; // One disclosure.
 const GROUPS_AT_ONCE = 4; // They share their blocks, and their round trips to the custodian.
 
 /** Read records, and call `each` as `readRecords` does. The node cites an open emergency where no consent applies. */

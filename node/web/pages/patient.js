@@ -72,7 +72,9 @@ function patientLine(names, { patient, let_in: isLetIn, until, last, emergency_u
 
 async function recordsOf(here, patient) {
   const { me, names } = here;
-  const [{ cases }, silent] = await Promise.all([get(me, '/v1/cases', { practitioner: me.did }), names.lookPatients([patient])]);
+  // The name and the overview each wait for other hospitals, so both are requested at once.
+  const listing = RecordFile.of(here, patient, (batch) => splitByChart(me, patient, batch, cases));
+  const [{ cases }, silent] = await Promise.all([get(me, '/v1/cases', { practitioner: me.did }), names.lookPatients([patient]), Promise.allSettled([listing])]);
   const isNamed = names.hasPatient(patient);
   const emergency = cases.find((each) => each.patient === patient && each.permits);
   const warnings = h('div', { id: 'warnings' });
@@ -91,7 +93,7 @@ async function recordsOf(here, patient) {
       : h('a', { class: 'button', id: 'break-glass', href: glass }, words('patient.breakGlass')));
   let file;
   try {
-    file = await RecordFile.of(here, patient, (batch) => splitByChart(me, patient, batch, cases));
+    file = await listing;
   } catch (error) {
     if (error.code !== 'http.not_yours') throw error;
     // Not let in, or a code with a mistake in it.

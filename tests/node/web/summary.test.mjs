@@ -122,6 +122,28 @@ test('allergies are read first and by themselves, no record is read twice, and c
   assert.match(later.place.textContent, /Open the summary.*Apixaban/s);
 });
 
+test('with a login, the medicines do not wait for the allergies, and a failed one is not tried twice', async () => {
+  const rows = ['laboratory', 'medication', 'allergy'].map((category) => ({ record: category, custodian: 'north', category, earlier: [] }));
+  const kinds = rows.map(({ category }) => ({ category, count: 1 }));
+  const me = { kind: 'staff', member: 'north', isByLogin: true };
+  const here = { me, names: new Names(me, []), hospitals: { member: 'north' }, opened: new Map() };
+  const lists = { allergy: [rows[2]], early: [rows[1]], summary: rows };
+  globalThis.fetch = async (address) => new Response(JSON.stringify({ kinds, records: lists[address.match(/overview=(\w+)/)[1]] }));
+  const failed = [];
+  let onMedicine;
+  const medicineTried = new Promise((resolve) => { onMedicine = resolve; });
+  async function readNothing([{ record }]) {
+    if (record === 'allergy') await medicineTried;
+    failed.push(record);
+    onMedicine();
+    return [];
+  }
+
+  await new Chart(new RecordFile(here, 'did:key:pia', readNothing, { kinds })).open();
+
+  assert.deepEqual(failed, ['medication', 'allergy', 'laboratory']);
+});
+
 test('the page names the hospital that did not answer, the one that refused, and what was not opened', async () => {
   const rows = [['north', 'medication'], ['south', 'allergy'], ['east', 'condition']]
     .map(([custodian, category]) => ({ record: `r-${custodian}`, custodian, category, earlier: [] }));

@@ -86,17 +86,19 @@ export class Chart {
     return this.#opening(() => this.#readAllergies());
   }
 
-  /** Read the allergies, and then the other records of the summary. */
+  /** Read the safety sections, and then the other records of the summary. */
   open() {
     const { here, patient } = this.#file;
     openCharts.set(here.opened, (openCharts.get(here.opened) ?? new Set()).add(patient));
     return this.#opening(async () => {
       this.#update({ wasTried: true });
-      await this.#readAllergies();
+      const reading = /** @type {const} */ ([this.#readAllergies(), this.#readEarly()]);
+      await Promise.allSettled(reading); // No record may arrive after an error.
+      const [, early] = await Promise.all(reading);
       /** @type {ListedRecord[]} */
       const records = await this.#file.list('summary');
-      // Allergies that have failed a moment ago must not hold up the medicines.
-      const others = records.filter(({ record, category }) => category !== 'allergy' || !this.#file.failed.has(record));
+      // Records that have failed a moment ago must not hold up the others.
+      const others = records.filter(({ record, category }) => !(category === 'allergy' || early.has(record)) || !this.#file.failed.has(record));
       for (const isUrgent of [true, false]) await this.#read(others.filter(({ category }) => URGENT.includes(category) === isUrgent));
       this.#summary = records;
     });
@@ -111,6 +113,14 @@ export class Chart {
   /** The summary's list waits for the hospitals to sort their records. This one does not. */
   async #readAllergies() {
     if (this.#contents.unopened('allergy')) await this.#read(await this.#file.list('allergy'));
+  }
+
+  /** Read the other safety sections beside the allergies, if the node reads for this person. Return the ids of their records. */
+  async #readEarly() {
+    /** @type {ListedRecord[]} */
+    const records = this.#file.here.me.isByLogin ? await this.#file.list('early') : [];
+    await this.#read(records);
+    return new Set(records.map(({ record }) => record));
   }
 
   /** @param {string[]} categories */
