@@ -284,7 +284,7 @@ class LoadPlan:
     type=click.IntRange(1, 100),
     default=1,
     show_default=True,
-    help="Multiply the 750 records of the cases chart and distant.",
+    help="Multiply the 750 records of the cases that read a chart.",
 )
 @click.option(
     "--history",
@@ -342,8 +342,9 @@ def bench(
 
     The cases go through the gateways, and count the processor time of all nodes and gateways: bulk and posts ingest
     results; read, readers, chart and large read them; history ingests one for a patient with many records, and
-    searches for allergies. The case distant reads a chart with round trips of 80 ms, and plain reads from a server that
-    has only SQLite, as a baseline.
+    searches for allergies. The case distant reads a chart with round trips of 80 ms, unpaged asks for all of it at
+    once, and screen opens its first screen on the staff pages. The case plain reads from a server that has only SQLite,
+    as a baseline.
 
     The case transactions sends grants and access requests to the nodes. With --seconds, --warm-up, --rate or --signers
     and without --case, only this case runs.
@@ -363,7 +364,7 @@ def bench(
         fields["aged_entries"] = aged_entries
         fields["machine"] = {"cpus": machine.cpus, "filesystem": machine.filesystem, "fsync_ms": machine.fsync_ms}
         for name, is_relayed in (("r", False), ("d", True)):
-            some = [each for each in of_records if (each == DISTANT) == is_relayed]
+            some = [each for each in of_records if (each in DISTANT) == is_relayed]
             if some and not fields["divergence"]:
                 with network(place / name, has_gateways=True, is_relayed=is_relayed) as cluster:
                     job = GatewayBenchmark(cluster, history, chart_times)

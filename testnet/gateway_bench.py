@@ -26,6 +26,7 @@ from caretrace.client.http import Json, NodeClient
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Grant, Provision
 from node.formats.fhir.elements import URI_SYSTEM
+from testnet.chart_page import ChartPageClient
 from testnet.cluster import (
     READY_TIMEOUT_S,
     Cluster,
@@ -42,11 +43,11 @@ from testnet.machine import cpu_seconds, memory_mib, process_cpu_seconds, signat
 from testnet.population import enrol, make_signed_envelope, post_and_wait
 from testnet.relay import LinkImpairment, NetworkFaults, set_network_faults
 
-Case = Literal["bulk", "large", "read", "readers", "chart", "posts", "history", "plain", "distant"]
+Case = Literal["bulk", "large", "read", "readers", "chart", "posts", "history", "plain", "distant", "unpaged", "screen"]
 CASES: tuple[Case, ...] = get_args(Case)
 """In the order in which they run."""
-DISTANT: Case = "distant"
-"""This case needs a network with a relay, whose costs would change the others."""
+DISTANT: frozenset[Case] = frozenset({"distant", "unpaged", "screen"})
+"""These cases need a network with a relay, whose costs would change the others."""
 
 PATIENTS = 16
 RESULTS_EACH = 100
@@ -54,6 +55,7 @@ TRANSACTION_ENTRIES = 50
 READS, READERS, READS_OF_MANY = 100, 32, 640
 SENDERS, POSTS = 16, 320
 CHART = {"AllergyIntolerance": 10, "MedicationRequest": 80, "Condition": 60, "Observation": 600}
+PAGE_LENGTH, LONGEST_PAGE = 200, 1000
 LARGE_MB = 200
 ROUND_TRIP_MS = 80
 INDEX_SAVED_S = 4.0
@@ -211,8 +213,14 @@ def _drive(clients: Sequence[FhirClient], count: int, send: Callable[[FhirClient
 class GatewayBenchmark:
     """Runs the cases on a new test network with gateways. Each method of a case returns its metrics."""
 
-    def __init__(self, cluster: Cluster, history: int, chart_times: int = 1) -> None:
-        """``history`` counts the records of the patient with a long chart. ``chart_times`` multiplies ``CHART``."""
+    def __init__(
+        self, cluster: Cluster, history: int, chart_times: int = 1, read_sizes: Callable[[], dict[str, int]] = dict
+    ) -> None:
+        """``history`` counts the records of the patient with a long chart. ``chart_times`` multiplies ``CHART``.
+
+        The metrics of a chart also say by how much each result of ``read_sizes`` has grown.
+        """
+        self._read_sizes = read_sizes
         self._cluster = cluster
         self._history = history
         self._chart_counts = {kind: count * chart_times for kind, count in CHART.items()}
@@ -221,8 +229,8 @@ class GatewayBenchmark:
         self._charts = register_bench_patients(self._cluster, PATIENTS)
 
     def run(self, cases: Sequence[Case], tell: Callable[[str], None]) -> dict[str, Figures]:
-        """Return the metrics of these cases. ``bulk`` runs with all but ``distant``: it ingests their data."""
-        figures, wanted = dict[str, Figures](), {*cases, "bulk"} if {*cases} - {DISTANT} else {*cases}
+        """Return the metrics of these cases. ``bulk`` runs with all but ``DISTANT``: it ingests their data."""
+        figures, wanted = dict[str, Figures](), {*cases, "bulk"} if {*cases} - DISTANT else {*cases}
         for case in (each for each in CASES if each in wanted):
             tell(f"measuring the case {case}")
             figures[case] = getattr(self, case)()
@@ -274,37 +282,62 @@ class GatewayBenchmark:
 
     def chart(self) -> Figures:
         """Search for all records of a patient: first for the allergies, and then for the other types at once."""
-        return self._chart(lambda: None)
+        search = partial(self._search_chart, self._physician(0), is_paged=True)
+        return self._measure_chart(search, round_trip_ms=0)
 
     def distant(self) -> Figures:
         """Run the case ``chart`` with a long round-trip time between all hospitals."""
-        # The relay delays a packet at both of its ends.
-        far = {each.name: LinkImpairment(ROUND_TRIP_MS // 4, 0, 0, 0) for each in self._cluster.places}
-        figures = self._chart(partial(set_network_faults, self._cluster, NetworkFaults(slow=far)))
-        return figures | {"round_trip_ms": ROUND_TRIP_MS}
+        return self._measure_chart(partial(self._search_chart, self._physician(0), is_paged=True))
 
-    def _chart(self, after_filing: Callable[[], object]) -> Figures:
+    def unpaged(self) -> Figures:
+        """Search a distant chart for all types at once, with the longest pages that the gateway gives."""
+        return self._measure_chart(partial(self._search_chart, self._physician(0), is_paged=False))
+
+    def screen(self) -> Figures:
+        """Open a distant chart as the staff pages do, until the summary has its safety sections."""
+        page = ChartPageClient(f"http://{self._reading.gateway}")
+        page.load_first_screen(self._charts[0].did)
+        expected = sum(CHART.values()) - CHART["Observation"]
+
+        def load(chart: BenchPatient) -> Figures:
+            if (shown := page.load_first_screen(chart.did)) < expected:
+                raise _failed(f"the first screen has {shown} of {expected} records")
+            return {"shown": shown}
+
+        return self._measure_chart(load)
+
+    def _measure_chart(self, read: Callable[[BenchPatient], Figures], round_trip_ms: int = ROUND_TRIP_MS) -> Figures:
+        """Ingest a new chart, and measure its first read."""
         (chart,) = register_bench_patients(self._cluster, 1)
         with closing(_laboratory(self._cluster)) as laboratory:
             for kind, count in self._chart_counts.items():
                 self._ingest(laboratory, chart, kind, count)
-        login = self._physician(0)
-        after_filing()
+        if round_trip_ms:
+            # The relay delays a packet at both of its ends.
+            far = {each.name: LinkImpairment(round_trip_ms // 4, 0, 0, 0) for each in self._cluster.places}
+            set_network_faults(self._cluster, NetworkFaults(slow=far))
+        time.sleep(INDEX_SAVED_S)
+        before = self._read_sizes()
+        figures = self._measure(sum(self._chart_counts.values()), partial(read, chart), is_read=True)
+        if round_trip_ms:
+            set_network_faults(self._cluster, NetworkFaults())
+            figures["round_trip_ms"] = round_trip_ms
+        return figures | {name: size - before[name] for name, size in self._read_sizes().items()}
+
+    def _search_chart(self, login: FhirClient, chart: BenchPatient, *, is_paged: bool) -> Figures:
+        length, kinds = PAGE_LENGTH if is_paged else LONGEST_PAGE, [*CHART]
 
         def search(kind: str) -> None:
             with closing(FhirClient(login.base, login.token)) as client:
-                found = client.count(f"/{kind}?_count=200&patient.identifier={chart.did}")
+                found = client.count(f"/{kind}?_count={length}&patient.identifier={chart.did}")
             if found != self._chart_counts[kind]:
                 raise _failed(f"a search found {found} of {self._chart_counts[kind]} resources of the type {kind}")
 
-        def search_all() -> Figures:
-            first, *others = CHART
-            search(first)
-            with ThreadPoolExecutor(len(others)) as pool:
-                list(pool.map(search, others))
-            return {}
-
-        return self._measure(sum(self._chart_counts.values()), search_all, is_read=True)
+        if is_paged:
+            search(kinds.pop(0))
+        with ThreadPoolExecutor(len(kinds)) as pool:
+            list(pool.map(search, kinds))
+        return {}
 
     def history(self) -> Figures:
         """After a restart, ingest a result and search for allergies: in a long chart, and in one a tenth as long."""
@@ -468,6 +501,8 @@ def report_lines(figures: dict[str, Figures]) -> list[tuple[str, str]]:
     others = (
         ("plain", "a read from plain SQLite", "{checks} checks, {cpu_ms} ms of processor time; {per_second} a second"),
         ("distant", "a distant chart", "{seconds} s for {count} records, with round trips of {round_trip_ms} ms"),
+        ("unpaged", "a distant chart, all at once", "{seconds} s for {count} records"),
+        ("screen", "a distant chart's first screen", "{seconds} s for {shown} of {count} records"),
         ("history", "first result, long chart", "{ratio} times the cost at a tenth of its {records} records"),
         ("history", "allergies, long chart", "{search_ratio} times the cost at a tenth of its {records} records"),
         ("large", f"a record of {LARGE_MB} MB", "the gateway grows by {gateway_growth_mib} MiB"),

@@ -45,7 +45,7 @@ def test_a_short_bench_counts_at_all_nodes_and_leaves_nothing(tmp_path_factory: 
 
 def test_a_distant_chart_is_measured_with_all_its_records(tmp_path_factory: pytest.TempPathFactory) -> None:
     place = tmp_path_factory.mktemp("b")
-    cases = ("--protocol", "4", "--case", "chart", "--case", "distant")
+    cases = ("--protocol", "4", "--case", "chart", "--case", "distant", "--case", "screen")
     process = RunningNetwork(place / "net").begin("bench", *cases, "--dir", str(place), "--json")
     out, told = process.communicate(timeout=5 * COMMAND_TIMEOUT_S)
 
@@ -53,7 +53,7 @@ def test_a_distant_chart_is_measured_with_all_its_records(tmp_path_factory: pyte
         pytest.skip("the folder for temporary files lies in memory, where a sync costs nothing")
     assert process.returncode == 0, told
     counts = {case: each["count"] for case, each in json.loads(out)["records"].items()}
-    assert counts == {"bulk": 1600, "chart": 750, "distant": 750}
+    assert counts == {"bulk": 1600, "chart": 750, "distant": 750, "screen": 750}
 
 
 def test_the_main_job_is_measured_through_the_gateways(tmp_path_factory: pytest.TempPathFactory) -> None:
