@@ -1,6 +1,7 @@
 """What happens in a hospital every day. These are the most frequent events, and none of them needs the desk."""
 
 from collections.abc import Callable
+from dataclasses import replace
 
 from tests.simulation.years.stories.ehr import NUMBER_SYSTEMS, resource_of
 from tests.simulation.years.stories.model import WARDS, Fact, Person, with_corrected_day
@@ -26,21 +27,21 @@ def _is_in_bed(s: Scene) -> bool:
     return s.at in person.treated_at - person.objections and not person.undecided & {s.at, WARDS[s.at]}
 
 
-@event(when=lambda s: s.at not in s.person.treated_at, weight=20)
+@event(when=lambda s: s.at not in s.person.treated_at, weight=20, alive=True)
 async def admit(s: Scene) -> None:
     """{s.person} is admitted at {s.at}"""
     await _open_visit(s, s.person)
     s.person.begin_stay(s.at)
 
 
-@event(when=lambda s: s.at in s.person.treated_at, weight=8)
+@event(when=lambda s: s.at in s.person.treated_at, weight=8, alive=True)
 async def discharge(s: Scene) -> None:
     """{s.person} is discharged at {s.at}"""
     await _report(s, "A03", s.ehr.pid(s.person), s.person.stays[s.at])
     s.person.treated_at.remove(s.at)
 
 
-@event(when=lambda s: s.at not in s.person.treated_at, weight=8)
+@event(when=lambda s: s.at not in s.person.treated_at, weight=8, alive=True)
 async def identify_trauma_patient(s: Scene) -> None:
     """An unidentified patient gets one {s.kind} at {s.at}, and turns out to be {s.person}"""
     number = s.world.new_number()
@@ -53,9 +54,36 @@ async def identify_trauma_patient(s: Scene) -> None:
     await _open_visit(s, unknown)
     await s.town.let_pass(minutes=1, working_s=1)
     s.ehr.merge(s.ehr.patient_of(unknown), s.person)
-    if s.maybe("the EHR moves the entry"):
+    fact.is_only_in_duplicate = not s.maybe("the EHR moves the entry")
+    if not fact.is_only_in_duplicate:
         s.ehr.write_fact(fact)
     await _report(s, "A40", s.ehr.pid(s.person), f"MRG|{number}")
+    s.person.begin_stay(s.at)
+
+
+@event(when=lambda s: {*s.person.numbers} - s.person.treated_at == {s.at} != {*s.person.numbers}, weight=16, alive=True)
+async def transfer(s: Scene) -> None:
+    """{s.person} is transferred to {s.at}"""
+    (sender,) = {*s.person.numbers} - {s.at}
+    steps = [(discharge, replace(s, at=sender)), (admit, s)]
+    for happen, scene in reversed(steps) if s.maybe("the discharge is reported late") else steps:
+        await happen(scene)
+
+
+@event(when=_is_in_bed, weight=3, alive=True)
+async def die(s: Scene) -> None:
+    """{s.person} dies at {s.at}, whose physicians still read the late reports"""
+    s.person.died_at = s.at
+    s.ehr.write_person(s.person)
+    await _report(s, "A03", s.ehr.pid(s.person), s.person.stays[s.at])
+
+
+@event(when=lambda s: s.person.died_at == s.at and _is_in_bed(s), weight=24)
+async def cancel_death(s: Scene) -> None:
+    """The death of {s.person} was entered by mistake, and the stay at {s.at} goes on"""
+    s.person.died_at = ""
+    s.ehr.write_person(s.person)
+    await _report(s, "A13", s.ehr.pid(s.person), s.person.stays[s.at])
     s.person.begin_stay(s.at)
 
 
@@ -65,7 +93,14 @@ async def _update_everywhere(s: Scene) -> None:
         await _report(s, "A08", s.town.ehrs[at].pid(s.person), at=at)
 
 
-@event(weight=6)
+@event(weight=8, alive=True)
+async def change_phone(s: Scene) -> None:
+    """{s.person} gets a new telephone number"""
+    s.person.phones.append(f"555-0{s.world.new_number()}")
+    await _update_everywhere(s)
+
+
+@event(weight=6, alive=True)
 async def change_name(s: Scene) -> None:
     """{s.person} takes another family name"""
     s.person.family = s.chance.choice([each for each in ("Okafor", "Brandt", "Silva") if each != s.person.family])
@@ -91,6 +126,31 @@ async def post_result(s: Scene) -> None:
     with s.importing("Observation") as fact:
         subject = {"identifier": {"system": NUMBER_SYSTEMS[s.at], "value": s.number}}
         await s.town.post(s.at, resource_of(fact, "") | {"subject": subject})
+
+
+def _has_feed(s: Scene) -> bool:
+    return s.at == s.world.feed_at and _is_in_bed(s) and not s.person.has_left(s.at)
+
+
+async def _send_result(s: Scene, fact: Fact) -> None:
+    if not await s.ehr.send_message(s.ehr.result_message(fact)):
+        raise RefusedError("ORU is not accepted")
+
+
+@event(when=_has_feed, weight=40)
+async def send_result(s: Scene) -> None:
+    """The laboratory of {s.at} sends a result of {s.person} by MLLP"""
+    with s.importing("Observation") as fact:
+        fact.is_converted = fact.is_from_feed = True
+        await _send_result(s, fact)
+
+
+@event(when=lambda s: _has_feed(s) and s.result, weight=20)
+async def correct_result(s: Scene) -> None:
+    """The laboratory of {s.at} corrects {s.person}'s {s.result}"""
+    s.result.change(s.now_s, marker=s.world.new_marker())
+    s.remarks.append(f"to {s.result.now.marker}")
+    await _send_result(s, s.result)
 
 
 async def _import_original(s: Scene, kind: str, write: Callable[[Fact], str]) -> None:

@@ -37,6 +37,10 @@ def _serial_and_day(fact: Fact, day_format: str) -> tuple[int, str]:
     return serial, time.strftime(day_format, time.gmtime(1_700_000_000 + serial * 86_400))
 
 
+def _hl7_now() -> str:
+    return time.strftime("%Y%m%d%H%M%S+0000", time.gmtime(time.time()))
+
+
 def resource_of(fact: Fact, patient_id: str) -> Json:
     marker, (number, day) = fact.now.marker, _serial_and_day(fact, "%Y-%m-%d")
     more: Json = {}
@@ -79,10 +83,13 @@ class Ehr:
         if person.born and not number:
             identifiers.append({"system": NATIONAL_SYSTEM, "value": f"N{crc32(person.nickname.encode())}"})
         found = patient(own_id or person.nickname, "", person.family, person.given, person.born)
+        found["telecom"] = [{"system": "phone", "value": each} for each in person.phones[-1:]]
+        found["deceasedBoolean"] = person.died_at == self._hospital
         return {name: each for name, each in found.items() if each} | {"identifier": identifiers, "gender": "female"}
 
     def write_person(self, person: Person) -> None:
-        self.server.put(self.server.resources.get(f"Patient/{person.nickname}", {}) | self.patient_of(person))
+        before = self.server.resources.get(f"Patient/{person.nickname}", {})
+        self.server.put(before | {"deceasedBoolean": False} | self.patient_of(person))
 
     def merge(self, duplicate: Json, person: Person) -> None:
         links = self.server.resources[f"Patient/{person.nickname}"].get("link", [])
@@ -103,16 +110,19 @@ class Ehr:
             f"{each['value']}^^^&{each['system'].removeprefix('urn:oid:')}&ISO^{kind}"
             for each, kind in zip(self.patient_of(person)["identifier"], ("MR", "NI"), strict=False)
         )
-        return f"PID|1||{identifiers}||{person.family}^{person.given}||{person.born.replace('-', '')}|F"
+        fields = {1: "1", 3: identifiers, 5: f"{person.family}^{person.given}", 7: person.born.replace("-", ""), 8: "F"}
+        fields |= {13: "".join(person.phones[-1:]), 30: "Y" if person.died_at == self._hospital else "N"}
+        return "|".join(["PID", *(fields.get(place, "") for place in range(1, 31))])
 
     def result_message(self, fact: Fact) -> str:
         serial, day = _serial_and_day(fact, "%Y%m%d")
+        status = "C" if len(fact.versions) > 1 else "F"
         return "\r".join(
             [
-                f"MSH|^~\\&|LAB|{self._hospital}|CareTrace|{self._hospital}|{day}||ORU^R01|r{serial}|P|2.5",
+                self._header("LAB", "ORU^R01"),
                 self.pid(fact.now.owner),
-                f"OBR|1||o{serial}|4548-4^HbA1c^LN|||{day}{'|' * 18}F",
-                f"OBX|1|NM|4548-4^HbA1c^LN||{fact.now.marker}|%|||||F",
+                f"OBR|1||o{serial}|4548-4^HbA1c^LN|||{day}{'|' * 18}{status}",
+                f"OBX|1|NM|4548-4^HbA1c^LN||{fact.now.marker}|%|||||{status}",
             ]
         )
 
@@ -122,13 +132,17 @@ class Ehr:
         born = person.born.replace("-", "")
         return CCDA.format(serial=serial, day=day, person=person, born=born, marker=fact.now.marker, **ids)
 
+    def _header(self, sender: str, kind: str) -> str:
+        at = self._hospital
+        return f"MSH|^~\\&|{sender}|{at}|CareTrace|{at}|{_hl7_now()}||{kind}|{next(self._ids)}|P|2.5"
+
     async def send(self, event: str, *segments: str) -> bool:
-        sent = time.strftime("%Y%m%d%H%M%S+0000", time.gmtime(time.time()))
-        header = (
-            f"MSH|^~\\&|EHR|{self._hospital}|CareTrace|{self._hospital}|{sent}||ADT^{event}|{next(self._ids)}|P|2.5"
-        )
-        self.messages.append("\r".join([header, f"EVN|{event}|{sent}", *segments, ""]))
-        return await self.deliver(self.messages[-1])
+        header = self._header("EHR", f"ADT^{event}")
+        return await self.send_message("\r".join([header, f"EVN|{event}|{_hl7_now()}", *segments, ""]))
+
+    async def send_message(self, message: str) -> bool:
+        self.messages.append(message)
+        return await self.deliver(message)
 
     def _misbehave(self, target: str) -> Response | None:
         kind, _, query = target.partition("?")

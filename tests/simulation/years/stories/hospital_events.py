@@ -15,7 +15,9 @@ async def _file(s: Scene) -> str:
     if did := await file_at(s.town, s.person, s.at):
         return did
     await s.desk(f"patient name {name_options(s.person, s.at)}")
-    return (await s.desk(f"patient register --without-key {s.number}"))["patient"]
+    registered = await s.desk(f"patient register --without-key {s.number}")
+    s.person.registered_at_desk[s.at] = name_options(s.person, s.at)
+    return registered["patient"]
 
 
 @event(when=lambda s: s.at in s.person.reviews, weight=16)
@@ -25,7 +27,7 @@ async def work_off_tasks(s: Scene) -> None:
     s.concerns_the_hospital()
 
 
-@event(when=lambda s: not s.person.is_in_emergency, weight=4)
+@event(when=lambda s: not s.person.is_in_emergency, weight=4, alive=True)
 async def bring_to_emergency_ward(s: Scene) -> None:
     """{s.person} collapses, and is brought to east"""
     s.person.is_in_emergency = True
@@ -37,7 +39,7 @@ async def declare_treatment(s: Scene) -> None:
     """East searches for {s.person} everywhere, and declares a treatment"""
     files, silent = await find_everywhere(s.town, s.person)
     declared = [
-        await s.town.run(f"treatment declare --patient {each} --reason outpatient --until 14d", "east")
+        await s.town.run(f"treatment declare --patient {each} --reason outpatient --until 89d", "east")
         for each in files
     ]
     s.person.treated_at.add("east")
@@ -46,6 +48,20 @@ async def declare_treatment(s: Scene) -> None:
     if silent or any(exit_code for exit_code, _ in declared):
         s.remarks.append("with a warning")
         s.person.undecided.add(Asker.PHYSICIAN)
+
+
+@event(when=lambda s: s.key, weight=4)
+async def search_for_consent(s: Scene) -> None:
+    """East searches for {s.person}, to ask for a consent"""
+    person, way = s.person, "a search for a consent"
+    search = {"name": f"{person.given} {person.family}", "birth_date": person.born, "for_consent": True}
+    response = await s.town.request("east", "eli", "/v1/patient-names/find", search)
+    found = {each["patient"] for each in response["patients"]}
+    s.judge.require(found <= {each.did for each in person.keys.values()}, 1, way, f"{way} finds another's chart")
+    if person.home in person.objections or any(not (each.label or each.record) for each in person.exclusions):
+        s.judge.require(s.key.did not in found, 2, way, f"{way} finds {person}, who has said no")
+    elif person.home not in person.undecided:
+        s.judge.require(s.key.did in found, 6, way, f"{way} does not find {person}")
 
 
 @event(weight=3)
@@ -58,7 +74,9 @@ async def import_record(s: Scene) -> None:
         await s.desk(f"record import {s.town.file_with(json.dumps(bundle))} --patient {did}")
 
 
-@event(when=lambda s: s.record and not s.record.is_converted and s.at == s.person.home, weight=3)
+@event(
+    when=lambda s: s.record and not (s.record.is_converted or s.record.was_restored) and s.at == s.person.home, weight=3
+)
 async def copy_record(s: Scene) -> None:
     """{s.person} lets east keep a copy of {s.record}, and east takes it"""
     await s.choose(f"consent grant --patient {s.key.did} --to east --action share --purpose TREAT")
@@ -66,7 +84,7 @@ async def copy_record(s: Scene) -> None:
     await s.town.do(f"record hold {s.record.record}", "east")
 
 
-@event(when=lambda s: s.person.is_child and not s.key and s.at not in s.person.objections, weight=10)
+@event(when=lambda s: s.person.is_child and not s.key and s.at not in s.person.objections, weight=10, alive=True)
 async def appoint_guardian(s: Scene) -> None:
     """The desk of {s.at} appoints {s.person}'s mother as guardian"""
     did, mother = await _file(s), await relative_named(s, f"mia-{s.at}", s.at)
@@ -111,7 +129,7 @@ async def correct_number(s: Scene) -> None:
     await s.ehr.send("A47", s.ehr.pid(s.person), f"MRG|{old}")
 
 
-@event(when=lambda s: not s.key and not s.person.is_child and not s.person.impostor, weight=4)
+@event(when=lambda s: not s.key and not s.person.is_child and not s.person.impostor, weight=4, alive=True)
 async def correct_wrong_claim(s: Scene) -> None:
     """An impostor claims {s.person}'s file at {s.at} and reads it. The desk moves the number to her new key"""
     person, did, impostor = s.person, await _file(s), await s.town.new_key("impostor")
@@ -128,6 +146,8 @@ async def correct_wrong_claim(s: Scene) -> None:
     if exit_code:
         s.remarks.append("the command names records that it cannot move")
         person.undecided.add(s.at)
+    for fact in s.world.facts_of(person):
+        fact.record = "" if fact.hospital == s.at else fact.record
     s.judge.note_misfiled(person, s.at, s.now_s)
     s.person.take_key(s.at, Key(s.town.dids[own], own, s.at))
     person.asked_by.add(Asker.IMPOSTOR)

@@ -7,7 +7,7 @@ from itertools import product
 from typing import NamedTuple
 
 from tests.simulation.years.stories.model import KINDS, Asker, Fact, Person, Version, World
-from tests.simulation.years.stories.obstacles import obstacles_behind_gap, obstacles_to_fact
+from tests.simulation.years.stories.obstacles import obstacles_behind_gap, obstacles_to_chart, obstacles_to_fact
 
 LAWS = {
     1: "the right person",
@@ -55,6 +55,13 @@ class Look(NamedTuple):
     record: str
 
 
+class Banner(NamedTuple):
+    """What heads the charts that a clinician has opened."""
+
+    phones: set[str]
+    died_at: set[str]
+
+
 @dataclass
 class Answer:
     """What somebody got about a person through one way out, having asked for ``kinds`` of facts of ``hospitals``."""
@@ -78,6 +85,8 @@ class Answer:
     """It says that records may be hidden from a guardian. That explains only the lack of labelled facts."""
     unproved: str = ""
     """Why that list, or the export that has it, does not verify."""
+
+    banner: Banner | None = None
 
     def has_gap_for(self, fact: Fact) -> bool:
         return any(each.hospital in ("", fact.hospital) and fact.kind in (each.kinds or KINDS) for each in self.gaps)
@@ -134,6 +143,8 @@ class Judge:
                 self._check_expected(answer, fact)
         if answer.looks is not None:
             self._check_looks(answer)
+        if answer.banner:
+            self._check_banner(answer, answer.banner)
         self.note_looks(answer)
 
     def check_service(self, answer: Answer) -> None:
@@ -213,6 +224,18 @@ class Judge:
             is_explained = (fact.hospital, fact.kind) in answer.unread or answer.shows_one_of(answer.may_show(fact))
             lacks = f"{answer.asker.value} does not get {person}'s {fact} of {fact.hospital} through {answer.way}"
             self.require(is_explained, 4, answer.way, f"{lacks}, and is not told")
+
+    def _check_banner(self, answer: Answer, banner: Banner) -> None:
+        person, asker, way = answer.about, answer.asker, answer.way
+        got = f"{asker.value} sees {banner} for {person}"
+        self.require(banner.phones <= {*person.phones}, 1, way, f"{got}: another person's number")
+        if not person.has_ground(asker) and asker not in person.undecided:
+            self.require(not any(banner), 2, way, f"{got}, although nothing permits that")
+        readable = {each.hospital for each in self._world.facts_of(person) if person.is_open(asker, each)}
+        for at in readable.intersection(answer.hospitals):
+            if not any(obstacles_to_chart(self._world, person, at, "")):
+                self.require(banner.phones >= {*person.phones[-1:]}, 6, way, f"{got}, without the current number")
+                self.require((at in banner.died_at) == (at == person.died_at), 4, way, f"{got}, unlike the EHR of {at}")
 
     def _check_looks(self, answer: Answer) -> None:
         person = answer.about

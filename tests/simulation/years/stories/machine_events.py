@@ -13,12 +13,6 @@ from tests.simulation.years.stories.ways_out import file_at
 DAMAGED_FILES = ("vault/store/store.db", "vault/store/store.db", "datakeys/caretrace.keys", "tombstones.db")
 
 
-async def _let_hours_pass(s: Scene, hours: int) -> None:
-    await s.town.network.skip(hours / 24)
-    for person in s.world.people:
-        person.is_in_emergency = False
-
-
 async def _ask_while_broken(s: Scene) -> None:
     s.world.broken_nodes.add(s.at)
     await s.everybody_asks(RARE_MOMENT)
@@ -28,7 +22,7 @@ async def _ask_while_broken(s: Scene) -> None:
 @event()
 async def pass_hours(s: Scene) -> None:
     """Five hours pass, and all emergencies end"""
-    await _let_hours_pass(s, 5)
+    await s.let_hours_pass(5)
     s.town.calendar.clock.jump(CHECK_S)
     await s.town.let_pass(minutes=0, working_s=2)
     s.world.ehr_faults = {(at, kind) for at, ehr in s.town.ehrs.items() for kind in ehr.withheld | ehr.failing}
@@ -58,7 +52,7 @@ async def upgrade(s: Scene) -> None:
     """The members vote for the newest protocol version, and five hours pass"""
     network, west = s.town.network, s.town.sites["west"]
     await network.decide(Upgrade(NEWEST, (network.now_s // 60 + 60) * 60_000).proposed_by(west.name), west)
-    await _let_hours_pass(s, 5)
+    await s.let_hours_pass(5)
     assert version_in_force(network.state) == NEWEST
     s.concerned = s.world.people
 
@@ -66,7 +60,7 @@ async def upgrade(s: Scene) -> None:
 @event()
 async def damage_file(s: Scene) -> None:
     """One bit changes at {s.at} while its node is stopped, and everybody asks"""
-    site, files, name = s.town.sites[s.at], await _files_here(s), s.chance.choice(DAMAGED_FILES)
+    site, name = s.town.sites[s.at], s.chance.choice(DAMAGED_FILES)
     name = name if (site.home.path / name).exists() else DAMAGED_FILES[0]
     await site.stop()
     content = bytearray((path := site.home.path / name).read_bytes())
@@ -81,7 +75,7 @@ async def damage_file(s: Scene) -> None:
     await _ask_while_broken(s)
     if not await s.is_healthy():
         s.remarks.append("health is bad, so the last backup is restored")
-        await _restore(s, files)
+        await _restore(s)
 
 
 @event()
@@ -94,70 +88,62 @@ async def back_up(s: Scene) -> None:
 @event(weight=2)
 async def restore(s: Scene) -> None:
     """The disk of {s.at} dies, and its last backup is restored"""
-    await _restore(s, await _files_here(s))
+    await _restore(s)
 
 
 @event()
 async def roll_back(s: Scene) -> None:
     """The machine of {s.at} is rolled back to the time of its last backup"""
-    files = await _files_here(s)
     await s.town.roll_back(s.at)
-    await _start_from_the_past(s, files)
+    await _start_from_the_past(s)
 
 
 async def _files_here(s: Scene) -> dict[Person, str]:
     return {each: await file_at(s.town, each, s.at) for each in s.world.people if s.at in each.numbers}
 
 
-async def _restore(s: Scene, files: dict[Person, str]) -> None:
+async def _restore(s: Scene) -> None:
     s.judge.require(await s.town.restore(s.at), 5, "restore", f"the last backup of {s.at} does not restore")
-    await _start_from_the_past(s, files)
+    await _start_from_the_past(s)
 
 
-async def _start_from_the_past(s: Scene, files: dict[Person, str]) -> None:
+async def _start_from_the_past(s: Scene) -> None:
     """Start a node with the home of its last backup, give it its vote and its numbers back, and make a new backup."""
     network, site = s.town.network, s.town.sites[s.at]
     for fact in s.world.facts:
         is_newer = fact.hospital == s.at and fact.now.since_s > s.world.backed_up_s[s.at]
-        fact.is_lost |= is_newer and fact.is_imported and not fact.is_erased
+        fact.is_lost |= is_newer and fact.is_imported and not (fact.is_erased or fact.is_from_feed)
         fact.was_restored |= fact.hospital == s.at
     s.judge.lose_log(s.at, s.world.backed_up_s[s.at])
     site.start()
     await network.settle()
     if site.home.retired_key_files:
         s.remarks.append("a day passes, because keys can be replaced only once a day")
-        await _let_hours_pass(s, 24)
+        await s.let_hours_pass(24)
     keys = site.new_keys()
     new = ReplaceKeys(*(keys.public[kind] for kind in ("node", "service", "encryption")))
     assert (await network.send(s.town.sites["west"], new, site.officers, site.name)).code == "ok"
     await site.restart(keys)
     await network.until(f"{site.name} votes again", site.votes)
     await s.town.let_pass(minutes=1, working_s=3)
-    await _enter_numbers_again(s, files)
-    for person in files:
+    await _enter_numbers_again(s)
+    s.concerns_the_hospital()
+    for person in s.concerned:
         person.reviews.add(s.at)
     await s.work_off_tasks()
     await s.back_up()
-    s.concerns_the_hospital()
 
 
-async def _enter_numbers_again(s: Scene, files: dict[Person, str]) -> None:
+async def _enter_numbers_again(s: Scene) -> None:
     """Repeat what the desk and the integration engine have told the node since its backup."""
     for person, found in (await _files_here(s)).items():
+        if s.at in person.registered_at_desk.keys() - person.keys and not found:
+            await s.town.run(f"patient name {person.registered_at_desk[s.at]}", s.at)
         if (key := person.keys.get(s.at)) and found != key.did:
             s.remarks.append(f"the desk enters {person}'s number again")
             number = f"'{NUMBER_SYSTEMS[s.at]}|{person.numbers[s.at]}'"
             if (found or await named_file(s, person)) not in ("", key.did):
                 await s.town.run(f"patient move-number {number} --to {key.did} --reason restored --all", s.at)
             await s.town.run(f"patient name {name_options(person, s.at)} --patient {key.did}", s.at)
-    for message in (messages := s.ehr.messages[s.ehr.backed_up :]):
+    for message in s.ehr.messages[s.ehr.backed_up :]:
         await s.ehr.deliver(message)
-    for person, found in (await _files_here(s)).items():
-        person.lost_mrns |= {s.at} if files[person] and not found else set()
-        has_new_number = any("ADT^A47" in each and f"||{person.numbers[s.at]}^" in each for each in messages)
-        if s.at not in person.keys and files[person] not in ("", found) and has_new_number:
-            s.remarks.append(f"nobody knows {person}'s file any more")
-            person.lose_file(s.at)
-            s.judge.drop_looks(person, s.at)
-            for fact in s.world.facts_of(person):
-                fact.is_in_lost_file |= fact.hospital == s.at and fact.is_imported

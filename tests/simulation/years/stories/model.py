@@ -47,11 +47,13 @@ class Fact:
     is_imported: bool = False
     is_converted: bool = False
     """It came in an HL7 v2 message or a C-CDA document, which is a record too."""
+    is_from_feed: bool = False
+    """It came by MLLP, so the integration engine can send it again."""
     is_in_duplicate: bool = False
     """It was copied into the chart of an unidentified patient, which stays a chart of its own after the merge."""
+    is_only_in_duplicate: bool = False
     is_erased: bool = False
     is_lost: bool = False
-    is_in_lost_file: bool = False
     was_restored: bool = False
     """Its hospital has gone back to a backup, which may lack a record of it."""
     unseen_moves: list["Person"] = field(default_factory=list)
@@ -120,8 +122,12 @@ class Person:
     """The PV1 segment of the last admission."""
     reviews: set[str] = field(default_factory=set)
     """The hospitals whose desk has a reason to check who this is."""
-    lost_mrns: set[str] = field(default_factory=set)
-    """The hospitals that no longer know which chart without a key has the MRN, until the person comes again."""
+    registered_at_desk: dict[str, str] = field(default_factory=dict)
+    """What the desk has typed for a chart without a key."""
+    phones: list[str] = field(default_factory=list)
+    """The last one is current."""
+    died_at: str = ""
+    has_recovered_key: bool = False
     impostor: Key | None = None
 
     known_at: set[str] = field(default_factory=set)
@@ -144,7 +150,6 @@ class Person:
 
     def take_key(self, hospital: str, key: Key) -> None:
         self.keys[hospital] = key
-        self.lost_mrns.discard(hospital)
         self.asked_by.add(Asker.PATIENT)
 
     def has_left(self, hospital: str) -> bool:
@@ -154,7 +159,6 @@ class Person:
     def begin_stay(self, hospital: str) -> None:
         """Note an admission, at which the hospital asks its partner for the person."""
         self.treated_at.add(hospital)
-        self.lost_mrns.discard(hospital)
         self.asked_by.add(WARDS[hospital])
         self.undecided.discard(WARDS[hospital])
         self.note_search({*self.numbers})
@@ -174,7 +178,7 @@ class Person:
             return "the hospital hides it from guardians"
         if asker is Asker.PATIENT:
             return ""
-        if not self._has_ground(asker) and asker not in self.undecided:
+        if not self.has_ground(asker) and asker not in self.undecided:
             return "nothing permits that"
         if fact.hospital in self.objections:
             return f"{self} has objected at {fact.hospital}"
@@ -188,7 +192,7 @@ class Person:
         is_excluded = any(each.covers(asker, fact, fact.now) for each in self.exclusions)
         is_above_exclusions = asker is Asker.RESCUER or (asker is Asker.PATIENT and not self.is_child)
         is_unclear = self.undecided & {asker, fact.hospital} or (is_excluded and not is_above_exclusions)
-        return not (is_unclear or fact.is_in_lost_file) and not self.why_closed(asker, fact, fact.now)
+        return not is_unclear and not self.why_closed(asker, fact, fact.now)
 
     # The exceptions to the laws. docs/security.md lists them.
 
@@ -204,16 +208,11 @@ class Person:
         """Law 3: only its own hospital lists a merged chart's reads: to no guardian, and not while it is in doubt."""
         return not (self.is_child or self.has_left(hospital) or hospital in self.reviews)
 
-    def lose_file(self, hospital: str) -> None:
-        """Laws 2 to 4: a file without a key is lost if it and its new number are both newer than the backup."""
-        self.known_at.discard(hospital)
-        self.doubt_treatments()
-
     def doubt_treatments(self) -> None:
         """Note that the treatments were declared for a file that the person no longer has."""
         self.undecided |= {WARDS[each] for each in self.treated_at}
 
-    def _has_ground(self, asker: Asker) -> bool:
+    def has_ground(self, asker: Asker) -> bool:
         return {
             Asker.RELATIVE: self.has_relative,
             Asker.PHYSICIAN: bool(self.consent) or "east" in self.treated_at,
@@ -244,7 +243,9 @@ BIRTH_DATES = sorted({day for cast in _casts() for each in cast for day in (each
 class World:
     """The people of one story, and all facts about them."""
 
-    def __init__(self, chance: Random) -> None:
+    def __init__(self, chance: Random, feed_at: str = "") -> None:
+        """The hospital ``feed_at`` gets its results by MLLP, and not from its EHR."""
+        self.feed_at = feed_at
         self.people = chance.choice(_casts())
         self.facts: list[Fact] = []
         self.backed_up_s: dict[str, float] = {}
@@ -252,6 +253,9 @@ class World:
         self.ehr_faults: set[tuple[str, str]] = set()
         """The hospital and the kind for which an EHR does not answer properly."""
         self._numbers = count(1)
+
+    def kinds_in_ehr(self, hospital: str) -> list[str]:
+        return [each for each in KINDS if (hospital, each) != (self.feed_at, "Observation")]
 
     def new_number(self) -> str:
         return str(500 + next(self._numbers))

@@ -10,14 +10,12 @@ OTHER_CHART_CAUSES = ("linked", "not_permitted")
 
 def obstacles_to_chart(world: World, person: Person, hospital: str, kind: str) -> Iterator[str]:
     """Yield what keeps a hospital from giving all of a person's facts of one kind."""
-    if world.broken_nodes & {hospital, *person.numbers}:
-        yield "a node that has the person's records or choices is down or damaged"
-    if person.frozen_at:
-        yield "a chart is frozen"
+    if hospital in world.broken_nodes:
+        yield "the node is down or damaged"
+    if hospital == person.frozen_at:
+        yield "the chart is frozen"
     if (hospital, kind) in world.ehr_faults:
         yield "the EHR fails, or the node has not asked it again since"
-    if hospital in person.lost_mrns:
-        yield "the chart is newer than the backup that was restored"
     if hospital in person.reviews:
         yield "the desk has to check who this is"
     if kind and person.has_left(hospital):
@@ -28,10 +26,12 @@ def obstacles_to_fact(world: World, fact: Fact, asker: Asker) -> Iterator[str]:
     """Yield what keeps a hospital from giving a fact to somebody who has a right to it."""
     person = fact.now.owner
     yield from obstacles_to_chart(world, person, fact.hospital, "" if fact.is_imported else fact.kind)
-    if fact.is_in_duplicate and asker is not Asker.CLINIC:
-        yield "it is in a second chart, and the request or the permission names only the first"
-    if asker is Asker.RELATIVE and not (fact.record or fact.is_imported):
-        yield "nobody has read it yet, and a request at another hospital's node starts no copying"
+    if asker is Asker.CLINIC:
+        yield from obstacles_to_chart(world, person, "south", "")
+    if world.broken_nodes & {*person.numbers} and (fact.now.labels or person.exclusions):
+        yield "a node that may know of the person's exclusions is down or damaged"
+    if fact.is_only_in_duplicate and asker not in (Asker.WARD, Asker.CLINIC, Asker.RESCUER):
+        yield "it is in a second chart, and the permission names only the first"
     if fact.is_lost:
         yield "it is newer than the backup that was restored"
     if asker is not Asker.PATIENT and any(each.record and each.record.was_restored for each in person.exclusions):
@@ -47,6 +47,8 @@ def obstacles_behind_gap(
 ) -> Iterator[str]:
     """Yield what justifies a warning about a hospital's facts of one kind."""
     yield from obstacles_to_chart(world, person, hospital, kind)
+    if world.broken_nodes and cause in ("matching", "identity"):
+        yield "another hospital cannot compare its patients"
     if cause in OTHER_CHART_CAUSES and len(person.numbers) > 1:
         yield "the person has charts at two hospitals"
     if person.undecided & {asker, hospital} or hospital in person.objections:

@@ -2,13 +2,17 @@
 
 from collections.abc import Collection
 from dataclasses import replace
+from functools import partial
 
 from node.ledger.contracts.protocol import version_in_force
+from tests.simulation.years.stories import scene
 from tests.simulation.years.stories.model import Asker, Exclusion, Key, Person
-from tests.simulation.years.stories.scene import Scene, event
+from tests.simulation.years.stories.scene import Scene
 from tests.simulation.years.stories.ways_out import file_at
 
 CHECKED = "--seen photo-id --checked-by 'Carla Roth' --yes"
+
+event = partial(scene.event, alive=True)
 
 
 def is_adult_with_key(s: Scene) -> bool:
@@ -60,6 +64,25 @@ async def link_second_file(s: Scene) -> None:
         await s.town.network.settle()
         await s.town.do(f"patient link --as {own.signer} --with {other.signer}", own.node, own.signer)
     s.person.known_at |= {*s.person.keys}
+
+
+def _may_recover(s: Scene) -> bool:
+    """One recovery takes a week. With more of them, the time to review an emergency would run out."""
+    is_first = not any(each.has_recovered_key for each in s.world.people)
+    return is_first and is_adult_with_key(s) and s.key.node == s.at and version_in_force(s.town.network.state) >= 6
+
+
+@event(when=_may_recover, weight=4)
+async def recover_at_desk(s: Scene) -> None:
+    """{s.person} loses the key, and gets a new one from the desk of {s.at} and a friend after a week"""
+    lost, new, friend = s.key, await s.town.new_key(s.person.nickname), await relative_named(s, "friend")
+    await s.choose(f"patient recover set --desk {s.town.sites[s.at].name} --party {friend}")
+    await s.desk(f"patient recover desk {lost.did} --new-key {new} {CHECKED}")
+    await s.desk(f"patient recover confirm {lost.did} --new-key {new} --as {friend}")
+    await s.let_hours_pass(7 * 24 + 1)
+    await s.desk(f"patient recover finish {lost.did} --as {new}")
+    s.person.take_key(s.at, replace(lost, signer=new))
+    s.person.has_recovered_key = True
 
 
 @event(when=lambda s: s.key and not s.person.consent, weight=5)

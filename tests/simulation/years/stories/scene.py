@@ -12,7 +12,7 @@ from typing import NamedTuple
 from caretrace.client.http import Json
 from tests.simulation.years.stories.ehr import Ehr
 from tests.simulation.years.stories.laws import Answer, Judge
-from tests.simulation.years.stories.model import KINDS, Asker, Fact, Key, Person, World
+from tests.simulation.years.stories.model import Asker, Fact, Key, Person, World
 from tests.simulation.years.stories.town import RefusedError, Town
 from tests.simulation.years.stories.ways_out import WAYS_OUT, WayOut
 
@@ -65,7 +65,7 @@ class Scene:
 
     @cached_property
     def kind(self) -> str:
-        return self.chance.choice(KINDS)
+        return self.chance.choice(self.world.kinds_in_ehr(self.at))
 
     @cached_property
     def other(self) -> Person | None:
@@ -80,7 +80,12 @@ class Scene:
     @cached_property
     def record(self) -> Fact | None:
         """One of the person's facts at this hospital that they have seen in their file."""
-        return self._some(lambda fact: fact.record and self.at in self.person.keys)
+        return self._some(lambda fact: fact.record and not fact.is_in_duplicate and self.at in self.person.keys)
+
+    @cached_property
+    def result(self) -> Fact | None:
+        """One of the person's results that this hospital has got by MLLP."""
+        return self._some(lambda fact: fact.is_from_feed)
 
     def _some(self, fits: Callable[[Fact], object]) -> Fact | None:
         here = (each for each in self.world.facts_of(self.person) if each.hospital == self.at and not each.is_erased)
@@ -99,6 +104,11 @@ class Scene:
     async def choose(self, line: str) -> Json:
         """Type a command on the machine of the person, or of their guardian."""
         return await self.town.do(f"{line} --as {self.key.signer}", self.key.node, self.key.signer)
+
+    async def let_hours_pass(self, hours: int) -> None:
+        await self.town.network.skip(hours / 24)
+        for person in self.world.people:
+            person.is_in_emergency = False
 
     async def back_up(self) -> None:
         self.judge.check_report(self.at, "backup create", is_good=await self.town.back_up(self.at))
@@ -144,7 +154,8 @@ class Scene:
         for task in listed.get("tasks", ()):
             self.judge.require(concerned, 6, "the worklist", f"the desk of {self.at} gets a needless task: {task}")
             entries = (task["first"], task["second"] or {})
-            is_same = len({(each.get("name"), each.get("birth_date")) for each in entries}) == 1
+            names = {(each.get("name"), each.get("birth_date")) for each in entries}
+            is_same = len(names) == 1 or (task["kind"] == "overlay" and not task["first"]["name"])
             decision = "done" if "done" in task["decisions"] else "same" if is_same else "different"
             await self.town.run(f"patient worklist --{decision} {task['task']}", self.at)
         for person in concerned:
@@ -180,11 +191,14 @@ class Event(NamedTuple):
 EVENTS: dict[str, Event] = {}
 
 
-def event(when: Callable[[Scene], object] = lambda _: True, weight: int = 1) -> Callable:
-    """Register an event. It tells the model what it has done only after the commands have succeeded."""
+def event(when: Callable[[Scene], object] = lambda _: True, weight: int = 1, *, alive: bool = False) -> Callable:
+    """Register an event. It tells the model what it has done only after the commands have succeeded.
+
+    With ``alive``, it does not happen to the dead.
+    """
 
     def register(happen: Callable[[Scene], Awaitable[None]]) -> Callable:
-        EVENTS[happen.__name__] = Event(happen, when, weight)
+        EVENTS[happen.__name__] = Event(happen, lambda s: not (alive and s.person.died_at) and when(s), weight)
         return happen
 
     return register

@@ -18,6 +18,7 @@ from urllib3 import HTTPResponse
 from caretrace.client import many_reads
 from caretrace.client.http import Connection, TcpConnection, UnixConnection
 from node import http_client
+from node.hospital.ehr.mllp import MllpListener
 from node.runtime import process
 from node.servers.api.responses import ProblemError
 from node.servers.gateway.token_socket import ConnectionPool, NodeResponse
@@ -82,6 +83,7 @@ class Sockets:
             patch.setattr(process, "listen_unix", lambda path, *_: _Listener(str(path)))
             patch.setattr(process, "listen_tcp", lambda _host, port: _Listener(port))
             patch.setattr(process, "serve", self._serve)
+            patch.setattr(MllpListener, "run", _accept_nobody)
             patch.setattr(UnixConnection, "connect", lambda self: connect(self, self._path))
             patch.setattr(TcpConnection, "connect", lambda self: connect(self, self.port))
             patch.setattr(
@@ -118,6 +120,11 @@ class Sockets:
             await sink(answer.body)
             return answer._replace(body=b"")
         return answer
+
+
+async def _accept_nobody(*_: object) -> None:
+    """HL7 messages are handed to the node directly."""
+    await trio.sleep_forever()
 
 
 class _Listener:

@@ -21,7 +21,7 @@ from tests.simulation.whole.steady_trio import steady
 from tests.simulation.whole.whole_network import memory_folder, node_logs
 from tests.simulation.years.sites import Calendar
 from tests.simulation.years.stories.laws import Breach, Judge
-from tests.simulation.years.stories.model import KINDS, World
+from tests.simulation.years.stories.model import World
 from tests.simulation.years.stories.obstacles import is_refusal_expected
 from tests.simulation.years.stories.scene import EVENTS, Scene
 from tests.simulation.years.stories.shortcuts import shortcuts
@@ -32,8 +32,10 @@ for _who in ("daily", "source", "patient", "hospital", "machine"):
     import_module(f"tests.simulation.years.stories.{_who}_events")
 
 LENGTH = 30
-UPGRADING_EVERY = 2
+UPGRADING_EVERY = 4
 """Each story whose seed is a multiple of this begins with the protocol version before the newest."""
+FEEDS = ("north", "", "", "south", "north", "", "")
+"""By the seed, in turn: the hospital that gets its results by MLLP."""
 KEYLESS_STEPS = (0, 0, 8, 16)
 FIRST_KEYS = ("get_key", "appoint_guardian", "correct_wrong_claim")
 CURIOSITIES = (1, 0.3, 0.3, 0.1, 0.1, 0.1, 0.1, 0.05)
@@ -101,7 +103,8 @@ def live(
         with ExitStack() as stack, nullcontext() if is_real else shortcuts():
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(calendar.run)
-                town = Town(folder, calendar, turns, nursery, stack, NEWEST - (seed % UPGRADING_EVERY == 0))
+                version = NEWEST - (seed % UPGRADING_EVERY == 0)
+                town = Town(folder, calendar, turns, nursery, stack, version, story.world)
                 await story.tell(town, story.drawn(town, length, without) if steps is None else iter(steps))
                 nursery.cancel_scope.cancel()
 
@@ -122,9 +125,9 @@ class _Story:
     def __init__(self, seed: int, calendar: Calendar) -> None:
         self.report = Report(seed, trace=calendar.trace)
         self._chance = Random(seed)
-        self._world = World(self._chance)
+        self.world = World(self._chance, FEEDS[seed % len(FEEDS)])
         self._curiosity = self._chance.choice(CURIOSITIES)
-        self._judge = Judge(self._world)
+        self._judge = Judge(self.world)
         self.report.decisions, self.report.served = self._judge.decisions, self._judge.served
         self._lines_read = 0
 
@@ -147,7 +150,7 @@ class _Story:
 
     def _offers(self, town: Town, name: str) -> dict[Step, float]:
         """Return the steps by which an event can happen now, with the share of each."""
-        seed, people = self._chance.randrange(1000), self._world.people
+        seed, people = self._chance.randrange(1000), self.world.people
         shares = {
             step: (4 if person is people[0] else 1) * (2 if at == "north" else 1)
             for person in people
@@ -164,8 +167,8 @@ class _Story:
                 await self._take(step, scene)
             if self.report.breaches:
                 return
-        end = Scene(town, self._world, self._judge, self._world.people[0], "north", 0)
-        end.concerned = self._world.people
+        end = Scene(town, self.world, self._judge, self.world.people[0], "north", 0)
+        end.concerned = self.world.people
         for at in town.ehrs:
             await replace(end, at=at).work_off_tasks()
         await end.everybody_asks(math.inf)
@@ -177,20 +180,20 @@ class _Story:
     async def _begin(self, town: Town) -> None:
         """Give each person an allergy, a diagnosis and a result in each EHR that knows them. One is about HIV."""
         await town.open()
-        for person in self._world.people:
+        for person in self.world.people:
             for at in person.numbers:
                 town.ehrs[at].write_person(person)
-                for kind in KINDS:
+                for kind in self.world.kinds_in_ehr(at):
                     labels = ("HIV",) * (kind == "Condition")
-                    town.ehrs[at].write_fact(self._world.add_fact(person, at, kind, labels, time.time()))
+                    town.ehrs[at].write_fact(self.world.add_fact(person, at, kind, labels, time.time()))
         for at in town.ehrs:
             assert await town.back_up(at)
-            self._world.backed_up_s[at] = time.time()
+            self.world.backed_up_s[at] = time.time()
         await town.let_pass(minutes=1, working_s=0)
 
     def _scene(self, town: Town, step: Step) -> Scene:
-        person = next(each for each in self._world.people if each.nickname == step.person)
-        return Scene(town, self._world, self._judge, person, step.at, step.seed, self._curiosity)
+        person = next(each for each in self.world.people if each.nickname == step.person)
+        return Scene(town, self.world, self._judge, person, step.at, step.seed, self._curiosity)
 
     async def _take(self, step: Step, scene: Scene) -> None:
         report, happen = self.report, EVENTS[step.event].happen

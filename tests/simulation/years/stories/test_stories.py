@@ -82,6 +82,8 @@ MEETINGS = {
     "a merge finds a restored survivor": "declare_treatment identify_trauma_patient restore get_key",
     "a merged MRN moves with its survivor": "identify_trauma_patient correct_wrong_claim",
     "a successor moves each number": "admit import_record merge_hospital correct_wrong_claim bring_to_emergency_ward",
+    "a search's chart outlasts a restore": "declare_treatment correct_number restore",
+    "choices outlast a lost key": "get_key grant keep_private recover_at_desk revoke",
     "a lookalike hides no loss": "import_record roll_back import_record bring_to_emergency_ward",
 }
 MEETINGS_WITH_READS = {
@@ -110,6 +112,15 @@ def test_a_file_that_a_new_number_finds_after_a_restoration_gets_no_forgotten_na
     at_the_desk = [each for each in report.trace if "$ caretrace patient find" in each][-1]
 
     assert '"member": "north", "name": null, "birth_date": null' in at_the_desk
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("event", "is_held"), [("change_name", False), ("correct_birth_date", True)])
+def test_a_restored_mrn_is_held_unless_the_did_proves_its_person(event: str, *, is_held: bool) -> None:
+    report = short_story(f"declare_treatment {event} restore", seed=ASKING_AT_THE_END)
+
+    assert not report.breaches, str(report)
+    assert any('"kind": "overlay"' in each for each in report.trace) == is_held
 
 
 @pytest.mark.slow

@@ -8,7 +8,7 @@ import re
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from datetime import datetime
-from functools import cache
+from functools import cache, partial
 from importlib import import_module
 from pathlib import Path
 from types import ModuleType
@@ -21,7 +21,7 @@ from caretrace import CareTraceError
 from caretrace.client.errors import Exit
 from caretrace.client.http import Json
 from tests.simulation.years.stories.ehr import NUMBER_SYSTEMS
-from tests.simulation.years.stories.laws import MISFILED, Answer, Gap, Look, Served
+from tests.simulation.years.stories.laws import MISFILED, Answer, Banner, Gap, Look, Served
 from tests.simulation.years.stories.model import KINDS, MARKER, WARDS, Asker, Key, Person, World
 from tests.simulation.years.stories.town import ALL_NAMES, Town, hospital_of
 from tests.support.fhir_gateways import code_of
@@ -169,15 +169,28 @@ async def read_in_emergency(town: Town, _world: World, answer: Answer) -> None:
         _, opened = await town.run(line, "east", "eli")
         _note_gaps(answer, opened)
         if "case" in opened:
+            files += [each["patient"] for each in opened.get("linked", ()) if each["patient"] not in files]
             await town.let_pass(minutes=0, working_s=0.5)
             await _export_records(town, answer, Key(did, "eli", "east"), f"--case {opened['case']}")
+            await _read_banner(town, answer, Key(did, "eli", "east"))
 
 
 @way_out("the library", Asker.WARD)
 async def read_on_the_ward(town: Town, _world: World, answer: Answer) -> None:
     answer.hospitals = {"north"}
     if did := await file_at(town, answer.about, "north", answer):
-        await town.turns.run_client(lambda: _read_by_library(town, answer, Key(did, "nora", "north"), "TREAT"))
+        matches = await town.request("north", "nora", "/v1/patient-files/matches", patient=did)
+        merged = (each["patient"] for each in matches.get("linked", ()) if hospital_of(each["member"]) == "north")
+        for chart in (did, *merged):
+            await town.turns.run_client(partial(_read_by_library, town, answer, Key(chart, "nora", "north"), "TREAT"))
+        await _read_banner(town, answer, Key(did, "nora", "north"))
+
+
+async def _read_banner(town: Town, answer: Answer, key: Key) -> None:
+    shown = await town.request(key.node, key.signer, "/v1/patient-names/show", {"patients": [key.did], "details": True})
+    answer.banner = answer.banner or Banner(set(), set())
+    answer.banner.phones.update(each["phone"] for each in shown.get("contacts", ()))
+    answer.banner.died_at.update(hospital_of(each["member"]) for each in shown.get("deaths", ()))
 
 
 # --- Research
