@@ -70,6 +70,7 @@ class Ehr:
         """``deliver`` hands a message to the hospital's node, and tells whether that has accepted it."""
         self.server, self.deliver = server, deliver
         self.withheld: set[str] = set()
+        self.once_withheld: set[str] = set()
         self.failing: set[str] = set()
         self.messages: list[str] = []
         self.backed_up = 0

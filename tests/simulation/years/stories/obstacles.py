@@ -15,7 +15,7 @@ def obstacles_to_chart(world: World, person: Person, hospital: str, kind: str) -
     if hospital == person.frozen_at:
         yield "the chart is frozen"
     if (hospital, kind) in world.ehr_faults:
-        yield "the EHR fails, or the node has not asked it again since"
+        yield "the EHR fails, or has withheld entries at the last search"
     if hospital in person.reviews:
         yield "the desk has to check who this is"
     if kind and person.has_left(hospital):
@@ -32,6 +32,8 @@ def obstacles_to_fact(world: World, fact: Fact, asker: Asker) -> Iterator[str]:
         yield "a node that may know of the person's exclusions is down or damaged"
     if fact.is_only_in_duplicate and asker not in (Asker.WARD, Asker.CLINIC, Asker.RESCUER):
         yield "it is in a second chart, and the permission names only the first"
+    if fact.hospital in person.objections and not fact.is_imported:
+        yield "the person has stopped the copying"
     if fact.is_lost:
         yield "it is newer than the backup that was restored"
     if asker is not Asker.PATIENT and any(each.record and each.record.was_restored for each in person.exclusions):

@@ -93,6 +93,7 @@ async def merge_and_undo(s: Scene) -> None:
 async def withhold_type(s: Scene) -> None:
     """The EHR of {s.at} begins to leave each {s.kind} out of its answers, with a warning"""
     s.ehr.withheld.add(s.kind)
+    s.ehr.once_withheld.add(s.kind)
     s.world.ehr_faults.add((s.at, s.kind))
     s.concerns_the_hospital()
 
@@ -108,6 +109,7 @@ async def fail_for_type(s: Scene) -> None:
 @event(when=lambda s: s.ehr.withheld or s.ehr.failing, weight=4)
 async def repair_ehr(s: Scene) -> None:
     """The EHR of {s.at} answers properly again"""
+    s.world.ehr_faults -= {(s.at, kind) for kind in s.ehr.failing - s.ehr.once_withheld}
     s.ehr.withheld.clear()
     s.ehr.failing.clear()
     s.concerns_the_hospital()
