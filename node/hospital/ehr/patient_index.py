@@ -25,6 +25,11 @@ BY_MERGE = "a merge in the EHR"
 """Who has decided a link that a chart has inherited from one that is merged with it."""
 
 
+def _rests_on_merge(link: ChartLink) -> bool:
+    """The other hospital makes an inherited match a possible one, without traits, if the two people are not alike."""
+    return link.by == BY_MERGE or (link.grade == "possible" and not (link.by or link.traits))
+
+
 class MasterPatientIndex:
     """One hospital's index. Its methods raise ``RegistrationError`` and ``VaultError``; they can be repeated.
 
@@ -158,7 +163,7 @@ class MasterPatientIndex:
                 continue
             if is_merged and (link is None or link.grade in ("possible", "ended")):
                 await self.link_charts(target, other, "match", BY_MERGE)
-            elif not is_merged and link and link.by == BY_MERGE:
+            elif not is_merged and link and _rests_on_merge(link):
                 await self.link_charts(target, other, "ended")
 
     async def may_match_shown_code(self, chart: bytes, shown: bytes) -> bool:

@@ -43,7 +43,7 @@ from node.ledger.contracts.entries import (
     is_member_or_successor,
 )
 from node.ledger.contracts.people import has_enrolled_practitioners
-from node.ledger.contracts.signers import enrolment_refusal_code, is_unclaimed
+from node.ledger.contracts.signers import DELEGATES, enrolment_refusal_code, is_unclaimed, may_act_for_patient
 from node.ledger.contracts.treatment import TREATING
 from node.ledger.views.access import PractitionerAccess
 
@@ -408,6 +408,13 @@ class PatientSearch:
     def _other_accesses(self, who: bytes, patient: bytes) -> list[PractitionerAccess]:
         return [self._access(who, each) for each in self._restricting_charts(self._context.state, patient)]
 
+    def _can_answer_requests(self, patient: bytes) -> bool:
+        """Tell whether a patient has a key, or a guardian who may consent."""
+        state, now_s = self._context.state, self._context.now_s()
+        return not is_unclaimed(state, patient) or any(
+            may_act_for_patient(state, patient, each, "consent", now_s) for each in DELEGATES.get(state, patient)
+        )
+
     def _is_blocked(self, who: bytes, patient: bytes) -> bool:
         return any(each.is_blocked for each in (self._access(who, patient), *self._other_accesses(who, patient)))
 
@@ -534,7 +541,7 @@ class PatientSearch:
 
     @DISCOVERY_SERVICE.handler
     async def on_discovery_request(self, peer: str, request: _Request) -> _Answer:
-        """Confirm the exact matches who have a key, and so can answer a consent request. This registers nobody."""
+        """Confirm the exact matches who can answer a consent request. This registers nobody."""
         if not await self._is_peers_clinician(peer, request) or TREATING.get(self._context.state, peer) is False:
             return None
         # Attack: somebody tries one birth date after the other, or a list of people.
@@ -546,7 +553,7 @@ class PatientSearch:
             found = {
                 each.did: each
                 for each in await in_thread(self.close_matches, PatientQuery("", name, born))
-                if each.is_exact and each.did and not is_unclaimed(self._context.state, each.did)
+                if each.is_exact and each.did and self._can_answer_requests(each.did)
                 if await self._files.is_listed(each.did)
                 if not await in_thread(self._is_blocked, request.practitioner, each.did)
             }
