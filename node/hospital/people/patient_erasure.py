@@ -44,7 +44,7 @@ NOTES_WAIT_S = 3.0
 _NUMBERS_MAX = 5
 _PADDED_BYTES = 256
 _PURPOSE = b"CARETRACE/tombstone/1"
-_REPLAY, _ANNOUNCE = "replay", "announce"
+_REPLAY, _ANNOUNCE, _PROTECT = "replay", "announce", "protect"
 
 TombstoneKind = Literal["names", "log", "objection", "withdrawal", "protection", "release", "namesake", "move"]
 """``names``: name, birth date, address and e-mail address. ``log``: the patient's ids in the access log."""
@@ -110,6 +110,10 @@ class PatientErasureResult(NamedTuple):
     are_notes_done: bool
 
 
+def _restrictions_among(tombstones: Iterable[Tombstone]) -> list[Tombstone]:
+    return [each for each in tombstones if each.subject in (*_OF_OBJECTIONS, *_OF_PROTECTIONS)]
+
+
 class _Eraser:
     """Carries out the tombstones of one member in one home. Each step can be repeated."""
 
@@ -118,6 +122,7 @@ class _Eraser:
         self._secrets = encryption_secrets
         self._progress = data.data_keys.rows("forgot")
         self._objections, self._protections = ChartOptOutStore(data.data_keys), PatientProtections(data.data_keys)
+        self._restrictions: list[Tombstone] | None = None
         self.newest_objection_ms = 0
         """The time of the last objection or withdrawal that ``merge`` has seen."""
 
@@ -154,8 +159,19 @@ class _Eraser:
     def merge(self, encrypted: Iterable[bytes]) -> list[Tombstone]:
         """Reconcile MRNs, objections, protections and possible matches. Return the missing tombstones."""
         opened = [*filter(None, map(self.decrypt, encrypted))]
+        self._restrictions = _restrictions_among(opened)
         merges = (self._merge_objections, self._merge_protections, self._merge_namesakes, self._merge_moves)
         return [missing for merge in merges for missing in merge(opened)]
+
+    def merge_restrictions(self) -> list[Tombstone] | None:
+        """Reconcile only objections and protections, and decrypt no tombstone. Return None before a first ``merge``."""
+        known = self._restrictions
+        return None if known is None else [*self._merge_objections(known), *self._merge_protections(known)]
+
+    def remember_stored(self, tombstones: Iterable[Tombstone]) -> None:
+        """Tell ``merge_restrictions`` of tombstones that were stored after the last ``merge``."""
+        if self._restrictions is not None:
+            self._restrictions.extend(_restrictions_among(tombstones))
 
     def _merge_moves(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
         lacking = self._data.numbers.merge_moves(
@@ -320,13 +336,13 @@ class PatientErasureService(Worker[str]):
         subject: TombstoneKind = "withdrawal" if is_withdrawn else "objection"
         try:
             async with self._removing:
-                made = await in_thread(self._merge)
+                made = await in_thread(self._merge_restrictions)
                 # The later one wins, also if the clock was set back.
                 time_ms = max(self._context.wall_ms(), self._eraser.newest_objection_ms + 1)
                 made += await in_thread(
                     self._store, [Tombstone(subject, time_ms, b"", (each,), by, origin) for each in numbers]
                 )
-                made += await in_thread(self._merge)
+                made += await in_thread(self._merge_restrictions)
         except VaultError:
             self.replay_soon()
             raise
@@ -349,9 +365,15 @@ class PatientErasureService(Worker[str]):
         """Carry out the tombstones that need no row. Return the tombstones that were missing."""
         return self._store(self._eraser.merge(self._file.of(self._context.member)))
 
-    def _store(self, tombstones: Iterable[Tombstone]) -> list[bytes]:
+    def _merge_restrictions(self) -> list[bytes]:
+        """Do the same for objections and protections alone. Matches between charts are far more numerous."""
+        missing = self._eraser.merge_restrictions()
+        return self._merge() if missing is None else self._store(missing)
+
+    def _store(self, tombstones: Sequence[Tombstone]) -> list[bytes]:
         encrypted = [*map(self._eraser.encrypt, tombstones)]
         self._file.add(self._context.member, encrypted)
+        self._eraser.remember_stored(tombstones)
         return encrypted
 
     async def replay_in(self, predecessor: str, data: PatientDataStores) -> None:
@@ -363,6 +385,10 @@ class PatientErasureService(Worker[str]):
         for each in tombstones.items():
             await eraser.remove(*each)
         await eraser.redact_search_log(tombstones)
+
+    def announce_protections_soon(self) -> None:
+        """Have the other members keep the protections that have changed."""
+        self.enqueue(_PROTECT)
 
     def replay_soon(self) -> None:
         """Have the tombstones compared with the store."""
@@ -376,6 +402,10 @@ class PatientErasureService(Worker[str]):
     @override
     async def work(self, keys: Sequence[str]) -> Iterable[str]:
         """Carry out all tombstones that are not done."""
+        if _PROTECT in keys and _REPLAY not in keys:
+            async with self._removing:
+                made = await in_thread(self._merge_restrictions)
+            self._unannounced += made
         if new := self._unannounced:
             self._unannounced = []
             await self.exchange.announce(new)

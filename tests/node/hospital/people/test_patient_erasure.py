@@ -104,6 +104,21 @@ async def backed_up(town: Town) -> str:
     return town.backups.newest()
 
 
+async def test_an_objection_or_a_protection_reaches_the_other_members_without_a_replay(
+    town: Town, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    town.connect()
+    await town.start()
+    monkeypatch.setattr("node.hospital.people.patient_erasure._Eraser.merge", lambda *_: pytest.fail("a replay"))
+
+    await town.north.forgetting.record_objection([NUMBER], "desk", is_withdrawn=False)
+    for is_set in (True, False):
+        await town.north.protections.learn([OTHER], {"VIP": is_set})
+        await town.north.forgetting.step()
+
+    assert len(TombstoneFile(town.south.folder).of("north")) == 3
+
+
 async def test_after_a_forget_no_file_of_the_home_has_the_keys_of_what_was_forgotten(town: Town) -> None:
     await town.fill()
     north, boxes = town.north, WrappedKeyBackupStore(town.old.key_boxes_file, town.north.store)
