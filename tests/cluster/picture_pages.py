@@ -9,6 +9,7 @@ from base64 import b64decode
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from caretrace.protocol.versions import RELEASED
 from tests.support.browser import Browser, browsing
 from tests.support.desk_page import add_person
 from tests.support.patience import until
@@ -28,7 +29,7 @@ def main() -> None:
         sys.exit(f"The font {FONT} is missing.")
     with (
         TemporaryDirectory(prefix="ct-") as folder,
-        running_network(Path(folder) / "net", "--protocol", "4", has_people=True) as network,
+        running_network(Path(folder) / "net", "--protocol", str(RELEASED), has_people=True) as network,
         browsing() as browser,
     ):
         browser.command("Emulation.setScrollbarsHidden", hidden=True)
