@@ -3,11 +3,13 @@
 It goes by section code and structure, because vendors' template ids are unreliable.
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice
 from xml.etree.ElementTree import Element
 
+from node.formats.analysis.classification import category_of_code
 from node.formats.conversion.cda_dosage import read_dosage
 from node.formats.conversion.cda_narrative import copy_narrative_allergies
 from node.formats.conversion.cda_values import CdaValueReader, is_negated, read_attribute, read_id, read_time
@@ -45,6 +47,11 @@ _ANNOTATIONS = (_COMMENT, "33999-4", "225773000", "SEV")
 _REFERENCE_TEMPLATE = "templateId[@root='2.16.840.1.113883.10.20.22.4.122']"
 _PROBLEM_TEMPLATE = "templateId[@root='2.16.840.1.113883.10.20.22.4.4']"
 _ANY_PROBLEM, _ANY_DRUG = ("55607006", "64572001"), "410942007"
+_ANY_ALLERGEN = {
+    **dict.fromkeys(("105590001", "160244002", "716186003"), ""),
+    **dict.fromkeys((_ANY_DRUG, "373873005", "409137002"), "medication"),
+}
+"""What senders negate for "no known allergy" of a category: "substance", "drug", or that denial itself."""
 _CLINICAL_STATUSES = {"55561003": "active", "73425007": "inactive", "413322009": "resolved"}
 _SEVERITIES = {"255604002": "mild", "6736007": "moderate", "24484000": "severe"}
 _CRITICALITIES = {"CRITL": "low", "CRITH": "high", "CRITU": "unable-to-assess"}
@@ -121,7 +128,7 @@ class _CdaMapper:
         entries = [each for each in section.iterfind("entry/*") if each.tag in _STATEMENTS]
         mapper = self._mappers.get(kinds[0]) if code in sections.SECTION_BY_CODE else None
         if not entries:
-            for text in () if section.get("nullFlavor") else filter(render_text, section.iterfind("text")):
+            for text in () if section.get("nullFlavor") else filter(render_text, section.findall("text")):
                 self._found.add_gap("a section has only narrative", *types)
                 self._found.facts += copy_narrative_allergies(text) if code in sections.ALLERGIES.codes else []
         elif mapper is None:
@@ -132,8 +139,21 @@ class _CdaMapper:
             ):
                 self._map_entry(entry, self._map_procedure, sections.PROCEDURES)
         else:
+            count = len(self._found.facts)
             for entry in entries:
                 self._map_entry(entry, mapper, kinds[0])
+            if kinds[0] is sections.MEDICINES:
+                self._add_narrative_directions(section, [each.resource for each in self._found.facts[count:]])
+
+    def _add_narrative_directions(self, section: Element, medicines: list[Json]) -> None:
+        """Give a medicine without written directions its row of the table. Vendors code "as needed" as "daily"."""
+        names = [concept_name(each["medicationCodeableConcept"]).casefold() for each in medicines]
+        rows = self._values.read_rows_naming(section, {name for name, count in Counter(names).items() if count == 1})
+        for name, medicine in zip(names, medicines, strict=True):
+            element = "dosage" if medicine["resourceType"] == "MedicationStatement" else "dosageInstruction"
+            (dosage,) = medicine.get(element, [{}])
+            if name in rows and dosage.get("text", name).casefold() == name:
+                medicine[element] = [dosage | {"text": rows[name]}]
 
     def _map_entry(self, entry: Element, mapper: _EntryMapper, kind: sections.SectionType) -> None:
         if len(entry) > _CHILDREN_MAX:
@@ -165,7 +185,7 @@ class _CdaMapper:
         return _require_name(self._values.read_concept(entry.find(path), entry.find(name)))
 
     def _concepts(self, entry: Element, path: str) -> list[Json]:
-        return [*filter(None, map(self._values.read_concept, entry.iterfind(path)))]
+        return [*filter(None, map(self._values.read_concept, entry.findall(path)))]
 
     def _notes(self, entry: Element, *more: str) -> list[Json]:
         comments = (each.find("text") for each in entry.iterfind("*/act") if _code(each) == _COMMENT)
@@ -181,9 +201,8 @@ class _CdaMapper:
         stated = _related_value(entry, _CLINICAL_STATUSES) or _related_value(concern, _CLINICAL_STATUSES)
         is_active = concern is not entry and _status(concern) == "active"
         # Some vendors write the time of recording as start and end. An allergy must not disappear in doubt.
-        if is_allergy and (is_active or read_time(entry) == read_time(entry, "effectiveTime/high")):
-            return stated
-        return stated or ("inactive" if self._has_ended(entry) else "active" if is_active else "")
+        is_doubtful = (is_allergy and is_active) or read_time(entry) == read_time(entry, "effectiveTime/high")
+        return stated or ("inactive" if self._has_ended(entry) and not is_doubtful else "active" if is_active else "")
 
     def _read_allergens(self, entry: Element) -> list[Json]:
         agents = entry.iterfind("participant/participantRole/playingEntity")
@@ -200,8 +219,11 @@ class _CdaMapper:
         allergens = self._read_allergens(entry)
         value, is_refuted = read_attribute(entry, "value", "code"), is_negated(entry)
         kind, category = _ALLERGY_TYPES.get(value, ("", ""))
+        if is_refuted and len(allergens) == 1 and concept_key(allergens[0]) in _ANY_ALLERGEN:
+            category, allergens = category or _ANY_ALLERGEN[concept_key(allergens[0])], []
         if is_refuted and not any("coding" in each for each in allergens):
-            if allergens or value not in _ALLERGY_TYPES or kind == "intolerance":
+            is_unknown = entry.get("nullFlavor") or entry.find("participant/*/*/code[@nullFlavor='OTH']") is not None
+            if allergens or is_unknown or value not in _ALLERGY_TYPES or kind == "intolerance":
                 raise UnconvertibleError("it is unclear what a negated allergy denies")
             allergens, is_refuted = [build_no_known_allergy(category)], False
         elif not allergens and value and value not in _ALLERGY_TYPES:
@@ -341,6 +363,8 @@ class _CdaMapper:
     def _map_procedure(self, entry: Element, _organizer: Element) -> None:
         _require_tag(entry, "procedure", "act", "observation")
         code, time = self._name(entry, "code"), read_time(entry)
+        if any(not each.get("nullFlavor") and (len(each.attrib) > 1 or each.text) for each in entry.findall("value")):
+            self._found.add_gap("a procedure has a result", "Observation")
         resource = {
             "resourceType": "Procedure",
             "status": "not-done" if is_negated(entry) else _PROCEDURE_STATUSES.get(_status(entry), "unknown"),
@@ -353,6 +377,8 @@ class _CdaMapper:
 
     def _map_encounter(self, entry: Element, _act: Element) -> None:
         _require_tag(entry, "encounter")
+        if is_negated(entry) or _status(entry) == "cancelled":
+            raise UnconvertibleError("an encounter did not take place")
         for act in entry.iterfind("entryRelationship/act"):
             for each in act.iterfind(_RELATED):
                 with self._found.gap_on_failure("Condition"):
@@ -381,7 +407,7 @@ class _CdaMapper:
         _require_tag(entry, "observation")
         if is_negated(entry):
             raise UnconvertibleError("an observation is negated")
-        code, values = self._name(entry, "code"), [*filter(None, map(self._values.read_value, entry.iterfind("value")))]
+        code, values = self._name(entry, "code"), [*filter(None, map(self._values.read_value, entry.findall("value")))]
         if len(values) > 1:
             raise UnconvertibleError("an observation has several values")
         time, status = read_time(entry), _RESULT_STATUSES.get(_status(entry), "unknown")
@@ -391,7 +417,7 @@ class _CdaMapper:
         resource = {
             "resourceType": "Observation",
             "status": "registered" if status == "preliminary" and not values else status,
-            "category": [build_hl7_concept("observation-category", category)],
+            "category": [build_hl7_concept("observation-category", _examination_category(code) or category)],
             "code": code,
             **({"effectiveDateTime": time.value} if period["end"] in ("", time.value) else {"effectivePeriod": period}),
             **(values[0] if values else {"dataAbsentReason": build_hl7_concept("data-absent-reason", "unknown")}),
@@ -412,6 +438,7 @@ class _CdaMapper:
         with self._found.gap_on_failure("Observation"):
             if is_negated(entry):
                 raise UnconvertibleError("an observation is negated")
+            _require_own_history(entry, entry)
             value = self._values.read_value(entry.findall("value")[0])
             found |= value and {"code": self._name(entry, "code")} | value
         return found
@@ -427,7 +454,10 @@ class _CdaMapper:
         resource = {
             "resourceType": "DiagnosticReport",
             "status": _RESULT_STATUSES.get(_status(organizer), "unknown"),
-            "category": [build_hl7_concept("v2-0074", "LAB")],
+            "category": [
+                build_hl7_concept("observation-category", _examination_category(code))
+                or build_hl7_concept("v2-0074", "LAB")
+            ],
             "code": code,
             "effectiveDateTime": read_time(organizer).value or results[0].resource.get("effectiveDateTime"),
             "conclusion": "\n".join(each["text"] for each in self._notes(organizer)),
@@ -443,9 +473,15 @@ def _status(entry: Element) -> str:
     return read_attribute(entry, "statusCode", "code").lower()
 
 
+def _examination_category(code: Json) -> str:
+    """Return the category of an X-ray or an ECG, which share their section with the laboratory; else nothing."""
+    return found if (found := category_of_code(concept_key(code))) in ("imaging", "procedure") else ""
+
+
 def _related_value(entry: Element, meanings: dict[str, str]) -> str:
     """Return the meaning of the first related observation whose value is one of some codes."""
-    codes = (read_attribute(each, "value", "code") for each in islice(entry.iterfind(_RELATED), _RELATED_MAX))
+    related = islice(entry.iterfind(_RELATED), _RELATED_MAX)
+    codes = (read_attribute(each, "value", "code") for each in related if not is_negated(each))
     return next(filter(None, map(meanings.get, codes)), "")
 
 
@@ -453,7 +489,9 @@ def _statements_in(entry: Element) -> Iterator[Element]:
     """Yield the statements of a concern or an organizer, or else the entry itself."""
     paths = {"act": "entryRelationship/*", "organizer": "component/*"}
     inner = [each for each in entry.iterfind(paths[entry.tag]) if each.tag in _STATEMENTS] if entry.tag in paths else []
-    yield from [each for each in inner if _code(each) not in _ANNOTATIONS] or [entry]
+    # An encounter with only an id says where the entry was recorded.
+    stating = (each for each in inner if each.tag != "encounter" or {one.tag for one in each} - {"id", "templateId"})
+    yield from [each for each in stating if _code(each) not in _ANNOTATIONS] or [entry]
 
 
 def _require_name(concept: Json) -> Json:

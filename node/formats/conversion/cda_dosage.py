@@ -4,12 +4,14 @@ from decimal import Decimal
 from xml.etree.ElementTree import Element
 
 from node.formats.conversion.cda_values import CdaValueReader, read_attribute
+from node.formats.conversion.datatypes import is_valid_range
 from node.formats.conversion.facts import Json, UnconvertibleError
 
 _PERIOD_UNITS = ("s", "min", "h", "d", "wk", "mo", "a")
 _PER_DAY = {"h": 24, "d": 1}
 _EVENTS = ("HS", "WAKE", "C", "CM", "CD", "CV", "AC", "ACM", "ACD", "ACV", "PC", "PCM", "PCD", "PCV")
 _FREE_TEXT_SIG = "76662-6"
+_DOSES = {"doseQuantity": "dose", "doseQuantity/low": "lowest dose", "doseQuantity/high": "highest dose"}
 _ROUNDING = Decimal("0.05")
 
 
@@ -35,8 +37,11 @@ def read_dosage(values: CdaValueReader, entry: Element) -> Json:
             raise UnconvertibleError("a medicine has a split or tapered dose without a text")
         return found
     repeat, dose = _read_repeat(values, entry), _read_dose(values, entry)
-    unread = [] if dose else [_as_written(entry, "doseQuantity", "dose")]
+    unread = [] if dose else [_as_written(entry, path, name) for path, name in _DOSES.items()]
     unread += [] if "period" in repeat else [_as_written(entry, "effectiveTime/period", "period")]
+    unread += [_as_written(entry, "effectiveTime/width", "duration")]
+    events = (read_attribute(each, ".", "code") for each in entry.iterfind("effectiveTime/event"))
+    unread += [f"time as sent: {each}" for each in events if each not in ("", *_EVENTS)]
     # Some vendors put the interval between doses here.
     rate = _positive(values.read_quantity(entry.find("rateQuantity")))
     limit = {name: values.read_quantity(entry.find(f"maxDoseQuantity/{name}")) for name in ("numerator", "denominator")}
@@ -68,7 +73,8 @@ def _read_dose(values: CdaValueReader, entry: Element) -> Json:
     if found := _positive(values.read_quantity(dose) or values.read_quantity(entry.find("doseQuantity/center"))):
         unit = found["unit"] or read_attribute(entry, "administrationUnitCode", "displayName")
         return {"doseQuantity": found | {"unit": unit}}
-    return {"doseRange": ends} if (ends := values.read_range(dose)) else {}
+    ends = values.read_range(dose)
+    return {"doseRange": ends} if any(map(_positive, ends.values())) and is_valid_range(ends) else {}
 
 
 def _as_written(entry: Element, path: str, name: str) -> str:

@@ -2,19 +2,27 @@
 
 from xml.etree.ElementTree import Element
 
-from node.formats.conversion.datatypes import Hl7Time, build_coding, build_quantity, drop_empty, parse_time
+from node.formats.conversion.datatypes import (
+    Hl7Time,
+    build_coding,
+    build_quantity,
+    drop_empty,
+    is_valid_range,
+    parse_time,
+)
 from node.formats.conversion.facts import Json, UnconvertibleError
 from node.formats.xml_tree import render_text
 
 COPIED_CHARACTERS_MAX = 16 << 20
 """Attack: thousands of entries refer to one long paragraph."""
+_ROW_CHARACTERS_MAX = 2000
 _XSI_TYPE = "http://www.w3.org/2001/XMLSchema-instance}type"
 _NULL_FLAVORS = "2.16.840.1.113883.5.1008"
 
 
 def read_attribute(element: Element, path: str, name: str) -> str:
     """Return an attribute of the first element at a path; empty if that has a ``nullFlavor``."""
-    found = element.find(path)
+    found = element if path == "." else element.find(path)
     return "" if found is None or found.get("nullFlavor") else found.get(name, "").strip()
 
 
@@ -43,7 +51,7 @@ class CdaValueReader:
         for each in document.findall(".//content[@revised='delete']"):
             each.text, each[:] = "", []
         self._targets: dict[str, Element | None] = {}
-        for each in document.iterfind(".//*[@ID]"):
+        for each in [each for each in document.iter() if each.get("ID")]:
             self._targets[each.attrib["ID"]] = None if each.attrib["ID"] in self._targets else each
         self._headings = {
             row: names for table in document.iter("table") for row, names in find_rows_with_headings(table)
@@ -76,15 +84,25 @@ class CdaValueReader:
         if len(headings) != len(cells):
             return " | ".join(cells)
         return "; ".join(
-            f"{name}: {cell}".removeprefix(": ") for name, cell in zip(headings, cells, strict=True) if cell
+            f"{name:.100}: {cell}".removeprefix(": ") for name, cell in zip(headings, cells, strict=True) if cell
         )
+
+    def read_rows_naming(self, section: Element, names: set[str]) -> dict[str, str]:
+        """Return the text of a section's table row for each name, in lower case, that has one row to itself."""
+        rows = dict[str, Element | None]()
+        for row in section.iterfind("text/table/*/tr"):
+            named = names & {render_text(cell).casefold() for cell in row}
+            is_whole = len(named) == 1 and all(cell.get("rowspan", "1") == "1" for cell in row)
+            rows |= {name: row if is_whole and name not in rows else None for name in named}
+        texts = ((name, self._render(row)) for name, row in rows.items())
+        return {name: text for name, text in texts if 0 < len(text) <= _ROW_CHARACTERS_MAX}
 
     def read_concept(self, element: Element | None, name: Element | None = None) -> Json:
         """Return a CodeableConcept with all translations. ``name`` has the text if nothing else has."""
         if element is None:
             return drop_empty({"text": self.read_text(name)})
         stated = [
-            each for each in (element, *element.iterfind("translation")) if each.get("codeSystem") != _NULL_FLAVORS
+            each for each in (element, *element.findall("translation")) if each.get("codeSystem") != _NULL_FLAVORS
         ]
         codings = [
             build_coding(each.get("codeSystem", ""), read_attribute(each, ".", "code"), each.get("displayName", ""))
@@ -110,9 +128,12 @@ class CdaValueReader:
         return build_quantity(other.get("value") or read_attribute(element, ".", "value"), unit) or found
 
     def read_range(self, element: Element | None) -> Json:
-        """Return the known ends of an interval."""
-        ends = () if element is None else (each for each in element if each.tag in ("low", "high"))
-        return {each.tag: found for each in ends if (found := self.read_quantity(each))}
+        """Return the known ends of an interval. The unit may stand at the interval itself."""
+        if element is None:
+            return {}
+        unit = "" if element.get("unit") == "1" else element.get("unit", "").strip()
+        ends = ((name, self.read_quantity(element.find(name))) for name in ("low", "high"))
+        return {name: found | {"unit": found["unit"] or unit} for name, found in ends if found}
 
     def read_value(self, value: Element) -> Json:
         """Return an Observation's ``value[x]``; empty if it is unknown.
@@ -148,6 +169,8 @@ class CdaValueReader:
         ends = self.read_range(value)
         # C-CDA writes "less than 5" as the interval from 0 to 5.
         if len(ends) == 2 and ends["low"]["value"]:
+            if not is_valid_range(ends):
+                raise UnconvertibleError("the ends of a result's range do not fit each other")
             return {"valueRange": ends}
         side, sign = ("high", "<") if "high" in ends else ("low", ">")
         comparator = sign if read_attribute(value, side, "inclusive") == "false" else f"{sign}="
@@ -156,7 +179,7 @@ class CdaValueReader:
 
 def find_rows_with_headings(table: Element) -> list[tuple[Element, list[str]]]:
     """Return a table's rows of data, each with the headings above it. Rows with joined cells are left out."""
-    rows, headings, found = [*table.iterfind("*/tr"), *table.iterfind("tr")], list[str](), []
+    rows, headings, found = [*table.iterfind("*/tr"), *table.findall("tr")], list[str](), []
     for row in rows:
         if any(cell.get("colspan", "1") != "1" for cell in row):
             continue

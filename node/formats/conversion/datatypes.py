@@ -98,6 +98,12 @@ def build_quantity(number: str, unit: str) -> Json:
     return {} if (value := parse_decimal(number)) is None else {"value": value, "unit": unit}
 
 
+def is_valid_range(ends: Json) -> bool:
+    """Tell whether the known ends of a Range have one unit, and are in order."""
+    low, high = ends.get("low"), ends.get("high")
+    return not (low and high) or (low["unit"] == high["unit"] and low["value"] <= high["value"])
+
+
 def build_period(start: Hl7Time, end: Hl7Time) -> Json:
     """Return a Period. FHIR forbids an end before the start, so such an end is left out."""
     is_ordered = start.seconds <= end.seconds or start.value.startswith(end.value) or not start.value
@@ -149,8 +155,11 @@ def concept_name(concept: Json) -> str:
 
 def drop_empty(element: Json) -> Json:
     """Remove the empty elements at any depth, as FHIR requires. Zero and false are values."""
-    kept = ((name, _without_empty(value)) for name, value in element.items())
-    return {name: value for name, value in kept if value or value == 0}
+    return {
+        name: kept
+        for name, value in element.items()
+        if (kept := _without_empty(value) if value and isinstance(value, (dict, list)) else value) or kept == 0
+    }
 
 
 def _without_empty(value: Any) -> Any:

@@ -1,6 +1,7 @@
 """Maps an HL7 v2 message to FHIR R4: allergies, diagnoses, procedures, vaccines, prescriptions and documents."""
 
-from collections.abc import Callable, Iterator, Sequence
+import re
+from collections.abc import Callable, Sequence
 
 from node.formats.conversion.datatypes import (
     build_coding,
@@ -10,6 +11,7 @@ from node.formats.conversion.datatypes import (
     concept_key,
     concept_name,
     drop_empty,
+    parse_time,
     require_concept,
 )
 from node.formats.conversion.facts import ANY_TYPE, Conversion, Fact, Json, StatementStage, UnconvertibleError
@@ -37,6 +39,10 @@ _ORDER_STATUSES = {
 }
 _DOCUMENT_STATUSES = {"AU": "final", "LA": "final", **dict.fromkeys(("DI", "IP", "IN", "PA"), "preliminary")}
 _UNKNOWN_AMOUNT, _NO_VACCINE = "999", "998"
+_VACCINE_FINDINGS = ("31044-1", "30945-0", "59784-9", "75505-8")
+"""A reaction, a contraindication, and presumed or proven immunity."""
+_FREE_TEXT_CODE = re.compile(r"0+|9+|-1|OTH(ER)?|UNK(NOWN)?|MISC|N/?A|FT|(FREE.?)?TEXT", re.IGNORECASE)
+_AS_NEEDED = re.compile(r"(?<!AND )(?<![+&] )(?<![+])PRN")
 _UNMAPPED = {
     "OBX": "Observation",
     "OBR": "ServiceRequest",
@@ -79,6 +85,12 @@ def _fact(resource: Json, key: tuple[str, ...], *, is_deleted: bool = False) -> 
     )
 
 
+def _identify_concept(concept: Json) -> str:
+    """Return a concept's key. Senders give all free texts one code, and kiwi must not overwrite latex."""
+    key = concept_key(concept)
+    return concept_name(concept).casefold() if _FREE_TEXT_CODE.fullmatch(key) else key
+
+
 def _map_allergy(segment: Hl7Segment, _visit: str) -> Fact:
     allergen, is_iam = encode_denial(require_concept(segment.concept(3))), segment.name == "IAM"
     severity, signs = _SEVERITIES.get(segment.code(4), ""), segment.concepts(5)
@@ -101,7 +113,9 @@ def _map_allergy(segment: Hl7Segment, _visit: str) -> Fact:
         "note": build_notes((degree and f"Severity: {degree}", *segment.comments)),
     }
     return _fact(
-        resource, (concept_key(allergen),), is_deleted=is_iam and (segment.code(6) == "D" or segment.code(17) == "E")
+        resource,
+        (_identify_concept(allergen),),
+        is_deleted=is_iam and (segment.code(6) == "D" or segment.code(17) == "E"),
     )
 
 
@@ -122,22 +136,26 @@ def _map_diagnosis(segment: Hl7Segment, visit: str) -> Fact:
         "recordedDate": segment.time(5).value,
         "note": build_notes(segment.comments),
     }
-    return _fact(resource, (visit, concept_key(code)), is_deleted=segment.code(21) == "D")
+    return _fact(resource, (visit, _identify_concept(code)), is_deleted=segment.code(21) == "D")
 
 
 def _map_problem(segment: Hl7Segment, _visit: str) -> Fact:
     code, end = require_concept(segment.concept(3)), segment.time(9).value
-    # The tables of these statuses are local, so they stay text.
-    statuses = (f"Status: {concept_name(each)}" for number in (13, 14) for each in segment.concepts(number))
+    # The tables of these statuses are local, so only plain words count.
+    statuses = [concept_name(each) for number in (13, 14) for each in segment.concepts(number)]
+    words = {*map(str.casefold, statuses)}
+    is_refuted = not words.isdisjoint(("refuted", "ruled out"))
+    status = "resolved" if end else min(words & {"active", "inactive", "resolved"}, default="")
     resource = {
         "resourceType": "Condition",
-        "clinicalStatus": build_hl7_concept("condition-clinical", end and "resolved"),
+        "clinicalStatus": build_hl7_concept("condition-clinical", status),
+        "verificationStatus": build_hl7_concept("condition-ver-status", "refuted" if is_refuted else ""),
         "category": [build_hl7_concept("condition-category", "problem-list-item")],
         "code": code,
         "onsetDateTime": segment.time(16).value,
         "abatementDateTime": end,
         "recordedDate": segment.time(7).value,
-        "note": build_notes((*statuses, *segment.comments)),
+        "note": build_notes((*(f"Status: {each}" for each in statuses), *segment.comments)),
     }
     return _fact(resource, (segment.value(4), concept_key(code), "problem"), is_deleted=segment.code(1) == "DE")
 
@@ -155,6 +173,8 @@ def _map_procedure(segment: Hl7Segment, visit: str) -> Fact:
 
 
 def _map_vaccinations(segments: Sequence[Hl7Segment], found: Conversion) -> None:
+    if any(each.name == "OBX" and each.value(3) in _VACCINE_FINDINGS for each in segments):
+        found.add_gap("a reaction, a contraindication or an immunity is not converted", "Immunization")
     for order in group_segments(segments, "ORC"):
         control = find_segment(order, "ORC")
         for group in group_segments(order, "RXA")[1:]:
@@ -197,31 +217,9 @@ def _map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> Non
 
 
 def _map_prescription(group: Sequence[Hl7Segment], control: Hl7Segment) -> Fact:
-    order, route = group[0], find_segment(group, "RXR")
-    drug, low, high = require_concept(order.concept(2)), order.quantity(3, 5), order.quantity(4, 5)
+    order, drug = group[0], require_concept(group[0].concept(2))
     status = _ORDER_CONTROLS.get(control.code(1)) or _ORDER_STATUSES.get(control.code(5))
-    steps = [each for each in group if each.name == "TQ1"]
-    schedule = (
-        [_describe_timing(each, has_dates=len(steps) > 1) for each in steps]
-        or [*_describe_old_timing(order, 1)]
-        or [*_describe_old_timing(control, 7)]
-    )
-    dose = {"doseRange": {"low": low, "high": high}} if high and high != low else {"doseQuantity": low}
-    amount = (
-        f"{'-'.join(dict.fromkeys(filter(None, map(order.value, (3, 4)))))} {order.unit(5)}" if order.value(3) else ""
-    )
-    rate = order.value(23) and f"rate {order.value(23)} {order.unit(24)}"
-    per = order.value(22) and f"per {order.value(22)}"
-    counts = [each.value(2) for each in steps] or [order.value(1) if order.text(1) else control.value(7)]
-    is_simple = len(schedule) <= 1 and not per and counts[0].partition("&")[0] in ("", "1")
-    dosage = {
-        "text": "; ".join(filter(None, (amount, per, rate, *schedule, *map(concept_name, order.concepts(7))))),
-        "timing": {"repeat": {"boundsPeriod": build_period(steps[0].time(7), steps[-1].time(8)) if steps else None}},
-        "asNeededBoolean": (len(schedule) == 1 and "PRN" in schedule[0].upper()) or None,
-        "route": route.concept(1),
-        "site": route.concept(2),
-        "doseAndRate": [dose] if is_simple and low.get("value") else None,
-    }
+    comments = (comment for each in (control, *group) if each.name != "OBX" for comment in each.comments)
     parts = (
         f"Contains {concept_name(each.concept(2))}: {each.value(3)} {each.unit(4)}"
         for each in group
@@ -234,11 +232,59 @@ def _map_prescription(group: Sequence[Hl7Segment], control: Hl7Segment) -> Fact:
         "identifier": [{"value": control.value(2) or control.value(3)}],
         "medicationCodeableConcept": drug,
         "authoredOn": control.time(15, 9).value,
-        "dosageInstruction": [dosage],
-        "note": build_notes((*parts, *control.comments, *order.comments)),
+        "reasonCode": order.concepts(27),
+        "dosageInstruction": [_read_dosage(group, control)],
+        "note": build_notes((*parts, *comments)),
     }
     # The placer's number comes first here: a new order has no filler's number yet, but its discontinuation has.
     return _fact(resource, (control.value(2) or control.value(3), concept_key(drug)))
+
+
+def _read_dosage(group: Sequence[Hl7Segment], control: Hl7Segment) -> Json:
+    """Return the Dosage of an RXE. Before version 2.5, the schedule was in RXE-1 or ORC-7 instead of TQ1."""
+    order, route, steps = group[0], find_segment(group, "RXR"), [each for each in group if each.name == "TQ1"]
+    if steps:
+        schedule = [_describe_timing(each, has_dates=len(steps) > 1) for each in steps]
+        count, codes = steps[0].value(2), f"{steps[0].text(3)} {steps[0].text(9)}"
+        period = build_period(steps[0].time(7), steps[-1].time(8))
+    else:
+        old = order.repetitions(1) or control.repetitions(7) or [[""] * 6]
+        schedule, count, codes = [*map(_describe_old_timing, old)], old[0][0], f"{old[0][1]} {old[0][5]}"
+        period = build_period(parse_time(old[0][3], order.zone), parse_time(old[-1][4], order.zone))
+    amount, dose = _read_amount(order)
+    routes = [concept_name(each.concept(1)) for each in group if each.name == "RXR"]
+    texts = (
+        amount,
+        order.value(22) and f"per {order.value(22)}",
+        order.value(25) and f"strength {order.value(25)} {order.unit(26)}{_describe_volume(order)}",
+        order.value(6) and f"form {concept_name(order.concept(6))}",
+        order.value(23) and f"rate {order.value(23)} {order.unit(24)}",
+        f"routes {', '.join(routes)}" if len(routes) > 1 else "",
+        *schedule,
+        *map(concept_name, order.concepts(7)),
+    )
+    is_simple = len(schedule) == 1 and not order.value(22) and count.partition("&")[0] in ("", "1")
+    return {
+        "text": "; ".join(filter(None, texts)),
+        "timing": {"repeat": {"boundsPeriod": period}},
+        "asNeededBoolean": bool(len(schedule) == 1 and _AS_NEEDED.search(codes.upper())) or None,
+        **({"route": route.concept(1), "site": route.concept(2)} if len(routes) == 1 else {}),
+        "doseAndRate": [dose] if is_simple else None,
+    }
+
+
+def _read_amount(order: Hl7Segment) -> tuple[str, Json]:
+    """Return the amount to give as text, and as a dose if it is beyond doubt. A maximum of zero means none."""
+    low, high, unit = order.quantity(3, 5), order.quantity(4, 5), order.unit(5)
+    least, most = low.get("value", 0), high.get("value", 0)
+    if not order.value(4) or (high and most in (0, least)):
+        return order.value(3) and f"{order.value(3)} {unit}", {"doseQuantity": low} if least > 0 else {}
+    text = f"{order.value(3)}-{order.value(4)} {unit}" if order.value(3) else f"up to {order.value(4)} {unit}"
+    return text, {"doseRange": {"low": low, "high": high}} if 0 < least < most else {}
+
+
+def _describe_volume(order: Hl7Segment) -> str:
+    return order.value(33) and f" in {order.value(33)} {order.unit(34)}"
 
 
 def _describe_timing(timing: Hl7Segment, *, has_dates: bool) -> str:
@@ -253,6 +299,7 @@ def _describe_timing(timing: Hl7Segment, *, has_dates: bool) -> str:
         "at {}": timing.text(4).replace("\n", ", "),
         "every {}": amount(5),
         "for {}": amount(6),
+        "each over {}": amount(13),
         "{} times in all": timing.value(14),
         "from {}": timing.time(7).value if has_dates else "",
         "until {}": timing.time(8).value if has_dates else "",
@@ -266,10 +313,9 @@ def _describe_timing(timing: Hl7Segment, *, has_dates: bool) -> str:
     return ", ".join((*(form.format(each) for form, each in parts.items() if each), *filter(None, texts)))
 
 
-def _describe_old_timing(segment: Hl7Segment, number: int) -> Iterator[str]:
+def _describe_old_timing(parts: list[str]) -> str:
     forms = ("quantity {}", "{}", "duration {}", "from {}", "until {}", "priority {}", "{}", "{}")
-    for parts in segment.repetitions(number):
-        yield ", ".join(form.format(each.replace("&", " ")) for form, each in zip(forms, parts, strict=False) if each)
+    return ", ".join(form.format(each.replace("&", " ")) for form, each in zip(forms, parts, strict=False) if each)
 
 
 def _map_document(segments: Sequence[Hl7Segment], found: Conversion) -> None:

@@ -46,6 +46,7 @@ _RANGE = re.compile(r"(-?[0-9.]{1,30}) ?(?:-|to) ?(-?[0-9.]{1,30})")
 _MEDIA_TYPES = {
     PDF: "application/pdf",
     b"{\\rtf": "application/rtf",
+    **dict.fromkeys((b"<html", b"<HTML"), "text/html"),
     b"\x89PNG": "image/png",
     b"\xff\xd8\xff": "image/jpeg",
 }
@@ -98,7 +99,7 @@ class _OrderMapper:
         parent = order.value(26).partition("&")[0], order.value(26, 2).replace("&", "^").strip("^")
         self._parent = order.value(26, 3) or (organisms.get(parent, " ".join(parent)) if any(parent) else "")
         self._key = (self._number, concept_key(self._test), self._time.key, *parent) if self._number else ()
-        self._specimen = concept_name(find_segment(group, "SPM").concept(4))
+        self._specimen, self._specimen_note = _describe_specimens(order, [each for each in group if each.name == "SPM"])
         self._issued_s = order.time(22).seconds
 
     def map(self) -> None:
@@ -122,7 +123,8 @@ class _OrderMapper:
 
     def _map_result(self, lines: Sequence[Hl7Segment], *, is_file: bool) -> Fact:
         first = lines[0]
-        code, (status, stage) = require_concept(first.concept(3) or self._test), _STATUSES.get(first.code(11), _UNKNOWN)
+        code = require_concept(first.concept(3) or self._test)
+        status, stage = _STATUSES.get(first.code(11) or ("P" if self._order.code(25) == "P" else ""), _UNKNOWN)
         key = self._key and (*self._key, concept_key(code), first.text(4))
         if first.code(11) == "U" and not first.text(5):
             stage = StatementStage.CONFIRMED
@@ -163,14 +165,18 @@ class _OrderMapper:
             "effectiveDateTime": time.value,
             **(value or {"dataAbsentReason": build_hl7_concept("data-absent-reason", "unknown")}),
             "interpretation": [*map(_build_flag, dict.fromkeys(flags))],
+            "bodySite": first.concept(20),
             "specimen": {"display": self._specimen},
             "referenceRange": [_read_range(first)],
-            "note": build_notes((time.note, comments, first.text(5) if status == "cancelled" else "")),
+            "note": build_notes(
+                (time.note, comments, self._specimen_note, first.text(5) if status == "cancelled" else "")
+            ),
         }
 
     def _category(self, code: Json) -> Json:
-        """Return the category that the codes state. Without one, only a specimen or a range shows a laboratory."""
-        codes = (concept_key(code), self._order.code(24), concept_key(self._test))
+        """Return the category that the codes state. Without one, only a laboratory's own fields show one."""
+        translations = (each["code"] for each in code.get("coding", ()))
+        codes = (concept_key(code), *translations, self._order.code(24), concept_key(self._test))
         stated = next(filter(None, map(category_of_code, codes)), self._default_category)
         return build_hl7_concept("observation-category", stated if stated in _OBSERVATION_CATEGORIES else "")
 
@@ -178,9 +184,10 @@ class _OrderMapper:
     def _default_category(self) -> str:
         if "vital" in concept_name(self._test).lower():
             return "vital-signs"
-        has_range = any(each.name == "OBX" and each.value(7) for each in self._group)
-        has_specimen = self._specimen or self._order.text(14) or self._order.text(15)
-        return "laboratory" if self._order.name and (has_specimen or has_range) else ""
+        # A reference range, or the time of the analysis.
+        is_analysed = any(each.name == "OBX" and (each.value(7) or each.value(19)) for each in self._group)
+        has_specimen = self._specimen or self._parent or self._order.text(14) or self._order.text(15)
+        return "laboratory" if self._order.name and (has_specimen or is_analysed) else ""
 
     def _map_report(self, results: tuple[Fact, ...]) -> Fact:
         order = self._order
@@ -209,6 +216,16 @@ class _OrderMapper:
             self._issued_s,
             results,
         )
+
+
+def _describe_specimens(order: Hl7Segment, specimens: Sequence[Hl7Segment]) -> tuple[str, str]:
+    """Return the kinds of an order's specimens, and a note on their condition. Before version 2.5, OBR-15 had the kind."""
+    kinds, conditions = (
+        ", ".join(dict.fromkeys(concept_name(one) for each in specimens for at in fields for one in each.concepts(at)))
+        for fields in ((4,), (21, 24))
+    )
+    code, name, *_ = *order.value(15).split("&"), ""
+    return kinds or name or code, conditions and f"Specimen: {conditions}"
 
 
 def _build_flag(flag: str) -> Json:

@@ -337,3 +337,103 @@ def test_a_prescription_keeps_its_schedule_wherever_it_stands():
     assert prescribed("TQ1|1||Q1W||||||R~PRN", drug)["text"] == "5 mg; Q1W, PRN"
     assert prescribed(drug, *steps)["text"] == "5 mg; BID, until 2026-03-07; QD, from 2026-03-08"
     assert prescribed("RXE|2^BID|^A|5||mg") == {"text": "5 mg; quantity 2, BID"}
+
+
+@pytest.mark.parametrize(
+    ("rows", "entries", "text"), [(1, 1, "Drug: Tylenol; Directions: As needed"), (2, 1, None), (1, 2, None)]
+)
+def test_a_medicine_without_directions_gets_the_row_that_can_only_be_its_own(rows, entries, text):
+    table = "<tr><th>Drug</th><th>Directions</th></tr>" + "<tr><td>Tylenol</td><td>As needed</td></tr>" * rows
+    daily = cda_medicine("Tylenol", every('<period value="24" unit="h"/>'))
+
+    found = convert(ccd((MEDICINES, f"<text><table><tbody>{table}</tbody></table></text>", *[daily] * entries)))
+
+    assert found[0]["dosage"][0].get("text") == text
+
+
+@pytest.mark.parametrize(
+    ("written", "kept"),
+    [
+        ('<doseQuantity unit="mg"><low value="5"/><high value="10"/></doseQuantity>', "{'value': 10, 'unit': 'mg'}"),
+        ('<doseQuantity><low value="5"/><high value="0"/></doseQuantity>', "lowest dose as sent: 5"),
+        (every('<width value="10" unit="d"/>'), "duration as sent: 10 d"),
+        (every('<event code="ICM"/>'), "time as sent: ICM"),
+    ],
+)
+def test_no_part_of_a_dosage_is_dropped(written, kept):
+    assert kept in str(convert(ccd((MEDICINES, cda_medicine("A", written)))))
+
+
+def test_a_problem_is_not_ended_by_its_time_of_recording_or_by_a_negated_status():
+    unresolved = f"<entryRelationship>{observation(cda_code('413322009', 'value'), NEGATED)}</entryRelationship>"
+    recorded = every('<low value="20200101"/><high value="20200101"/>')
+
+    found = convert(
+        ccd((PROBLEMS, *(observation(cda_code("Gout", "value") + each) for each in (unresolved, recorded))))
+    )
+
+    assert [each.get("clinicalStatus") for each in found] == [None, None]
+
+
+def test_only_the_negation_of_every_substance_means_no_known_allergy():
+    uncoded = cda_allergy("", attributes=NEGATED).replace('"NA"', '"OTH"')
+    unasked = cda_allergy("", attributes=f'{NEGATED} nullFlavor="NASK"')
+
+    (found,) = convert(ccd((ALLERGIES, cda_allergy("410942007", attributes=NEGATED))))
+
+    assert (found["code"]["text"], "verificationStatus" in found) == ("No known drug allergy", False)
+    assert convert(ccd((ALLERGIES, uncoded, unasked)), ["AllergyIntolerance"]) == []
+
+
+def test_the_link_from_an_allergy_to_its_encounter_is_no_gap():
+    link = '<entryRelationship><encounter><id root="7"/></encounter></entryRelationship></act>'
+
+    assert len(convert(ccd((ALLERGIES, cda_allergy("Heparin").replace("</act>", link))))) == 1
+
+
+def test_an_x_ray_among_the_results_is_no_laboratory_result():
+    (found,) = convert(ccd((RESULTS, observation("").replace("Test", "36643-5"))))
+
+    assert found["category"][0]["coding"][0]["code"] == "imaging"
+
+
+def test_free_text_allergies_that_share_a_code_do_not_overwrite_each_other():
+    assert ids(hl7_message("ADT^A08", "AL1|1||99999^Latex")) != ids(hl7_message("ADT^A08", "AL1|1||99999^Kiwi"))
+
+
+def test_a_result_has_the_specimen_and_the_preliminary_status_of_its_order():
+    order = f"OBR|1||7|Glucose{'|' * 11}CSF&Spinal fluid{'|' * 10}P"
+
+    found, _ = convert(hl7_message("ORU^R01", order, "OBX|1|NM|Glucose||2", f"SPM|1{'|' * 23}HEM^Hemolyzed"))
+
+    assert (found["specimen"], found["status"]) == ({"display": "Spinal fluid"}, "preliminary")
+    assert found["note"] == [{"text": "Specimen: Hemolyzed"}]
+
+
+@pytest.mark.parametrize(
+    ("written", "element", "value"),
+    [
+        (f"RXE||^A|1||TAB{'|' * 20}50|mg", "text", "1 TAB; strength 50 mg"),
+        ("RXE||^A|5|0|mg", "doseAndRate", [{"doseQuantity": {"value": 5, "unit": "mg"}}]),
+        ("RXE||^A||10|mg", "text", "up to 10 mg"),
+        ("RXE||^A\rRXR|PO\rRXR|IV", "text", "routes PO, IV"),
+        ("RXE|^BID^^^20260307|^A", "timing", {"repeat": {"boundsPeriod": {"end": "2026-03-07"}}}),
+        ("RXE|^Q6H PRN|^A", "asNeededBoolean", True),
+        ("RXE|^Q6H and PRN|^A", "asNeededBoolean", None),
+        ("RXE||^A\rTQ1|1||Q6H||||||||Scheduled, not PRN", "asNeededBoolean", None),
+    ],
+)
+def test_a_prescription_has_the_strength_the_limits_and_the_end_that_were_ordered(written, element, value):
+    assert prescribed(written).get(element) == value
+
+
+def test_a_problem_that_is_ruled_out_is_refuted():
+    (found,) = convert(hl7_message("ADT^A08", f"PRB|AD||^Embolism|7{'|' * 9}X^Ruled out"))
+
+    assert found["verificationStatus"]["coding"][0]["code"] == "refuted"
+
+
+def test_a_reaction_to_a_vaccine_is_a_gap():
+    message = hl7_message("VXU^V04", "RXA|0|1|20260101||03^MMR^CVX", "OBX|1|CE|31044-1||^Anaphylaxis")
+
+    assert len(convert(message, ["Immunization"])) == 1
