@@ -3,7 +3,6 @@
 import re
 from contextlib import suppress
 from html.entities import name2codepoint
-from sys import intern
 from typing import NoReturn
 from xml.etree.ElementTree import Element, TreeBuilder
 from xml.parsers import expat
@@ -29,29 +28,32 @@ def parse_xml(content: bytes) -> Element:
     # Counting takes milliseconds, and parsing that many elements takes seconds.
     if content.count(b"<") - sum(map(content.count, (b"</", b"<\0/", b"<!", b"<?"))) > ELEMENTS_MAX:
         raise ValueError(f"it has more than {ELEMENTS_MAX} elements")
-    builder, depth = TreeBuilder(), 0
-
-    def begin(name: str, attributes: dict[str, str]) -> None:
-        nonlocal depth
-        if (depth := depth + 1) > DEPTH_MAX:
-            raise ValueError(f"it has more than {DEPTH_MAX} levels")
-        builder.start(intern("{" + name) if "}" in name else name, attributes)
-
-    def end(name: str) -> None:
-        nonlocal depth
-        depth -= 1
-        builder.end("{" + name if "}" in name else name)
-
+    builder = TreeBuilder()
     parser = expat.ParserCreate("utf-8", namespace_separator="}")
     parser.buffer_text = True
-    parser.StartElementHandler, parser.EndElementHandler, parser.CharacterDataHandler = begin, end, builder.data
+    parser.StartElementHandler, parser.EndElementHandler = builder.start, builder.end
+    parser.CharacterDataHandler = builder.data
     # Attack: entities that hold each other grow without bound.
     parser.EntityDeclHandler = _refuse_entities
     try:
         parser.Parse(xml_in_utf8(content), True)
     except expat.ExpatError as error:
         raise ValueError(f"{expat.ErrorString(error.code)} in line {error.lineno}") from None
-    return builder.close()
+    return _finish_tree(builder.close())
+
+
+def _finish_tree(root: Element) -> Element:
+    """Check the depth, and spell namespaces as ElementTree does. Handlers in Python would double the parser's time."""
+    names = {tag: "{" + tag if "}" in tag else tag for tag in {each.tag for each in root.iter()}}
+    level = [root]
+    for _ in range(DEPTH_MAX):
+        below = list[Element]()
+        for each in level:
+            each.tag = names[each.tag]
+            below += each[:]
+        if not (level := below):
+            return root
+    raise ValueError(f"it has more than {DEPTH_MAX} levels")
 
 
 def _refuse_entities(*_declared: object) -> NoReturn:
@@ -85,6 +87,8 @@ def strip_namespaces(root: Element) -> Element:
 
 def render_text(element: Element) -> str:
     """Return the text in reading order. Only inline markup joins words, and embedded files are left out."""
+    if not len(element) and element.get("representation") != "B64":
+        return " ".join((element.text or "").split())
     pieces = list[str]()
 
     def render(each: Element) -> None:

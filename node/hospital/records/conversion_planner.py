@@ -119,8 +119,7 @@ class ConversionPlanner:
             self._reconcile(history, resolution)
         row.facts |= self._histories.keys()
         with self._parts.known.data_keys.store.transaction():
-            for history in self._histories.values():
-                self._table.store_history(history)
+            self._table.store_history(*self._histories.values())
             for first, each in self._rows.items():
                 self._table.store_original(first, each)
         return self._plan

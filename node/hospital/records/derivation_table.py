@@ -130,10 +130,12 @@ class DerivationTable:
         stored = self._data_keys.get_value(_HISTORY + digest.encode())
         return msgspec.msgpack.decode(stored, type=FactHistory) if stored else None
 
-    def store_history(self, history: FactHistory) -> None:
-        """Replace the statements about a fact."""
-        self._mark_store()
-        self._data_keys.put_value(self._history_row(history.name), msgspec.msgpack.encode(history))
+    def store_history(self, *histories: FactHistory) -> None:
+        """Replace the statements about some facts."""
+        if histories:
+            self._mark_store()
+        for history in histories:
+            self._data_keys.put_value(self._history_row(history.name), msgspec.msgpack.encode(history))
 
     def _mark_store(self) -> None:
         with suppress(RowDamagedError):

@@ -48,7 +48,7 @@ from node.hospital.records.held_records import (
     read_record_details,
 )
 from node.hospital.records.id_checks import new_blob_id
-from node.hospital.records.label_tags import rule_tags_by_sensitivity, without_labels
+from node.hospital.records.label_tags import Group, rule_tags_by_sensitivity, without_labels
 from node.hospital.records.labels import LabelService
 from node.hospital.records.registrations import PendingRegistration, RegistrationWorker, current_record_id
 from node.hospital.vault.data_keys import DataKey, DataKeyStore
@@ -280,15 +280,17 @@ class UploadService:
         Raises:
             LabelError, LabelKeyError: as for ``upload``.
         """
-        tags = [await self._labels.for_record(patient, about.sensitivities) for about in abouts]
-        return await in_thread(self._plan, patient, abouts, tags)
+        distinct = dict.fromkeys(about.sensitivities for about in abouts)
+        tags = {labels: await self._labels.for_record(patient, labels) for labels in distinct}
+        return await in_thread(self._plan, patient, abouts, [tags[about.sensitivities] for about in abouts])
 
     def _plan(
         self, patient: bytes, abouts: Sequence[RecordMetadata], tags: Sequence[tuple[bytes, ...]]
     ) -> list[RecordGroup]:
         most = max_records_per_transaction(self._ledger.state, patient, self._custodian.member)
         most = min(most, REPEATED_MAX) if self._names_erased(abouts) else most
-        stated = [(self._kinds(about, each), each) for about, each in zip(abouts, tags, strict=True)]
+        labels = {each: self._rule_tags(patient, each) for each in {*tags}}
+        stated = [(self._kinds(about, labels[each]), each) for about, each in zip(abouts, tags, strict=True)]
         return _grouped(patient, self._custodian.service_key, stated, most)
 
     def _names_erased(self, abouts: Sequence[RecordMetadata]) -> bool:
@@ -364,7 +366,7 @@ class UploadService:
         content = tags, commitment, pointer
         if version_in_force(state):
             labels = load_record_classification(state, about.amends, before).labels if about.amends and before else ()
-            kinds = self._kinds(about, tags, labels)
+            kinds = self._kinds(about, self._rule_tags(about.patient, tags, labels))
             if about.amends and before:
                 return AmendRecordOfKinds(about.amends, kinds, *content)
             if version_in_force(state) < DECLARED[RegisterRecords].since:
@@ -376,15 +378,16 @@ class UploadService:
             return RegisterRecord(about.patient, category, tags, about.year, commitment, pointer)
         return AmendRecord(about.amends, category, tags, about.year, commitment, pointer)
 
-    def _kinds(
-        self, about: RecordMetadata, tags: tuple[bytes, ...], labels: tuple[tuple[bytes, ...], ...] = ()
-    ) -> Kinds:
-        """Return the description of a record for the ledger; ``labels`` are those of the record that it corrects."""
-        # Without the label key, no label can have been added. Then keep the labels of the corrected record.
+    def _rule_tags(self, patient: bytes, tags: tuple[bytes, ...], before: tuple[Group, ...] = ()) -> tuple[Group, ...]:
+        """Return the tags by which rules name a record's labels; ``before`` are those of the record that it corrects."""
         if not tags:
-            labels = ()
-        elif (key := find_label_key(self._data_keys, about.patient)) or marks_in(tags):
-            labels = rule_tags_by_sensitivity(tags, key, labels)
+            return ()
+        key = find_label_key(self._data_keys, patient)
+        # Without the label key, no label can have been added. Then keep the labels of the corrected record.
+        return rule_tags_by_sensitivity(tags, key, before) if key or marks_in(tags) else before
+
+    def _kinds(self, about: RecordMetadata, labels: tuple[Group, ...]) -> Kinds:
+        """Return the description of a record for the ledger."""
         first, last = (0 if day in UNDATED else day // 10_000 for day in about.days)
         return Kinds(about.categories, labels, first, last)
 
