@@ -219,7 +219,7 @@ class _OrderMapper:
 
 
 def _describe_specimens(order: Hl7Segment, specimens: Sequence[Hl7Segment]) -> tuple[str, str]:
-    """Return the kinds of an order's specimens, and a note on their condition. Before version 2.5, OBR-15 had the kind."""
+    """Return the kinds of an order's specimens, and a note on their condition. Old messages have only OBR-15."""
     kinds, conditions = (
         ", ".join(dict.fromkeys(concept_name(one) for each in specimens for at in fields for one in each.concepts(at)))
         for fields in ((4,), (21, 24))

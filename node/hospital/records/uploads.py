@@ -379,7 +379,7 @@ class UploadService:
         return AmendRecord(about.amends, category, tags, about.year, commitment, pointer)
 
     def _rule_tags(self, patient: bytes, tags: tuple[bytes, ...], before: tuple[Group, ...] = ()) -> tuple[Group, ...]:
-        """Return the tags by which rules name a record's labels; ``before`` are those of the record that it corrects."""
+        """Return the tags by which rules name a record's labels. ``before``: those of the corrected record."""
         if not tags:
             return ()
         key = find_label_key(self._data_keys, patient)
