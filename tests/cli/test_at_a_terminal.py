@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from caretrace.keys.keyfile import load_key_file
+from tests.support.clinical_files import ccd, cda_allergy
 from tests.support.operated_nodes import Operated
 from tests.support.program import PROGRAM, caretrace, environment
 from tests.support.terminal import terminal
@@ -152,3 +153,37 @@ def test_a_record_with_a_shortened_id_is_erased_only_once_its_patient_has_seen_w
     ) as it:
         assert it.end() == 0
     assert network.ask("record", "erasure", record, "--node", "north")["status"] != "not-requested"
+
+
+def add_summary(network: Operated) -> tuple[str, str]:
+    """Return a new document of Pia, and the allergy that was converted from it."""
+    path = network.folder / "summary.xml"
+    path.write_bytes(ccd(("48765-2", cda_allergy("Heparin"))))
+    added = network.ask("record", "add", str(path), "--patient", "pia", "--category", "document", "--node", "north")
+    return added["record"], added["derived"][0]["record"]
+
+
+@pytest.mark.slow
+def test_erasing_a_derived_record_offers_to_erase_its_original(network: Operated) -> None:
+    original, allergy = add_summary(network)
+    places = {"CARETRACE_TESTNET": str(network.folder), "CARETRACE_WALLET": str(network.folder / "wallet")}
+
+    with terminal(
+        "record", "erase", allergy[:9], "--as", "pia", "--node", "north", folder=network.folder, more=places
+    ) as it:
+        it.wait_for("Erase them too")
+        it.type("y\n")
+        it.wait_for("Erase it permanently?")
+        it.type("y\n")
+        assert it.end() == 0
+
+    assert network.ask("record", "erasure", original, "--node", "north")["requested"]
+
+
+@pytest.mark.slow
+def test_a_script_erases_an_original_only_with_the_option(network: Operated) -> None:
+    original, allergy = add_summary(network)
+    command = ("record", "erase", allergy, "--as", "pia", "--node", "north")
+
+    assert network.ask(*command)["originals"] == [original]
+    assert [each["record"] for each in network.ask(*command, "--with-originals")["records"]] == [original]

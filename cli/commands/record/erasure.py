@@ -63,8 +63,13 @@ from cli.writing import submit_payload
 @click.option("--as", "who", metavar="NAME", help="The patient.  [the only key in the wallet]")
 @click.option("--yes", is_flag=True, help="Do not ask at a terminal whether a shortened id means this record.")
 @click.option("--forget", is_flag=True, help="Also remove the digests by which the hospital recognises it.")
+@click.option(
+    "--with-originals", is_flag=True, help="Also erase the documents and messages that it was converted from."
+)
 @signing_command
-def erase(session: Session, record_id: str, only: bool, who: str | None, yes: bool, forget: bool) -> CommandResult:
+def erase(
+    session: Session, record_id: str, only: bool, who: str | None, yes: bool, forget: bool, with_originals: bool
+) -> CommandResult:
     """Erase a record permanently: every hospital that has its key destroys the key, and signs that it did.
 
     From now on, no hospital serves it. If a law requires a hospital to keep it, the hospital says until when. Until
@@ -73,22 +78,25 @@ def erase(session: Session, record_id: str, only: bool, who: str | None, yes: bo
 
     The hospital keeps keyed digests of the record, so that its next import does not add the record again. With
     --forget it removes these too, also of a record that is erased already. The record may then come back.
+
+    A record that was converted from a document or a message has originals that say the same. If they stay, their
+    hospital serves them only to you. Erasing them also erases their other facts, unless another original has those.
     """
     record, key = resolve_id_prefix(session, IdKind.RECORD, record_id), session.only_key(who)
     known = fetch_record_metadata(session, record)
     versions = [record] if only else known.versions
-    standing = {version: _erasure_status(session, version) for version in versions}
-    asked = [version for version in versions if standing[version] == "not-requested"] or ([] if forget else [record])
-    if forget:
-        _require_custodian(session, versions)
     # Scripts name the whole id, and may run at a terminal too.
-    is_typed = record_id != record and sys.stdin.isatty() and sys.stderr.isatty()
-    if asked and is_typed and not yes and not wants_json():
+    may_ask = record_id != record and sys.stdin.isatty() and sys.stderr.isatty() and not yes and not wants_json()
+    if forget or with_originals:
+        _require_custodian(session, versions, "forget" if forget else "find the originals of")
+    originals = _find_originals(session, versions)
+    if with_originals or (originals and may_ask and _offer_originals(originals)):
+        versions, originals = [*versions, *originals], {}
+    asked = [each for each in versions if _fetch_erasure(session, each).status == "not-requested"]
+    asked = asked or ([] if forget else [record])
+    if asked and may_ask:
         _confirm_erasure(record, known, len(asked))
-    originals = ", ".join(known.derived_from or ())
-    note = (
-        originals and f"it was converted from {originals}, which says the same; to erase that: caretrace record erase"
-    )
+    note = f"its originals stay ({', '.join(originals)}); to erase them too, repeat this with --with-originals"
     calls = [RequestErasure(IdKind.RECORD.parse(version)) for version in asked]
     secrets = session.open(key)
     done = commit_each(session, key, secrets, "record.request_erasure", calls) if calls else []
@@ -104,30 +112,46 @@ def erase(session: Session, record_id: str, only: bool, who: str | None, yes: bo
     said = [f"Requested the erasure of {format_count(len(asked), 'version')}."] if asked else []
     said += ["The record is forgotten: an import can add it again."] * forget
     return CommandResult(
-        {"records": rows, "status": "ok", "forgotten": versions if forget else []}, "\n".join(lines), note
+        {"records": rows, "status": "ok", "forgotten": versions if forget else []}
+        | ({"originals": [*originals]} if originals else {}),
+        "\n".join(lines),
+        note if originals else "",
     ).with_sentence(" ".join(said), *(f"see: caretrace record erasure {short_id(each)}" for each in asked))
 
 
-def _require_custodian(session: Session, versions: list[str]) -> None:
-    """Check before an erasure that the node has the digests of all versions."""
+def _find_originals(session: Session, versions: list[str]) -> dict[str, list[str]]:
+    """Return each unerased version of a record's originals, with their holders. Only its custodian knows them."""
+    stating = {each for version in versions for each in fetch_record_metadata(session, version).derived_from or ()}
+    related = {version for each in stating for version in fetch_record_metadata(session, each).versions}
+    erasures = (_fetch_erasure(session, each) for each in sorted(related))
+    return {each.record: [one.member for one in each.holders] for each in erasures if each.status == "not-requested"}
+
+
+def _offer_originals(originals: dict[str, list[str]]) -> bool:
+    rows = [[original, ", ".join(holders)] for original, holders in originals.items()]
+    click.echo(f"{format_table(['CONVERTED FROM', 'HELD BY'], rows, '')}\n", err=True)
+    return confirm("These originals say the same. Erase them too, with all facts that only they have?")
+
+
+def _require_custodian(session: Session, versions: list[str], action: str) -> None:
+    """Check before an erasure that the node is the custodian of all versions."""
     for version in versions:
         custodian = session.present_name(fetch_record_metadata(session, version).custodian)
         if custodian != session.status.member:
             hint = f"ask the node of {custodian}, and add --only for this version; nothing was erased"
-            raise CareTraceError("access.not_custodian", f"only {custodian} can forget {version}", hint=hint)
+            raise CareTraceError("access.not_custodian", f"only {custodian} can {action} {version}", hint=hint)
 
 
 def _confirm_erasure(record: str, known: Record, versions: int) -> None:
     told = {"record": record, "category": known.category, "year": known.year, "custodian": known.custodian}
-    told |= {"its originals stay": ", ".join(known.derived_from)} if known.derived_from else {}
     with plain_layout():  # With the whole id, because the user has typed only its beginning.
         click.echo(f"{format_fields((told | {'versions to erase': versions}).items())}\n", err=True)
     if not confirm("Erase it permanently? Nobody can undo this"):
         raise CareTraceError("record.not_confirmed", "not confirmed; nothing was erased")
 
 
-def _erasure_status(session: Session, record: str) -> str:
-    return call_operation(session, ERASURE, OneRecord(record))[0].status
+def _fetch_erasure(session: Session, record: str) -> Erasure:
+    return call_operation(session, ERASURE, OneRecord(record))[0]
 
 
 @click.command(
