@@ -147,6 +147,8 @@ CDA_NAMESPACE = "{urn:hl7-org:v3}"
 _FHIR, _XHTML = "{http://hl7.org/fhir}", "{http://www.w3.org/1999/xhtml}"
 _OID = re.compile(r"[0-9.]*")
 _GENDERS = {"F": "female", "M": "male", "UN": "other"}
+_CONTACTS = ("NOK", "ECON", "GUARD", "CAREGIVER")
+_PHONE = re.compile(r"(?:tel: ?)?([+(]{0,2}[0-9][^@]{2,60})", re.IGNORECASE)
 _CODED = frozenset({"code", "value", "translation", "interpretationCode", "routeCode", "reasonCode"})
 
 
@@ -364,7 +366,28 @@ def _person(document: Element) -> dict[str, Any]:
     person = {"name": [*map(_name, document.iterfind(f"{path}/name"))], "birthDate": "".join(born[:1])}
     for sex in document.iterfind(f"{path}/administrativeGenderCode"):
         person |= {"gender": gender} if (gender := _GENDERS.get(sex.get("code", "").upper())) else {}
-    return person | deceased_element(died, has_died=stated == "true")
+    return person | deceased_element(died, has_died=stated == "true") | _read_contacts(document)
+
+
+def _read_contacts(document: Element) -> dict[str, Any]:
+    """Return the telephone numbers of a document's patient, guardians, next of kin and emergency contacts."""
+    related = [each for each in document.iterfind("participant/associatedEntity") if each.get("classCode") in _CONTACTS]
+    contacts = [
+        {
+            "name": [{"text": " ".join(" ".join(name.itertext()).split())} for name in each.findall("*/name")[:1]],
+            "relationship": [{"text": code.get("displayName", "")} for code in each.iterfind("code")],
+            "telecom": _read_phones(each.iterfind("telecom")),
+        }
+        for each in (*document.iterfind("recordTarget/patientRole/patient/guardian"), *related)
+    ]
+    found = {"telecom": _read_phones(document.iterfind("recordTarget/patientRole/telecom")), "contact": contacts}
+    return {name: values for name, values in found.items() if values}
+
+
+def _read_phones(telecoms: Iterable[Element]) -> list[dict[str, Any]]:
+    current = (each for each in telecoms if {"BAD", "OLD"}.isdisjoint(each.get("use", "").split()))
+    numbers = (_PHONE.fullmatch(each.get("value", "").strip()) for each in current)
+    return [{"system": "phone", "value": each[1]} for each in numbers if each]
 
 
 def _name(name: Element) -> dict[str, Any]:

@@ -1,8 +1,10 @@
-"""An admission tells whom to telephone."""
+"""An admission or a summary tells whom to telephone."""
 
-from node.formats.fhir.patient_matching import demographics_of
+from node.formats.fhir.file_formats import read_file_as_resource
+from node.formats.fhir.patient_matching import demographics_of, patients_in
 from node.formats.hl7v2.contacts import read_contact_elements
 from node.formats.hl7v2.parser import Hl7Message
+from tests.support.clinical_files import ccd
 
 
 def test_numbers_are_read_whole_or_in_parts_and_a_fax_is_none() -> None:
@@ -15,3 +17,18 @@ def test_numbers_are_read_whole_or_in_parts_and_a_fax_is_none() -> None:
     person = demographics_of([read_contact_elements(Hl7Message("\r".join(segments)))])
 
     assert person.contacts == (("+1 555 0100", "", ""), ("555-0101", "Per Holm", "Spouse"))
+
+
+def test_a_cda_header_gives_the_numbers_of_the_patient_and_her_kin_but_not_of_her_physician() -> None:
+    own = b'<telecom value="fax:555-0199"/><telecom use="BAD" value="tel:555-0198"/><telecom value="tel:+1-555-0100"/>'
+    people = "".join(
+        f'<participant><associatedEntity classCode="{role}"><code displayName="Spouse"/><telecom value="555-0101"/>'
+        "<associatedPerson><name><given>Per</given><family>Holm</family></name></associatedPerson>"
+        "</associatedEntity></participant>"
+        for role in ("PROV", "NOK")
+    )
+    document = read_file_as_resource(ccd(header=people).replace(b"</patientRole>", own + b"</patientRole>"))
+
+    person = demographics_of([*patients_in(document or {})])
+
+    assert person.contacts == (("+1-555-0100", "", ""), ("555-0101", "Per Holm", "Spouse"))
