@@ -134,7 +134,7 @@ class AdtHandler:
                     await self._act_once(notice, subject, subjects)
             if chart := await self._index.chart_of(*subject.mrns):
                 await self._follow_news(notice, chart)
-        await self._store.store_message(message, notice.kind, [each.mrns for each in subjects])
+        await self._store.store_message(message, notice.kind, [(each.mrns, each.report) for each in subjects])
 
     async def _read_subject(self, notice: Hl7Event, event: str, stated: Hl7Patient) -> _Subject:
         charts = {each: await self._index.chart_of(each) for each in self._own(stated.identifiers, "PID-3")}

@@ -24,6 +24,8 @@ from node.hospital.ehr.progress import HOSPITAL, SyncStateStore, make_sync_probl
 from node.hospital.ehr.sync import ChartSynchroniser
 from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
+from node.hospital.people import mpi
+from node.hospital.people.unclaimed import RegistrationError
 from node.hospital.records.chart_view import IngestRecordLookup
 from node.hospital.records.ingest import IngestService
 from node.hospital.records.ingest_executor import COMMIT_S
@@ -40,6 +42,8 @@ UNSTORED_MAX = 256
 _CLINICAL = re.compile(rb"[\r\n] *(?:AL1|IAM|DG1|PRB|PR1|ORC|OB[RX]|RX[A-Z]|TXA)")
 _ORDERS = {"ServiceRequest"}
 _UNSTORED = b"messages not stored for "
+_Patient = tuple[Sequence[str], mpi.DemographicsReceived]
+"""The MRNs and the demographics in a PID segment."""
 _Coverage = Callable[[bytes, SyncCoverageQuery], Awaitable[ChartSyncCoverage | None]]
 
 
@@ -64,8 +68,8 @@ class Hl7MessageStore:
         self._noting = trio.Lock()
         self.counts = Counter[str]()
 
-    async def store_message(self, message: bytes, kind: str, patients: Sequence[Sequence[str]]) -> None:
-        """Return when the ledger has a message, or it is not to be stored. ``patients`` has the MRNs of each PID.
+    async def store_message(self, message: bytes, kind: str, patients: Sequence[_Patient]) -> None:
+        """Return when the ledger has a message, or it is not to be stored.
 
         Raises:
             Hl7MessageError, VaultError: it must be stored, and is not.
@@ -73,7 +77,7 @@ class Hl7MessageStore:
         is_wanted = kind in map(str.upper, self._settings.mllp_store)
         if (self._settings.fhir and not is_wanted) or not (types := await in_thread(_clinical_types, message)):
             return
-        mrns, name = {each for some in patients for each in some}, f"urn:caretrace:message:{digest_message(message)}"
+        mrns, name = {each for some, _ in patients for each in some}, f"urn:caretrace:message:{digest_message(message)}"
         try:
             outcome = await (self._store(message, name, kind, patients) if is_wanted else self._discard(kind))
         except Hl7MessageError:
@@ -89,14 +93,16 @@ class Hl7MessageStore:
             progress.replace_problems([problem.entry], [problem])
         return "discarded"
 
-    async def _store(self, message: bytes, name: str, kind: str, patients: Sequence[Sequence[str]]) -> str:
-        if len({each[0] for each in patients}) != 1:
+    async def _store(self, message: bytes, name: str, kind: str, patients: Sequence[_Patient]) -> str:
+        if len({mrns[0] for mrns, _ in patients}) != 1:
             raise Hl7MessageError("source.message_invalid", "a message with clinical content must have one patient")
-        mrns = patients[0]
-        if (chart := await self._index.chart_of(*mrns)) is None:
+        mrns, report = patients[0]
+        if (chart := await self._index.chart_of(*mrns) or await self._register_patient(mrns, report)) is None:
             if kind == "ADT" or await in_thread(self._must_have_no_chart, mrns):
                 return "withheld"
-            raise Hl7MessageError("patient.unknown", "no chart has the MRN in PID-3; send it again after the admission")
+            raise Hl7MessageError(
+                "patient.unknown", "no chart has the MRN in PID-3; register the patient, and send it again"
+            )
         obstacle = await self._pulls.why_blocked(chart)
         if obstacle == FROZEN or (not obstacle and await in_thread(self._index.store.is_held, chart)):
             detail = "the patient's identity is in doubt; send it again when the desk has decided"
@@ -107,6 +113,25 @@ class Hl7MessageStore:
         async with self._progress.change(HOSPITAL) as progress:
             progress.replace_problems([f"Messages/{kind}"], ())
         return outcome
+
+    async def _register_patient(self, mrns: Sequence[str], report: mpi.DemographicsReceived) -> bytes | None:
+        """Give an outpatient a chart, if an admission would. This declares no treatment, and changes no stored name."""
+        store = self._index.store
+        if store.registrar.why_unavailable() or not (report.real.family and report.real.birth_date):
+            return None
+        if store.registrar.protections.policy != "open":
+            await self._pulls.find_labels([*mrns])
+        if await in_thread(self._must_have_no_chart, mrns):
+            return None
+        if (person := (await in_thread(store.load, report.mrn)).person) == mpi.NOBODY:
+            await self._index.apply(report)
+            person = report.person
+        try:
+            chart, _ = await store.registrar.register(mrns, person)
+        except RegistrationError as error:
+            raise Hl7MessageError(error.code, str(error), is_passing=error.is_passing) from None
+        await self._index.run_effects([mpi.RematchChart(chart, was_held=False)])
+        return chart
 
     def _must_have_no_chart(self, mrns: Sequence[str]) -> bool:
         registrar = self._index.store.registrar

@@ -9,6 +9,7 @@ from node.ledger.contracts.entries import PEOPLE
 from tests.support.clinical_files import hl7_message, oru
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
+from tests.support.mock_ehr import SYSTEM
 from tests.support.small_ledger import Actor
 
 STORING = {"mllp": "127.0.0.1:2575", "mllp_store": (*CONVERTED_MESSAGES,)}
@@ -107,3 +108,32 @@ def test_the_setting_refuses_a_second_channel_for_a_type(kind, why):
 
     with pytest.raises(ConfigError, match=why):
         parse_config(f'{text}[source]\nfhir = "http://127.0.0.1/fhir"\nmllp_store = ["{kind}"]'.encode(), {})
+
+
+@pytest.mark.slow
+async def test_an_outpatients_result_registers_her_without_a_treatment_if_it_says_who_she_is(town):
+    await town.start(registers=True, **STORING)
+    town.town.vote_for_treatments()
+    index, ida = town.north.source.index, "9123||Holm^Ida||19800101"
+    assert await send(town, oru(POTASSIUM, person="9123||Holm^Ida")) == "AE"
+
+    assert await send(town, oru(POTASSIUM, person=ida)) == "AA"
+
+    chart = await index.chart_of(f"{SYSTEM}|9123")
+    assert PEOPLE.get(town.chain.kept.state, chart).newest_record
+    assert not index.treatments.current(chart)
+    await send(town, hl7_message("ADT^A01", "PV1|1|I", person=ida))
+    assert index.treatments.current(chart)
+
+
+@pytest.mark.slow
+async def test_a_result_neither_registers_a_protected_patient_nor_renames_a_known_one(town):
+    await town.start(registers=True, **STORING)
+    ida = "9123||Holm^Ida||19800101"
+    await send(town, hl7_message("ADT^A28", f"PD1{'|' * 12}Y", person=ida))
+    await send(town, hl7_message("ADT^A28", person="9124||Berg^Una||19700202"))
+
+    answers = [await send(town, oru(POTASSIUM, person=each)) for each in (ida, "9124||Lund^Kaja||19610303")]
+
+    assert (answers, town.north.source.messages.counts) == (["AA", "AE"], {"withheld": 1})
+    assert await town.north.source.index.chart_of(f"{SYSTEM}|9123") is None
