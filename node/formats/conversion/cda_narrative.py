@@ -6,7 +6,7 @@ No other narrative becomes a record. This one does, because a private line elsew
 import re
 from xml.etree.ElementTree import Element
 
-from node.formats.conversion.cda_values import find_rows_with_headings
+from node.formats.conversion.cda_values import find_rows_with_headings, keep_topics
 from node.formats.conversion.datatypes import build_hl7_concept, build_notes
 from node.formats.conversion.facts import Fact
 from node.formats.conversion.placeholders import encode_denial, is_placeholder
@@ -22,8 +22,9 @@ def copy_narrative_allergies(text: Element) -> list[Fact]:
     if is_placeholder(_read_without_headings(text)):
         return []
     rows = find_rows_with_headings(text[0]) if len(text) == 1 and render_text(text) == render_text(text[0]) else []
-    facts = [fact for row, headings in rows if (fact := _copy_row([*map(render_text, row)], headings))]
-    return facts if facts and len(facts) == len(text.findall(".//tr[td]")) else [_build_fact(render_text(text))]
+    caption = " ".join(map(render_text, text.iterfind("table/caption")))
+    facts = [fact for row, headings in rows if (fact := _copy_row(row, headings, caption))]
+    return facts if facts and len(facts) == len(text.findall(".//tr[td]")) else [_copy_prose(text)]
 
 
 def _read_without_headings(element: Element) -> str:
@@ -31,12 +32,19 @@ def _read_without_headings(element: Element) -> str:
     return " ".join((element.text or "", *inner))
 
 
-def _copy_row(cells: list[str], headings: list[str]) -> Fact | None:
+def _copy_prose(text: Element) -> Fact:
+    details = keep_topics(prose := render_text(text), text)
+    return _build_fact(prose, "" if details == prose else details)
+
+
+def _copy_row(row: Element, headings: list[str], caption: str) -> Fact | None:
+    cells = [*map(render_text, row)]
     named = [each for each in zip(headings, cells, strict=False) if each[1] and len(cells) == len(headings)]
     allergen = next((cell for heading, cell in named if _ALLERGEN.fullmatch(heading)), "")
     rest = "; ".join(f"{heading:.100}: {cell}" for heading, cell in named if cell != allergen)
     ended = (cell.lower() for heading, cell in named if heading.lower() == "status" and cell.lower() in _ENDED)
-    return _build_fact(allergen, rest, next(ended, "active")) if allergen else None
+    details = keep_topics("; ".join(filter(None, (caption[:200], rest))), row)
+    return _build_fact(allergen, details, next(ended, "active")) if allergen else None
 
 
 def _build_fact(text: str, details: str = "", status: str = "active") -> Fact:

@@ -2,6 +2,7 @@
 
 from xml.etree.ElementTree import Element
 
+from node.formats.analysis.sensitive_topics import find_sensitive_topics
 from node.formats.conversion.datatypes import (
     Hl7Time,
     build_coding,
@@ -43,6 +44,17 @@ def is_negated(element: Element) -> bool:
     return any(element.get(name, "").strip().lower() in ("true", "1") for name in ("negationInd", "valueNegationInd"))
 
 
+def keep_topics(text: str, narrative: Element) -> str:
+    """Return a text that was copied from a narrative, with that narrative's words if the text has lost a topic.
+
+    An allergy is released by its own labels. Two adjacent elements read as "AbacavirHIV", which would get none.
+    """
+    if not len(narrative) or (words := " ".join(" ".join(narrative.itertext()).split())) in text:
+        return text
+    topics = find_sensitive_topics(words, ())
+    return f"{text} ({words})" if topics and topics - find_sensitive_topics(text, ()) else text
+
+
 class CdaValueReader:
     """Reads the values of one document."""
 
@@ -65,8 +77,9 @@ class CdaValueReader:
             return ""
         name = read_attribute(element, "reference", "value").removeprefix("#")
         if name not in self._rendered:
-            self._rendered[name] = self._render(self._targets.get(name))
-        text = render_text(element) or self._rendered[name]
+            copied = self._render(target := self._targets.get(name))
+            self._rendered[name] = keep_topics(copied, target) if copied and target is not None else ""
+        text = keep_topics(render_text(element), element) or self._rendered[name]
         self._characters_left -= len(text)
         if self._characters_left < 0:
             raise UnconvertibleError("the entries refer to too much narrative")
