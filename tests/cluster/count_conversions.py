@@ -1,13 +1,11 @@
-"""Counts the coded entries of C-CDA files against what a search at another hospital returns, and times the ingest.
+"""Counts the coded entries of C-CDA files against what a search at another hospital returns.
 
     python -m tests.cluster.count_conversions FILE...
 
 Entries are found by their template ids, which the mapper does not use. Both hospitals run in this process.
 """
 
-import json
 import sys
-import time
 from collections import Counter
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -16,7 +14,6 @@ from xml.etree import ElementTree as ET
 import trio
 from fhirclient.models.fhirelementfactory import FHIRElementFactory
 
-from caretrace.protocol.record import REGISTERED_MAX
 from node.formats.conversion.facts import DERIVED_TYPES
 from tests.support.converting_town import converting_town
 from tests.support.r4_schema import faults
@@ -66,13 +63,10 @@ def returned_facts(resource):
 
 
 async def count_file(town, file, totals):
-    patient, twin = Actor(file.name), Actor(f"{file.name} as FHIR")
+    patient = Actor(file.name)
     town.chain.register(patient)
-    town.chain.register(twin)
     town.town.grant(patient)
-    start_s = time.process_time()
     await town.ingest(file.read_bytes(), patient=patient)
-    totals["ms as C-CDA"] += round((time.process_time() - start_s) * 1000)
     answers = {kind: await town.resources(kind, patient.key) for kind in DERIVED_TYPES if kind != "DocumentReference"}
     found = [each for matches, _ in answers.values() for each in matches]
     facts = set().union(*map(returned_facts, found))
@@ -85,13 +79,6 @@ async def count_file(town, file, totals):
     for each in found:
         FHIRElementFactory.instantiate(each["resourceType"], each)
         totals["INVALID" if faults(each) else "valid resources"] += 1
-    # The same resources, as the entries of a Bundle would arrive.
-    plain = ({name: value for name, value in each.items() if name not in ("meta", "identifier")} for each in found)
-    contents = [json.dumps(each).replace('"r-', '"x-').replace("/r-", "/x-").encode() for each in plain]
-    start_s = time.process_time()
-    for first in range(0, len(contents), REGISTERED_MAX):
-        await town.ingest_together(contents[first : first + REGISTERED_MAX], patient=twin)
-    totals["ms as FHIR"] += round((time.process_time() - start_s) * 1000)
 
 
 async def main(files):

@@ -37,7 +37,8 @@ def measure(run, folder, files):
     def used_s():
         return Counter(nodes=sum(sum(each.cpu_times()[:2]) for each in nodes), command=sum(os.times()[2:4]))
 
-    for number, file in enumerate(files, 5000):
+    with_facts = [each for each in files if convert_cda_or_hl7v2(each.read_bytes())[0].facts]
+    for number, file in enumerate(with_facts, 5000):
         document = re.sub(rb"(?s)<recordTarget.*</recordTarget>", PATIENT % number, file.read_bytes())
         for name, content in (("fhir", as_bundle(document, f"p{number}")), ("ccda", document)):
             (folder / name).write_bytes(content)
@@ -45,9 +46,7 @@ def measure(run, folder, files):
             run("patient", "register", "--as", patient, "--node", "north")
             before = used_s()
             done = run("record", "import", str(folder / name), "--patient", patient, "--node", "north")
-            totals[name].update(
-                used_s() - before, records=len(done.get("derived", done["records"])), questions=done["questions"]
-            )
+            totals[name].update(used_s() - before, records=len(done.get("derived", done["records"])))
     return totals
 
 
@@ -64,9 +63,15 @@ def main(files):
 
         run("testnet", "up", "--no-people")
         try:
-            sys.stdout.write(f"{measure(run, Path(folder), files)}\n")
+            totals = measure(run, Path(folder), files)
         finally:
             run("testnet", "down")
+    for part in ("nodes", "command"):
+        derived, plain = (1000 * each[part] / each["records"] for each in totals.values())
+        sys.stdout.write(
+            f"{part}: {derived:.2f} ms per derived record, {plain:.2f} as FHIR: {derived / plain:.2f} times\n"
+        )
+    sys.stdout.write(f"records: {[each['records'] for each in totals.values()]}\n")
 
 
 if __name__ == "__main__":

@@ -29,7 +29,7 @@ class ConvertingTown:
 
     async def start(self, retain_years=0, **settings):
         self.stop()
-        self.town.start(fhir="", **settings)
+        self.town.start(**{"fhir": ""} | settings)
         conversions = ConversionWorker(self.north.context, self.north.filing, self.north.vault)
         erasures = erasures_of(self.chain, self.north, retain_years)
         erasures.before_destroying.append(conversions.destroy_derived)

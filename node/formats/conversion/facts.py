@@ -86,6 +86,13 @@ class Conversion:
         """Note that the original may have further facts of these types."""
         self.gaps += (ConversionGap(each, why) for each in types)
 
+    def doubt_active_medicines(self) -> None:
+        """Call no medicine active, for a document in an EHR: an old letter must not revive what the EHR has stopped."""
+        for each in (fact.resource for fact in self.facts if fact.type.startswith("Medication")):
+            if each["status"] == "active":
+                each["status"] = "unknown"
+                each.setdefault("note", []).append({"text": "Active when its document was written."})
+
     @contextmanager
     def gap_on_failure(self, *types: str) -> Iterator[None]:
         """Turn an entry that cannot be converted into a gap, and go on."""

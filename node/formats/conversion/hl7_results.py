@@ -184,8 +184,8 @@ class _OrderMapper:
     def _default_category(self) -> str:
         if "vital" in concept_name(self._test).lower():
             return "vital-signs"
-        # A reference range, or the time of the analysis.
-        is_analysed = any(each.name == "OBX" and (each.value(7) or each.value(19)) for each in self._group)
+        # A reference range, the time of the analysis, or the performing laboratory.
+        is_analysed = any(each.name == "OBX" and any(map(each.value, (7, 19, 23))) for each in self._group)
         has_specimen = self._specimen or self._parent or self._order.text(14) or self._order.text(15)
         return "laboratory" if self._order.name and (has_specimen or is_analysed) else ""
 

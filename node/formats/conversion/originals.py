@@ -28,16 +28,23 @@ def is_cda_or_hl7v2(resource: Json) -> bool:
 
 
 def is_convertible(content: bytes, resource: Json | None) -> bool:
-    """Tell whether a content is CDA or HL7 v2, or a DocumentReference in JSON with such a file as its only content."""
+    """Tell whether a content is CDA or HL7 v2, or a DocumentReference in JSON with one such attachment."""
     if resource is None or not may_be_json(content[:64]):
         return resource is not None and is_cda_or_hl7v2(resource)
-    beginning = from_base64(_attached_data(resource)[:16_384])
+    return bool(find_attached_original(resource))
+
+
+def find_attached_original(resource: Json) -> str:
+    """Return a current DocumentReference's only attachment in CDA or HL7 v2, in base64. EHRs put a PDF beside it."""
+    if resource.get("resourceType") != "DocumentReference" or resource.get("status") != "current":
+        return ""
+    found = {*filter(_begins_like_original, map(str, values_at(resource, "content.attachment.data")))}
+    return found.pop() if len(found) == 1 else ""
+
+
+def _begins_like_original(data: str) -> bool:
+    beginning = from_base64(data[:16_384])
     return is_hl7(beginning) or (is_markup(beginning) and "ClinicalDocument" in decode_text(beginning))
-
-
-def _attached_data(resource: Json) -> str:
-    data = [*values_at(resource, "content.attachment.data")] if resource.get("status") == "current" else []
-    return str(data[0]) if len(data) == 1 and resource["resourceType"] == "DocumentReference" else ""
 
 
 def convert_cda_or_hl7v2(content: bytes) -> list[Conversion]:
@@ -56,7 +63,7 @@ def convert_cda_or_hl7v2(content: bytes) -> list[Conversion]:
 
 def _convert(content: bytes) -> list[Conversion]:
     if may_be_json(content[:64]):
-        content = from_base64(_attached_data(read_file_as_resource(content) or {}))
+        content = from_base64(find_attached_original(read_file_as_resource(content) or {}))
     if not is_hl7(content):
         if local_name(root := parse_xml(content)) != "ClinicalDocument":
             raise ValueError("it is no CDA document")

@@ -10,7 +10,7 @@ from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import parse_resource
 from node.formats.fhir.patient_matching import demographics_of
 from node.hospital.ehr.client import NAME, EhrClient, relative_reference_of
-from node.hospital.ehr.ingest import SYSTEM, EhrIngester, SyncResult
+from node.hospital.ehr.ingest import EhrIngester, SyncResult
 from node.hospital.ehr.inventories import ExportedResourceList, ExportReconciler
 from node.hospital.ehr.merges import MergeReconciler
 from node.hospital.ehr.patients import EhrPerson, is_replaced, merge_survivor_of
@@ -19,6 +19,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.protections import FORGOTTEN, PROTECTED, protection_flags_from_ehr
 from node.hospital.people.unclaimed import PatientRegistrar, RegistrationError
+from node.hospital.records.ingest_request import EHR_SYSTEM
 from node.hospital.vault.data_keys import DataKeyStore
 
 UNKNOWN_SERVER = "https://ehr.invalid"
@@ -121,7 +122,7 @@ class BulkImporter:
         Raises:
             FilingError, LabelKeyError, VaultError: try again later.
         """
-        origins, count = [(each, SYSTEM) for each in (self._ehr.base, UNKNOWN_SERVER) if each], 0
+        origins, count = [(each, EHR_SYSTEM) for each in (self._ehr.base, UNKNOWN_SERVER) if each], 0
         for name in names:
             for server, sender in (*origins, *([("", system)] if system else ())):
                 for patient, record in await self._intake.find(name, server, sender):

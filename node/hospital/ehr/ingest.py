@@ -33,15 +33,13 @@ from node.hospital.records.chart_view import IngestRecordLookup
 from node.hospital.records.ingest import IngestService
 from node.hospital.records.ingest_executor import COMMIT_S, IngestExecutor
 from node.hospital.records.ingest_planner import DeliveredContent, IngestEntryError, IngestError, IngestErrorKind
-from node.hospital.records.ingest_request import IngestComponents, IngestEntry, IngestOptions, IngestResult
+from node.hospital.records.ingest_request import EHR_SYSTEM, IngestComponents, IngestEntry, IngestOptions, IngestResult
 from node.hospital.records.labels import LabelError
 from node.hospital.records.record_identity import DeliveryOptions
 from node.hospital.records.uploads import RecordMetadata, UploadError
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.policy import UNDATED
 
-SYSTEM = "source"
-"""The sender of these records, as ``record import --system`` names others."""
 NEW = "new"
 NOT_PERMITTED = "record.not_permitted"
 NO_FILE = b""
@@ -320,4 +318,4 @@ def _entry(target: SyncTarget, resource: _Resource, erased: Collection[str], unk
         may_be=frozenset(unknown.difference(target.copies.ruled_out.get(resource.type, ()))),
     )
     delivery = DeliveredContent(content=resource.content, resource=None, facts=NO_IDENTITY_KEYS, about=about, how=how)
-    return IngestEntry(delivery, SYSTEM, resource.source)
+    return IngestEntry(delivery, EHR_SYSTEM, resource.source, converts=True)

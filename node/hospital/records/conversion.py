@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
 
 import trio
 from typing_extensions import override
@@ -12,6 +13,7 @@ from caretrace.protocol.record import REGISTERED_MAX, AmendRecord, AmendRecordOf
 from caretrace.protocol.transaction import calls_of, registered_records
 from node.formats.analysis.identity_keys import RESULTS
 from node.formats.conversion.facts import ConversionGap
+from node.formats.conversion.originals import convert_cda_or_hl7v2
 from node.formats.fhir.elements import FhirError
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import await_acceptance_or_refusal
@@ -19,7 +21,7 @@ from node.hospital.member.patient_worker import PatientWorker
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
 from node.hospital.records.chart_view import IngestRecordLookup
-from node.hospital.records.conversion_planner import ConversionPlan, ConversionPlanner, read_row_unless_damaged
+from node.hospital.records.conversion_planner import ConversionPlan, ConversionPlanner, Mapper, read_row_unless_damaged
 from node.hospital.records.derivation_table import ConversionRoleFlags, DerivationTable, SourceConversionState
 from node.hospital.records.erasure import destroy_record, is_destroyed_at
 from node.hospital.records.ingest import IngestService
@@ -71,8 +73,9 @@ class RecordConverter:
             row, newest = await self._find(first), load_versions(state, first)[-1]
             if row and row.is_done and row.version == newest and not (again or self._parts.known.is_erased(newest)):
                 return row
+            # An original that gets a category from its facts is planned twice, with the same content.
             for each in waiting:
-                waiting += await self._convert_one(entry.patient, each) - {*waiting}
+                waiting += await self._convert_one(entry.patient, each, lru_cache(1)(convert_cda_or_hl7v2)) - {*waiting}
             # Only now, so that an interruption leaves none of the others behind.
             for each in reversed(waiting):
                 await in_thread(self._mark_done, each)
@@ -86,11 +89,11 @@ class RecordConverter:
             row.is_done = True
             self._table.store_original(first, row)
 
-    async def _convert_one(self, patient: bytes, first: bytes) -> set[bytes]:
+    async def _convert_one(self, patient: bytes, first: bytes, mapper: Mapper) -> set[bytes]:
         """Return the other originals that must be converted again."""
         parts = self._parts
         chart = await in_thread(IngestRecordLookup, parts.known, patient)
-        plan = await in_thread(lambda: ConversionPlanner(parts, chart, first).plan())
+        plan = await in_thread(lambda: ConversionPlanner(parts, chart, first).plan(mapper))
         if plan is None:
             return set()
         plan.deliveries = await in_thread(lambda: [*map(self._ingest.classify, plan.deliveries)])
@@ -112,7 +115,7 @@ class RecordConverter:
         if missing and await self._executor.register_again(chart, IdKind.RECORD.id(first), missing):
             newest = await self._executor.newest(chart, IdKind.RECORD.id(first))
             return plan.others | (
-                await self._convert_one(patient, first) if newest != plan.converted.version else set()
+                await self._convert_one(patient, first, mapper) if newest != plan.converted.version else set()
             )
         return plan.others
 

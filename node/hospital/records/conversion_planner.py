@@ -21,7 +21,7 @@ from node.formats.analysis.identity_keys import (
 )
 from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.conversion.facts import Conversion, ConversionGap, Fact, StatementStage
-from node.formats.conversion.originals import assign_fact_ids, convert_cda_or_hl7v2, encode_resource, is_convertible
+from node.formats.conversion.originals import assign_fact_ids, encode_resource, is_convertible
 from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, parse_resource, read_file_as_resource
 from node.hospital.records.chart_view import IngestRecordLookup
@@ -34,7 +34,7 @@ from node.hospital.records.derivation_table import (
     SourceConversionState,
 )
 from node.hospital.records.ingest_planner import DeliveredContent
-from node.hospital.records.ingest_request import IMPORT, IngestComponents
+from node.hospital.records.ingest_request import EHR_SYSTEM, IMPORT, IngestComponents
 from node.hospital.records.record_identity import DERIVED_SYSTEM, DeliveryOptions, Pairing
 from node.hospital.records.uploads import RecordMetadata
 from node.hospital.vault.errors import DataKeyDamagedError
@@ -46,6 +46,7 @@ log = logging.getLogger("caretrace.custody")
 
 T = TypeVar("T")
 Row = TypeVar("Row")
+Mapper = Callable[[bytes], list[Conversion]]
 _WITH_PATIENT = ("AllergyIntolerance", "Immunization")
 
 
@@ -96,7 +97,7 @@ class ConversionPlanner:
         self._before = dict[str, WinningStatement]()
         self._contents = dict[tuple[str, str], DeliveredContent]()
 
-    def plan(self) -> ConversionPlan | None:
+    def plan(self, mapper: Mapper) -> ConversionPlan | None:
         """Store the statements, and return the plan; None if the record is no original.
 
         Raises:
@@ -109,7 +110,9 @@ class ConversionPlanner:
         row.frees_allergies = self._has_only_inferred_labels(content) if content else row.frees_allergies
         for name in sorted(row.facts):
             self._open_history(name, "")
-        for conversion in convert_cda_or_hl7v2(content) if content else ():
+        for conversion in mapper(content) if content else ():
+            if system == EHR_SYSTEM:
+                conversion.doubt_active_medicines()
             self._enter_conversion(conversion, "" if system == IMPORT else system)
             row.gaps += sorted({*conversion.gaps})
         # A report is delivered after the results that it refers to.
@@ -134,8 +137,12 @@ class ConversionPlanner:
         if entry is None or known is None or known.facts is None or known.facts.withdrawn or self._is_erased:
             return b"", ""
         role, system = self._table.role_of(entry), known.facts.address.system
-        # An attachment without the role came from the EHR, which has its facts as FHIR, or from a client without scope.
-        if ConversionRoleFlags.ORIGINAL not in role and known.facts.type not in ("", "Composition"):
+        # An attachment without the role may have come from a client without scope.
+        if (
+            ConversionRoleFlags.ORIGINAL not in role
+            and system != EHR_SYSTEM
+            and known.facts.type not in ("", "Composition")
+        ):
             return b"", ""
         if held.locate(self._newest, entry).size_bytes > RESOURCE_BYTES_MAX:
             return b"", ""
@@ -309,7 +316,8 @@ class ConversionPlanner:
         stating = {each.original for each in history.statements if each.is_current and each.content == current.content}
         is_shown = bool(document) and self._shows(record, current.content)
         if delivery := self._contents.get((history.name, current.content)):
-            has_labels = self._chart.topics(record).all if is_shown and stating == {self._newest} else None
+            may_relabel = is_shown and stating == {self._newest} and (self._labels or self._denied)
+            has_labels = self._chart.topics(record).all if may_relabel else None
             if not is_shown or (has_labels is not None and not has_labels.issuperset(delivery.about.sensitivities)):
                 how = DeliveryOptions(record=record) if record else DeliveryOptions(put="id")
                 self._plan.deliveries.append(replace(delivery, how=how))

@@ -131,7 +131,8 @@ class IngestExecutor:
             self._known.keep_new(version, VersionFacts(plan.file.patient, first, plan.facts(step, ids), lifted))
         resource = step.delivery.resource
         # Of other contents, ``resource`` may be only an outline, or a translation.
-        if resource and resource["resourceType"] in ALL_KINDS and step.delivery.content.startswith(b"{"):
+        is_whole = step.delivery.content.startswith(b"{") or ConversionRoleFlags.ORIGINAL in step.about.role
+        if resource and is_whole and resource["resourceType"] in (*ALL_KINDS, "Composition"):
             self._parts.held.just_filed.put(version, search_fields_of(resource, ()))
 
     def version_number(self, first: str, version: bytes) -> int:

@@ -20,6 +20,8 @@ from node.hospital.records.uploads import UploadedRecord, UploadService
 from storage.ledger import Ledger
 
 TURN_WAIT_S = 30.0
+EHR_SYSTEM = "source"
+"""The sender of what the node copies from its EHR, as ``record import --system`` names others."""
 IMPORT = "import"
 """The system of everything that the operator or MLLP delivers, unless a request names another."""
 

@@ -25,12 +25,12 @@ from caretrace.keys.encryption import BlobError, SealError
 from caretrace.operations import record as operations
 from caretrace.protocol.codes import CATEGORIES
 from caretrace.protocol.ids import IdKind
-from node.formats.conversion.originals import is_cda_or_hl7v2
+from node.formats.conversion.originals import find_attached_original, is_cda_or_hl7v2
 from node.formats.fhir.elements import FhirError
 from node.hospital.member.threads import in_thread
 from node.hospital.records.classification import ReviewedRecord
 from node.hospital.records.conversion import RecordConverter
-from node.hospital.records.derivation_table import ConversionRoleFlags, type_of_fact
+from node.hospital.records.derivation_table import type_of_fact
 from node.hospital.records.ingest import IngestService
 from node.hospital.records.misfiled import MixupReviewer, RecordMixup
 from node.hospital.records.patient_check import is_about_other_patient
@@ -96,8 +96,7 @@ class ClassificationReviewRoutes:
             try:
                 if reviewed := await in_thread(self._services.misfiled.review, record, unstated):
                     found += await self._found(record, reviewed)
-                    role = self._services.held.derivations.role_of(reviewed.entry)
-                    if ConversionRoleFlags.ORIGINAL in role or is_cda_or_hl7v2(reviewed.resource):
+                    if is_cda_or_hl7v2(reviewed.resource) or find_attached_original(reviewed.resource):
                         originals.append(format_id("record", record))
             except VaultUnreachableError:
                 raise

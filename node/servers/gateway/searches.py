@@ -53,6 +53,7 @@ from node.servers.gateway.requests import (
 
 LOOK_S = 10.0
 """How long a search reads records before it returns a page that is not full."""
+_US_CORE_CATEGORIES = "http://hl7.org/fhir/us/core/CodeSystem/us-core-documentreference-category"
 _PAGE = re.compile(rf"(-?\d{{1,16}})_({RECORD_ID.pattern})", re.ASCII)
 _ASK_FOR_WITHDRAWN = ("status", "lifecycle-status", "verification-status", "_id", "identifier")
 _IN_LETTERS = ("category", "date", "identifier", "type")
@@ -333,6 +334,8 @@ def build_document_reference(
     }
     if codings:
         found |= {"type": {"coding": codings}, "category": [{"coding": [each]} for each in codings]}
+    if "document" in record.categories and not (letter and letter.get("category")):
+        found["category"].append({"coding": [{"system": _US_CORE_CATEGORIES, "code": "clinical-note"}]})
     if record.years:
         first, last = record.years
         found["context"] = {"period": {name: str(year) for name, year in (("start", first), ("end", last)) if year}}

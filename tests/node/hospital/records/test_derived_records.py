@@ -15,7 +15,7 @@ from node.hospital.records.ingest import IngestService
 from node.hospital.records.misfiled import MixupReviewer, MrnMover, MrnMoveRequest
 from node.hospital.records.release_policy import DERIVED
 from tests.support.api_server import operating, services_of
-from tests.support.clinical_files import ccd, cda_allergy, cda_medicine, hl7_message, letter, oru
+from tests.support.clinical_files import ccd, cda_allergy, cda_medicine, encoded, hl7_message, letter, oru
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA, PROGRAMS, gateway_of
 from tests.support.mock_ehr import SYSTEM
@@ -370,3 +370,52 @@ async def test_a_service_clients_document_is_converted_only_if_it_may_create_the
     await town.settle()
 
     assert (response.status_code, await town.search(ALLERGY)) == (201, found)
+
+
+@slow
+async def test_a_document_in_the_ehr_is_converted_without_reviving_a_medicine_and_takes_its_facts_along(town):
+    ehr, content = town.town.ehr, ccd(HEPARIN, RAMIPRIL).replace(b"completed", b"active")
+    document = letter(b"Summary", contentType="text/plain") | {"id": "d1", "subject": {"reference": "Patient/p1"}}
+    document["content"].append({"attachment": {"contentType": "text/xml", "url": "Binary/b1"}})
+    ehr.put(document, {"resourceType": "Binary", "id": "b1", "contentType": "text/xml", "data": encoded(content)})
+    await town.start(fhir=ehr.base)
+    town.town.grant()
+    await town.town.settle()
+    await town.settle()
+    assert await town.search(ALLERGY) == ["Heparin"]
+    assert [each["status"] for each in (await town.resources(MEDICINE))[0]] == ["unknown"]
+
+    ehr.delete("DocumentReference/d1")
+    await town.town.refresh()
+    await town.settle()
+
+    assert await town.search(ALLERGY) == []
+
+
+@slow
+async def test_allergy_prose_that_names_an_excluded_topic_is_withheld(town):
+    narratives = [
+        "Heparin",
+        "Abacavir, given for H<content>I</content>V",
+        "<content>Abacavir</content><content>HIV</content>",
+        "<table><tr><th>Substance</th><th>Given for</th></tr><tr><td>Sulfa</td><td>HIV</td></tr></table>",
+        "<table><caption>HIV therapy</caption><tr><th>Substance</th></tr><tr><td>Latex</td></tr></table>",
+    ]
+    reaction = '<entryRelationship typeCode="MFST"><observation><text><reference value="#r"/></text></observation>'
+    coded = cda_allergy("Iodine", more=f"{reaction}</entryRelationship>")
+    cell = '<text><item ID="r"><content>Rash</content><content>HIV</content></item></text>'
+    await town.ingest(ccd(("48765-2", cell, coded), *(("48765-2", f"<text>{each}</text>") for each in narratives)))
+
+    await exclude_hiv(town)
+
+    assert await town.search(ALLERGY) == ["Heparin"]
+
+
+@slow
+async def test_the_us_core_search_for_clinical_notes_finds_a_cda_document_but_no_result(town):
+    summary, _ = await town.ingest(ccd(HEPARIN)), await town.ingest(oru(("K", 4.1, "F")))
+    query = {"patient.identifier": f"{URI_SYSTEM}|{encode_did(PIA.key)}", "category": "clinical-note"}
+
+    bundle = await town.town.gateway.ask("ito", "GET", "/DocumentReference", params=query)
+
+    assert [each["resource"]["id"] for each in bundle["entry"]] == [IdKind.RECORD.id(summary)]
