@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from caretrace.protocol.versions import RELEASED
 from tests.support.documented_commands import Prompted, Reader, commands_of
 from tests.support.mock_ehr import entry, mock_ehr, patient
 from tests.support.running_network import RunningNetwork, installed_program, running_network
@@ -21,13 +22,14 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 FOLDER = ROOT / "docs" / "guide"
 STORIES = ROOT / "tests" / "cluster" / "typed_stories"
 """Longer stories in the same form, with the commands that the guides leave to their help."""
+NEWEST_RULES = f"--protocol {RELEASED}"
 ON_NETWORKS = {
-    "--protocol 4": [
+    NEWEST_RULES: [
         *(FOLDER / f"{name}.md" for name in ("auditor", "README", "privacy-officer", "products")),
         ROOT / "docs" / "operating" / "access-log.md",
         ROOT / "docs" / "operating" / "ingest.md",
     ],
-    "--gateway": [FOLDER / "integrator.md"],
+    f"{NEWEST_RULES} --gateway": [FOLDER / "integrator.md"],
     # The operator's comes last: it gives a hospital new keys, and so begins an epoch that the others do not speak of.
     "--protocol 3": sorted(STORIES.glob("*.md"), key=lambda page: (page.stem == "operator", page)),
 }
@@ -99,7 +101,7 @@ def follow_settings(network: RunningNetwork, name: str, replaced: str, by: str) 
 
 
 def test_an_operator_connects_the_ehr_as_its_page_says(network_with: Callable[[str], RunningNetwork]) -> None:
-    network = network_with("--protocol 4")
+    network = network_with(NEWEST_RULES)
     reader = reader_of(network, "source")
     with mock_ehr() as ehr:
         ehr.put(patient("p1", "4711"), entry("AllergyIntolerance", "a1", "Latex"), entry("Condition", "c1", "Asthma"))
@@ -117,7 +119,7 @@ def test_an_operator_connects_the_ehr_as_its_page_says(network_with: Callable[[s
 def test_an_operator_connects_the_mail_server_as_its_page_says(
     network_with: Callable[[str], RunningNetwork], tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
-    network = network_with("--protocol 4")
+    network = network_with(NEWEST_RULES)
     smtp = SmtpServer(certificate := make_certificate(tmp_path, "localhost"), login="\0caretrace\0secret")
     request.addfinalizer(smtp.stop)
     password = network.folder / "north" / "keys" / "mail.password"
