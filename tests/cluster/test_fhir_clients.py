@@ -15,6 +15,7 @@ from fhirclient.models.observation import Observation
 from fhirpy import SyncFHIRClient
 from fhirpy.base.exceptions import ForbiddenError
 
+from caretrace.protocol.versions import RELEASED
 from tests.support.fhir_profiles import faults
 from tests.support.patience import PATIENCE_S
 from tests.support.required_programs import require_program
@@ -31,7 +32,8 @@ LAB = [{"coding": [{"system": f"{TERMS}observation-category", "code": "laborator
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     # A short name for the folder: the path of a Unix socket has 107 bytes.
-    with running_network(tmp_path_factory.mktemp("f") / "n", "--gateway", is_one_story=True) as running:
+    options = ("--gateway", "--protocol", str(RELEASED))
+    with running_network(tmp_path_factory.mktemp("f") / "n", *options, is_one_story=True) as running:
         yield running
 
 
@@ -124,7 +126,6 @@ def test_a_result_goes_from_one_hospitals_software_to_anothers_once_the_patient_
     lines = network.ask("access", "list", "--patient", "pia", "--node", "north")["accesses"]
 
     assert again.valueQuantity.value == 7.1
-    # The two reads are one line only once both are confirmed as received, or neither.
     codes = [line["code"] for line in lines for _ in range(line["count"])]
     assert codes == ["consent.denied", "ok", "ok"], "each login counts"
     assert {(line["record"], line["actor_role"], line["logged_in"]) for line in lines} == {

@@ -23,8 +23,8 @@ def provider() -> Iterator[OpenIdProvider]:
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory, provider: OpenIdProvider) -> Iterator[RunningNetwork]:
-    """South lets people log in."""
-    with running_network(tmp_path_factory.mktemp("n") / "net", is_one_story=True) as running:
+    """South lets people log in. Version 5 is the last one in which they read with permits."""
+    with running_network(tmp_path_factory.mktemp("n") / "net", "--protocol", "5", is_one_story=True) as running:
         running.enrol()
         settings = running.place("south").home / "config.toml"
         gateway = f'[gateway]\nurl = "{URL}"\nissuer = "{provider.issuer}"\n[gateway.roles]\nArzt = "physician"\n'

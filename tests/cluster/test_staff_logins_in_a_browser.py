@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from caretrace.protocol.versions import RELEASED
 from tests.cluster.test_pages_in_a_browser import DESKTOP, PHONE, SAID, check, read, sign_in
 from tests.support.browser import Browser, browsing
 from tests.support.desk_page import add_person
@@ -49,7 +50,7 @@ NOT_LET_IN = r"/v1/records\?patient=.* 403"
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     """North has the test patient's records. North and South have gateways."""
-    folder, options = tmp_path_factory.mktemp("n") / "net", ("--gateway", "--protocol", "3")
+    folder, options = tmp_path_factory.mktemp("n") / "net", ("--gateway", "--protocol", str(RELEASED))
     with running_network(folder, *options, has_people=True, is_one_story=True) as running:
         yield running
 
