@@ -1293,7 +1293,7 @@ AT_THE_NODE: dict[str, Refusal] = {
         "compare the number; your colleague gets a new one by opening the emergency again",
         "not_found",
     ),
-    "source.off": Refusal("this node does not read an EHR", "see docs/operating/source.md"),
+    "source.off": Refusal("this node does not read an EHR", "see docs/operating/ehr.md"),
     "epcis.invalid": Refusal("the event or document breaks a rule of GS1 EPCIS", "correct the field that is named"),
     "epcis.incomplete": Refusal(
         "the event lacks something that the ledger requires",

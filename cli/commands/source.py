@@ -56,7 +56,7 @@ from node.hospital.ehr.patients import PatientIdentityError, find_person_by_mrns
 POLL_S = 0.2
 DELETIONS_AT_ONCE = 20
 BUSY_PAUSES_S = (1, 2, 5, 10, 30)
-_PAGE = "see docs/operating/source.md"
+_PAGE = "see docs/operating/ehr.md"
 _RESULTS = {"different": "added", "same": "were here", "older": "were here", "nothing": "were here"}
 _STANDINGS = {
     "linked": "had a chart",

@@ -205,7 +205,7 @@ tests:
           - exp_labels: {severity: page, instance: north}
             exp_annotations:
               summary: "north cannot read its EHR."
-              action: "caretrace source status shows why. Files are not copied, also in an emergency. See docs/operating/source.md, Problems."
+              action: "caretrace source status shows why. Files are not copied, also in an emergency. See docs/operating/ehr.md, Problems."
   - name: a file that waits for the EHR raises an alarm after 15 minutes
     interval: 1m
     input_series:

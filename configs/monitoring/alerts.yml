@@ -202,7 +202,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} cannot read its EHR."
-          action: "caretrace source status shows why. Files are not copied, also in an emergency. See docs/operating/source.md, Problems."
+          action: "caretrace source status shows why. Files are not copied, also in an emergency. See docs/operating/ehr.md, Problems."
       - alert: CareTraceSourceBehind
         expr: caretrace_source_delay_seconds > 900
         labels: {severity: page}

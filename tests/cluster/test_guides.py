@@ -105,7 +105,7 @@ def test_an_operator_connects_the_ehr_as_its_page_says(network_with: Callable[[s
     reader = reader_of(network, "source")
     with mock_ehr() as ehr:
         ehr.put(patient("p1", "4711"), entry("AllergyIntolerance", "a1", "Latex"), entry("Condition", "c1", "Asthma"))
-        make_key, test, status = follow_settings(network, "source.md", "https://ehr.north.example/fhir", ehr.base)
+        make_key, test, status = follow_settings(network, "ehr.md", "https://ehr.north.example/fhir", ehr.base)
 
         reader.type_in(make_key)
         ehr.keys = json.loads((reader.folder / "caretrace-jwks.json").read_text())["keys"]

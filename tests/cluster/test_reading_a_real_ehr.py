@@ -50,7 +50,7 @@ class Hospital(NamedTuple):
 
 @pytest.fixture(scope="module")
 def north(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Hospital]:
-    """The steps of docs/operating/source.md."""
+    """The steps of docs/operating/ehr.md."""
     folder, mllp_port = tmp_path_factory.mktemp("e"), free_port()
     with (
         real_ehr(folder, free_port()) as ehr,

@@ -1,4 +1,4 @@
-"""Synchronises a patient's chart from the hospital's EHR when somebody may read it (docs/operating/source.md).
+"""Synchronises a patient's chart from the hospital's EHR when somebody may read it (docs/operating/ehr.md).
 
 Commands, settings, routes and error codes call the EHR the ``source``. A ``number`` is an MRN as ``system|value``.
 

@@ -1,4 +1,4 @@
-"""Encrypts the rows that a member keeps for itself (docs/spec/store.md, Sealed rows)."""
+"""Encrypts the rows that a member keeps for itself (docs/spec/store.md, Encrypted rows)."""
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
