@@ -176,7 +176,8 @@ function otherFiles({ names }, others, cases) {
 async function scopeLine(here, patient, scope) {
   const isSummary = USUAL.every((category) => scope.includes(category));
   const what = namedKinds(isSummary ? ['imaging', 'genetics'].filter((category) => !scope.includes(category)) : scope);
-  return what && h('div', { id: 'scope' }, h('p', {}, words(isSummary ? 'patient.scopeSummary' : 'patient.scope', { what })), await asking(here, patient, true));
+  const letters = !(scope.includes('note') && scope.includes('document')) && h('p', {}, words('patient.scopeNoLetters'));
+  return what && h('div', { id: 'scope' }, h('p', {}, words(isSummary ? 'patient.scopeSummary' : 'patient.scope', { what })), letters, await asking(here, patient, true));
 }
 
 /** How to be let in: by a request, or before protocol version 2 by asking in person. The page updates itself after the answer. */
