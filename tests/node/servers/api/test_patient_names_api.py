@@ -13,7 +13,7 @@ import pytest
 from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import Words, seal_words
 from caretrace.protocol.codec import typed_id
-from caretrace.protocol.consent import Exclude
+from caretrace.protocol.consent import Exclude, Grant
 from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.people import EnrolPractitioner
 from caretrace.protocol.record import RegisterRecord
@@ -470,6 +470,38 @@ async def test_a_summary_takes_the_newest_results_of_a_year_also_if_they_were_ad
     hospitals.chain.close()
 
     assert [made[each["record"]] for each in summary.json()["records"]] == [9, 8, 7, 5]
+
+
+@pytest.mark.parametrize(("uses", "early"), [(None, ["medication", "condition"]), (3, [])])
+async def test_safety_records_are_read_beside_the_allergies_unless_a_consent_counts_reads(
+    hospitals: Hospitals, uses: int | None, early: list[str]
+) -> None:
+    chain = hospitals.chain
+    for kind in ("allergy", "condition", "laboratory", "medication"):
+        chain.do("record.register", RegisterRecord(OTTO.key, kind, (), 2025, bytes(32), b"pointer"), [service("north")])
+    chain.do("consent.grant", Grant(provision(practitioners=(ANA.key,), purposes=("TREAT",)), uses), [OTTO])
+
+    async with letting_people_in(services_of(hospitals.nodes["north"], chain), hospitals.folder / "s") as client:
+        listed = await client.get(f"/v1/records?patient={did(OTTO)}&overview=early", auth=By(ANA))
+
+    assert [each["category"] for each in listed.json()["records"]] == early
+
+
+async def test_a_long_list_has_each_permitted_record_once(
+    hospitals: Hospitals, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("node.servers.api.record.RECORDS_PER_TURN", 2)
+    chain, call = hospitals.chain, RegisterRecord(OTTO.key, "laboratory", (), 2025, bytes(32), b"pointer")
+    permitted = [derived_id(chain.do("record.register", call, [service("north")]).id) for _ in range(10)][1::3]
+    chain.grant(OTTO, provision(practitioners=(ANA.key,), purposes=("TREAT",), records=tuple(sorted(permitted))))
+
+    async with letting_people_in(services_of(hospitals.nodes["north"], chain), hospitals.folder / "s") as client:
+        path = f"/v1/records?patient={did(OTTO)}"
+        first = (await client.get(f"{path}&limit=2", auth=By(ANA))).json()
+        last = (await client.get(f"{path}&limit=1&before={first['next']}", auth=By(ANA))).json()
+
+    listed = [each["record"] for each in first["records"] + last["records"]]
+    assert (listed, last["next"]) == ([typed_id("r", each) for each in reversed(permitted)], None)
 
 
 RESOLVED = {"coding": [{"code": "resolved"}]}
