@@ -343,8 +343,7 @@ def bench(
     The cases go through the gateways, and count the processor time of all nodes and gateways: bulk and posts ingest
     results; read, readers, chart and large read them; history ingests one for a patient with many records, and
     searches for allergies. The case distant reads a chart with round trips of 80 ms, unpaged asks for all of it at
-    once, and screen opens its first screen on the staff pages. The case plain reads from a server that has only SQLite,
-    as a baseline.
+    once, and screen opens its first screen on the staff pages. The baseline, plain, reads from SQLite alone.
 
     The case transactions sends grants and access requests to the nodes. With --seconds, --warm-up, --rate or --signers
     and without --case, only this case runs.
