@@ -72,6 +72,15 @@ def conflicting_traits(one: Demographics, other: Demographics) -> list[Trait]:
     return [trait for trait in lasting if compared.get(trait) is False]
 
 
+def similar_dates(date: str) -> list[str]:
+    """Return a date, and those with another day, another month, or both swapped."""
+    if len(parts := date.split("-")) != 3:
+        return [date]
+    year, month, day = parts
+    days, months = (f"{month}-{each:02}" for each in range(1, 32)), (f"{each:02}-{day}" for each in range(1, 13))
+    return [date, *(f"{year}-{each}" for each in (f"{day}-{month}", *days, *months))]
+
+
 def is_mistyped_date(one: str, other: str) -> bool:
     """Tell whether two dates differ in one component, or in swapped day and month."""
     first, second = one.split("-"), other.split("-")

@@ -26,6 +26,7 @@ from node.hospital.people.demographics_store import DemographicsStore, mrn_state
 from node.hospital.people.identity_rules import (
     compare_traits,
     fill_blanks,
+    similar_dates,
     without_placeholders,
 )
 from node.hospital.people.mpi import (
@@ -188,7 +189,8 @@ class MpiStore:
             return event
         if entry.person == NOBODY and (restored := self.numbers.restored_mrns(entry.chart)):
             # The restore has lost the baseline, and perhaps a hold.
-            fits = any(self.registrar.is_derived_from(entry.chart, mrn, event.person) for mrn in restored)
+            people = (replace(event.person, birth_date=each) for each in similar_dates(event.person.birth_date))
+            fits = any(self.registrar.is_derived_from(entry.chart, mrn, each) for each in people for mrn in restored)
             return replace(event, may_hold=True, on_file="known" if fits else "contradicted")
         is_new_date = real.birth_date not in ("", entry.person.birth_date)
         born = self.names.by_birth_date(real.birth_date) if is_new_date else []

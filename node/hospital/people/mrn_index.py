@@ -262,8 +262,7 @@ class MrnIndex:
 
     def restored_mrns(self, patient: bytes) -> list[str]:
         """Return the MRNs that a chart has got back from a tombstone, and with which no name has come since."""
-        about = {each: self._about(each) for each in self.mrns_of(patient)}
-        return [mrn for mrn, each in about.items() if each.is_restored and each.traits == _NO_TRAITS]
+        return [each for each in self.mrns_of(patient) if self._about(each).is_restored]
 
     def _note_move(self, move: MrnMoveInTombstone) -> None:
         row = msgspec.msgpack.encode(move)
@@ -404,7 +403,7 @@ class MrnIndex:
             for number in numbers:
                 about = self._about(number)
                 if self.owner(number) == patient and (joined := about.traits.joined(known)) != about.traits:
-                    self._keep(_ABOUT + _number(number), msgspec.structs.replace(about, traits=joined))
+                    self._keep(_ABOUT + _number(number), replace(about, traits=joined, is_restored=False))
 
     def _remember(self, patient: bytes, numbers: Sequence[str], confirmation: ChangeCause | None) -> None:
         with self._changing:

@@ -129,7 +129,9 @@ async def post_result(s: Scene) -> None:
 
 
 def _has_feed(s: Scene) -> bool:
-    return s.at == s.world.feed_at and _is_in_bed(s) and not s.person.has_left(s.at)
+    return (
+        s.at == s.world.feed_at and _is_in_bed(s) and s.person.lets_add_records(s.at) and s.at not in s.person.reviews
+    )
 
 
 async def _send_result(s: Scene, fact: Fact) -> None:

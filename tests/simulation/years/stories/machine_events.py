@@ -112,7 +112,8 @@ async def _start_from_the_past(s: Scene) -> None:
     network, site = s.town.network, s.town.sites[s.at]
     for fact in s.world.facts:
         is_newer = fact.hospital == s.at and fact.now.since_s > s.world.backed_up_s[s.at]
-        fact.is_lost |= is_newer and fact.is_imported and not (fact.is_erased or fact.is_from_feed)
+        is_resent = fact.is_from_feed and fact.now.owner.lets_add_records(s.at)
+        fact.is_lost |= is_newer and fact.is_imported and not (fact.is_erased or is_resent)
         fact.was_restored |= fact.hospital == s.at
     s.judge.lose_log(s.at, s.world.backed_up_s[s.at])
     site.start()
@@ -127,15 +128,19 @@ async def _start_from_the_past(s: Scene) -> None:
     await network.until(f"{site.name} votes again", site.votes)
     await s.town.let_pass(minutes=1, working_s=3)
     await _enter_numbers_again(s)
+    refused = [each for each in s.ehr.messages[s.ehr.backed_up :] if not await s.ehr.deliver(each)]
     s.concerns_the_hospital()
     for person in s.concerned:
         person.reviews.add(s.at)
+    await s.town.let_pass(minutes=0, working_s=1)
     await s.work_off_tasks()
+    for message in refused:
+        await s.ehr.deliver(message)
     await s.back_up()
 
 
 async def _enter_numbers_again(s: Scene) -> None:
-    """Repeat what the desk and the integration engine have told the node since its backup."""
+    """Repeat what the desk has told the node since its backup."""
     for person, found in (await _files_here(s)).items():
         if s.at in person.registered_at_desk.keys() - person.keys and not found:
             await s.town.run(f"patient name {person.registered_at_desk[s.at]}", s.at)
@@ -145,5 +150,3 @@ async def _enter_numbers_again(s: Scene) -> None:
             if (found or await named_file(s, person)) not in ("", key.did):
                 await s.town.run(f"patient move-number {number} --to {key.did} --reason restored --all", s.at)
             await s.town.run(f"patient name {name_options(person, s.at)} --patient {key.did}", s.at)
-    for message in s.ehr.messages[s.ehr.backed_up :]:
-        await s.ehr.deliver(message)

@@ -156,6 +156,9 @@ class Person:
         """Tell whether the person has chosen another hospital for the chart that they have there."""
         return hospital in self.keys and self.keys[hospital].node != hospital
 
+    def lets_add_records(self, hospital: str) -> bool:
+        return not (self.has_left(hospital) or hospital in self.objections | self.undecided)
+
     def begin_stay(self, hospital: str) -> None:
         """Note an admission, at which the hospital asks its partner for the person."""
         self.treated_at.add(hospital)

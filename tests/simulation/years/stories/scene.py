@@ -154,8 +154,11 @@ class Scene:
         for task in listed.get("tasks", ()):
             self.judge.require(concerned, 6, "the worklist", f"the desk of {self.at} gets a needless task: {task}")
             entries = (task["first"], task["second"] or {})
-            names = {(each.get("name"), each.get("birth_date")) for each in entries}
-            is_same = len(names) == 1 or (task["kind"] == "overlay" and not task["first"]["name"])
+            # The given name and the year of birth tell a story's people apart, and never change.
+            is_same = (
+                len({(each["name"].split()[0], each["birth_date"][:4]) for each in entries if each.get("birth_date")})
+                == 1
+            )
             decision = "done" if "done" in task["decisions"] else "same" if is_same else "different"
             await self.town.run(f"patient worklist --{decision} {task['task']}", self.at)
         for person in concerned:

@@ -16,6 +16,7 @@ import pytest
 from tests.simulation.years.stories.laws import Answer, Breach, Gap, Judge, Look, Served
 from tests.simulation.years.stories.model import Asker, Exclusion, Key, World
 from tests.simulation.years.stories.planted import planted
+from tests.simulation.years.stories.scene import EVENTS, Event, Scene
 from tests.simulation.years.stories.telling import Report, Step, live, shrink
 from tests.support.source_tree import ROOT
 
@@ -83,6 +84,7 @@ MEETINGS = {
     "a merged MRN moves with its survivor": "identify_trauma_patient correct_wrong_claim",
     "a successor moves each number": "admit import_record merge_hospital correct_wrong_claim bring_to_emergency_ward",
     "a search's chart outlasts a restore": "declare_treatment correct_number restore",
+    "a retired MRN gets no chart": "change_phone correct_number admit declare_treatment change_phone",
     "choices outlast a lost key": "get_key grant keep_private recover_at_desk revoke",
     "a lookalike hides no loss": "import_record roll_back import_record bring_to_emergency_ward",
 }
@@ -115,8 +117,17 @@ def test_a_file_that_a_new_number_finds_after_a_restoration_gets_no_forgotten_na
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("event", "is_held"), [("change_name", False), ("correct_birth_date", True)])
-def test_a_restored_mrn_is_held_unless_the_did_proves_its_person(event: str, *, is_held: bool) -> None:
+@pytest.mark.parametrize(("event", "is_held"), [("correct_birth_date", False), ("overlay_mrn", True)])
+def test_a_restored_mrn_is_held_unless_the_did_proves_its_person(
+    monkeypatch: pytest.MonkeyPatch, event: str, *, is_held: bool
+) -> None:
+    async def overlay_mrn(s: Scene) -> None:
+        """The EHR has another given name under {s.person}'s MRN"""
+        s.person.given = "Berta"
+        s.ehr.write_person(s.person)
+
+    monkeypatch.setitem(EVENTS, "overlay_mrn", Event(overlay_mrn, bool, 0))
+
     report = short_story(f"declare_treatment {event} restore", seed=ASKING_AT_THE_END)
 
     assert not report.breaches, str(report)
