@@ -140,7 +140,8 @@ class MasterPatientIndex:
         link = ChartLink(other, grade, by=by, is_review=grade == "possible")
         await self.discovery.store_link(chart, link)
         for each in (chart, other):
-            if bool(self.store.system) and await in_thread(self._numbers.mrns_of, each):
+            identifiers = await in_thread(self._numbers.mrns_of, each)
+            if identifiers and self.store.system:
                 await self.discovery.request(each, is_visit=False)
                 await self.resync(each)
             await self.treatments.extend_to_matches(each)
