@@ -12,6 +12,8 @@ from node.hospital.services import NodeServices
 from node.hospital.sso.access import list_candidate_records
 from node.hospital.sso.schemas import CandidateRequest, Candidates, parse_did_field
 from node.hospital.sso.users import LoggedInPerson
+from node.ledger.contracts.people import LINKS
+from node.ledger.contracts.signers import is_unclaimed
 
 
 async def list_records_of_matched_charts(
@@ -39,7 +41,12 @@ async def list_records_of_matched_charts(
         return gap.cause == LINKED and gap.member in matches[chart] and {*matches[chart][gap.member]} <= {*charts}
 
     gaps = [gap for chart, each in found.items() for gap in each.gaps if not is_followed(chart, gap)]
-    closed = (hospital_of_chart(services.ledger.state, each) for each in charts if each not in found)
+    state = services.ledger.state
+    with_key = [each for each in charts if not is_unclaimed(state, each)]
+    if len(with_key) == 1 and LINKS.get(state, with_key[0]):
+        # The ledger shows that the patient has linked another key. Only a break-glass access learns which.
+        gaps.append(RecordGap(member=hospital_of_chart(state, with_key[0]), cause=LINKED, types=[]))
+    closed = (hospital_of_chart(state, each) for each in charts if each not in found)
     gaps += [RecordGap(member=member, cause="not_permitted", types=[]) for member in closed]
     return replace(_merge_pages([*found.values()], asked.limit), gaps=tuple(gaps))
 

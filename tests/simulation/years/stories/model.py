@@ -81,6 +81,10 @@ class Exclusion:
     record: Fact | None = None
     askers: tuple[Asker, ...] = ()
 
+    @property
+    def closes_chart(self) -> bool:
+        return not (self.label or self.record or self.askers)
+
     def covers(self, asker: Asker, fact: Fact, version: Version) -> bool:
         return self.label in ("", *version.labels) and self.record in (None, fact) and asker in (self.askers or Asker)
 
@@ -164,7 +168,8 @@ class Person:
         self.treated_at.add(hospital)
         self.asked_by.add(WARDS[hospital])
         self.undecided.discard(WARDS[hospital])
-        self.note_search({*self.numbers})
+        if not any(each.closes_chart for each in self.exclusions):
+            self.note_search({*self.numbers})
 
     def note_search(self, hospitals: set[str]) -> None:
         """Note that these hospitals were asked for the person by name. Only those that still have the name can tell."""

@@ -159,6 +159,27 @@ def test_the_reads_of_a_merged_chart_are_listed_for_its_patient_but_not_for_a_gu
     assert len({each["patient"] for each in entries if each.get("served")}) == charts
 
 
+@pytest.mark.slow
+def test_a_search_warns_of_a_second_key_that_the_patient_has_linked() -> None:
+    steps = [("get_key", "north"), ("link_second_file", "south"), ("admit", "south")]
+
+    report = live(ASKING_AT_THE_END, [Step(event, "annie", at, 1) for event, at in steps])
+
+    assert not report.breaches, str(report)
+    assert any("$everything" in each and "source.linked" in each for each in report.trace)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "events",
+    ["appoint_guardian:tina search_for_consent:tina", "import_record:anna admit merge_and_undo:anna declare_treatment"],
+)
+def test_neither_a_guardian_nor_an_undone_merge_gets_in_a_physicians_way(events: str) -> None:
+    report = short_story(events, seed=WITH_A_CHILD)
+
+    assert (len(report.steps), report.breaches) == (len(events.split()), {}), str(report)
+
+
 def test_a_planted_fault_is_told_in_sentences() -> None:
     report = short_story("get_key", "own_file")
 

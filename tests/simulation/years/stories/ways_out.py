@@ -131,9 +131,9 @@ async def read_summary(town: Town, _world: World, answer: Answer) -> None:
 async def read_everything_by_mrn(town: Town, _world: World, answer: Answer) -> None:
     """South's MRN leads to north's chart too, unless the person has kept the hospitals from comparing."""
     person = answer.about
-    is_matched = not (person.objections or person.undecided & {*person.numbers}) and person.known_at >= {
-        *person.numbers
-    }
+    began_with_two_keys = sum(each.did in town.dids.values() for each in person.keys.values()) > 1
+    is_kept_apart = began_with_two_keys or person.objections or person.undecided & {*person.numbers}
+    is_matched = person.known_at >= {*person.numbers} and not is_kept_apart
     answer.hospitals = {*person.numbers} if is_matched else {"south"}
     target = f"Patient/$everything?identifier={NUMBER_SYSTEMS['south']}|{person.numbers['south']}&_count=200"
     _note_bundle(answer, KINDS, *await town.fhir(target, "south"))
