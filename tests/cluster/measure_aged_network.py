@@ -52,6 +52,7 @@ def measure(cluster: Cluster, did: str) -> dict[str, float]:
     before_s = {place: cpu_seconds(place) for place in cluster.places}
     time.sleep(60)
     figures["first_minute_ms"] = round(1000 * median(cpu_seconds(place) - each for place, each in before_s.items()))
+    time.sleep(15)  # Until the second minute's share of the state is checked.
     lists = (partial(node.get, f"/v1/people/{did}/represented", Json) for node in others)
     figures["first_patient_list_ms"] = median(cost_ms(cluster, each) for each in lists)
     figures["chart_ms"] = median(cost_ms(cluster, partial(read_chart, cluster, did)) for _ in range(3))
