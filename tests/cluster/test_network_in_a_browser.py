@@ -92,7 +92,7 @@ def test_a_reader_and_a_patient_check_the_same_block_and_learn_nothing_of_others
         assert transaction in heard
         assert [each for each in (olga["patient"], olga["transaction"]) if each in heard] == []
 
-        phone.press("main a.button", "receipt")
+        phone.press("main a.button", "proof")
         phone.press("#save")
         check(phone)
         saved = tmp_path / f"caretrace-{transaction[:12]}.receipt"

@@ -36,7 +36,8 @@ test('every sentence that a page names is there, and every one that is there has
   const source = readdirSync(pages, { recursive: true }).filter((name) => name.endsWith('.js')).map((name) => readFileSync(new URL(name, pages), 'utf8')).join('\n');
   const named = [...source.matchAll(/'([a-zA-Z]+\.[\w.-]+)'/g)].map(([, key]) => key)
     .filter((key) => Object.keys(english).some((other) => other.split('.')[0] === key.split('.')[0]));
-  assert.deepEqual(named.filter((key) => !(key in english)), []);
+  // The code of a refusal looks like the name of a sentence.
+  assert.deepEqual(named.filter((key) => !(key in english) && !(`trouble.${key}` in english)), []);
   // These are named by a code, such as `role.${role}`.
   const byCode = [...source.matchAll(/`([a-zA-Z]+\.[\w.]*)\$\{/g)].map(([, start]) => start);
   const unused = Object.keys(english).filter((key) => !named.includes(key) && !byCode.some((start) => key.startsWith(start)));
