@@ -25,7 +25,7 @@ from cli.session import home_of_node
 from cli.status_phrases import is_refused_by_members
 from cli.summary import StatusMark, Summary, format_age, format_count, format_list, format_local_time, format_with_mark
 
-LOSSES = ("records_missing", "files_damaged")
+LOSSES = ("records_missing", "files_damaged", "mrns_lost")
 _WATCH_S = 1.0
 _SUMMARISED = {
     *("name", "member", "network", "chain_id", "engine", "epoch", "membership", "height", "time_ms", "block_hash"),

@@ -147,7 +147,7 @@ class AlertWatch:
         self.older_programs = OlderClientCounter(home.path / "older_programs.json")
         self._home = home
         self._member = parts.config.name
-        self._label_keys = parts.label_keys
+        self._label_keys, self._lost_mrns = parts.label_keys, parts.source.lost_mrns
         self.sampling = parts.sampling
         self.registrations = parts.deposits.registrations
         self.home_watch = HomeIntegrityWatch(parts, home)
@@ -171,6 +171,8 @@ class AlertWatch:
             duties.append(Duty("records_missing", what, "caretrace vault verify --fetch (docs/operating/repair.md)"))
         duties += data_loss_alerts(self.home_watch.losses)
         duties += fail_closed_alerts(self.sampling.closed_in_doubt, sorted(self._label_keys.outdated_rules))
+        if lost := self._lost_mrns.warning():
+            duties.append(Duty("mrns_lost", lost, "have the desk enter each MRN, or close its task"))
         version = min(_version_to_support(state, now_ms), FORM)
         if version >= COUNTED_SINCE and (count := self.older_programs.count(version, now_ms)):
             programs = _counted(count, "program", "programs")

@@ -56,6 +56,7 @@ def upgraded(tmp_path_factory):
 def test_old_mrns_keep_their_charts_and_their_overlay_check(upgraded):
     town, (port, _), charts = upgraded
     assert ({mrn: chart_of(town, mrn) for mrn in charts}, len({*charts.values()})) == (charts, 4)
+    send_adt(port, "A01", "106", "Alt^Ida", f"PV1|1|I{'|' * 17}again")
     (gap,) = town.ask("record", "list", "--patient", charts["106"], *NORTH)["incomplete"]
     assert gap["cause"] == "possible_match"
 

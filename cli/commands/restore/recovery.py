@@ -128,7 +128,7 @@ def recover_restored_node(
     checked = convert_response(report, VaultReport)
     lost = {each.record: each.why for each in checked.damaged} | tasks
     for duty in status.duties or ():
-        if duty.kind in {*LOSSES, "closed_in_doubt"} - {"records_missing"}:
+        if duty.kind in {*LOSSES, "closed_in_doubt"} - {"records_missing", "mrns_lost"}:
             lost[duty.what] = duty.do
     _progress_file(home).unlink()
     with suppress(FileNotFoundError):
