@@ -89,7 +89,7 @@ class RecordMove(msgspec.Struct, frozen=True):
     result: bytes = b""
 
 
-class _MrnInfo(msgspec.Struct, frozen=True):
+class _MrnInfo(msgspec.Struct, frozen=True, kw_only=True):
     """What is known of an MRN beside its patient. Earlier releases stored none of it.
 
     ``came_with`` are the other MRNs in the file that first had this one. ``is_shared``: it came for two patients.
@@ -288,7 +288,7 @@ class MrnIndex:
             self._link(patient, [renamed], None)
             if is_new:
                 came_with = tuple(names[each] for each in old._about(number).came_with if each in names)
-                self._keep(_ABOUT + _number(renamed), _MrnInfo(came_with))
+                self._keep(_ABOUT + _number(renamed), _MrnInfo(came_with=came_with))
             self.store_traits(patient, [renamed], traits)
             if renamed == number and (former := old._about(number).replaces):
                 self.record_renumbering(former, number)
@@ -425,7 +425,7 @@ class MrnIndex:
             for number in numbers:
                 if self.owner(number) is None:
                     others = tuple(each for each in numbers if each != number)
-                    self._keep(_ABOUT + _number(number), _MrnInfo(others))
+                    self._keep(_ABOUT + _number(number), _MrnInfo(came_with=others))
                     self._data_keys.put_value(_number(number), patient)
                 if confirmation:
                     self._confirm(number, patient, confirmation)
