@@ -5,6 +5,7 @@ import re
 import runpy
 import subprocess
 import sys
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -65,6 +66,19 @@ def test_the_contents_of_the_site_name_every_page_once() -> None:
     pages = [path for path in files(ROOT / "docs") if path.suffix == ".md"]
 
     assert [shown(page) for page in pages if named.count(page) != 1] == []
+
+
+def test_only_the_page_about_upgrading_names_an_older_release() -> None:
+    """Decisions may name the release that forced them, and the generated reference repeats the program's messages."""
+    newest, *older = re.findall(r"^## (\d+\.\d+\.\d+)$", (ROOT / "CHANGELOG.md").read_text("utf-8"), re.MULTILINE)
+    release = re.compile(rf"(?<![\d.])({'|'.join(map(re.escape, older))})(?!\.?\d)")
+    pages = [*ROOT.glob("*.md"), *files(ROOT / "docs"), *files(ROOT / "examples")]
+    manual = [page for page in pages if page.suffix == ".md" and page.parent.name not in ("adr", "reference")]
+
+    naming = {shown(page) for page in manual if release.search(page.read_text("utf-8"))}
+
+    assert newest == tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"]
+    assert naming == {"CHANGELOG.md", "docs/upgrading.md"}
 
 
 def test_every_section_that_a_message_or_comment_names_is_a_heading_of_its_page() -> None:
