@@ -2,9 +2,9 @@
 
 import logging
 from collections.abc import Iterable, Iterator, Sequence
-from functools import lru_cache
 
 import trio
+from msgspec.structs import replace
 from typing_extensions import override
 
 from caretrace.keys.encryption import BlobError, SealError
@@ -13,7 +13,6 @@ from caretrace.protocol.record import REGISTERED_MAX, AmendRecord, AmendRecordOf
 from caretrace.protocol.transaction import calls_of, registered_records
 from node.formats.analysis.identity_keys import RESULTS
 from node.formats.conversion.facts import ConversionGap
-from node.formats.conversion.originals import convert_cda_or_hl7v2
 from node.formats.fhir.elements import FhirError
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import await_acceptance_or_refusal
@@ -21,7 +20,12 @@ from node.hospital.member.patient_worker import PatientWorker
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
 from node.hospital.records.chart_view import IngestRecordLookup
-from node.hospital.records.conversion_planner import ConversionPlan, ConversionPlanner, Mapper, read_row_unless_damaged
+from node.hospital.records.conversion_planner import (
+    ConversionCache,
+    ConversionPlan,
+    ConversionPlanner,
+    read_row_unless_damaged,
+)
 from node.hospital.records.derivation_table import ConversionRoleFlags, DerivationTable, SourceConversionState
 from node.hospital.records.erasure import destroy_record, is_destroyed_at
 from node.hospital.records.ingest import IngestService
@@ -46,6 +50,7 @@ log = logging.getLogger("caretrace.custody")
 
 UNREADABLE = (BlobError, SealError, BlobDamagedError, BlobNotFoundError, FhirError)
 CONVERSIONS_AT_ONCE = 4
+_ADDED_ELEMENTS = ("id", "meta", "subject", "patient", "result")
 _WRAPPINGS = ("document", "note")
 """Categories that say nothing about a topic, so an original does not take them over."""
 
@@ -73,9 +78,8 @@ class RecordConverter:
             row, newest = await self._find(first), load_versions(state, first)[-1]
             if row and row.is_done and row.version == newest and not (again or self._parts.known.is_erased(newest)):
                 return row
-            # An original that gets a category from its facts is planned twice, with the same content.
             for each in waiting:
-                waiting += await self._convert_one(entry.patient, each, lru_cache(1)(convert_cda_or_hl7v2)) - {*waiting}
+                waiting += await self._convert_one(entry.patient, each, ConversionCache()) - {*waiting}
             # Only now, so that an interruption leaves none of the others behind.
             for each in reversed(waiting):
                 await in_thread(self._mark_done, each)
@@ -89,14 +93,14 @@ class RecordConverter:
             row.is_done = True
             self._table.store_original(first, row)
 
-    async def _convert_one(self, patient: bytes, first: bytes, mapper: Mapper) -> set[bytes]:
+    async def _convert_one(self, patient: bytes, first: bytes, cache: ConversionCache) -> set[bytes]:
         """Return the other originals that must be converted again."""
         parts = self._parts
         chart = await in_thread(IngestRecordLookup, parts.known, patient)
-        plan = await in_thread(lambda: ConversionPlanner(parts, chart, first).plan(mapper))
+        plan = await in_thread(lambda: ConversionPlanner(parts, chart, first, cache).plan())
         if plan is None:
             return set()
-        plan.deliveries = await in_thread(lambda: [*map(self._ingest.classify, plan.deliveries)])
+        plan.deliveries = await in_thread(lambda: [*map(self._classify_fact, plan.deliveries)])
         made = list[tuple[str, UploadedRecord | None]]()
         for start in range(0, len(plan.deliveries), REGISTERED_MAX):
             made += await self._deliver(plan, plan.deliveries[start : start + REGISTERED_MAX])
@@ -109,15 +113,21 @@ class RecordConverter:
                 if refusal[0].startswith("tx."):
                     raise IngestError(IngestErrorKind.TIMED_OUT, *refusal)
                 plan.converted.gaps.append(ConversionGap(kind, f"the ledger has refused a record ({refusal[0]})"))
+                plan.records.clear()
         chart = await in_thread(IngestRecordLookup, parts.known, patient)
         missing = await in_thread(self._store_records, chart, first, plan)
         await parts.wholes.link(patient, {first: plan.converted.records.values()})
         if missing and await self._executor.register_again(chart, IdKind.RECORD.id(first), missing):
             newest = await self._executor.newest(chart, IdKind.RECORD.id(first))
             return plan.others | (
-                await self._convert_one(patient, first, mapper) if newest != plan.converted.version else set()
+                await self._convert_one(patient, first, cache) if newest != plan.converted.version else set()
             )
         return plan.others
+
+    def _classify_fact(self, delivery: DeliveredContent) -> DeliveredContent:
+        """Classify what the sender has said. The ids and references that the node has added have no topic."""
+        said = {name: each for name, each in (delivery.resource or {}).items() if name not in _ADDED_ELEMENTS}
+        return replace(self._ingest.classify(replace(delivery, resource=said)), resource=delivery.resource)
 
     async def _deliver(
         self, plan: ConversionPlan, deliveries: Sequence[DeliveredContent]
@@ -131,7 +141,9 @@ class RecordConverter:
                 return [made for each in deliveries for made in await self._deliver(plan, [each])]
             plan.converted.gaps.append(ConversionGap(deliveries[0].facts.type, f"a record is refused ({error.code})"))
             return []
-        pairs = [(each.facts.type, result) for each, result in zip(deliveries, results, strict=True)]
+        done = [*zip(deliveries, results, strict=True)]
+        plan.records |= {each.facts.address.name: result.first for each, result in done if result.answer == "different"}
+        pairs = [(each.facts.type, result) for each, result in done]
         plan.converted.gaps += (
             ConversionGap(kind, each.why) for kind, each in pairs if each.answer in ("ask", "erased")
         )
@@ -159,7 +171,7 @@ class RecordConverter:
 
     def _store_records(self, chart: IngestRecordLookup, first: bytes, plan: ConversionPlan) -> RecordMetadata | None:
         """Store an original's records. Return the categories and labels of new ones, if the original lacks some."""
-        row, named = plan.converted, {name: chart.named(name) for name in plan.stated}
+        row, named = plan.converted, {name: plan.records.get(name) or chart.named(name) for name in plan.stated}
         row.records = {name: IdKind.RECORD.parse(record) for name, record in named.items() if record}
         self._table.store_original(first, row)
         if not plan.deliveries or (known := self._parts.held.known(row.version)) is None:

@@ -6,6 +6,7 @@ Planning compares the table with the chart, so it can be repeated after any inte
 import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import TypeVar
 
 from msgspec.structs import replace
@@ -21,7 +22,7 @@ from node.formats.analysis.identity_keys import (
 )
 from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.conversion.facts import Conversion, ConversionGap, Fact, StatementStage
-from node.formats.conversion.originals import assign_fact_ids, encode_resource, is_convertible
+from node.formats.conversion.originals import assign_fact_ids, convert_cda_or_hl7v2, encode_resource, is_convertible
 from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, parse_resource, read_file_as_resource
 from node.hospital.records.chart_view import IngestRecordLookup
@@ -46,7 +47,6 @@ log = logging.getLogger("caretrace.custody")
 
 T = TypeVar("T")
 Row = TypeVar("Row")
-Mapper = Callable[[bytes], list[Conversion]]
 _WITH_PATIENT = ("AllergyIntolerance", "Immunization")
 
 
@@ -56,6 +56,7 @@ class ConversionPlan:
 
     Attributes:
         stated: the facts that the original states, or has stated until its erasure.
+        records: the new record of each delivered fact.
         deliveries: new records and versions.
         withdrawals: records that no original states any more; True if they were another patient's.
         unlabelled: records that have inherited a label which a person has since removed from the original.
@@ -64,10 +65,20 @@ class ConversionPlan:
 
     converted: SourceConversionState
     stated: list[str] = field(default_factory=list)
+    records: dict[str, str] = field(default_factory=dict)
     deliveries: list[DeliveredContent] = field(default_factory=list)
     withdrawals: dict[str, bool] = field(default_factory=dict)
     unlabelled: list[str] = field(default_factory=list)
     others: set[bytes] = field(default_factory=set)
+
+
+class ConversionCache:
+    """Saves work when an original is planned twice, because its facts have given it a category or a label."""
+
+    def __init__(self) -> None:
+        """Begin empty. Use it for one original only."""
+        self.convert = lru_cache(1)(convert_cda_or_hl7v2)
+        self.keys_by_content = dict[bytes, DeduplicationKeys]()
 
 
 def read_row_unless_damaged(find: Callable[[T], Row | None], name: T) -> Row | None:
@@ -82,7 +93,9 @@ def read_row_unless_damaged(find: Callable[[T], Row | None], name: T) -> Row | N
 class ConversionPlanner:
     """Plans for the newest version of one original. The caller must hold the patient's lock."""
 
-    def __init__(self, parts: IngestComponents, chart: IngestRecordLookup, first: bytes) -> None:
+    def __init__(
+        self, parts: IngestComponents, chart: IngestRecordLookup, first: bytes, cache: ConversionCache
+    ) -> None:
         """Read the original's row and labels."""
         self._parts, self._chart, self._state = parts, chart, parts.ledger.state
         self._table, self._versions = DerivationTable(parts.known.data_keys), load_versions(self._state, first)
@@ -90,14 +103,16 @@ class ConversionPlanner:
         self._plan = ConversionPlan(
             read_row_unless_damaged(self._table.find_original, first) or SourceConversionState()
         )
+        self._cache = cache
         self._rows = {first: self._plan.converted}
         self._labels = chart.topics(IdKind.RECORD.id(first)).all - NOT_STRICT - {GENETICS}
         self._denied = chart.denied(IdKind.RECORD.id(first))
         self._histories = dict[str, FactHistory]()
+        self._stored = dict[str, FactHistory | None]()
         self._before = dict[str, WinningStatement]()
         self._contents = dict[tuple[str, str], DeliveredContent]()
 
-    def plan(self, mapper: Mapper) -> ConversionPlan | None:
+    def plan(self) -> ConversionPlan | None:
         """Store the statements, and return the plan; None if the record is no original.
 
         Raises:
@@ -108,9 +123,10 @@ class ConversionPlanner:
             return None
         row.version, row.is_done, row.gaps = self._newest, False, []
         row.frees_allergies = self._has_only_inferred_labels(content) if content else row.frees_allergies
-        for name in sorted(row.facts):
-            self._open_history(name, "")
-        for conversion in mapper(content) if content else ():
+        with self._parts.known.data_keys.store.cached_reads():
+            for name in sorted(row.facts):
+                self._open_history(name, "")
+        for conversion in self._cache.convert(content) if content else ():
             if system == EHR_SYSTEM:
                 conversion.doubt_active_medicines()
             self._enter_conversion(conversion, "" if system == IMPORT else system)
@@ -167,7 +183,9 @@ class ConversionPlanner:
     def _open_history(self, name: str, sender: str) -> FactHistory:
         """Load a fact's history, and retire what this original has said before."""
         if name not in self._histories:
-            history = read_row_unless_damaged(self._table.find_history, name) or FactHistory(name, sender)
+            if name not in self._stored:
+                self._stored[name] = read_row_unless_damaged(self._table.find_history, name)
+            history = self._stored[name] or FactHistory(name, sender)
             self._histories[name], self._before[name] = history, resolve_statements(history.statements)
             for place, each in enumerate(history.statements):
                 # Erasing a correction must not bring the wrong value back.
@@ -180,6 +198,9 @@ class ConversionPlanner:
         sender = new_content_hasher(f"{scope} {conversion.sender}".encode()).hexdigest()[:16]
         names = {fact: f"{fact.type}/{own_id}" for fact, own_id in assign_fact_ids(conversion, scope)}
         taken = {*names.values()}
+        with self._parts.known.data_keys.store.cached_reads():
+            unread = taken - self._histories.keys()
+            self._stored = {name: read_row_unless_damaged(self._table.find_history, name) for name in unread}
         for fact in conversion.facts:
             delivery = self._build_delivery(conversion, fact, names)
             if not self._chart.named(names[fact]):
@@ -244,7 +265,8 @@ class ConversionPlanner:
             not_about=self._denied,
             role=ConversionRoleFlags.DERIVED,
         )
-        keys = identity_keys_of(resource, DERIVED_SYSTEM)
+        known, unsourced = self._cache.keys_by_content, content.replace(source.encode(), b"", 1)
+        keys = known[unsourced] = known.get(unsourced) or identity_keys_of(resource, DERIVED_SYSTEM)
         return DeliveredContent(
             content=content, resource=resource, facts=keys, about=about, pairing=Pairing(), is_unclassified=True
         )

@@ -33,6 +33,7 @@ from node.hospital.records.classification import (
 from node.hospital.records.fact_store import RecordFactStore, record_reference
 from node.hospital.records.lost_records import matching_lost_versions, similar_lost_versions
 from node.hospital.records.record_identity import (
+    DERIVED_SYSTEM,
     DeliveryOptions,
     IdentityDecision,
     Pairing,
@@ -426,6 +427,8 @@ class IngestPlanner:
     ) -> list[VersionedRecord]:
         """Return the records of other patients that matter for a decision. A named record is added to ``known``."""
         if not how.record:
+            if facts.address.system == DERIVED_SYSTEM:
+                return []  # Its id is made from its patient's.
             if any(facts.address in each.addresses and facts.content == each.newest.content for each in known):
                 return []
             return [
