@@ -50,7 +50,7 @@ Row = TypeVar("Row")
 _WITH_PATIENT = ("AllergyIntolerance", "Immunization")
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class ConversionPlan:
     """What one original changes. Records are named by their first version.
 
@@ -101,7 +101,7 @@ class ConversionPlanner:
         self._table, self._versions = DerivationTable(parts.known.data_keys), load_versions(self._state, first)
         self._newest, self._is_erased = self._versions[-1], parts.known.is_erased(self._versions[-1])
         self._plan = ConversionPlan(
-            read_row_unless_damaged(self._table.find_original, first) or SourceConversionState()
+            converted=read_row_unless_damaged(self._table.find_original, first) or SourceConversionState()
         )
         self._cache = cache
         self._rows = {first: self._plan.converted}
