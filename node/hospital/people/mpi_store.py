@@ -188,6 +188,8 @@ class MpiStore:
         if entry.chart is None or event.person.version == entry.person.version:
             return event
         if entry.person == NOBODY and (restored := self.numbers.restored_mrns(entry.chart)):
+            if self.registrar.is_forgotten(restored):
+                return replace(event, person=NOBODY)
             # The restore has lost the baseline, and perhaps a hold.
             people = (replace(event.person, birth_date=each) for each in similar_dates(event.person.birth_date))
             fits = any(self.registrar.is_derived_from(entry.chart, mrn, each) for each in people for mrn in restored)

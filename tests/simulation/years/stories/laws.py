@@ -89,7 +89,9 @@ class Answer:
     banner: Banner | None = None
 
     def has_gap_for(self, fact: Fact) -> bool:
-        return any(each.hospital in ("", fact.hospital) and fact.kind in (each.kinds or KINDS) for each in self.gaps)
+        """That the person has another chart says nothing of what this one lacks."""
+        gaps = (each for each in self.gaps if each.cause != "linked" or fact.is_in_duplicate)
+        return any(each.hospital in ("", fact.hospital) and fact.kind in (each.kinds or KINDS) for each in gaps)
 
     def withholds(self, fact: Fact) -> bool:
         return self.is_withheld and self.about.is_child and any(each.labels for each in fact.versions)

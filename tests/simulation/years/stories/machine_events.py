@@ -144,9 +144,14 @@ async def _enter_numbers_again(s: Scene) -> None:
     for person, found in (await _files_here(s)).items():
         if s.at in person.registered_at_desk.keys() - person.keys and not found:
             await s.town.run(f"patient name {person.registered_at_desk[s.at]}", s.at)
+        number = f"'{NUMBER_SYSTEMS[s.at]}|{person.numbers[s.at]}'"
         if (key := person.keys.get(s.at)) and found != key.did:
             s.remarks.append(f"the desk enters {person}'s number again")
-            number = f"'{NUMBER_SYSTEMS[s.at]}|{person.numbers[s.at]}'"
             if (found or await named_file(s, person)) not in ("", key.did):
                 await s.town.run(f"patient move-number {number} --to {key.did} --reason restored --all", s.at)
             await s.town.run(f"patient name {name_options(person, s.at)} --patient {key.did}", s.at)
+        elif key and person.impostor and person.impostor.node == s.at:
+            # A tombstone has moved the MRN again, but not its records. The node asks about them.
+            _, pulled = await s.town.run(pull := f"source pull {person.numbers[s.at]}", s.at)
+            asked = [each["entry"] for each in pulled.get("problems", ()) if "was it moved?" in each["detail"]]
+            await s.town.run(pull + "".join(f" --answer {each}=new" for each in asked), s.at)
