@@ -147,7 +147,7 @@ def test_a_study_is_told_of_converted_facts_and_of_a_merged_chart() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("person", "event", "charts"), [("annie", "get_key", 2), ("tina", "appoint_guardian", 1)])
+@pytest.mark.parametrize(("person", "event", "charts"), [("annie", "get_key", 3), ("tina", "appoint_guardian", 1)])
 def test_the_reads_of_a_merged_chart_are_listed_for_its_patient_but_not_for_a_guardian(
     person: str, event: str, charts: int
 ) -> None:
