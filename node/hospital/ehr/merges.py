@@ -79,6 +79,11 @@ class MergeReconciler:
             await in_thread(self._names.record_death, patient, demographics_of(person.resources).death)
             return person, problems + self._unchecked(target)
 
+    async def resync_merged_charts(self, patient: bytes) -> None:
+        """Have the person's other charts copied again: an entry that has left this one has usually moved there."""
+        for chart in (await in_thread(self._index.relations.relations, patient)).matched:
+            await self._index.resync(chart)
+
     async def is_merged_away(self, patient: bytes) -> bool:
         """Tell whether a chart is merged with another one here. Some EHRs then delete its patient."""
         return bool(await in_thread(self._index.matched_mrns, patient))

@@ -391,6 +391,8 @@ class ChartSynchroniser:
         if content is not None and not _is_anothers(target.person, content):
             return {name: content}
         await self._targets.withdraw(target, name, target.copies.entries[name].record, NO_FILE if content else None)
+        if content:
+            await self._merges.resync_merged_charts(target.patient)
         tally.answers[name] = "withdrawn"
         return {}
 
