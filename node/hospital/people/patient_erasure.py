@@ -11,7 +11,7 @@ restore gives it back to the wrong chart.
 
 import hmac
 import logging
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Literal, NamedTuple
@@ -33,7 +33,7 @@ from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.mrn_index import ChangeCause, MrnIndex, MrnMoveInTombstone
 from node.hospital.people.protections import PatientProtections, ProtectionFlag
 from node.hospital.people.search_log import PatientSearchLog, SearchLogEntry
-from node.hospital.people.tombstone_exchange import TombstoneExchange
+from node.hospital.people.tombstone_exchange import MEMBER_BYTES_MAX, TombstoneExchange
 from node.hospital.people.unclaimed import ChartOptOutStore, Objection
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
@@ -41,6 +41,8 @@ from node.hospital.vault.tombstones import TombstoneFile, tombstone_id
 
 NOTES_WAIT_S = 3.0
 """How long a request works on the search log. The rest is done in the background."""
+ROUTINE_BYTES_MAX = MEMBER_BYTES_MAX * 3 // 4
+"""Above this, matches and registrations get no tombstone, so that the other members have space for erasures."""
 _NUMBERS_MAX = 5
 _PADDED_BYTES = 256
 _PURPOSE = b"CARETRACE/tombstone/1"
@@ -72,6 +74,11 @@ class Tombstone(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
     def ids(self) -> set[str]:
         """The DID and the MRNs, as the access log and the search log write them."""
         return {*self.numbers, *([encode_did(self.did)] if self.did else ())}
+
+    @property
+    def is_routine(self) -> bool:
+        """Whether this is a match or a registration, of which a hospital has many each day."""
+        return self.subject == "namesake" or (self.subject == "move" and self.origin == encode_did(self.did))
 
 
 class _Progress(msgspec.Struct, frozen=True):
@@ -125,6 +132,8 @@ class _Eraser:
         self._restrictions: list[Tombstone] | None = None
         self.newest_objection_ms = 0
         """The time of the last objection or withdrawal that ``merge`` has seen."""
+        self.possible_erasures: list[bytes] = []
+        """The tombstones of the last ``merge`` that are erasures, or could not be decrypted."""
 
     def _ciphers(self) -> list[Aead]:
         # An older backup may lack the key of the names, or the current encryption key.
@@ -158,7 +167,11 @@ class _Eraser:
 
     def merge(self, encrypted: Iterable[bytes]) -> list[Tombstone]:
         """Reconcile MRNs, objections, protections and possible matches. Return the missing tombstones."""
-        opened = [*filter(None, map(self.decrypt, encrypted))]
+        decrypted = {each: self.decrypt(each) for each in encrypted}
+        self.possible_erasures = [
+            each for each, tombstone in decrypted.items() if tombstone is None or tombstone.subject in ("names", "log")
+        ]
+        opened = [*filter(None, decrypted.values())]
         self._restrictions = _restrictions_among(opened)
         merges = (self._merge_objections, self._merge_protections, self._merge_namesakes, self._merge_moves)
         return [missing for merge in merges for missing in merge(opened)]
@@ -295,6 +308,7 @@ class PatientErasureService(Worker[str]):
         self._eraser = _Eraser(data, context.custodian.encryption_secrets[:1])
         self._removing = trio.Lock()
         self._unannounced: list[bytes] = []
+        self._has_warned_of_quota = False
         self.replayed = trio.Event()
         data.names.are_withheld = is_restored
         data.numbers.on_move = self.replay_soon
@@ -371,10 +385,25 @@ class PatientErasureService(Worker[str]):
         return self._merge() if missing is None else self._store(missing)
 
     def _store(self, tombstones: Sequence[Tombstone]) -> list[bytes]:
-        encrypted = [*map(self._eraser.encrypt, tombstones)]
+        encrypted = [self._eraser.encrypt(each) for each in tombstones if not each.is_routine]
+        encrypted += self._encrypt_within_quota(each for each in tombstones if each.is_routine)
         self._file.add(self._context.member, encrypted)
         self._eraser.remember_stored(tombstones)
         return encrypted
+
+    def _encrypt_within_quota(self, routine: Iterable[Tombstone]) -> Iterator[bytes]:
+        size_bytes = self._file.size_bytes(self._context.member)
+        for encrypted in map(self._eraser.encrypt, routine):
+            size_bytes += len(encrypted)
+            if size_bytes > ROUTINE_BYTES_MAX:
+                if not self._has_warned_of_quota:
+                    log.warning(
+                        "the space for tombstones of matches and registrations is full: "
+                        "a restore loses those made after its backup, so make backups more often"
+                    )
+                self._has_warned_of_quota = True
+                return
+            yield encrypted
 
     async def replay_in(self, predecessor: str, data: PatientDataStores) -> None:
         """Carry out a predecessor's tombstones in its backup, before that is imported."""
@@ -397,6 +426,7 @@ class PatientErasureService(Worker[str]):
     @override
     async def pending_jobs(self) -> Iterable[str]:
         """Return the replay: the custody store says which tombstones are done."""
+        self._has_warned_of_quota = False
         return (_REPLAY,)
 
     @override
@@ -415,8 +445,7 @@ class PatientErasureService(Worker[str]):
         try:
             async with self._removing:
                 made = await in_thread(self._merge)
-                encrypted = await in_thread(self._file.of, self._context.member)
-                tombstones = await in_thread(self._eraser.unfinished, encrypted)
+                tombstones = await in_thread(self._eraser.unfinished, self._eraser.possible_erasures)
                 for name, tombstone in [*tombstones.items()]:
                     try:
                         await self._eraser.remove(name, tombstone)

@@ -21,6 +21,7 @@ from node.hospital.vault.tombstones import TombstoneFile, tombstone_id
 from node.ledger.contracts.entries import MEMBER_NAMES, is_member_or_successor
 
 TOMBSTONE_BYTES_MAX = 1 << 15
+_TOMBSTONE_BYTES_MIN = 512
 MEMBER_BYTES_MAX = 64 << 20
 """How much a node keeps for another member: about 100,000 tombstones."""
 PAGE = 50
@@ -94,6 +95,7 @@ class TombstoneExchange(Worker[str]):
             if (answer := await self._ask(peer, member)) is None or answer.summary == summary:
                 return answer is not None
             if (theirs := await self._all_at(peer, member)) is None:
+                log.warning("%s did not send all tombstones of this member, and is asked again later", peer)
                 return False
             own = {*await in_thread(self._file.of, member)}
             returned.update({*theirs} - own)
@@ -157,7 +159,9 @@ class TombstoneExchange(Worker[str]):
             return None
         self._file.add(request.member, request.offered)
         page = () if request.after is None else self._file.of(request.member, request.after, PAGE)
-        return _Answer(self._file.summary(request.member), tuple(page))
+        # A summary reads every id. With one for each page, a large hospital's fetch would not end in time.
+        is_comparison = request.after is None and not request.offered
+        return _Answer(self._file.summary(request.member) if is_comparison else bytes(32), tuple(page))
 
     def _others(self) -> list[str]:
         return [each for each in MEMBER_NAMES.get(self._context.state) if each != self._context.member]
@@ -183,7 +187,7 @@ class TombstoneExchange(Worker[str]):
                 if answer is None:
                     break
                 found += answer.page
-                size_bytes += sum(len(each) + 64 for each in answer.page)
+                size_bytes += sum(max(len(each), _TOMBSTONE_BYTES_MIN) for each in answer.page)
                 if len(answer.page) < PAGE:
                     return found
         return None

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
 from hashlib import sha256
 from pathlib import Path
+from threading import Lock
 from typing import Any
 
 from node.hospital.vault.errors import VaultFullError, VaultUnreachableError
@@ -33,6 +34,8 @@ class TombstoneFile:
     def __init__(self, folder: Path) -> None:
         """Use a folder. The file is created with the first tombstone."""
         self._path = folder / FILE
+        self._sizes: dict[str, int] = {}
+        self._counting = Lock()
 
     def add(self, member: str, tombstones: Iterable[bytes]) -> None:
         """Store those tombstones of a member that are missing, durably.
@@ -41,8 +44,12 @@ class TombstoneFile:
             VaultFullError: nothing changed.
         """
         if rows := [(member, tombstone_id(each), each) for each in tombstones]:
-            with self._errors(), _SCHEMA.transaction(self._path) as file:
-                file.executemany("INSERT OR IGNORE INTO tombstones VALUES (?, ?, ?)", rows)
+            insert = "INSERT OR IGNORE INTO tombstones VALUES (?, ?, ?)"
+            with self._counting:
+                with self._errors(), _SCHEMA.transaction(self._path) as file:
+                    added_bytes = sum(len(row[2]) for row in rows if file.execute(insert, row).rowcount)
+                if member in self._sizes:
+                    self._sizes[member] += added_bytes
 
     def of(self, member: str, after: bytes = b"", limit: int = -1) -> list[bytes]:
         """Return a member's tombstones in the order of their ids, from behind one id."""
@@ -54,8 +61,12 @@ class TombstoneFile:
         return sha256(b"".join(self._select("SELECT id FROM tombstones WHERE member = ? ORDER BY id", member))).digest()
 
     def size_bytes(self, member: str) -> int:
-        """Return how much space a member's tombstones take."""
-        return sum(self._select("SELECT sum(length(content)) FROM tombstones WHERE member = ? GROUP BY member", member))
+        """Return how much space a member's tombstones take. Only the first call reads them: ``add`` keeps count."""
+        query = "SELECT sum(length(content)) FROM tombstones WHERE member = ? GROUP BY member"
+        with self._counting:
+            if member not in self._sizes:
+                self._sizes[member] = sum(self._select(query, member))
+            return self._sizes[member]
 
     def add_all(self, other: "TombstoneFile") -> None:
         """Store all tombstones of another file that are missing here."""

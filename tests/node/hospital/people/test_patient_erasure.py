@@ -119,6 +119,35 @@ async def test_an_objection_or_a_protection_reaches_the_other_members_without_a_
     assert len(TombstoneFile(town.south.folder).of("north")) == 3
 
 
+async def test_matches_and_registrations_leave_space_for_an_erasure(
+    town: Town, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(tombstone_exchange, "MEMBER_BYTES_MAX", 4000)
+    monkeypatch.setattr(patient_erasure, "ROUTINE_BYTES_MAX", 3000)
+    town.connect()
+    await town.start()
+    for number in range(5):
+        await town.north.forgetting.record_possible_match(PIA.key, bytes([number]) * 32)
+        await town.north.forgetting.record_registration(bytes([number]) * 32, f"urn:north|{number}")
+        await town.north.forgetting.step()
+
+    assert (await town.north.forgetting.forget("names", PIA.key, [NUMBER])).kept_by == ["east", "south"]
+    assert caplog.text.count("matches and registrations is full") == 1
+
+
+async def test_a_full_quota_is_fetched_completely_and_without_a_summary_for_each_page(
+    town: Town, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stored = {number.to_bytes(592) for number in range(200)}
+    monkeypatch.setattr(tombstone_exchange, "MEMBER_BYTES_MAX", 200 * 592)
+    monkeypatch.setattr(tombstone_exchange, "_BYTES_MAX", 0)
+    monkeypatch.setattr(TombstoneFile, "summary", lambda *_: pytest.fail("a summary"))
+    town.connect()
+    TombstoneFile(town.south.folder).add("north", stored)
+
+    assert await town.north.tombstones.fetch("north") == stored
+
+
 async def test_after_a_forget_no_file_of_the_home_has_the_keys_of_what_was_forgotten(town: Town) -> None:
     await town.fill()
     north, boxes = town.north, WrappedKeyBackupStore(town.old.key_boxes_file, town.north.store)
