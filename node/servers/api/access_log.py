@@ -92,6 +92,7 @@ from node.ledger.views.rendering import format_time_ms
 from node.ledger.views.trail import LedgerViewer, show_outcome, trail_outcomes, visible_outcomes
 from node.servers.api import authorization
 from node.servers.api.authorization import caller_acts_for_patient, caller_did, viewer_of
+from node.servers.api.client_versions import may_omit_disclosures
 from node.servers.api.delegates import caller_if_records_hidden, refuse_limited_delegate, viewer_if_trail_filtered
 from node.servers.api.people import list_patient_links
 from node.servers.api.responses import (
@@ -501,6 +502,8 @@ class AccessHistoryRoutes:
                 parts.append(await self._trail(viewer, parse_did(did), query))
         entries, following = _merged(parts, limit)
         self._add_names(entries)
+        if first and trails != "all" and may_omit_disclosures(request, self._ledger, first):
+            is_withheld = True  # Release 0.7.0 then says that accesses may be hidden, also in an export.
         return LookPage(
             looks=entries,
             next=following,

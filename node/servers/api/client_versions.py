@@ -4,7 +4,7 @@ from hashlib import sha256
 
 from fastapi import Request
 
-from caretrace.protocol.access import DISCLOSURES_SINCE
+from caretrace.protocol.access import DISCLOSURES_SINCE, disclosures_subject
 from caretrace.protocol.versions import FIRST_PROGRAMS, PROTOCOL_HEADER, named_version
 from node.hospital.member.older_clients import OlderClientCounter
 from node.hospital.member.threads import in_thread
@@ -25,13 +25,22 @@ async def refuse_misleading_certificate(request: Request, ledger: Ledger, record
     Raises:
         ProblemError: the record was disclosed, and the client is a release of ours that knows no disclosures.
     """
-    named = request.headers.get(PROTOCOL_HEADER, "").partition(";")[0]  # The draft knew disclosures.
-    if "user-agent" in request.headers or not 0 < named_version(named) < DISCLOSURES_SINCE:
+    if not _predates_disclosures(request):
         return
     if await in_thread(lambda: any(find_disclosures(ledger, record, 0)), reads_only=True):
         detail = "this program would omit readers with a login when it checks this record's erasure certificate"
         hint = f"install CareTrace {FIRST_PROGRAMS[DISCLOSURES_SINCE]} or later; without --out, it lists all readers"
         raise ProblemError(409, "program.too_old", detail, hint=hint)
+
+
+def may_omit_disclosures(request: Request, ledger: Ledger, patient: bytes) -> bool:
+    """Tell whether the client would miss reads if it derived this patient's accesses from the trail's proof."""
+    return _predates_disclosures(request) and any(ledger.trail(disclosures_subject(patient), limit=1))
+
+
+def _predates_disclosures(request: Request) -> bool:
+    named = request.headers.get(PROTOCOL_HEADER, "").partition(";")[0]  # The draft knew disclosures.
+    return "user-agent" not in request.headers and 0 < named_version(named) < DISCLOSURES_SINCE
 
 
 def _is_other_software(request: Request) -> bool:

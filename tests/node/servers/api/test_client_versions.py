@@ -14,6 +14,7 @@ from caretrace.protocol.versions import NEWEST, OWN_VERSION, PROTOCOL_HEADER, RE
 from node.hospital.member.older_clients import OlderClientCounter
 from node.servers.api.authorization import Caller
 from node.servers.api.client_versions import record_client_version
+from tests.caretrace.protocol.test_erasure_certificate import PIA as READ_PATIENT
 from tests.caretrace.protocol.test_erasure_certificate import Erased
 from tests.support.api_server import operating, services_of
 from tests.support.live_node import LiveChain, MemberNode
@@ -103,3 +104,20 @@ async def test_only_our_older_releases_get_no_erasure_certificate_and_only_of_a_
             ours = [await client.get(path, headers={PROTOCOL_HEADER: each}) for each in ("6", "6;draft", "5")]
 
     assert [each.status_code for each in (of_script, *ours)] == [200, 200, 200, status]
+
+
+@pytest.mark.parametrize("is_disclosed", [False, True])
+async def test_an_older_release_that_derives_the_accesses_itself_is_warned_of_disclosures(
+    tmp_path: Path, is_disclosed: bool
+) -> None:
+    with closing(LiveChain(tmp_path, version=6)) as chain:
+        Erased(chain, is_disclosed=is_disclosed)
+        path = f"/v1/looks?patient={encode_did(READ_PATIENT.key)}&trails="
+        services = services_of(MemberNode("north", tmp_path / "north", chain), chain)
+
+        async with operating(services, tmp_path / "node.sock") as client:
+            del client.headers["user-agent"]
+            cases = (("6", "linked"), ("5", "all"), ("5", "linked"), ("5", "none"))
+            pages = [await client.get(path + trails, headers={PROTOCOL_HEADER: named}) for named, trails in cases]
+
+    assert [each.json()["withheld"] for each in pages] == [False, False, is_disclosed, is_disclosed]
