@@ -98,7 +98,7 @@ class Hl7MessageStore:
             raise Hl7MessageError("source.message_invalid", "a message with clinical content must have one patient")
         mrns, report = patients[0]
         if (chart := await self._index.chart_of(*mrns) or await self._register_patient(mrns, report)) is None:
-            if kind == "ADT" or await in_thread(self._must_have_no_chart, mrns):
+            if await in_thread(self._must_have_no_chart, mrns):
                 return "withheld"
             raise Hl7MessageError(
                 "patient.unknown", "no chart has the MRN in PID-3; register the patient, and send it again"

@@ -72,6 +72,18 @@ async def test_a_result_that_came_before_its_patient_is_a_gap_until_it_is_sent_a
 
 
 @pytest.mark.slow
+async def test_an_allergy_in_adt_without_a_chart_is_refused_and_a_gap_until_it_is_sent_again(town):
+    person, ida = "9123||Holm^Ida||19800101", Actor("ida")
+    early = hl7_message("ADT^A08", "AL1|1|DA|^Penicillin", person=person)
+    assert [await send(town, each) for each in (hl7_message("ADT^A08", person=person), early)] == ["AA", "AE"]
+    await town.town.link(ida, "9123")
+    town.town.grant(ida)
+    assert await town.search("AllergyIntolerance", ida.key) == ["gap"]
+
+    assert (await send(town, early), await town.search("AllergyIntolerance", ida.key)) == ("AA", ["Penicillin"])
+
+
+@pytest.mark.slow
 async def test_a_result_for_an_unknown_mrn_or_another_person_is_refused(town):
     await send(town, hl7_message("ADT^A08"))
 
