@@ -22,6 +22,7 @@ from tests.support.provisions import provision
 class ConvertingTown:
     def __init__(self, town):
         self.town, self.chain, self.workers = town, town.chain, []
+        self.consent = None
 
     @property
     def north(self):
@@ -98,5 +99,5 @@ async def converting_town(folder, **settings):
     async with ehr_town(folder) as town, with_gateway(town):
         made = ConvertingTown(town)
         await made.start(**settings)
-        town.grant()
+        made.consent = town.grant()
         yield made

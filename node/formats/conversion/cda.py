@@ -414,6 +414,8 @@ class _CdaMapper:
         time = time if time.value else read_time(organizer)
         period = build_period(time, read_time(entry, "effectiveTime/high"))
         ranges = entry.iterfind("referenceRange/observationRange")
+        if _examination_category(self._values.read_concept(organizer.find("code"))) == "imaging":
+            category = "imaging"
         resource = {
             "resourceType": "Observation",
             "status": "registered" if status == "preliminary" and not values else status,

@@ -21,6 +21,8 @@ from node.ledger.contracts.record_state import load_versions, merge_record_facts
 
 ERASED, MISFILED, DAMAGED = "record.erased", "record.misfiled", "record.damaged"
 IN_DOUBT = "record.in_doubt"
+_SUMMARY_CATEGORIES = {"allergy", "medication"}
+_REPORTS = ("DiagnosticReport", "DocumentReference")
 
 
 class DerivedRecordRestrictions(NamedTuple):
@@ -95,7 +97,7 @@ class DerivedRestrictionReader:
         linked = replace(known, together=tuple(dict.fromkeys((*known.together, *versions))))
         if kind == "AllergyIntolerance" and any(map(self._frees_allergies, kept)):
             return DerivedRecordRestrictions(through_originals=(linked,))
-        widened = tuple(dict.fromkeys(_widen(linked, facts) for facts in map(self._known, kept or own) if facts))
+        widened = tuple(dict.fromkeys(_widen(kind, linked, each) for each in map(self._known, kept or own) if each))
         return DerivedRecordRestrictions("" if widened else DAMAGED, not kept, widened)
 
     def _frees_allergies(self, original: bytes) -> bool:
@@ -104,12 +106,17 @@ class DerivedRestrictionReader:
         return converted is not None and converted.frees_allergies and converted.version == versions[-1]
 
 
-def _widen(own: RecordFacts, original: RecordFacts) -> RecordFacts:
-    """Add an original's categories, days and labels, but not its links: a sibling's exclusion does not count."""
+def _widen(kind: str, own: RecordFacts, original: RecordFacts) -> RecordFacts:
+    """Add an original's categories, days and labels, but not its links: a sibling's exclusion does not count.
+
+    A summary's X-ray makes no image of its other facts. Only a report or an attachment may repeat the finding.
+    """
+    is_summary_entry = _SUMMARY_CATEGORIES.issubset(original.categories) and kind not in _REPORTS
     return replace(
         merge_record_facts((own, original)),
         together=own.together,
         doubtful=own.doubtful,
         suspected=tuple(dict.fromkeys((*own.suspected, *original.suspected))),
         marks=tuple(dict.fromkeys((*own.marks, *original.marks))),
+        incidental=("imaging",) if is_summary_entry and "imaging" not in own.categories else (),
     )

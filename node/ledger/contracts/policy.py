@@ -36,6 +36,7 @@ class RecordFacts(msgspec.Struct, frozen=True, gc=False, kw_only=True):
         suspected: the tags of narrower labels that it may deserve, because its own label is general.
         is_partial: this member does not hold the record, so its holders may know more.
         marks: the marks of the hospital keys with which it is labelled. The ledger does not use them.
+        incidental: those ``categories`` that a grant need not name, although their denial counts. The ledger has none.
     """
 
     categories: tuple[str, ...]
@@ -46,6 +47,7 @@ class RecordFacts(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     suspected: tuple[bytes, ...] = ()
     is_partial: bool = False
     marks: tuple[bytes, ...] = ()
+    incidental: tuple[str, ...] = ()
 
     def without_uncertain_links(self) -> "RecordFacts":
         """Return the facts with only the wholes and parts that are certain."""
@@ -62,11 +64,12 @@ class CategoryLabelMask:
     Attributes:
         all: all bits.
         whole: the bit of the record as a whole: its main category with all its tags.
+        required: the bits that a grant must permit.
         categories: all categories of the record.
         days: its earliest and its latest day. For the record as a whole, use the days of the request.
     """
 
-    __slots__ = ("_marks", "_of_category", "_of_tag", "all", "categories", "days", "whole")
+    __slots__ = ("_marks", "_of_category", "_of_tag", "all", "categories", "days", "required", "whole")
 
     def __init__(self, known: RecordFacts, category: str, tags: tuple[bytes, ...]) -> None:
         """Give each aspect a bit. ``category`` and ``tags`` belong to the record as a whole."""
@@ -80,6 +83,7 @@ class CategoryLabelMask:
         for place, each in enumerate(self.categories):
             self._of_category[each] = self._of_category.get(each, 0) | every_label << width * place
             every_category |= 1 << width * place
+        self.required = self.whole | (self.all & ~_any(self._of_category, known.incidental))
         self._of_tag = dict.fromkeys(tags, self.whole)
         for place, label in enumerate(labels):
             for tag in label:
@@ -345,7 +349,7 @@ def decide_emergency(consents: Iterable[tuple[bytes, ConsentEntry]], request: Po
 def _strictest(root: Provision, request: PolicyRequest, aspects: CategoryLabelMask) -> _Found | None:
     """Return the decision of one consent about all aspects of a record.
 
-    A denial if it denies any aspect, a permit if it permits all.
+    A denial if it denies any aspect, a permit if it permits all required ones.
     """
     matching: list[_Matching] = []
     _match(root, request, aspects, aspects.all, (), None, matching)
@@ -358,7 +362,7 @@ def _strictest(root: Provision, request: PolicyRequest, aspects: CategoryLabelMa
         if effect == "deny":
             return len(path), effect, path, its_end_s
         permit, end_s, left = permit or each, _earlier(end_s, its_end_s), left & ~bits
-    return None if left or permit is None else (len(permit[2]), permit[1], permit[2], end_s)
+    return None if left & aspects.required or permit is None else (len(permit[2]), permit[1], permit[2], end_s)
 
 
 def _match(

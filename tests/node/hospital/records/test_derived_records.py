@@ -1,9 +1,12 @@
 """Facts of C-CDA and HL7 v2 reach another hospital, and follow their original's corrections, exclusions and erasure."""
 
 import pytest
+from msgspec.structs import replace
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import encode
+from caretrace.protocol.codes import CATEGORIES
+from caretrace.protocol.consent import Revoke
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import HoldRecord
 from caretrace.protocol.transaction import encode_body
@@ -17,6 +20,7 @@ from node.hospital.records.release_policy import DERIVED
 from tests.support.api_server import operating, services_of
 from tests.support.clinical_files import ccd, cda_allergy, cda_medicine, encoded, hl7_message, letter, oru
 from tests.support.converting_town import converting_town
+from tests.support.ehr_network import FOR_SOUTH
 from tests.support.fhir_gateways import PIA, PROGRAMS, gateway_of
 from tests.support.mock_ehr import SYSTEM
 from tests.support.provisions import provision
@@ -153,6 +157,31 @@ async def test_an_excluded_category_of_the_original_closes_its_facts_also_for_a_
     assert await town.can_read(medicine)
 
     town.exclude(categories=("allergy",))
+
+    assert (await town.search(MEDICINE), await town.can_read(medicine)) == ([], False)
+
+
+@slow
+@pytest.mark.parametrize("denial", ["exclusion", "inside a grant"])
+async def test_an_x_ray_in_a_summary_hides_its_other_facts_only_if_imaging_is_denied(town, denial):
+    x_ray = (
+        '<organizer><code code="18748-4" codeSystem="2.16.840.1.113883.6.1"/><component><observation moodCode="EVN">'
+        '<code code="F" codeSystem="2.999.9" displayName="Finding"/><value xsi:type="ST">Fracture</value>'
+        "</observation></component></organizer>"
+    )
+    original = await town.ingest(ccd(HEPARIN, RAMIPRIL, ("30954-2", x_ray)))
+    medicine, finding = await town.record_of(MEDICINE, "Ramipril"), await town.record_of(RESULT, "Finding")
+    town.chain.do("consent.revoke", Revoke(town.consent), [PIA])
+    usual = town.chain.grant(PIA, replace(FOR_SOUTH, categories=(*sorted({*CATEGORIES} - {"imaging", "genetics"}),)))
+
+    assert (await town.search(ALLERGY), await town.search(MEDICINE)) == (["Heparin"], ["Ramipril"])
+    assert [await town.can_read(each) for each in (medicine, finding, original)] == [True, False, False]
+
+    if denial == "exclusion":
+        town.exclude(categories=("imaging",))
+    else:
+        town.chain.do("consent.revoke", Revoke(usual), [PIA])
+        town.chain.grant(PIA, replace(FOR_SOUTH, provisions=(provision("deny", categories=("imaging",)),)))
 
     assert (await town.search(MEDICINE), await town.can_read(medicine)) == ([], False)
 
