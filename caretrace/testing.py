@@ -19,7 +19,7 @@ from typing_extensions import override
 from caretrace.answers.status import Status
 from caretrace.api import Client, FilePath
 from caretrace.client.errors import CareTraceError, UnreachableError, usage_error
-from caretrace.client.locator import Locator
+from caretrace.client.locator import NodeAndWalletLocator
 from caretrace.client.session import Session
 from caretrace.client.sessions import SessionFactory
 from caretrace.client.wallet import Wallet
@@ -95,7 +95,7 @@ class _CaughtUpSessions(SessionFactory):
 
     def _height(self, home: Path) -> int | None:
         try:
-            return Locator(home_option=home).connect(self.timeout_s).get(STATUS.path(), Status).height
+            return NodeAndWalletLocator(home_option=home).connect(self.timeout_s).get(STATUS.path(), Status).height
         except UnreachableError:
             return None  # The test has stopped it.
 

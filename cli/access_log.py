@@ -13,7 +13,7 @@ import msgspec
 
 from caretrace.answers.access_log import EhrLook, LogCoverage, LogLook, LookPage, RepeatLook, SourceDays
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Json, convert_response, split_page
+from caretrace.client.http import Json, convert_response, split_off_raw_list
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.trail import Query
@@ -51,7 +51,7 @@ from node.hospital.access_log.entries import (
     LogPage,
     VerifiedLog,
     group_by_person_and_day,
-    is_access,
+    is_patient_data_access,
     log_fetch_grant_signing_bytes,
     to_access_item,
     verify_log_pages,
@@ -64,19 +64,19 @@ _REPEAT_FIELDS = ("time", "actor", "member", "record", "access", "purpose", "sea
 _REPEAT_COLUMNS = ("ACTOR", "MEMBER", "RECORD", "PURPOSE", "TIMES", "SEALED")
 
 
-class RepeatedReads(NamedTuple):
+class PermitReuseReport(NamedTuple):
     """A patient's part of one member's log: the pages with their proofs, and the result of their check."""
 
     pages: list[LogPage]
     checked: VerifiedLog
-    openings: list[tuple[Line, int | None]]
+    reads: list[tuple[Line, int | None]]
     """Each repeated read, with the serial of its checkpoint."""
 
     @property
     def entries(self) -> list[Json]:
         """The repeated reads as JSON, with the names of their readers."""
         people = {who: about for page in self.pages for who, about in page.people.items()}
-        return [{**people.get(line.who, {}), **_repeat_entry(line, seal)} for line, seal in self.openings]
+        return [{**people.get(line.who, {}), **_repeat_entry(line, checkpoint)} for line, checkpoint in self.reads]
 
     @property
     def fields(self) -> Json:
@@ -85,20 +85,20 @@ class RepeatedReads(NamedTuple):
         return {"member": first.member, "entries": self.entries, "closed": closed, "lost_seals": first.lost}
 
 
-def show_repeated_reads(session: Session, did: str, query: Query, form: str) -> CommandResult:
+def show_permit_reuse(session: Session, did: str, query: Query, output_format: str) -> CommandResult:
     """List the reads that reused a permit, for records at this node's member.
 
     Raises:
         CareTraceError: the entries do not match the member's checkpoints, or the format is FHIR.
     """
-    if form == "fhir":
+    if output_format == "fhir":
         raise usage_error("--repeats has no FHIR form", "--format table, json, csv or excel")
-    select_output_format(form)
-    found = fetch_repeated_reads(session, did, query)
+    select_output_format(output_format)
+    found = fetch_permit_reuse_report(session, did, query)
     fields, entries, zone = found.fields, found.entries, hospital_zone(session)
-    if form == "csv":
+    if output_format == "csv":
         return CommandResult(fields, as_csv(with_local_times(entries, zone), _REPEAT_FIELDS))
-    if form == "excel":
+    if output_format == "excel":
         return CommandResult(fields, data=as_spreadsheet(with_local_times(entries, zone), _REPEAT_FIELDS))
     titles = (*(f"{each} ({zone_title(zone)})" for each in ("FIRST", "LAST")), *_REPEAT_COLUMNS)
     listed = format_table(titles, _repeat_rows(session, found), f"{found.pages[0].member} lists no repeated openings")
@@ -107,7 +107,7 @@ def show_repeated_reads(session: Session, did: str, query: Query, form: str) -> 
     ).with_heading(f"Found {format_count(len(entries), 'repeated opening')}.")
 
 
-def fetch_repeated_reads(session: Session, did: str, query: Query) -> RepeatedReads:
+def fetch_permit_reuse_report(session: Session, did: str, query: Query) -> PermitReuseReport:
     """Fetch a period's repeated reads from the node's access log, and verify them against its checkpoints.
 
     Raises:
@@ -116,13 +116,13 @@ def fetch_repeated_reads(session: Session, did: str, query: Query) -> RepeatedRe
     pages = fetch_log_pages(session, REPEATED_OPENINGS.path(did=did))
     first = pages[0]
     checked = _checked_log(session, first.member, pages)
-    lines = [(line, part.seal.number) for part in reversed(checked.sealed) for line in part.lines]
+    lines = [(line, part.seal.number) for part in reversed(checked.checkpointed) for line in part.lines]
     openings = [
-        (line, seal)
-        for line, seal in (*lines, *((line, None) for line in first.waiting))
+        (line, checkpoint)
+        for line, checkpoint in (*lines, *((line, None) for line in first.waiting))
         if line.source == OWN_SOURCE and _is_within(rfc3339(line.time_ms), query)
     ]
-    return RepeatedReads(pages, checked, openings)
+    return PermitReuseReport(pages, checked, openings)
 
 
 def fetch_log_pages(session: Session, path: str, **query: object) -> list[LogPage]:
@@ -164,10 +164,10 @@ def _mismatch(member: str, why: str) -> CareTraceError:
     return CareTraceError(LogMismatchError.code, message, hint=hint, exit_code=Exit.UNVERIFIED)
 
 
-def _repeat_entry(line: Line, seal: int | None) -> Json:
+def _repeat_entry(line: Line, checkpoint: int | None) -> Json:
     record, _, access = line.what.partition(" ")
     shown = {"time": rfc3339(line.time_ms), "actor": line.who, "record": record, "access": access}
-    return shown | {"purpose": line.purpose, "seal": seal}
+    return shown | {"purpose": line.purpose, "seal": checkpoint}
 
 
 def _is_within(time: str, query: Query) -> bool:
@@ -175,14 +175,14 @@ def _is_within(time: str, query: Query) -> bool:
     return str(query.get("from") or time) <= time <= str(query.get("to") or time)
 
 
-def _repeat_rows(session: Session, found: RepeatedReads) -> Iterator[list[object]]:
+def _repeat_rows(session: Session, found: PermitReuseReport) -> Iterator[list[object]]:
     """Yield one row for each permit."""
     permits: dict[tuple[str, str, str], list[tuple[int, int | None]]] = {}
-    for line, seal in found.openings:
-        permits.setdefault((line.who, line.what, line.purpose), []).append((line.time_ms, seal))
+    for line, checkpoint in found.reads:
+        permits.setdefault((line.who, line.what, line.purpose), []).append((line.time_ms, checkpoint))
     people = {who: about for page in found.pages for who, about in page.people.items()}
     for (reader, what, purpose), same in permits.items():
-        about, sealed = people.get(reader, {}), sum(seal is not None for _, seal in same)
+        about, sealed = people.get(reader, {}), sum(checkpoint is not None for _, checkpoint in same)
         times = [format_time_cell(rfc3339(time_ms), hospital_zone(session)) for time_ms, _ in (same[0], same[-1])]
         who = [
             format_entry_actor(session.wallet, {**about, "actor": reader}),
@@ -191,10 +191,10 @@ def _repeat_rows(session: Session, found: RepeatedReads) -> Iterator[list[object
         yield [*times, *who, short_id(what.partition(" ")[0]), purpose, len(same), sealed]
 
 
-def _repeat_findings(found: RepeatedReads) -> Iterator[str]:
+def _repeat_findings(found: PermitReuseReport) -> Iterator[str]:
     """Say what was checked, and what was not."""
     (page, *_), checked, openings = found
-    member, waiting = page.member, sum(seal is None for _, seal in openings)
+    member, waiting = page.member, sum(checkpoint is None for _, checkpoint in openings)
     if sealed := len(openings) - waiting:
         yield f"Checked against the seals of {member} on the ledger: {sealed} of {len(openings)}."
     if waiting:
@@ -249,7 +249,7 @@ _NOT_COVERED = {
 }
 
 
-class _Comparison(msgspec.Struct, kw_only=True):
+class _CheckpointComparison(msgspec.Struct, kw_only=True):
     """How many entries of a log match its checkpoints, and for which period these prove that none is missing."""
 
     closed: str | None
@@ -262,7 +262,7 @@ class _Comparison(msgspec.Struct, kw_only=True):
 class _Log(LogCoverage, kw_only=True):
     """A log's coverage, with the result of verifying the log against its checkpoints."""
 
-    checked: _Comparison | None = None
+    checked: _CheckpointComparison | None = None
 
 
 _AccessEvent = AnnotatedTrailEntry | EhrLook | RepeatLook
@@ -276,13 +276,13 @@ def parse_access_event(entry: Json) -> _AccessEvent:
     return convert_response(entry, RepeatLook) if origin == REPEAT else convert_response(entry, EhrLook)
 
 
-def access_event_id(look: _AccessEvent) -> str:
+def access_event_id(access_event: _AccessEvent) -> str:
     """Return the id of the transaction or log entry that proves an access."""
-    return look.transaction if isinstance(look, AnnotatedTrailEntry) else look.line
+    return access_event.transaction if isinstance(access_event, AnnotatedTrailEntry) else access_event.line
 
 
 def _log_events(entries: Sequence[Json]) -> list[tuple[LogLook, Json]]:
-    return [(look, each) for each in entries if isinstance(look := parse_access_event(each), LogLook)]
+    return [(access_event, each) for each in entries if isinstance(access_event := parse_access_event(each), LogLook)]
 
 
 @dataclass(kw_only=True)
@@ -323,11 +323,11 @@ def fetch_access_report(session: Session, path: str, query: Query) -> PatientAcc
     """
     entries, logs, before = list[Json](), dict[object, _Log](), None
     while True:
-        page, looks = split_page(
+        page, looks = split_off_raw_list(
             session.node.get(path, Json, **query, limit=PAGE_ENTRIES, before=before), LookPage, "looks"
         )
         covered = msgspec.convert(page.logs, list[_Log], from_attributes=True)
-        entries += [each for each in looks if each["origin"] != LEDGER or is_access(each)]
+        entries += [each for each in looks if each["origin"] != LEDGER or is_patient_data_access(each)]
         # A hospital that has missed one page has not answered.
         logs |= {(each.member, each.patient): each for each in covered if not before or not each.names}
         if page.next is None:
@@ -353,13 +353,13 @@ def _sign_pass(session: Session, key: Key, patient: str) -> str:
     return f"{patient}.{encode_did(key.did)}.{until_s}.{sign(session.open(key)['signing'], message).hex()}"
 
 
-def patient_auth_query(session: Session, key: Key, patient: str) -> dict[str, str]:
+def build_listing_auth_query(session: Session, key: Key, patient: str) -> dict[str, str]:
     """Return the query that says who lists a patient's records. Their own key, or a delegate's, is not logged."""
     # Over the network, the request's own signature says who asks.
     return {} if session.caller else {"pass": _sign_pass(session, key, patient)}
 
 
-class AccessHistory:
+class AccessReportFetcher:
     """Fetches one patient's access report from a node, and verifies it."""
 
     def __init__(self, session: Session, did: str, *, signer: Key | None = None, may_prompt: bool = False) -> None:
@@ -385,7 +385,9 @@ class AccessHistory:
         trails = "all" if trail is None else "linked" if with_linked else "none"
         found = fetch_access_report(self._session, LOOKS.path(), query | self._whose | {"trails": trails})
         named = (name_export(line, self._did) for line in trail or ())
-        own = (line for line in named if parse_trail_entry(line).patient in found.patients and is_access(line))
+        own = (
+            line for line in named if parse_trail_entry(line).patient in found.patients and is_patient_data_access(line)
+        )
         found.entries += [line | {"origin": LEDGER} for line in own]
         return found
 
@@ -423,7 +425,7 @@ class AccessHistory:
                 used = [result for result, page in zip(results, firsts, strict=True) if _is_in_use(page)]
                 closed = [result.closed or "" for result in used or results]
                 kept = [result.kept_from or "" for result in used or results]
-                each.checked = _Comparison(
+                each.checked = _CheckpointComparison(
                     closed=min(closed) or None,
                     kept_from=max(kept) if all(kept) else None,
                     sealed=sum(result.sealed for result in results),
@@ -431,16 +433,20 @@ class AccessHistory:
                     lost_seals=results[0].lost_seals,
                 )
 
-    def _check_log(self, found: PatientAccessReport, about: _Log, log: str, query: Query) -> _Comparison:
+    def _check_log(self, found: PatientAccessReport, about: _Log, log: str, query: Query) -> _CheckpointComparison:
         member = about.member
         pages = fetch_log_pages(self._session, SEALED_LOOKS.path(), **self._whose, member=member, log=log)
         checked = _checked_log(self._session, member, pages)
-        listed = [(look, each) for look, each in _log_events(found.entries) if (look.log, look.member) == (log, member)]
+        listed = [
+            (access_event, each)
+            for access_event, each in _log_events(found.entries)
+            if (access_event.log, access_event.member) == (log, member)
+        ]
         names = {name.digest: name.text for page in pages for name in page.names}
-        said = {look.line: each for look, each in listed}
-        roles = {look.actor: look.actor_role or "" for look, _ in listed}
+        said = {access_event.line: each for access_event, each in listed}
+        roles = {access_event.actor: access_event.actor_role or "" for access_event, _ in listed}
         whose = {"member": member, "hospital": about.hospital, "ask": about.ask, "patient": about.patient, "log": log}
-        parts = [(None, pages[0].waiting), *((part.seal.number, part.lines) for part in checked.sealed)]
+        parts = [(None, pages[0].waiting), *((part.seal.number, part.lines) for part in checked.checkpointed)]
         lines = [(line, seal) for seal, some in parts for line in some if _is_within(rfc3339(line.time_ms), query)]
         entries = [to_access_item(line, seal, names.get(line.who), roles.get(line.who, "")) for line, seal in lines]
         entries = [said.get(each["line"], {}) | whose | each for each in entries]
@@ -452,67 +458,75 @@ class AccessHistory:
         found.proofs[member, log] = pages
         sealed = sum(seal is not None for _, seal in lines)
         closed, kept = (rfc3339(time_ms) if time_ms else None for time_ms in (checked.closed_ms, checked.kept_ms))
-        return _Comparison(
+        return _CheckpointComparison(
             closed=closed, kept_from=kept, sealed=sealed, waiting=len(lines) - sealed, lost_seals=pages[0].lost
         )
 
-    def proof(self, member: str, line: str) -> bytes:
+    def proof(self, member: str, entry_id: str) -> bytes:
         """Fetch the inclusion proof of one log entry. The caller checks it."""
-        asked: Json = self._whose | {"member": member, "line": line}
+        asked: Json = self._whose | {"member": member, "line": entry_id}
         return self._session.node.get_bytes(PROOF_OF_LOOK.path(), **asked)
 
 
 def _sealed(looks: Sequence[tuple[LogLook, Json]]) -> Counter[tuple[int, str]]:
-    return Counter((look.seal, look.line) for look, _ in looks if look.seal is not None)
+    return Counter((access_event.seal, access_event.line) for access_event, _ in looks if access_event.seal is not None)
 
 
-def access_report_result(
-    session: Session, found: PatientAccessReport, form: str, *, is_unfolded: bool
+def build_access_report_output(
+    session: Session, report: PatientAccessReport, output_format: str, *, is_unfolded: bool
 ) -> CommandResult:
     """Return the access report alone as a command's result. CSV has a row for each entry."""
-    select_output_format(form)
-    entries = [entry for row in found.rows for entry in row.entries]
+    select_output_format(output_format)
+    entries = [entry for row in report.rows for entry in row.entries]
     entries = [each | {"mistaken": each["mistaken"]["reason"]} if "mistaken" in each else each for each in entries]
-    if form == "table":
-        text = format_access_report(session, found, is_unfolded=is_unfolded) + format_hospital_contacts(entries)
-        return CommandResult(found.fields, text).with_summary(lambda: Summary(found.sentence, body=text, mark=None))
-    note, entries = "\n".join(_coverage(session, found)), with_local_times(entries, found.zone)
-    if form == "excel":
-        return CommandResult(found.fields, note=note, data=as_spreadsheet(entries, _LIST_FIELDS))
-    return CommandResult(found.fields, as_csv(entries, _LIST_FIELDS), note)
+    if output_format == "table":
+        text = format_access_report(session, report, is_unfolded=is_unfolded) + format_hospital_contacts(entries)
+        return CommandResult(report.fields, text).with_summary(lambda: Summary(report.sentence, body=text, mark=None))
+    note, entries = "\n".join(_coverage(session, report)), with_local_times(entries, report.zone)
+    if output_format == "excel":
+        return CommandResult(report.fields, note=note, data=as_spreadsheet(entries, _LIST_FIELDS))
+    return CommandResult(report.fields, as_csv(entries, _LIST_FIELDS), note)
 
 
-def format_access_report(session: Session, found: PatientAccessReport, *, is_unfolded: bool = False) -> str:
+def format_access_report(session: Session, report: PatientAccessReport, *, is_unfolded: bool = False) -> str:
     """Write the list for people: one row for each person and day, and then what it covers."""
-    rows, parts = found.rows, ["Who looked, the newest first"]
+    rows, parts = report.rows, ["Who looked, the newest first"]
     for folded, title in _FOLDED.items():
         some = [row for row in rows if row.folded == folded]
         if folded and some and not is_unfolded:
             parts.append(f"{title}: {sum(len(row.entries) for row in some)}. --unfold shows them.")
         elif some or not folded:
-            cells = [each for row in some for each in _cells(session, row, found.zone, is_unfolded=is_unfolded)]
+            cells = [each for row in some for each in _cells(session, row, report.zone, is_unfolded=is_unfolded)]
             parts.append(f"{title}\n{format_table(_LIST_COLUMNS, cells, 'No access is listed.')}".lstrip("\n"))
-    return "\n\n".join([*parts, "\n".join(_coverage(session, found))])
+    return "\n\n".join([*parts, "\n".join(_coverage(session, report))])
 
 
 def _cells(session: Session, row: DailyAccessGroup, zone: Zone, *, is_unfolded: bool) -> Iterator[list[object]]:
     looks = [(parse_access_event(each), each) for each in row.entries]
     head, fields = min(looks, key=lambda each: not isinstance(each[0], AnnotatedTrailEntry))
-    deeds = Counter(_describe_action(look, each) for look, each in looks if "same_as" not in each)
+    deeds = Counter(_describe_action(access_event, each) for access_event, each in looks if "same_as" not in each)
     said = "; ".join(deed if count == 1 else f"{deed} ({count} times)" for deed, count in deeds.items())
     employer = head.actor_member if isinstance(head, RepeatLook) else None
     yield [row.day, _who(session, head, fields), employer or head.hospital or head.member, said]
-    for look, each in looks if is_unfolded else ():
-        what = look.what if isinstance(look, EhrLook) else look.category
-        about = [_describe_action(look, each), what, format_purpose(look.purpose or ""), _proof_of(look)]
-        yield [f"  {local_time(look.time, zone)[11:]}", " ", " ", ", ".join(filter(None, about))]
+    for access_event, each in looks if is_unfolded else ():
+        what = access_event.what if isinstance(access_event, EhrLook) else access_event.category
+        about = [
+            _describe_action(access_event, each),
+            what,
+            format_purpose(access_event.purpose or ""),
+            _proof_of(access_event),
+        ]
+        yield [f"  {local_time(access_event.time, zone)[11:]}", " ", " ", ", ".join(filter(None, about))]
 
 
-def _who(session: Session, look: _AccessEvent, entry: Json) -> str:
-    if not isinstance(look, EhrLook):
+def _who(session: Session, access_event: _AccessEvent, entry: Json) -> str:
+    if not isinstance(access_event, EhrLook):
         return format_entry_actor(session.wallet, entry)
     return format_actor(
-        session.wallet, "", look.actor_name or f"name withheld (code {look.actor[:6]})", look.actor_role
+        session.wallet,
+        "",
+        access_event.actor_name or f"name withheld (code {access_event.actor[:6]})",
+        access_event.actor_role,
     )
 
 
@@ -522,22 +536,28 @@ _NOTICES = {
 }
 
 
-def _describe_action(look: _AccessEvent, entry: Json) -> str:
+def _describe_action(access_event: _AccessEvent, entry: Json) -> str:
     """Say what somebody did, to follow their name."""
     if mark := entry.get("mistaken"):
         return f"listed by MISTAKE, as the hospital has said on {mark['day']}: {mark['reason']}"
-    if isinstance(look, RepeatLook):
+    if isinstance(access_event, RepeatLook):
         return "opened a record again"
-    return _describe_ehr_action(look) if isinstance(look, EhrLook) else _describe_ledger_action(look)
+    return (
+        _describe_ehr_action(access_event)
+        if isinstance(access_event, EhrLook)
+        else _describe_ledger_action(access_event)
+    )
 
 
-def _describe_ehr_action(look: EhrLook) -> str:
-    if look.action == MARK:
-        return f"marked a line as mistaken: {look.what}"
-    if look.source.endswith(OFFICES_SOURCE):
-        return _NOTICES.get(look.action) or ("saw you in a list" if look.what == LIST else f"saw your {look.what}")
-    deed = "saw you in a list" if look.what == LIST else _ACTS.get(look.action, "used your file")
-    return f"{deed if look.outcome == 'ok' else 'failed to access your file'} in the hospital's own system"
+def _describe_ehr_action(access_event: EhrLook) -> str:
+    if access_event.action == MARK:
+        return f"marked a line as mistaken: {access_event.what}"
+    if access_event.source.endswith(OFFICES_SOURCE):
+        return _NOTICES.get(access_event.action) or (
+            "saw you in a list" if access_event.what == LIST else f"saw your {access_event.what}"
+        )
+    deed = "saw you in a list" if access_event.what == LIST else _ACTS.get(access_event.action, "used your file")
+    return f"{deed if access_event.outcome == 'ok' else 'failed to access your file'} in the hospital's own system"
 
 
 def _describe_ledger_action(entry: AnnotatedTrailEntry) -> str:
@@ -552,10 +572,10 @@ def _describe_ledger_action(entry: AnnotatedTrailEntry) -> str:
     return _OF_LEDGER[action]
 
 
-def _proof_of(look: _AccessEvent) -> str:
-    if isinstance(look, AnnotatedTrailEntry):
-        return f"transaction {short_id(look.transaction)}"
-    return f"line {look.line}{' (not sealed)' if look.seal is None else ''}"
+def _proof_of(access_event: _AccessEvent) -> str:
+    if isinstance(access_event, AnnotatedTrailEntry):
+        return f"transaction {short_id(access_event.transaction)}"
+    return f"line {access_event.line}{' (not sealed)' if access_event.seal is None else ''}"
 
 
 def _coverage(session: Session, found: PatientAccessReport) -> Iterator[str]:
@@ -575,7 +595,7 @@ def _coverage(session: Session, found: PatientAccessReport) -> Iterator[str]:
             period = f"from {_format_minute(each.since)} to {_format_minute(each.until)} UTC"
             has_gaps = ", except for the days below" * any(source.missing_days for source in each.sources)
             yield f"Covered: the own system of {hospital}{whose}{has_gaps}. Its log has lines {period}."
-            yield from (f"  {format_delivered_days(source)}" for source in each.sources)
+            yield from (f"  {format_log_source_coverage(source)}" for source in each.sources)
         else:
             yield f"Not covered: the own system of {hospital}{whose}, because {_NOT_COVERED.get(each.state)}."
         if each.state == "listed" and each.names != "name":
@@ -586,7 +606,7 @@ def _coverage(session: Session, found: PatientAccessReport) -> Iterator[str]:
     yield "Only this hospital, your own, and those that have added records of yours are asked."
 
 
-def format_delivered_days(source: SourceDays) -> str:
+def format_log_source_coverage(source: SourceDays) -> str:
     """Say for which days a log source has delivered events."""
     gaps = ", ".join(str(first) if first == last else f"{first} to {last}" for first, last in source.missing)
     missing = f" No line has arrived for {source.missing_days} of these days, most recently {gaps}." * bool(gaps)
@@ -599,7 +619,7 @@ def _relevant(logs: Sequence[_Log]) -> list[_Log]:
     return [each for each in logs if each.state != "no-number" or each.logs or each.member not in listed]
 
 
-def _list_findings(session: Session, checked: _Comparison | None) -> Iterator[str]:
+def _list_findings(session: Session, checked: _CheckpointComparison | None) -> Iterator[str]:
     if session.status.protocol.version < 3:
         yield "The ledger does not prove its lines: that needs protocol version 3."
         return

@@ -162,20 +162,20 @@ class CommandResult:
         return replace(self, text=self.text + text)
 
 
-def render_result(answer: CommandResult) -> str:
+def render_result(result: CommandResult) -> str:
     """Return a result's text for standard output: in a terminal, with its summary."""
-    if not (answer.summary and answer.text and is_terminal() and answer.summary[0] in answer.text):
-        return answer.text
-    full, summarise = answer.summary
+    if not (result.summary and result.text and is_terminal() and result.summary[0] in result.text):
+        return result.text
+    full, summarise = result.summary
     try:
         summary = summarise()
     except CareTraceError:
         # The command has done its work, and only a name could not be looked up. The full text has all the facts.
-        return answer.text
-    if answer.exit_code is not Exit.OK and summary.mark is StatusMark.GOOD:
+        return result.text
+    if result.exit_code is not Exit.OK and summary.mark is StatusMark.GOOD:
         summary = replace(summary, mark=StatusMark.WARNING)
     text = summary.text() if is_brief() else "\n\n".join(filter(None, (summary.headline(), full)))
-    return wrap_to_width(answer.text.replace(full, text, 1), terminal_width())
+    return wrap_to_width(result.text.replace(full, text, 1), terminal_width())
 
 
 def wants_json() -> bool:
@@ -191,19 +191,19 @@ def escape_control_codes(text: str) -> str:
     return "".join(piece if _OWN_STYLE.fullmatch(piece) else printable(piece) for piece in _OWN_STYLE.split(text))
 
 
-def print_result(answer: CommandResult, schema: str, *, as_json: bool) -> None:
+def print_result(result: CommandResult, schema: str, *, as_json: bool) -> None:
     """Print a command's result."""
     if as_json:
-        click.echo(json.dumps({"schema": schema} | answer.fields))
+        click.echo(json.dumps({"schema": schema} | result.fields))
         return
-    if answer.data:
-        sys.stdout.buffer.write(answer.data)
+    if result.data:
+        sys.stdout.buffer.write(result.data)
         sys.stdout.buffer.flush()
-    if answer.text:
-        click.echo(escape_control_codes(render_result(answer)))
-    if answer.note:
-        is_below = bool(answer.text) and is_brief() and sys.stderr is not None and sys.stderr.isatty()
-        click.echo(_set_apart(answer.note) if is_below else format_for_stderr(answer.note), err=True)
+    if result.text:
+        click.echo(escape_control_codes(render_result(result)))
+    if result.note:
+        is_below = bool(result.text) and is_brief() and sys.stderr is not None and sys.stderr.isatty()
+        click.echo(_set_apart(result.note) if is_below else format_for_stderr(result.note), err=True)
 
 
 def _set_apart(note: str) -> str:
@@ -285,9 +285,9 @@ class CliCommand(click.Command):
         ctx.meta[VERBOSE] = ctx.params.pop("verbose")
         schema = _schema_of(ctx)
         try:
-            answer = super().invoke(ctx)
-            assert isinstance(answer, CommandResult), "a command returns its result"
-            print_result(answer, schema, as_json=wants_json())
+            result = super().invoke(ctx)
+            assert isinstance(result, CommandResult), "a command returns its result"
+            print_result(result, schema, as_json=wants_json())
         except CareTraceError as error:
             error.hint = _separated(ctx, error.message) or error.hint
             raise CommandError(error, schema, as_json=as_json) from None
@@ -297,7 +297,7 @@ class CliCommand(click.Command):
             if error.errno == errno.EPIPE:
                 raise
             raise CommandError(_failure(error), schema, as_json=as_json) from None
-        return answer.exit_code
+        return result.exit_code
 
 
 class CommandGroup(click.Group):

@@ -29,8 +29,8 @@ from caretrace.protocol.study import SEALED_SINCE, ResearchRule, SealedChoice, T
 # These modules load `cryptography`, so the functions import them late.
 if TYPE_CHECKING:
     from node.hospital.research.encrypted_rules import (
-        DecryptedChoices,
-        ResearchProfile,
+        DecryptedResearchChoices,
+        PatientResearchProfile,
         ResearchProfileView,
         StudyParticipation,
     )
@@ -87,41 +87,43 @@ def reporting_decryption_errors() -> Iterator[None]:
         ) from None
 
 
-def _fetch_choices(session: Session, patient: bytes, study: str | None = None) -> "ResearchProfile":
+def _fetch_choices(session: Session, patient: bytes, study: str | None = None) -> "PatientResearchProfile":
     """Fetch a patient's encrypted choices with the open studies, and perhaps one more study."""
     from node.hospital.research.encrypted_rules import RESEARCH_PROFILE
 
     with reporting_decryption_errors():
-        file = RESEARCH_PROFILE.decode(
+        profile = RESEARCH_PROFILE.decode(
             session.node.get_bytes(SEALED_CHOICES.path(did=encode_did(patient)), study=study)
         )
-        if file.patient != patient or (file.rule and not 0 < len(file.rule.choices) == len(file.rule.times_ms)):
+        if profile.patient != patient or (
+            profile.rule and not 0 < len(profile.rule.choices) == len(profile.rule.times_ms)
+        ):
             raise DecodeError("bytes.malformed", "these are not this patient's research choices")
-    return file
+    return profile
 
 
 def fetch_choices_and_study(
     session: Session, patient: bytes, text: str
-) -> tuple["ResearchProfile", "StudyParticipation"]:
+) -> tuple["PatientResearchProfile", "StudyParticipation"]:
     """Fetch a patient's research choices, and find a study by id prefix. The node does not learn which open one."""
-    file, typed = _fetch_choices(session, patient), text.strip().lower()
-    found = [each for each in file.studies if len(typed) > 2 and IdKind.STUDY.id(each.study).startswith(typed)]
+    profile, typed = _fetch_choices(session, patient), text.strip().lower()
+    found = [each for each in profile.studies if len(typed) > 2 and IdKind.STUDY.id(each.study).startswith(typed)]
     if len(found) != 1:
         typed = resolve_id_prefix(session, IdKind.STUDY, text)
-        file = _fetch_choices(session, patient, typed)
-        found = [each for each in file.studies if each.study == IdKind.STUDY.parse(typed)]
+        profile = _fetch_choices(session, patient, typed)
+        found = [each for each in profile.studies if each.study == IdKind.STUDY.parse(typed)]
     if not found:
         raise CareTraceError("node.bad_answer", f"the node's response lacks {typed}", exit_code=Exit.UNVERIFIED)
-    return file, found[0]
+    return profile, found[0]
 
 
 def fetch_research_status(session: Session, patient: bytes) -> Json:
     """Return a patient's rule and studies. The wallet decrypts the rule if it can, and so checks the hospital."""
     found, fields = call_operation(session, RESEARCH, OfPerson(encode_did(patient)))
-    if not found.sealed or (file := _fetch_choices(session, patient)).rule is None:
+    if not found.sealed or (profile := _fetch_choices(session, patient)).rule is None:
         return fields
     is_opened = found.sealed.opened
-    view = decrypt_research_choices(session, file, may_ask=not is_opened or sys.stdin.isatty())
+    view = decrypt_research_choices(session, profile, may_ask=not is_opened or sys.stdin.isatty())
     shown = fields
     if view.is_opened or not is_opened:
         results, own = {each.study: each.results for each in found.studies}, view.show()
@@ -130,33 +132,37 @@ def fetch_research_status(session: Session, patient: bytes) -> Json:
     return shown | {"sealed": response_field(shown, "sealed", Json) | {"checked": view.is_opened}}
 
 
-def decrypt_research_choices(session: Session, file: "ResearchProfile", *, may_ask: bool) -> "ResearchProfileView":
+def decrypt_research_choices(
+    session: Session, profile: "PatientResearchProfile", *, may_ask: bool
+) -> "ResearchProfileView":
     """Decrypt a patient's research rule with the wallet's key of the patient or of a delegate, as far as possible.
 
     Ask for a passphrase only with ``may_ask``, and if no key unlocks without one.
     """
     from node.hospital.research.encrypted_rules import ResearchProfileView
 
-    readers = [file.patient, *file.delegates]
+    readers = [profile.patient, *profile.delegates]
     keys = sorted((key for key in session.wallet.keys() if key.did in readers), key=lambda key: readers.index(key.did))  # noqa: SIM118
     key = next(filter(session.unlock_without_prompt, keys), keys[0] if may_ask and keys else None)
-    return ResearchProfileView(file, None if key is None else _decrypt_choices(session, key, file), rfc3339)
+    return ResearchProfileView(profile, None if key is None else _decrypt_choices(session, key, profile), rfc3339)
 
 
-def _decrypt_choices(session: Session, key: Key, file: "ResearchProfile") -> "DecryptedChoices | None":
+def _decrypt_choices(
+    session: Session, key: Key, profile: "PatientResearchProfile"
+) -> "DecryptedResearchChoices | None":
     """Decrypt a patient's choices. A delegate, or a patient with a new key, gets their secrets from the hospital."""
     keys, chain_id = [session.open(key)["sealing"]], session.genesis.chain_id
-    choices = file.decrypt_choices(keys, chain_id)
-    if file.rule is None or (choices is not None and choices.is_complete):
+    choices = profile.decrypt_choices(keys, chain_id)
+    if profile.rule is None or (choices is not None and choices.is_complete):
         return choices
     try:
-        found = call_operation(session, SECRETS, OneReader(encode_did(file.patient), encode_did(key.did)))[0].secrets
+        found = call_operation(session, SECRETS, OneReader(encode_did(profile.patient), encode_did(key.did)))[0].secrets
     except CareTraceError as error:
         if error.code != "research.unreachable":
             raise
         return choices
     secrets = {from_hex(each.commitment): from_hex(each.sealed) for each in found}
-    return file.with_secrets(secrets).decrypt_choices(keys, chain_id)
+    return profile.with_secrets(secrets).decrypt_choices(keys, chain_id)
 
 
 def encrypt_research_rule(session: Session, key: Key, rule: ResearchRule) -> SealedChoice:
@@ -164,9 +170,9 @@ def encrypt_research_rule(session: Session, key: Key, rule: ResearchRule) -> Sea
     from caretrace.protocol.study import permits
 
     # This response is newer than the proof, so it lacks only studies that are closed now.
-    proven, file = _prove(session, key), _fetch_choices(session, key.did)
-    earlier = _decrypt_choices(session, key, file)
-    permitted = {each.study for each in file.studies if permits(rule, each.study, each)}
+    proven, profile = _prove(session, key), _fetch_choices(session, key.did)
+    earlier = _decrypt_choices(session, key, profile)
+    permitted = {each.study for each in profile.studies if permits(rule, each.study, each)}
     return _encrypt(session, key, proven, rule, permitted - set(earlier.withdrawn if earlier else ()), earlier)
 
 
@@ -182,7 +188,7 @@ def _encrypt(
     proven: _Proven,
     said: ResearchRule | bytes,
     permitted: set[bytes],
-    earlier: "DecryptedChoices | None" = None,
+    earlier: "DecryptedResearchChoices | None" = None,
 ) -> SealedChoice:
     from node.hospital.research.encrypted_rules import encrypt_research_choice
 
@@ -211,7 +217,7 @@ class _ProvenState:
         return self.entry(b"member/" + name.encode(), _Member)
 
 
-def proven_service_key(session: Session, member: str) -> bytes:
+def fetch_proven_service_key(session: Session, member: str) -> bytes:
     """Return the key with which a member, or its successor, signs de-identified views.
 
     Raises:
@@ -246,15 +252,15 @@ def fetch_participation(session: Session, study: str, patient: str) -> StudyTick
 
 
 def decrypt_participation_ticket(
-    session: Session, key: Key, standing: StudyTicket, study: str, patient: str
+    session: Session, key: Key, response: StudyTicket, study: str, patient: str
 ) -> Ticket | None:
     """Decrypt a hospital's response with the researcher's key; None if there is no ticket."""
     from node.hospital.research.encrypted_rules import decrypt_ticket
 
-    if standing.sealed is None:
+    if response.sealed is None:
         return None
     with reporting_decryption_errors():
-        sealed = from_hex(standing.sealed)
+        sealed = from_hex(response.sealed)
         return decrypt_ticket(session.open(key)["sealing"], sealed, IdKind.STUDY.parse(study), parse_did(patient))
 
 
@@ -278,14 +284,14 @@ def fetch_study_ticket_for_read(session: Session, key: Key, record: str, study: 
     return decrypt_participation_ticket(session, key, standing, study, checked.sealed.patient)
 
 
-def run_consent_check(session: Session, question: Check) -> tuple[Json, str]:
+def run_consent_check(session: Session, request: Check) -> tuple[Json, str]:
     """Ask the node for ``consent check``, and complete its response with the wallet's keys. Also return a note."""
-    checked, answer = call_operation(session, CHECK_READ, question)
+    checked, answer = call_operation(session, CHECK_READ, request)
     sealed = checked.sealed
     fields = {name: value for name, value in answer.items() if name != "sealed"}
     if not sealed or sealed.is_decided:
         return fields, ""
-    takes_part = _takes_part(session, sealed.patient, question)
+    takes_part = _takes_part(session, sealed.patient, request)
     if takes_part is None and checked.decision != "permit":
         note = f"This is refused unless the patient's encrypted rule permits the study. Ask {sealed.member}'s node."
         return fields | {"decided_by": sealed.member}, note
@@ -294,15 +300,15 @@ def run_consent_check(session: Session, question: Check) -> tuple[Json, str]:
     ), ""
 
 
-def _takes_part(session: Session, patient: str, question: Check) -> bool | None:
+def _takes_part(session: Session, patient: str, request: Check) -> bool | None:
     """Find out with the key of the patient, a delegate or the researcher; None if the wallet has none of them."""
-    study = question.study
-    if question.asker:
-        file, filed = fetch_choices_and_study(session, parse_did(patient), study)
-        if file.rule is not None and (view := decrypt_research_choices(session, file, may_ask=True)).is_opened:
-            return (part := view.show_participation(filed)) is not None and part.takes_part
+    study = request.study
+    if request.asker:
+        profile, participation = fetch_choices_and_study(session, parse_did(patient), study)
+        if profile.rule is not None and (view := decrypt_research_choices(session, profile, may_ask=True)).is_opened:
+            return (part := view.show_participation(participation)) is not None and part.takes_part
     for key in session.wallet.keys():  # noqa: SIM118
-        if encode_did(key.did) == question.requester and session.caller in (None, question.requester):
+        if encode_did(key.did) == request.requester and session.caller in (None, request.requester):
             return (
                 decrypt_participation_ticket(session, key, fetch_participation(session, study, patient), study, patient)
                 is not None

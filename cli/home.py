@@ -239,27 +239,27 @@ class NewHomeSettings:
     retain_years: int | None = None
 
 
-def create_home(wanted: NewHomeSettings) -> MemberCard:
+def create_home(settings: NewHomeSettings) -> MemberCard:
     """Create a home and the organisation's key, or nothing at all; existing files are not changed.
 
     Raises:
         CareTraceError: the home exists, or the organisation's key exists or would be inside it.
         ConfigError: the name or an address is invalid, or the home's path is too long for a socket.
     """
-    home = wanted.home
-    config = _config_text(wanted)
+    home = settings.home
+    config = _config_text(settings)
     home.socket(parse_config(config.encode(), {}))
-    _check_places(home.path, wanted.organisation_key, is_kept=wanted.rejoins)
-    kept = load_key_file(wanted.organisation_key).public if wanted.rejoins else None
-    wanted.organisation_key.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    _check_places(home.path, settings.organisation_key, is_kept=settings.rejoins)
+    kept = load_key_file(settings.organisation_key).public if settings.rejoins else None
+    settings.organisation_key.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with ExitStack() as undo:
-        organisation = kept or _make_organisation_key(wanted).public
+        organisation = kept or _make_organisation_key(settings).public
         if kept is None:
-            undo.callback(wanted.organisation_key.unlink)
+            undo.callback(settings.organisation_key.unlink)
         undo.callback(_remove_home, home, keep_folder=home.path.exists())
-        card = _fill_home(wanted, config, organisation["organisation"])
+        card = _fill_home(settings, config, organisation["organisation"])
         if kept is None:
-            write_private(card_path_beside_key(wanted.organisation_key), _card_text(card), replace=True)
+            write_private(card_path_beside_key(settings.organisation_key), _card_text(card), replace=True)
         undo.pop_all()
     return card
 
@@ -269,9 +269,9 @@ def card_path_beside_key(organisation_key: Path) -> Path:
     return organisation_key.with_name(f"{organisation_key.stem}.card.json")
 
 
-def set_retention(wanted: NewHomeSettings, years: int) -> None:
+def set_retention(settings: NewHomeSettings, years: int) -> None:
     """Write the settings of a home that was just created again, with its retention."""
-    write_private(wanted.home.config_file, _config_text(replace(wanted, retain_years=years)).encode(), replace=True)
+    write_private(settings.home.config_file, _config_text(replace(settings, retain_years=years)).encode(), replace=True)
 
 
 def require_member_name(name: str) -> None:
@@ -358,23 +358,23 @@ def _check_places(home: Path, organisation_key: Path, *, is_kept: bool) -> None:
         raise CareTraceError("keyfile.exists", f"{organisation_key} already exists; keys are never overwritten")
 
 
-def _config_text(wanted: NewHomeSettings) -> str:
+def _config_text(settings: NewHomeSettings) -> str:
     def toml(text: str) -> str:
         return msgspec.json.encode(text).decode()
 
     lines = [
         "# The settings of this node; configs/example-config.toml in the sources explains all of them.",
-        f"name = {toml(wanted.name)}",
-        f"listen = [{', '.join(map(toml, wanted.listen))}]",
-        f"advertise = [{toml(wanted.advertise)}]",
-        f"http_tcp = {toml(wanted.http_tcp)}",
+        f"name = {toml(settings.name)}",
+        f"listen = [{', '.join(map(toml, settings.listen))}]",
+        f"advertise = [{toml(settings.advertise)}]",
+        f"http_tcp = {toml(settings.http_tcp)}",
     ]
-    if wanted.retain_years is not None:
-        lines.append(f"retain_years = {wanted.retain_years}")
-    if wanted.draft_protocol:
+    if settings.retain_years is not None:
+        lines.append(f"retain_years = {settings.retain_years}")
+    if settings.draft_protocol:
         lines.append("draft_protocol = true")
-    if wanted.reach:
-        lines += ["[reach]", *(f"{toml(name)} = [{toml(address)}]" for name, address in wanted.reach)]
+    if settings.reach:
+        lines += ["[reach]", *(f"{toml(name)} = [{toml(address)}]" for name, address in settings.reach)]
     return "\n".join(lines) + "\n"
 
 
@@ -401,7 +401,7 @@ class _Appointment(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     encryption: _Key
 
 
-def load_appointed_keys(home: Home) -> dict[str, bytes] | None:
+def load_rotated_public_keys(home: Home) -> dict[str, bytes] | None:
     """Read the keys that the organisation appointed last; None if those of the founding are still valid.
 
     Raises:
@@ -417,21 +417,21 @@ def load_appointed_keys(home: Home) -> dict[str, bytes] | None:
     return {name: bytes.fromhex(getattr(appointed, name)) for name in ("node", "service", "encryption")}
 
 
-def install_appointed_keys(home: Home, fresh: KeyFile) -> None:
+def install_rotated_node_keys(home: Home, new_keys: KeyFile) -> None:
     """Replace the node's keys by those that the ledger has appointed; after a crash, call it again.
 
     The new keys are recorded first, because a node only starts with the recorded keys.
     """
-    keys = record_appointed_keys(home, fresh.public)
+    keys = save_rotated_public_keys(home, new_keys.public)
     with run_as_home_owner(home.path):
         if home.card_file.exists():
             card = msgspec.structs.replace(load_card(home.card_file), **{f"{name}_key": keys[name] for name in keys})
             write_private(home.card_file, _card_text(card), replace=True)
-        fresh.path.replace(home.key_file)
+        new_keys.path.replace(home.key_file)
         sync_folder(home.key_file.parent)
 
 
-def record_appointed_keys(home: Home, public: Mapping[str, bytes]) -> dict[str, str]:
+def save_rotated_public_keys(home: Home, public: Mapping[str, bytes]) -> dict[str, str]:
     """Record the keys with which the node may start from now on; returns them in hexadecimal digits."""
     keys = {name: key.hex() for name, key in public.items()}
     noted = _Appointment("caretrace.appointed/1", **keys)

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from node.formats.xlsx import WorkbookError, is_workbook, sheets_with_hidden_rows, visible_files
+from node.formats.xlsx import WorkbookError, is_workbook, sheets_including_hidden_rows, visible_files
 from node.hospital.access_log.ingest import (
     TableHeaderError,
     UnreadableInputError,
@@ -89,7 +89,7 @@ def _parts(file: BufferedReader, note: Callable[[str], None]) -> Iterator[TableI
     position = file.tell if file.seekable() else int
     if is_workbook(file):
         yield from (
-            TableInput(title, _reader(lines), position) for title, lines, _ in sheets_with_hidden_rows(file, note)
+            TableInput(title, _reader(lines), position) for title, lines, _ in sheets_including_hidden_rows(file, note)
         )
     else:
         yield TableInput("", (gzip.GzipFile(fileobj=file) if file.peek(2).startswith(_GZIP) else file).read, position)

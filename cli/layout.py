@@ -135,11 +135,11 @@ def format_code(code: str) -> str:
     return code.replace("-", " ") if is_brief() else code
 
 
-def format_mrn(number: str) -> str:
+def format_mrn(mrn: str) -> str:
     """Return a patient's MRN. If ``is_brief``, one without a real system is written as people type it."""
     if not is_brief():
-        return number
-    return f"Patient/{number[1:]}" if number.startswith("|") else number.removeprefix(_TYPED_NUMBER)
+        return mrn
+    return f"Patient/{mrn[1:]}" if mrn.startswith("|") else mrn.removeprefix(_TYPED_NUMBER)
 
 
 def with_short_ids(text: str) -> str:

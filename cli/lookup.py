@@ -13,7 +13,7 @@ from caretrace.answers.members import Evidence
 from caretrace.answers.trail import ActorNames, TrailLine
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json, convert_response
-from caretrace.client.lookup import call_operation, fetch_person, find_transaction, resolve_id_prefix
+from caretrace.client.lookup import call_operation, fetch_person, resolve_id_prefix, resolve_transaction_prefix
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key, Wallet
 from caretrace.keys.did import encode_did, is_did
@@ -32,20 +32,22 @@ from cli.layout import format_table, is_brief, shorten_ids_and_times
 _ANY_HEX = re.compile(r"[0-9A-Fa-f]+")
 
 
-def find_equivocation_evidence(session: Session, which: str) -> tuple[Evidence, Json]:
+def find_equivocation_evidence(session: Session, id_prefix: str) -> tuple[Evidence, Json]:
     """Return the evidence with this id, or from this transaction; a unique prefix is enough.
 
     Raises:
         CareTraceError: there is none.
     """
     name = (
-        _proved_by(session, which) if _ANY_HEX.fullmatch(which) else resolve_id_prefix(session, IdKind.EVIDENCE, which)
+        _proved_by(session, id_prefix)
+        if _ANY_HEX.fullmatch(id_prefix)
+        else resolve_id_prefix(session, IdKind.EVIDENCE, id_prefix)
     )
     return call_operation(session, PIECE_OF_EVIDENCE, OneEvidence(name))
 
 
 def _proved_by(session: Session, text: str) -> str:
-    transaction = find_transaction(session, text)
+    transaction = resolve_transaction_prefix(session, text)
     for event in call_operation(session, TRANSACTION, OneTransaction(transaction))[0].events:
         if event.kind == "network.equivocation" and event.evidence:
             return event.evidence
@@ -106,16 +108,16 @@ class _Actor(ActorNames):
     member: str | None = None
 
 
-def format_entry_actor(wallet: Wallet, line: TrailLine | Json) -> str:
+def format_entry_actor(wallet: Wallet, entry: TrailLine | Json) -> str:
     """Return who acted in an entry. If the hospital holds the person's key, say that they logged in there."""
-    acting = line if isinstance(line, TrailLine) else convert_response(line, _Actor)
+    acting = entry if isinstance(entry, TrailLine) else convert_response(entry, _Actor)
     who = format_actor(wallet, acting.actor, acting.actor_name, acting.actor_role)
     return f"{who}, logged in at the hospital" if acting.logged_in else who
 
 
-def format_hospital_contacts(lines: Iterable[Json]) -> str:
+def format_hospital_contacts(entries: Iterable[Json]) -> str:
     """Return the contacts of the hospitals in a trail, to show below it."""
-    acting = convert_response(list(lines), list[_Actor])
+    acting = convert_response(list(entries), list[_Actor])
     contacts = {f"{each.hospital or each.member}: {each.ask}": None for each in acting if each.ask}
     return "\n\nWhom to ask:\n" + "\n".join(contacts) if contacts else ""
 
@@ -160,7 +162,7 @@ class _Rule(NamedTuple):
         return {rule.kind: rule.consent, "delegate": rule.delegate, "to": self.to, "end_with": self.end_with}
 
 
-def with_remaining_delegations(session: Session, done: CommandResult, key: Key, did: bytes) -> CommandResult:
+def with_remaining_delegations(session: Session, result: CommandResult, key: Key, did: bytes) -> CommandResult:
     """Add to the result of a key change who may still act for the key's owner, if that is a patient.
 
     ``key`` is the owner's key in the wallet, which the commands to end a right name.
@@ -170,7 +172,7 @@ def with_remaining_delegations(session: Session, done: CommandResult, key: Key, 
     """
     person, signer = fetch_person(session, encode_did(did)), f"--as {shlex.quote(key.name)}"
     if person.kind != "patient":
-        return done.with_fields(still_acting=None)
+        return result.with_fields(still_acting=None)
     chosen, delegates, recovery, rows = person.recovery, list[Json](), None, list[_Right]()
     # After a lost key, the new wallet knows nobody.
     people = [*(each.delegate for each in person.delegates or ()), *(chosen.parties if chosen else ())]
@@ -193,10 +195,10 @@ def with_remaining_delegations(session: Session, done: CommandResult, key: Key, 
     granted = [each for each in _in_force(session, encode_did(did), signer) if each.rule.delegate]
     acting = {"delegates": delegates, "recovery": recovery, "consents": [each.fields for each in granted]}
     listed = _with_endings("MAY STILL", rows + _rows_of_consents(session, granted))
-    done = done.with_fields(still_acting=acting)
+    result = result.with_fields(still_acting=acting)
     if is_brief() and not (rows or granted):
-        return done
-    return done.followed_by(f"\n\nNew keys do not end what others may do for you:\n{listed}")
+        return result
+    return result.followed_by(f"\n\nNew keys do not end what others may do for you:\n{listed}")
 
 
 def _in_force(session: Session, patient: str, signer: str, kind: _Kind = "consent") -> list[_Rule]:

@@ -12,7 +12,7 @@ import click
 from typing_extensions import override
 
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.locator import Locator
+from caretrace.client.locator import NodeAndWalletLocator
 from caretrace.client.session import Session
 from caretrace.client.wallet import Wallet
 from caretrace.keys.did import encode_did
@@ -142,23 +142,23 @@ decided_by_option = click.option(
 )
 
 
-def reading_command(function: Function) -> Function:
+def with_read_only_session(function: Function) -> Function:
     """Give a command a session with a node; it signs nothing."""
     return with_options(_session(function), _node, _home, _folder, _wallet, _timeout)
 
 
-def signing_command(function: Function) -> Function:
+def with_signing_session(function: Function) -> Function:
     """Give a command a session with a node, and the options to unlock keys."""
     return with_options(_session(function), _node, _home, _folder, _wallet, _passphrase, _timeout)
 
 
-def writing_command(function: Function) -> Function:
+def with_transaction_session(function: Function) -> Function:
     """Give a command a session with a node, for a transaction that it signs and waits for."""
     return with_options(_session(function), _node, _home, _folder, _wallet, _passphrase, _timeout, _no_wait)
 
 
-def revoking_command(function: Function) -> Function:
-    """Like ``writing_command``, for a command that ends a right. It can sign while the node is not reachable."""
+def with_revocation_session(function: Function) -> Function:
+    """Like ``with_transaction_session``, for a command that ends a right. It can sign while the node is down."""
     # Imported late, because commands that only read do not need it.
     from caretrace.client.writing import allowing_offline_signing
 
@@ -167,11 +167,11 @@ def revoking_command(function: Function) -> Function:
         with allowing_offline_signing(session):
             return function(session, **values)
 
-    return writing_command(also_offline)
+    return with_transaction_session(also_offline)
 
 
-def outbox_command(function: Function) -> Function:
-    """Like ``signing_command``, for the command that sends the outbox's pending transactions itself."""
+def with_outbox_session(function: Function) -> Function:
+    """Like ``with_signing_session``, for the command that sends the outbox's pending transactions itself."""
     return with_options(_session(function, sends_first=False), _node, _home, _folder, _wallet, _passphrase, _timeout)
 
 
@@ -180,7 +180,7 @@ def wallet_command(function: Function) -> Function:
 
     @wraps(function)
     def with_wallet(node_name: str | None, folder: Path | None, wallet_folder: Path | None, **values: Any) -> Any:
-        locator = Locator(node_name, None, folder, wallet_folder)
+        locator = NodeAndWalletLocator(node_name, None, folder, wallet_folder)
         return function(Wallet(locator.wallet), **values)
 
     return with_options(with_wallet, _wallet, _node, _folder)

@@ -18,9 +18,9 @@ from caretrace.merkle.list_tree import IS_COMPILED
 from cli.command import CommandResult
 from cli.home import (
     PROVE_APPOINTED,
-    load_appointed_keys,
     load_card,
     load_genesis,
+    load_rotated_public_keys,
     refuse_root_in_others_home,
     start_with_pid_file,
 )
@@ -139,7 +139,7 @@ def check_membership(home: Home, config: Config, keys: KeyFile) -> None:
         raise CareTraceError("member.unknown", detail, hint="others join with an invite: caretrace join INVITE")
     member = member or load_card(home.card_file).member()
     first = {"node": member.node_key, "service": member.service_key, "encryption": member.encryption_key}
-    appointed = load_appointed_keys(home)
+    appointed = load_rotated_public_keys(home)
     if dict(keys.public) != (appointed or first):
         stated = "that the organisation appointed last" if appointed else "in the genesis file or the member card"
         hint = "finish it: caretrace members rekey" if home.next_key_file.exists() else PROVE_APPOINTED

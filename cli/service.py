@@ -15,7 +15,7 @@ from caretrace.client.locator import path_from_environment, pid_holding_lock
 from caretrace.keys.keyfile import KeyFileError, load_key_file
 from cli.home import start_with_pid_file, stop_by_pid_file
 from cli.passphrases import CliPassphraseSource
-from cli.session import home_of
+from cli.session import resolve_home
 from node.home import Home
 
 NODE, GATEWAY = "caretrace", "caretrace-gateway"
@@ -95,13 +95,15 @@ class BackgroundProcess:
         stop_by_pid_file(self.pid_file, _STOP_S)
         return was_running
 
-    def restart(self, words: Sequence[str]) -> None:
+    def restart(self, arguments: Sequence[str]) -> None:
         """End the process if it runs, and start it with these arguments."""
         self.pid_file.parent.mkdir(mode=0o700, exist_ok=True)
         self.stop()
         with self.log.open("ab") as log:
-            start_with_pid_file(self.pid_file, [sys.executable, "-P", "-m", "cli.main", *words], log, self.log.parent)
-        self._note.write_text(shlex.join([str(pid_holding_lock(self.pid_file)), *words]), "utf-8")
+            start_with_pid_file(
+                self.pid_file, [sys.executable, "-P", "-m", "cli.main", *arguments], log, self.log.parent
+            )
+        self._note.write_text(shlex.join([str(pid_holding_lock(self.pid_file)), *arguments]), "utf-8")
 
     def running_arguments(self) -> list[str]:
         """Return the arguments of the running process; none if it has ended, or was started in another way."""
@@ -123,7 +125,7 @@ def find_installed_service(name: str) -> SystemdService | None:
 
 def home_and_service(option: Path | None) -> tuple[Home, SystemdService | None]:
     """Return the home that a command sets up, and the service that runs it. For root, that one is the default."""
-    home, service = Home(home_of(option).path.absolute()), find_installed_service(NODE)
+    home, service = Home(resolve_home(option).path.absolute()), find_installed_service(NODE)
     if service is None or not (stated := service.setting("Environment=CARETRACE_HOME=")):
         return home, None
     if os.geteuid() == 0 and not (option or path_from_environment("CARETRACE_HOME")):

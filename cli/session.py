@@ -5,7 +5,7 @@ from pathlib import Path
 
 from typing_extensions import override
 
-from caretrace.client.locator import Locator, default_node_home, path_from_environment, pid_holding_lock
+from caretrace.client.locator import NodeAndWalletLocator, default_node_home, path_from_environment, pid_holding_lock
 from caretrace.client.session import Session
 from cli.command import TerminalFeedback
 from node.config import Config, ConfigError
@@ -13,7 +13,7 @@ from node.home import Home, load_config
 from node.running_settings import RunningSettings, load_running_settings
 
 
-def home_of(option: Path | None) -> Home:
+def resolve_home(option: Path | None) -> Home:
     """Return the home that an operator's command works on: ``--home``, ``$CARETRACE_HOME``, ``~/.caretrace``."""
     return Home(option or path_from_environment("CARETRACE_HOME") or default_node_home())
 
@@ -60,7 +60,7 @@ def load_usable_config(home: Home) -> Config:
         return config
 
 
-class CliNodeLocator(Locator):
+class CliNodeLocator(NodeAndWalletLocator):
     """Finds a node's socket even if its other settings are wrong or from a newer release, and warns of them."""
 
     @override

@@ -128,17 +128,17 @@ format_option = click.option(
 )
 
 
-def trail_result(
-    session: Session, fields: Json, form: str, columns: Sequence[str], *, empty: str = "the trail is empty"
+def build_trail_output(
+    session: Session, fields: Json, output_format: str, columns: Sequence[str], *, empty: str = "the trail is empty"
 ) -> CommandResult:
     """Return the ``entries`` of ``fields`` as a command's result in the chosen format."""
     lines, zone = response_field(fields, "entries", list[Json]), hospital_zone(session)
-    select_output_format(form)
-    if form == "csv":
+    select_output_format(output_format)
+    if output_format == "csv":
         return CommandResult(fields, as_csv(with_local_times(lines, zone), FIELDS))
-    if form == "excel":
+    if output_format == "excel":
         return CommandResult(fields, data=as_spreadsheet(with_local_times(lines, zone), FIELDS))
-    if form == "fhir":
+    if output_format == "fhir":
         return CommandResult(fields, json.dumps(audit_event_bundle(lines, session.genesis, session.members())))
     rows = [[_COLUMNS[column](session, line) for column in columns] for line in map(parse_trail_entry, lines)]
     titles = [f"TIME ({zone_title(zone)})" if each == "TIME" else each for each in columns]
@@ -159,37 +159,37 @@ def _brief_row(cells: dict[str, object]) -> list[object]:
     forms = _BRIEF | {"ACTION": _ACTION_WORDS.get(action, "{}")}
     if not said.keys() & {"RECORD", "ABOUT"}:
         forms["PATIENT"] = "{}" if action == "register patient" else "(patient {})"
-    what = " ".join(form.format(said[name]) for name, form in forms.items() if name in said)
+    what = " ".join(output_format.format(said[name]) for name, output_format in forms.items() if name in said)
     result = said.get("OUTCOME", "ok")
     what += "" if result in ("ok", action) else f": {result}"
     return [said.get("TIME", "")[:16], ", ".join(who), what, cells.get("TX")]
 
 
-def select_output_format(form: str) -> None:
+def select_output_format(output_format: str) -> None:
     """Combine ``--format`` and ``--json``: a FHIR Bundle is one JSON object too.
 
     Raises:
         CareTraceError: they contradict each other.
     """
-    if form in ("csv", "excel") and wants_json():
-        raise usage_error("the output cannot be both CSV and JSON", f"--format {form}, or --json")
-    if form == "excel" and sys.stdout.isatty():
+    if output_format in ("csv", "excel") and wants_json():
+        raise usage_error("the output cannot be both CSV and JSON", f"--format {output_format}, or --json")
+    if output_format == "excel" and sys.stdout.isatty():
         raise usage_error("--format excel is for a file", "--format excel > trail.csv")
-    click.get_current_context().meta["as_json"] = form == "json" or (form == "table" and wants_json())
+    click.get_current_context().meta["as_json"] = output_format == "json" or (output_format == "table" and wants_json())
 
 
-def as_csv(lines: Iterable[Json], first: Sequence[str]) -> str:
+def as_csv(rows: Iterable[Json], first: Sequence[str]) -> str:
     """Write rows as CSV with all their fields, those in ``first`` first; no cell is a formula."""
-    return _delimited(lines, first, ",", "\n", _cell).rstrip("\n")
+    return _delimited(rows, first, ",", "\n", _cell).rstrip("\n")
 
 
-def as_spreadsheet(lines: Iterable[Json], first: Sequence[str]) -> bytes:
+def as_spreadsheet(rows: Iterable[Json], first: Sequence[str]) -> bytes:
     """Write rows in a form that Excel opens with a click in every country.
 
     Excel accepts commas as separators only in some countries, and misreads UTF-8 without a mark. It reads UTF-16 with a
     mark, and tabs between the cells, everywhere.
     """
-    return BOM_UTF16_LE + _delimited(lines, first, "\t", "\r\n", _cell_of_spreadsheet).encode("utf-16-le")
+    return BOM_UTF16_LE + _delimited(rows, first, "\t", "\r\n", _cell_of_spreadsheet).encode("utf-16-le")
 
 
 def _delimited(
@@ -223,45 +223,45 @@ def _cell_of_spreadsheet(value: Any) -> object:
     return f"'{text}" if _NUMBER.fullmatch(text) else text
 
 
-def _delegation(wallet: Wallet, line: AnnotatedTrailEntry) -> str:
+def _delegation(wallet: Wallet, entry: AnnotatedTrailEntry) -> str:
     """Describe the delegation in an entry, and who attested it; empty for other entries."""
-    if not line.scopes:
+    if not entry.scopes:
         return ""
-    said = f"{wallet.shown(str(line.delegate))} may {', '.join(line.scopes)} until {str(line.until)[:10]}"
-    return f"{said}, attested by {' and '.join(dict.fromkeys(line.attested_by))}" if line.attested_by else said
+    said = f"{wallet.shown(str(entry.delegate))} may {', '.join(entry.scopes)} until {str(entry.until)[:10]}"
+    return f"{said}, attested by {' and '.join(dict.fromkeys(entry.attested_by))}" if entry.attested_by else said
 
 
-def _agreement(session: Session, line: AnnotatedTrailEntry) -> str:
+def _agreement(session: Session, entry: AnnotatedTrailEntry) -> str:
     """Describe whose emergency a clinician agreed to, or who agreed to this emergency; empty for other entries."""
     shown = session.wallet.shown
-    if line.action == "vouch" and line.outcome == "ok":
-        return f"agreed to an emergency of {shown(str(line.practitioner))}"
-    return f"{shown(line.second)} agreed; {format_outcome(line, hospital_zone(session))}" if line.second else ""
+    if entry.action == "vouch" and entry.outcome == "ok":
+        return f"agreed to an emergency of {shown(str(entry.practitioner))}"
+    return f"{shown(entry.second)} agreed; {format_outcome(entry, hospital_zone(session))}" if entry.second else ""
 
 
-def format_outcome(line: AnnotatedTrailEntry, zone: Zone = None) -> str:
+def format_outcome(entry: AnnotatedTrailEntry, zone: Zone = None) -> str:
     """Describe the outcome of an entry's action. If ``is_brief``, a time in it is in the ``zone`` of its table."""
-    if line.newer and line.outcome == "ok":
+    if entry.newer and entry.outcome == "ok":
         return NEWER
-    if line.outcome != "ok":
-        often = f" ({line.refused_so_far} so far; not all are shown)" if line.refused_so_far else ""
-        return f"refused: {format_refusal(line.code)}{often}"
-    if line.repeats:
-        return f"added again after the erasure of {short_id(line.repeats)}"
-    if line.action == "read":
-        ground = GROUNDS.get(str(line.ground), "")
-        return f"read{ground}" if line.served else f"permitted{ground}, not served"
-    if line.action == "declare-treatment":
-        return f"may read from {str(line.start)[:10]} to {str(line.until)[:10]}"
-    if line.review_by and not line.reviewed:
-        in_utc = f"{str(line.review_by)[:16].replace('T', ' ')} UTC"
-        return f"review by {format_time_cell(line.review_by, zone)[:16] if is_brief() else in_utc}"
-    if line.other_member and line.action in _OTHER_MEMBER:
-        return f"{_OTHER_MEMBER[line.action]} {line.other_member}"
-    if name_export(msgspec.to_builtins(line)).get("action") == EXPORT_ACTION:
+    if entry.outcome != "ok":
+        often = f" ({entry.refused_so_far} so far; not all are shown)" if entry.refused_so_far else ""
+        return f"refused: {format_refusal(entry.code)}{often}"
+    if entry.repeats:
+        return f"added again after the erasure of {short_id(entry.repeats)}"
+    if entry.action == "read":
+        ground = GROUNDS.get(str(entry.ground), "")
+        return f"read{ground}" if entry.served else f"permitted{ground}, not served"
+    if entry.action == "declare-treatment":
+        return f"may read from {str(entry.start)[:10]} to {str(entry.until)[:10]}"
+    if entry.review_by and not entry.reviewed:
+        in_utc = f"{str(entry.review_by)[:16].replace('T', ' ')} UTC"
+        return f"review by {format_time_cell(entry.review_by, zone)[:16] if is_brief() else in_utc}"
+    if entry.other_member and entry.action in _OTHER_MEMBER:
+        return f"{_OTHER_MEMBER[entry.action]} {entry.other_member}"
+    if name_export(msgspec.to_builtins(entry)).get("action") == EXPORT_ACTION:
         return "export without name or numbers"
-    if line.without_key:
-        return "by the hospital, without a key" if line.action == "register-patient" else "claimed at the desk"
-    if line.labels_removed:
+    if entry.without_key:
+        return "by the hospital, without a key" if entry.action == "register-patient" else "claimed at the desk"
+    if entry.labels_removed:
         return "ok, with fewer labels"
-    return str(line.verdict or line.equivocator or line.detail or "ok")
+    return str(entry.verdict or entry.equivocator or entry.detail or "ok")

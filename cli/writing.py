@@ -26,22 +26,29 @@ ResultFields = Callable[[Receipt], dict[str, Any]]
 
 
 def submit_payload(
-    session: Session, key: Key | None, method: str, arguments: Value, made: ResultFields, *, sponsored: bool = False
+    session: Session,
+    key: Key | None,
+    method: str,
+    arguments: Value,
+    result_fields: ResultFields,
+    *,
+    sponsored: bool = False,
 ) -> CommandResult:
     """Sign a payload with a person's keys, the node's member, or both in this order. Submit it, and return the result.
 
-    ``sponsored`` is as for ``sign``. ``made`` returns the result's fields, such as new ids, from the verified outcome.
+    ``sponsored`` is as for ``sign``. ``result_fields`` returns the result's fields, such as new ids, from the verified
+    outcome.
 
     Raises:
         CareTraceError: the node or the ledger refused it, or it was not committed in time.
         ReceiptError: the receipt does not verify.
     """
     assert isinstance(arguments, METHODS[method].arguments), "a method has one kind of arguments"
-    return submit_prepared(session, PreparedTransaction(key, arguments, made, sponsored), dict)
+    return submit_prepared(session, PreparedTransaction(key, arguments, result_fields, sponsored), dict)
 
 
 def submit_prepared(
-    session: Session, call: PreparedTransaction[T], fields: Callable[[T], dict[str, Any]]
+    session: Session, prepared: PreparedTransaction[T], fields: Callable[[T], dict[str, Any]]
 ) -> CommandResult:
     """Sign and submit a transaction that the library has prepared, and return the ``fields`` of its result.
 
@@ -49,13 +56,17 @@ def submit_prepared(
         CareTraceError, ReceiptError: as for ``submit_payload``.
     """
     with sending_through_outbox(
-        session, call.key, [call.arguments], sponsored=call.is_sponsored, waits=session.waits
+        session, prepared.key, [prepared.arguments], sponsored=prepared.is_sponsored, waits=session.waits
     ) as sent:
-        made = await_commit_result(session, sent[0], time.monotonic(), lambda receipt: fields(call.result(receipt)))
-    return replace(made, note="\n".join(call.notes))
+        result_fields = await_commit_result(
+            session, sent[0], time.monotonic(), lambda receipt: fields(prepared.result(receipt))
+        )
+    return replace(result_fields, note="\n".join(prepared.notes))
 
 
-def await_commit_result(session: Session, transaction: str, started: float, made: ResultFields) -> CommandResult:
+def await_commit_result(
+    session: Session, transaction: str, started: float, result_fields: ResultFields
+) -> CommandResult:
     """Wait for a transaction's commit, unless the user does not want to, and return the command's result.
 
     Raises:
@@ -71,7 +82,7 @@ def await_commit_result(session: Session, transaction: str, started: float, made
         )
     committed = await_commit(session, transaction, started)
     outcome, header = committed.proven.outcome, committed.proven.header
-    things = made(committed)
+    things = result_fields(committed)
     place = {
         "transaction": transaction,
         "height": header.height,
@@ -90,18 +101,18 @@ def await_commit_result(session: Session, transaction: str, started: float, made
 
 
 def with_summary_sentence(
-    done: CommandResult, sentence: Callable[[], str], *, keeps_fields: bool = False
+    result: CommandResult, sentence: Callable[[], str], *, keeps_fields: bool = False
 ) -> CommandResult:
     """Replace the general sentence and the fields of a committed transaction by a sentence that says more."""
-    if done.summary is None or "height" not in done.fields:
-        return done  # It was only sent, or written to a file.
-    text, general = done.summary
+    if result.summary is None or "height" not in result.fields:
+        return result  # It was only sent, or written to a file.
+    text, general = result.summary
 
     def summary() -> Summary:
         usual = general()
         return replace(usual, sentence=sentence(), body=usual.body if keeps_fields else "")
 
-    return replace(done, summary=(text, summary))
+    return replace(result, summary=(text, summary))
 
 
 def awaiting_cosigner_result(fields: Json, need: str, command: str) -> CommandResult:
@@ -111,13 +122,13 @@ def awaiting_cosigner_result(fields: Json, need: str, command: str) -> CommandRe
     )
 
 
-def confirm_cosigning(told: Json, question: str) -> None:
+def confirm_cosigning(details: Json, question: str) -> None:
     """Show the second signer what they are about to sign, and ask.
 
     Raises:
         CareTraceError: they say no, or there is no terminal.
     """
-    click.echo(f"{format_fields(told.items())}\n", err=True)
+    click.echo(f"{format_fields(details.items())}\n", err=True)
     if not sys.stdin.isatty():
         raise usage_error("there is no terminal to ask for confirmation", "read it, then give --yes")
     if not confirm(question):

@@ -3,10 +3,11 @@
 The engine is deterministic and does no I/O. The host passes it one event at a time and carries out the returned effects
 **in order**. The host's duties:
 
-1. ``Persist``: append the records to the vote log and sync them. An effect whose ``after`` is set must wait until the
+1. ``PersistVotes``: append the records to the vote log and sync them. An effect whose ``after`` is set must wait until
+the
    persist with that token has returned, because a promise that others have heard must survive a crash.
-2. ``Truncate``: keep only the named records in the vote log. The host may delay this and join it to the next
-   ``Persist``. Older records may stay in front of the named ones without harm. The change must be atomic: after a
+2. ``CompactVoteLog``: keep only the named records in the vote log. The host may delay this and join it to the next
+   ``PersistVotes``. Older records may stay in front of the named ones without harm. The change must be atomic: after a
    crash, the disk holds either the old log or the new one.
 3. ``Send`` and ``Broadcast``: deliver the message unchanged, or lose it. The sender given to ``MessageReceived`` is the
    identity that the transport has authenticated. ``PeerFault`` names a peer that broke the protocol; the host drops it.
@@ -23,7 +24,7 @@ host
 7. ``Halt``: the replica stops voting and persisting but still delivers blocks, so the host follows as an observer.
 
 An engine serves one epoch. When a committed block ends the epoch, the host ignores the engine's remaining effects and
-creates the next engine. ``LaterEpoch`` says that other members may already be in an epoch that is not known here.
+creates the next engine. ``PeerInLaterEpoch`` says that other members may already be in an epoch that is not known here.
 
 Both protocols implement ``Engine``. The host passes in a ``Signer`` that signs and checks votes.
 """
@@ -51,7 +52,7 @@ class TimerFired:
 
 
 @dataclass(frozen=True, slots=True)
-class WorkWaiting:
+class TransactionsPending:
     """Whether the host holds transactions for the primary to order. Without work only the STATUS timer runs."""
 
     waiting: bool
@@ -125,7 +126,8 @@ class ConfirmRead:
 
 # fmt: off
 Event = (
-    MessageReceived | TimerFired | WorkWaiting | TransactionsCensored | BlockDrafted | BlockChecked | BlockExecuted
+    MessageReceived | TimerFired | TransactionsPending | TransactionsCensored | BlockDrafted
+    | BlockChecked | BlockExecuted
     | CaughtUp | PeerConnected
     | ShuttingDown | ConfirmRead
 )
@@ -133,7 +135,7 @@ Event = (
 
 
 @dataclass(frozen=True, slots=True)
-class Persist:
+class PersistVotes:
     """Append records to the vote log and sync them; with ``bodies_of``, also the bodies of the block with that digest.
 
     Tokens ascend. A crash may cut off the last records, and may lose the bodies only together with all records of this
@@ -147,7 +149,7 @@ class Persist:
 
 
 @dataclass(frozen=True, slots=True)
-class Truncate:
+class CompactVoteLog:
     """The vote log needs only these records from now on. A new, shorter log may begin with them."""
 
     records: tuple[bytes, ...]
@@ -240,7 +242,7 @@ class CatchUp:
 
 
 @dataclass(frozen=True, slots=True)
-class LaterEpoch:
+class PeerInLaterEpoch:
     """A member sent a message of a later epoch.
 
     Nothing proves that this epoch exists. If it does, the member has the blocks that lead to it.
@@ -308,8 +310,8 @@ class Halt:
 
 # fmt: off
 Effect = (
-    Persist | Truncate | Send | Broadcast | DraftBlock | CheckBlock | ExecuteBlock | DeliverBlock
-    | SetTimer | CancelTimer | CatchUp | LaterEpoch | ViewEntered | ViewLeft | ReadConfirmed
+    PersistVotes | CompactVoteLog | Send | Broadcast | DraftBlock | CheckBlock | ExecuteBlock | DeliverBlock
+    | SetTimer | CancelTimer | CatchUp | PeerInLaterEpoch | ViewEntered | ViewLeft | ReadConfirmed
     | PeerFault | ReportEquivocation | Halt
 )
 # fmt: on
@@ -319,26 +321,26 @@ Effect = (
 class PersistedState:
     """What the host found on disk: the last committed block, the digest of its result, and the records of the vote log.
 
-    ``log_whole`` is False if the vote log was lost or damaged. Then the replica does not know what it has promised, and
-    must not vote. It must not vote either while its last block is below ``log_height``, the highest block that the log
-    knows to be committed.
+    ``is_log_intact`` is False if the vote log was lost or damaged. Then the replica does not know what it has promised,
+    and must not vote. It must not vote either while its last block is below ``log_height``, the highest block that the
+    log knows to be committed.
     """
 
     header: Header
     certificate: Certificate | None
     result: bytes
     records: tuple[bytes, ...]
-    log_whole: bool = True
+    is_log_intact: bool = True
     log_height: int = 0
 
 
 class Engine(Protocol):
     """An ordering engine of one validator, or of an observer that only follows."""
 
-    def start(self, now_ms: int, on_disk: PersistedState, start_number: bytes) -> tuple[Effect, ...]:
+    def start(self, now_ms: int, on_disk: PersistedState, hello_nonce: bytes) -> tuple[Effect, ...]:
         """Continue from what was found on disk. Called once, before any step.
 
-        ``start_number`` is a nonce of 16 bytes. It tells responses to this start from responses to an earlier one.
+        ``hello_nonce`` is a nonce of 16 bytes. It tells responses to this start from responses to an earlier one.
         """
 
     def step(self, now_ms: int, event: Event) -> tuple[Effect, ...]:

@@ -17,10 +17,10 @@ from consensus.engine import (
     Event,
     ExecuteBlock,
     Halt,
-    LaterEpoch,
     PeerFault,
-    Persist,
+    PeerInLaterEpoch,
     PersistedState,
+    PersistVotes,
     Send,
     SetTimer,
     ViewEntered,
@@ -245,8 +245,8 @@ class ReplicaState(Generic[SlotT]):
         self.slot = slot
         self.view = 0
         self.entered = True
-        self.start_number = bytes(16)
-        self.answers: set[int] = set()
+        self.hello_nonce = bytes(16)
+        self.hello_responses: set[int] = set()
         self.started = False
         self.halted = False
         self.work_waiting = False
@@ -318,7 +318,7 @@ class ReplicaState(Generic[SlotT]):
         wanted = bodies_of if bodies_of not in self.slot.bodies_logged else None
         if wanted is not None:
             self.slot.bodies_logged.add(wanted)
-        self.effects.append(Persist(self._token, tuple(encode(record) for record in records), wanted))
+        self.effects.append(PersistVotes(self._token, tuple(encode(record) for record in records), wanted))
         return self._token
 
     def last_token(self) -> int | None:
@@ -414,7 +414,7 @@ def find_header_error(state: ReplicaState[SlotT], header: Header, leaf_count: in
     return None
 
 
-def set_block(state: ReplicaState[SlotT], block: ProposedBlock) -> None:
+def set_block_to_vote_on(state: ReplicaState[SlotT], block: ProposedBlock) -> None:
     """Make a block the one that this view votes on."""
     state.slot.blocks[block.digest] = block
     state.slot.block = block
@@ -433,7 +433,7 @@ def on_drafted(state: ReplicaState[SlotT], drafted: BlockDrafted) -> None:
     objection = find_header_error(state, header, len(drafted.leaves))
     assert objection is None, objection
     assert len(drafted.bodies) <= BODIES_BYTES_MAX, "the others would reject a larger proposal"
-    set_block(state, ProposedBlock(header, header.digest(), drafted.leaves, drafted.bodies, checked=True))
+    set_block_to_vote_on(state, ProposedBlock(header, header.digest(), drafted.leaves, drafted.bodies, checked=True))
 
 
 def request_execution(state: ReplicaState[SlotT]) -> None:
@@ -488,9 +488,9 @@ def deliver_decided(state: ReplicaState[SlotT]) -> tuple[Certificate, int | None
 RecordT = TypeVar("RecordT")
 
 
-def read_vote_log(state: ReplicaState[SlotT], on_disk: PersistedState, form: Form[RecordT]) -> list[RecordT] | None:
+def read_vote_log(state: ReplicaState[SlotT], on_disk: PersistedState, codec: Form[RecordT]) -> list[RecordT] | None:
     """Decode the records of the vote log. If they do not show what we have promised, halt and return None."""
-    if not on_disk.log_whole:
+    if not on_disk.is_log_intact:
         state.halt(LOG_LOST)
         return None
     if on_disk.log_height > on_disk.header.height:
@@ -500,15 +500,15 @@ def read_vote_log(state: ReplicaState[SlotT], on_disk: PersistedState, form: For
         )
         return None
     try:
-        return [form.decode(record) for record in on_disk.records]
+        return [codec.decode(record) for record in on_disk.records]
     except DecodeError as error:
         state.halt(f"the vote log holds a record that this version cannot read: {error}")
         return None
 
 
-def start_rollback_check(state: ReplicaState[SlotT], start_number: bytes) -> None:
+def ask_peers_for_own_last_votes(state: ReplicaState[SlotT], hello_nonce: bytes) -> None:
     """Ask the others before the first vote. A single validator has nobody to ask and may vote at once."""
-    state.start_number = start_number
+    state.hello_nonce = hello_nonce
     if state.members.position is None or state.halted:
         return
     if state.members.quorum == 1:
@@ -519,7 +519,7 @@ def start_rollback_check(state: ReplicaState[SlotT], start_number: bytes) -> Non
 
 def broadcast_hello(state: ReplicaState[SlotT]) -> None:
     """Ask everybody for the newest statements of our key. Repeated until enough have answered."""
-    state.broadcast(Hello(state.members.epoch, state.start_number))
+    state.broadcast(Hello(state.members.epoch, state.hello_nonce))
     state.timers.set(HELLO, state.now_ms + HELLO_INTERVAL_MS)
 
 
@@ -566,7 +566,7 @@ class Replica(ABC, Generic[StateT]):
         """The last committed height that each other validator has reported. For display only."""
         return {self._members.names[position]: height for position, height in self.state.heights.items()}
 
-    def start(self, now_ms: int, on_disk: PersistedState, start_number: bytes) -> tuple[Effect, ...]:
+    def start(self, now_ms: int, on_disk: PersistedState, hello_nonce: bytes) -> tuple[Effect, ...]:
         """Continue from what was found on disk."""
         assert self._state is None, "a replica starts once"
         header, certificate = on_disk.header, on_disk.certificate
@@ -576,7 +576,7 @@ class Replica(ABC, Generic[StateT]):
         state.patience = self.patience
         waits = ViewLeft(state.view, "it had left its view before this start")
         state.effects.append(ViewEntered(state.view, self.primary) if state.entered else waits)
-        start_rollback_check(state, start_number)
+        ask_peers_for_own_last_votes(state, hello_nonce)
         return self._settle()
 
     def step(self, now_ms: int, event: Event) -> tuple[Effect, ...]:
@@ -601,7 +601,7 @@ class Replica(ABC, Generic[StateT]):
         if epoch is not None and epoch != self._members.epoch:
             # Not a fault: in an earlier epoch, the sender lags or has left the validators. A later one may be real.
             if epoch > self._members.epoch:
-                self.state.effects.append(LaterEpoch(peer))
+                self.state.effects.append(PeerInLaterEpoch(peer))
             return None
         if position is None or position == self._members.position:
             if epoch is not None:  # An ANSWER may come late, from a former validator.

@@ -230,7 +230,7 @@ HEIGHTS_HELD = 2
 Statement = tuple[int, bytes, bytes]
 
 
-class Ballot:
+class CollectedVote:
     """A vote, and whether its signature was checked."""
 
     __slots__ = ("verified", "vote")
@@ -259,7 +259,9 @@ class VoteCollector:
         self.forgers: list[int] = []
         self._members = members
         self._height = height
-        self._held: list[tuple[dict[int, Ballot], dict[int, Ballot]]] = [({}, {}) for _ in range(HEIGHTS_HELD)]
+        self._held: list[tuple[dict[int, CollectedVote], dict[int, CollectedVote]]] = [
+            ({}, {}) for _ in range(HEIGHTS_HELD)
+        ]
         self._newest: dict[int, Vote] = {}
 
     def add(self, vote: Vote, *, verified: bool = False) -> Vote | None:
@@ -271,7 +273,7 @@ class VoteCollector:
             return None
         ballots = self._ballots(vote)
         held = ballots.get(vote.signer)
-        ballot = Ballot(vote, verified=verified)
+        ballot = CollectedVote(vote, verified=verified)
         if held is None or held.vote.view < vote.view:
             ballots[vote.signer] = ballot
         elif held.vote.view == vote.view and held.statement != ballot.statement:
@@ -281,7 +283,7 @@ class VoteCollector:
                 return held.vote
         return None
 
-    def is_signed(self, ballot: Ballot) -> bool:
+    def is_signed(self, ballot: CollectedVote) -> bool:
         """Check a ballot's signature, unless that was done before. A forged vote is removed."""
         if not ballot.verified:
             if not self._members.has_signed(ballot.vote.signer, ballot.vote):
@@ -293,7 +295,7 @@ class VoteCollector:
             ballot.verified = True
         return True
 
-    def ballot(self, signer: int, kind: VoteType) -> Ballot | None:
+    def ballot(self, signer: int, kind: VoteType) -> CollectedVote | None:
         """Return a signer's ballot of this kind at the height in flight."""
         return self._held[0][kind is VoteType.COMMIT].get(signer)
 
@@ -361,10 +363,10 @@ class VoteCollector:
             self._held.append(({}, {}))
         self._height = height
 
-    def _ballots(self, vote: Vote) -> dict[int, Ballot]:
+    def _ballots(self, vote: Vote) -> dict[int, CollectedVote]:
         return self._held[vote.height - self._height][vote.kind is VoteType.COMMIT]
 
-    def _certificate(self, ballots: dict[int, Ballot], statement: Statement) -> Certificate | None:
+    def _certificate(self, ballots: dict[int, CollectedVote], statement: Statement) -> Certificate | None:
         matching = [ballot for ballot in ballots.values() if ballot.statement == statement]
         if len(matching) < self._members.quorum:
             return None

@@ -336,8 +336,8 @@ _FORMS = {
 """What a setting must look like, in place of its regular expression."""
 
 
-def parse_config(data: bytes, environment: Mapping[str, str], source: str = "config.toml") -> Config:
-    """Read settings from TOML; ``source`` names the file in errors.
+def parse_config(data: bytes, environment: Mapping[str, str], file_name: str = "config.toml") -> Config:
+    """Read settings from TOML; ``file_name`` names the file in errors.
 
     Raises:
         ConfigError: it is not TOML, or a setting is unknown or invalid. The message names file and setting.
@@ -345,8 +345,8 @@ def parse_config(data: bytes, environment: Mapping[str, str], source: str = "con
     try:
         content = tomllib.loads(data.decode())
     except (tomllib.TOMLDecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise ConfigError("config.damaged", f"{source} is not valid TOML: {error}") from None
-    _check_places(content, source)
+        raise ConfigError("config.damaged", f"{file_name} is not valid TOML: {error}") from None
+    _check_misplaced_keys(content, file_name)
     overrides = _overrides(environment)
     try:
         config = msgspec.convert(content | overrides, Config, strict=False)
@@ -357,33 +357,33 @@ def parse_config(data: bytes, environment: Mapping[str, str], source: str = "con
             rule = f"write {form}"
         elif rule.startswith("Invalid enum value") and field == "gateway.preset":
             rule = "write entra, adfs or keycloak, or leave it out for any other provider"
-        where = f"{ENVIRONMENT_PREFIX}{field.upper()}" if field in overrides and field else source
+        where = f"{ENVIRONMENT_PREFIX}{field.upper()}" if field in overrides and field else file_name
         raise ConfigError("config.invalid", f"{where}: {field + ': ' if field else ''}{rule}", field) from None
-    _check_addresses(config, source)
-    _check_people(config, source)
-    _check_proxy(config, source)
-    _check_gateway(config.gateway, source)
-    _check_login_request(config.gateway, source)
+    _check_addresses(config, file_name)
+    _check_people(config, file_name)
+    _check_proxy(config, file_name)
+    _check_gateway(config.gateway, file_name)
+    _check_login_request(config.gateway, file_name)
     if config.backup_folder and not config.backup_to:
-        raise ConfigError("config.invalid", f"{source}: backup_to: write {_FORMS['backup_to']}", "backup_to")
+        raise ConfigError("config.invalid", f"{file_name}: backup_to: write {_FORMS['backup_to']}", "backup_to")
     if config.backup_bucket and not config.backup_folder:
-        detail = f"{source}: backup_folder: name a folder in which the node makes the backups for backup_bucket"
+        detail = f"{file_name}: backup_folder: name a folder in which the node makes the backups for backup_bucket"
         raise ConfigError("config.invalid", detail, "backup_folder")
-    _check_mail(config.mail, source)
-    _check_source(config, source)
-    _check_log_sources(config.log_sources, source)
+    _check_mail(config.mail, file_name)
+    _check_ehr(config, file_name)
+    _check_log_sources(config.log_sources, file_name)
     return config
 
 
-def _check_places(table: Mapping[str, Any], source: str, path: tuple[str, ...] = ()) -> None:
+def _check_misplaced_keys(table: Mapping[str, Any], file_name: str, path: tuple[str, ...] = ()) -> None:
     """Refuse a setting of the node that was added at the end of the file, where TOML puts it into the last table."""
     for key, value in table.items():
         if isinstance(value, dict) and len(path) < _TABLES_DEEP:
-            _check_places(value, source, (*path, key))
+            _check_misplaced_keys(value, file_name, (*path, key))
         # A name of one word, such as socket or trade, may also be a table's own setting, a role, or a member.
         elif path and "_" in key and key in Config.__struct_fields__:
             detail = f"{key} is in the table [{'.'.join(path)}]; move it above the first line that begins with ["
-            raise ConfigError("config.invalid", f"{source}: {detail}", key)
+            raise ConfigError("config.invalid", f"{file_name}: {detail}", key)
 
 
 _LISTS = ("listen", "advertise", "http_proxies", "watch_certificates", "patient_identifier_systems", "backup_to")
@@ -400,19 +400,19 @@ def _overrides(environment: Mapping[str, str]) -> dict[str, Any]:
     return found
 
 
-def _check_addresses(config: Config, source: str) -> None:
+def _check_addresses(config: Config, file_name: str) -> None:
     dialled = [("reach", addresses, 1) for addresses in config.reach.values()]
     for field, addresses, port_min in (("listen", config.listen, 0), ("advertise", config.advertise, 1), *dialled):
         for address in addresses:
             if not is_multiaddr(address, port_min):
-                detail = f"{source}: {field}: {address!r} is not of the form /ip4/10.0.0.5/tcp/4101"
+                detail = f"{file_name}: {field}: {address!r} is not of the form /ip4/10.0.0.5/tcp/4101"
                 raise ConfigError("config.invalid", detail, field)
     for field, place in (("http_tcp", config.http_tcp), ("metrics_tcp", config.metrics_tcp)):
         if place != "off" and parse_host_port(place) is None:
-            raise ConfigError("config.invalid", f"{source}: {field}: {place!r} is neither HOST:PORT nor off", field)
+            raise ConfigError("config.invalid", f"{file_name}: {field}: {place!r} is neither HOST:PORT nor off", field)
 
 
-def _check_proxy(config: Config, source: str) -> None:
+def _check_proxy(config: Config, file_name: str) -> None:
     # The value is not repeated, because it may contain a password.
     form = "write HOST:PORT of an HTTP proxy, or off; a login goes into proxy_user and proxy_password_file"
     problems = {
@@ -423,10 +423,10 @@ def _check_proxy(config: Config, source: str) -> None:
     }
     for setting, problem in problems.items():
         if problem:
-            raise ConfigError("config.invalid", f"{source}: {setting}: {problem}", setting)
+            raise ConfigError("config.invalid", f"{file_name}: {setting}: {problem}", setting)
 
 
-def _check_people(config: Config, source: str) -> None:
+def _check_people(config: Config, file_name: str) -> None:
     is_public = bool(config.http_certificate or config.http_proxies)
     wrong = [each for each in config.http_proxies if not is_ip_network(each)]
     public = "http_certificate" if config.http_certificate else "http_proxies"
@@ -442,26 +442,26 @@ def _check_people(config: Config, source: str) -> None:
         ),
     ):
         if is_wrong:
-            raise ConfigError("config.invalid", f"{source}: {field}: {problem}", field)
+            raise ConfigError("config.invalid", f"{file_name}: {field}: {problem}", field)
 
 
-def _check_gateway(gateway: GatewaySettings, source: str) -> None:
+def _check_gateway(gateway: GatewaySettings, file_name: str) -> None:
     for field, url in (("gateway.url", gateway.url), ("gateway.issuer", gateway.issuer)):
         if url and not is_https_or_loopback(url):
             detail = (
-                f"{source}: {field}: tokens are secrets, so it must begin with https:// unless it is on this machine"
+                f"{file_name}: {field}: tokens are secrets, so it must begin with https:// unless it is on this machine"
             )
             raise ConfigError("config.invalid", detail, field)
     for name, role in gateway.roles.items():
         if role not in ROLES:
-            detail = f"{source}: gateway.roles: {name!r} is mapped to {role!r}; use one of {', '.join(ROLES)}"
+            detail = f"{file_name}: gateway.roles: {name!r} is mapped to {role!r}; use one of {', '.join(ROLES)}"
             raise ConfigError("config.invalid", detail, "gateway.roles")
-    for name, office in gateway.offices.items():
-        if office not in OFFICES:
-            detail = f"{source}: gateway.offices: {name!r} is mapped to {office!r}; use {' or '.join(OFFICES)}"
+    for name, staff_role in gateway.offices.items():
+        if staff_role not in OFFICES:
+            detail = f"{file_name}: gateway.offices: {name!r} is mapped to {staff_role!r}; use {' or '.join(OFFICES)}"
             raise ConfigError("config.invalid", detail, "gateway.offices")
     if gateway.offices and not gateway.client_id:
-        detail = f"{source}: gateway.offices requires gateway.client_id, the pages' client at your provider"
+        detail = f"{file_name}: gateway.offices requires gateway.client_id, the pages' client at your provider"
         raise ConfigError("config.invalid", detail, "gateway.client_id")
     for is_wrong, field, need in (
         (not gateway.issuer, "issuer", "an issuer"),
@@ -469,10 +469,10 @@ def _check_gateway(gateway: GatewaySettings, source: str) -> None:
         ("openid" not in gateway.scope.split(), "scope", "openid in scope"),
     ):
         if gateway.client_id and is_wrong:
-            raise ConfigError("config.invalid", f"{source}: gateway.client_id requires {need}", f"gateway.{field}")
+            raise ConfigError("config.invalid", f"{file_name}: gateway.client_id requires {need}", f"gateway.{field}")
 
 
-def _check_login_request(gateway: GatewaySettings, source: str) -> None:
+def _check_login_request(gateway: GatewaySettings, file_name: str) -> None:
     own = [name for name in gateway.parameters if name in _OWN_PARAMETERS]
     is_old_login = "login" not in str(gateway.parameters.get("prompt", "login")).split()
     others = [scope for each in gateway.scopes.values() for scope in each.split() if not scope.startswith("user/")]
@@ -482,10 +482,10 @@ def _check_login_request(gateway: GatewaySettings, source: str) -> None:
         ("scopes", others and f"{others[0]!r} is not a SMART scope for people, such as user/*.rs"),
     ):
         if problem:
-            raise ConfigError("config.invalid", f"{source}: gateway.{field}: {problem}", f"gateway.{field}")
+            raise ConfigError("config.invalid", f"{file_name}: gateway.{field}: {problem}", f"gateway.{field}")
 
 
-def _check_mail(mail: MailSettings, source: str) -> None:
+def _check_mail(mail: MailSettings, file_name: str) -> None:
     place = parse_host_port(mail.server)
     problems = {
         "server": mail.server and place is None and "write HOST:PORT, such as mail.north.example:587",
@@ -495,43 +495,40 @@ def _check_mail(mail: MailSettings, source: str) -> None:
     }
     for setting, problem in problems.items():
         if problem:
-            raise ConfigError("config.invalid", f"{source}: mail.{setting}: {problem}", f"mail.{setting}")
+            raise ConfigError("config.invalid", f"{file_name}: mail.{setting}: {problem}", f"mail.{setting}")
 
 
-def _check_source(config: Config, file: str) -> None:
-    source, place = config.source, parse_host_port(config.source.mllp)
+def _check_ehr(config: Config, file_name: str) -> None:
+    ehr, place = config.source, parse_host_port(config.source.mllp)
     is_public = {
-        name: url and not is_https_or_loopback(url)
-        for name, url in (("fhir", source.fhir), ("token_url", source.token_url))
+        name: url and not is_https_or_loopback(url) for name, url in (("fhir", ehr.fhir), ("token_url", ehr.token_url))
     }
     problems = {
-        "patient_number_system": (source.fhir or place)
+        "patient_number_system": (ehr.fhir or place)
         and not config.patient_number_system
         and "[source] requires it: the identifier system of the hospital's MRNs in the EHR's Patient resources",
         **{
             f"source.{name}": wrong and "use https:// unless it is on this machine" for name, wrong in is_public.items()
         },
-        "source.mllp": source.mllp != "off" and place is None and "write HOST:PORT, such as 10.0.0.5:2575, or off",
+        "source.mllp": ehr.mllp != "off" and place is None and "write HOST:PORT, such as 10.0.0.5:2575, or off",
         "source.mllp_senders": (
-            not all(map(_is_network, source.mllp_senders))
-            or (place and not is_loopback(place[0]) and not source.mllp_senders)
+            not all(map(_is_network, ehr.mllp_senders))
+            or (place and not is_loopback(place[0]) and not ehr.mllp_senders)
         )
         and "MLLP has no login, so list the IP addresses or networks that may send, such as 10.0.0.7",
-        "source.mllp_store": _find_store_problem(source),
-        "source.searches": any(
-            each.partition("?")[0] in ("Patient", "Binary", "Medication") for each in source.searches
-        )
+        "source.mllp_store": _find_store_problem(ehr),
+        "source.searches": any(each.partition("?")[0] in ("Patient", "Binary", "Medication") for each in ehr.searches)
         and "leave out Patient, Binary and Medication: the node reads them when it needs them",
     }
     for field, problem in problems.items():
         if problem:
-            raise ConfigError("config.invalid", f"{file}: {field}: {problem}", field)
+            raise ConfigError("config.invalid", f"{file_name}: {field}: {problem}", field)
 
 
-def _find_store_problem(source: EhrSettings) -> str:
+def _find_store_problem(ehr: EhrSettings) -> str:
     """Each type of fact may have only one channel. Otherwise a chart would show it twice."""
-    copied = {each.partition("?")[0] for each in (*source.searches, *source.export_types) if source.fhir}
-    for kind in map(str.upper, source.mllp_store):
+    copied = {each.partition("?")[0] for each in (*ehr.searches, *ehr.export_types) if ehr.fhir}
+    for kind in map(str.upper, ehr.mllp_store):
         if not (len(kind) == 3 and kind.isalnum()):
             return f"list message types without their events, such as {', '.join(CONVERTED_MESSAGES)}"
         if twice := ", ".join(sorted(copied.intersection(CONVERTED_MESSAGES.get(kind, copied)))):
@@ -547,7 +544,7 @@ def _is_network(text: str) -> bool:
     return True
 
 
-def _check_log_sources(sources: Mapping[str, LogSourceSettings], file: str) -> None:
+def _check_log_sources(sources: Mapping[str, LogSourceSettings], file_name: str) -> None:
     clients = [each.client.casefold() for each in sources.values() if each.client]
     for name, each in sources.items():
         missing = [field for field in ("time", "patient", "who") if each.columns and field not in each.columns]
@@ -563,7 +560,7 @@ def _check_log_sources(sources: Mapping[str, LogSourceSettings], file: str) -> N
         for setting, problem in problems.items():
             if problem:
                 field = f"log_sources.{name}.{setting}"
-                raise ConfigError("config.invalid", f"{file}: {field}: {problem}", field)
+                raise ConfigError("config.invalid", f"{file_name}: {field}: {problem}", field)
 
 
 def _is_zone(name: str) -> bool:

@@ -52,11 +52,11 @@ class Metrics:
             buckets=(0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5),
         )
 
-    def _counter(self, name: str, words: str) -> Counter:
-        return Counter(f"caretrace_{name}", words, registry=self.registry)
+    def _counter(self, name: str, description: str) -> Counter:
+        return Counter(f"caretrace_{name}", description, registry=self.registry)
 
-    def _gauge(self, name: str, words: str) -> Gauge:
-        return Gauge(f"caretrace_{name}", words, registry=self.registry)
+    def _gauge(self, name: str, description: str) -> Gauge:
+        return Gauge(f"caretrace_{name}", description, registry=self.registry)
 
     def committed(self, transactions: int, refused: int) -> None:
         """Count a committed block. ``storage`` counts the syncs."""

@@ -35,7 +35,7 @@ class PendingTransactionLog:
     """The pending transactions in memory and their file, for one process and one thread.
 
     Attributes:
-        calls: the envelopes by transaction id, in the order in which they were accepted. Only for reading.
+        envelopes: the envelopes by transaction id, in the order in which they were accepted. Only for reading.
         skipped_bytes: how much of the file was torn or damaged at the start.
     """
 
@@ -48,33 +48,33 @@ class PendingTransactionLog:
         self._path = path
         data = path.read_bytes() if path.exists() else b""
         frames = list(_decode(data))
-        self.calls = dict(frames)
+        self.envelopes = dict(frames)
         self.skipped_bytes = len(data) - sum(_HEAD_BYTES + len(envelope) for _, envelope in frames)
         self._size_bytes = self._rewritten_bytes = len(data)
         # Whether appending is safe: the file exists for certain, and holds no torn frame and no withdrawn transaction.
         self._is_sound = False
         self._is_synced = True
 
-    def add(self, calls: Mapping[bytes, bytes], *, sync: bool) -> None:
+    def add(self, envelopes: Mapping[bytes, bytes], *, sync: bool) -> None:
         """Store envelopes by id. Now they survive the end of the process, and with ``sync`` a loss of power too.
 
         Raises:
             DiskFullError, DiskFailedError: they are only in memory. The next write tries again.
         """
-        new = {tx_id: envelope for tx_id, envelope in calls.items() if tx_id not in self.calls}
-        self.calls |= new
-        if calls:
+        new = {tx_id: envelope for tx_id, envelope in envelopes.items() if tx_id not in self.envelopes}
+        self.envelopes |= new
+        if envelopes:
             self._write(_encode(new), sync=sync)
 
     def forget(self, tx_ids: Iterable[bytes]) -> None:
         """Forget transactions that are committed. They may come back after a restart."""
         for tx_id in tx_ids:
-            self.calls.pop(tx_id, None)
+            self.envelopes.pop(tx_id, None)
 
     def withdraw(self, tx_ids: Iterable[bytes]) -> None:
         """Forget transactions that were dropped. After the next ``tidy`` they cannot come back."""
         for tx_id in tx_ids:
-            if self.calls.pop(tx_id, None) is not None:
+            if self.envelopes.pop(tx_id, None) is not None:
                 self._is_sound = False
 
     def tidy(self) -> None:
@@ -85,10 +85,10 @@ class PendingTransactionLog:
         """
         if self._size_bytes > max(REWRITE_BYTES_MIN, 2 * self._rewritten_bytes):
             self._is_sound = False
-        if self._is_sound and self._size_bytes and not self.calls:
+        if self._is_sound and self._size_bytes and not self.envelopes:
             with self._opened(self._path, os.O_TRUNC):
                 self._size_bytes = self._rewritten_bytes = 0
-        elif self._size_bytes or self.calls:
+        elif self._size_bytes or self.envelopes:
             self._write(b"", sync=True)
 
     def _write(self, frames: bytes, *, sync: bool) -> None:
@@ -103,7 +103,7 @@ class PendingTransactionLog:
                 self._is_synced = sync
 
     def _rewrite(self) -> None:
-        frames, begun = _encode(self.calls), self._path.with_name(self._path.name + ".new")
+        frames, begun = _encode(self.envelopes), self._path.with_name(self._path.name + ".new")
         with self._opened(begun, os.O_CREAT | os.O_TRUNC) as file:
             _write_all(file, frames)
             os.fdatasync(file)
@@ -125,8 +125,8 @@ class PendingTransactionLog:
             raise kind(f"{self._path}: {error.strerror}") from None
 
 
-def _encode(calls: Mapping[bytes, bytes]) -> bytes:
-    covered = (_COVERED.pack(len(envelope), tx_id) + envelope for tx_id, envelope in calls.items())
+def _encode(envelopes: Mapping[bytes, bytes]) -> bytes:
+    covered = (_COVERED.pack(len(envelope), tx_id) + envelope for tx_id, envelope in envelopes.items())
     return b"".join(_MAGIC + crc32(each).to_bytes(4, "big") + each for each in covered)
 
 

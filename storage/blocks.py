@@ -413,7 +413,7 @@ class LedgerIndexes:
         self._seen_from = min(oldest + [minute.to_bytes(8, "big") for minute in seen])
 
 
-def trail_entries_without_heads(trail: Iterable[tuple[bytes, int]], outcome_count: int) -> Marks:
+def trail_index_with_empty_values(trail: Iterable[tuple[bytes, int]], outcome_count: int) -> Marks:
     """Return a block's entries of trails, given by subject and index of the outcome, all with empty marks."""
     marks: list[dict[bytes, bytes]] = [{} for _ in range(outcome_count)]
     for subject, index in trail:

@@ -143,7 +143,7 @@ def translate_leveldb_error(error: plyvel.Error, area: str) -> DatabaseError:
         return DatabaseLostError(detail)
     if "No space left on device" in detail:
         return DiskFullError(detail)
-    if any(words in detail for words in _DISK_ERRORS):
+    if any(message in detail for message in _DISK_ERRORS):
         return DiskFailedError(detail)
     return DatabaseError(detail)
 

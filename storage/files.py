@@ -50,9 +50,9 @@ def created_marker(ledger: Path) -> Path:
     return ledger.with_name(ledger.name + ".created")
 
 
-def mark_created(ledger: Path, words: str) -> None:
+def mark_created(ledger: Path, text: str) -> None:
     """Record durably that a ledger was created, so that its loss is noticed."""
-    _write(created_marker(ledger), words)
+    _write(created_marker(ledger), text)
 
 
 def votes_file(data: Path, node_key: bytes) -> Path:
@@ -133,9 +133,9 @@ def remove_replaced_ledger(ledger: Path) -> None:
         shutil.rmtree(before)
 
 
-def _write(path: Path, words: str) -> None:
+def _write(path: Path, text: str) -> None:
     with path.open("wb") as file:
-        file.write(words.encode() + b"\n")
+        file.write(text.encode() + b"\n")
         file.flush()
         os.fsync(file.fileno())
     sync_folder(path.parent)

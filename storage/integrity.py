@@ -155,7 +155,7 @@ def verify_folder(
     except DatabaseCorruptError as error:
         return LedgerIntegrityReport(0, 0, 0, _finding(error))
     with closing(database):
-        report = verify(database, genesis, genesis_state, execute, progress, trail_of=trail_of)
+        report = verify_ledger(database, genesis, genesis_state, execute, progress, trail_of=trail_of)
     return _compared_with_votes(report, path.parent) if report.ok else report
 
 
@@ -172,7 +172,7 @@ def _compared_with_votes(report: LedgerIntegrityReport, data: Path) -> LedgerInt
     return report
 
 
-def verify(
+def verify_ledger(
     database: Database,
     genesis: Genesis,
     genesis_state: Mapping[bytes, bytes],
@@ -183,7 +183,7 @@ def verify(
 ) -> LedgerIntegrityReport:
     """Verify the files of a ledger's database, and all its data from genesis to the head.
 
-    If the older blocks are missing, begin with the lowest stored one. See ``PartialVerification``.
+    If the older blocks are missing, begin with the lowest stored one. See ``SnapshotLedgerVerifier``.
 
     A running node calls this in its own thread and continues to work. It takes about as long as executing every block
     did, and needs space for a second ledger beside the folder. ``execute`` and ``trail_index_entries`` must follow the
@@ -202,7 +202,7 @@ def verify(
         lowest = load_lowest_height(reader)
         if lowest > 1:
             first = lowest
-            partial = PartialVerification(reader, genesis, lowest, trail_of)
+            partial = SnapshotLedgerVerifier(reader, genesis, lowest, trail_of)
             for above in range(lowest, height + 1):
                 partial.verify_block(above)
                 verified += 1
@@ -271,7 +271,7 @@ def _checked_transactions(blocks: BlockReader, header: Header) -> list[Transacti
         size_bytes = sum(len(transaction.envelope) for transaction in transactions)
         root = transactions_root([transaction.leaf for transaction in transactions])
         if (root, len(transactions), size_bytes) != (header.tx_root, header.tx_count, header.tx_bytes):
-            raise DatabaseCorruptError(AREAS[BODY], "not the transactions of the header", header.height)
+            raise DatabaseCorruptError(AREAS[BODY], "does not match the header's tx_root", header.height)
         for transaction in transactions:
             transaction.verify_signatures()
     except (DecodeError, SignatureError) as error:
@@ -288,7 +288,7 @@ def _checked_outcomes(blocks: BlockReader, head: ChainHead) -> tuple[bytes, ...]
     outcomes = blocks.outcomes(head.height)
     root = list_tree.root([list_tree.leaf_hash(outcome) for outcome in outcomes])
     if (root, len(outcomes)) != (head.result.outcomes_root, head.result.outcome_count):
-        raise DatabaseCorruptError(AREAS[OUTCOMES], "not those that the result covers", head.height)
+        raise DatabaseCorruptError(AREAS[OUTCOMES], "do not match the root in the block's result", head.height)
     return outcomes
 
 
@@ -332,9 +332,9 @@ def _replay_block(blocks: BlockReader, genesis: Genesis, replay: Ledger, execute
 def _check_place(header: Header, genesis: Genesis, replay: Ledger) -> None:
     below = replay.head
     if header.chain_id != genesis.chain_id or header.validators_hash != replay.validators.digest():
-        raise DatabaseCorruptError(AREAS[HEADER], "of another network or other validators", header.height)
+        raise DatabaseCorruptError(AREAS[HEADER], "names another network or validator set", header.height)
     if (header.parent, header.parent_result) != (below.digest, below.result_digest):
-        raise DatabaseCorruptError(AREAS[HEADER], "not built on the block below", header.height)
+        raise DatabaseCorruptError(AREAS[HEADER], "does not link to the previous block", header.height)
     if header.history_root != replay.history.root():
         raise DatabaseCorruptError(AREAS[HISTORY], "the header covers another history", header.height)
 
@@ -390,7 +390,7 @@ def _height_of(area: bytes, entry: tuple[bytes, bytes], head_height: int) -> int
 _decode_count = msgspec.msgpack.Decoder(int).decode
 
 
-class PartialVerification:
+class SnapshotLedgerVerifier:
     """Verifies a ledger that began with a snapshot and does not have its older blocks yet.
 
     The blocks cannot be executed again, because the state below them is missing. Instead this checks every stored block
@@ -458,7 +458,9 @@ class PartialVerification:
         load_history_tree(self._reader, head)
         state = load_state(self._reader, self._genesis, head)
         if any(state.get(TRAIL_HEADS.key(patient)) != encode(reached) for patient, reached in self._heads.items()):
-            raise DatabaseCorruptError(AREAS[TRAIL], "the entries do not lead to the head in the state")
+            raise DatabaseCorruptError(
+                AREAS[TRAIL], "the audit trail's hash chain does not match its head in the state"
+            )
         listed: set[bytes] = set()
         list_count = 0
         for key, stored in self._reader.scan(SEEN):

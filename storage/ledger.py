@@ -589,9 +589,9 @@ def load_certified_header(blocks: BlockReader, epochs: Epochs, height: int) -> C
     if certificate.height != height:
         raise DatabaseCorruptError(AREAS[CERTIFICATE], f"it is about block {certificate.height}", height)
     if certificate.digest != head.digest or header.height != height:
-        raise DatabaseCorruptError(AREAS[HEADER], "not the one that was certified", height)
+        raise DatabaseCorruptError(AREAS[HEADER], "does not match the commit certificate", height)
     if certificate.result != head.result_digest:
-        raise DatabaseCorruptError(AREAS[RESULT], "not the one that was certified", height)
+        raise DatabaseCorruptError(AREAS[RESULT], "does not match the commit certificate", height)
     return head
 
 
@@ -618,7 +618,7 @@ def load_history_tree(reader: DatabaseReader, head: ChainHead) -> Frontier:
         raise DatabaseCorruptError(AREAS[HISTORY], "it does not reach the head")
     history = Frontier(head.height, [peaks[at : at + HASH_BYTES] for at in range(0, len(peaks), HASH_BYTES)])
     if history.root() != head.header.history_root:
-        raise DatabaseCorruptError(AREAS[HISTORY], "not what the head's header covers")
+        raise DatabaseCorruptError(AREAS[HISTORY], "does not match the history root in the newest header")
     history.append(history_leaf(head.digest, head.result_digest))
     return history
 
@@ -631,7 +631,7 @@ def load_state(reader: DatabaseReader, genesis: Genesis, head: ChainHead) -> Sta
     """
     state = State.load(reader, genesis.body.tree_depth, head.header.version)
     if state.root != head.result.state_root:
-        raise DatabaseCorruptError(AREAS[STATE], "not what the head's certificate covers")
+        raise DatabaseCorruptError(AREAS[STATE], "does not match the certified state root")
     return state
 
 
@@ -770,7 +770,9 @@ class TrailProofBuilder:
             marked.append(((height, index), head))
             head = head.after(height, self._header(height).time_ms, leaf_hash(self._outcomes(height)[index]))
         if head != end:
-            raise DatabaseCorruptError(AREAS[TRAIL], "the entries do not lead to the head in the state")
+            raise DatabaseCorruptError(
+                AREAS[TRAIL], "the audit trail's hash chain does not match its head in the state"
+            )
         self._ledger.add_trail_marks(self._patient, {place: encode(mark) for place, mark in marked})
         return marked
 

@@ -57,7 +57,7 @@ from storage.blocks import (
     stage_block,
     stage_block_deletion,
     stage_epoch_link,
-    trail_entries_without_heads,
+    trail_index_with_empty_values,
 )
 from storage.database import (
     CERTIFICATE,
@@ -125,15 +125,15 @@ SnapshotChunk = tuple[tuple[bytes, bytes], ...]
 SNAPSHOT_MANIFEST: Form[SnapshotManifest] = Form(SnapshotManifest, _FOUNDATION_BYTES_MAX)
 
 
-def verify_manifest(foundation: SnapshotManifest, genesis: Genesis) -> Epochs:
+def verify_manifest(manifest: SnapshotManifest, genesis: Genesis) -> Epochs:
     """Verify a manifest by its certificate. Return the chain of epochs, verified from genesis on.
 
     Raises:
         SnapshotError: names the wrong part.
     """
-    header, result, certificate = foundation.header, foundation.result, foundation.certificate
+    header, result, certificate = manifest.header, manifest.result, manifest.certificate
     try:
-        epochs = load_epochs(foundation.epochs, genesis)
+        epochs = load_epochs(manifest.epochs, genesis)
         verify_certificate(certificate, VoteType.COMMIT, genesis.chain_id, epochs.of(certificate.epoch))
     except (CertificateError, EpochError) as error:
         raise SnapshotError(str(error)) from None
@@ -141,13 +141,13 @@ def verify_manifest(foundation: SnapshotManifest, genesis: Genesis) -> Epochs:
         raise SnapshotError("the certificate belongs to another block or result")
     if epochs.newest.digest() != result.next_validators_hash:
         raise SnapshotError("the chain of epochs does not lead to the next validators")
-    if len(foundation.peaks) != header.height.bit_count():
+    if len(manifest.peaks) != header.height.bit_count():
         raise SnapshotError("the history does not reach the block")
-    if Frontier(header.height, foundation.peaks).root() != header.history_root:
+    if Frontier(header.height, manifest.peaks).root() != header.history_root:
         raise SnapshotError("the history is not what the header covers")
-    if len(foundation.parts) != part_count(genesis.body.tree_depth) * HASH_BYTES:
+    if len(manifest.parts) != part_count(genesis.body.tree_depth) * HASH_BYTES:
         raise SnapshotError("the number of chunks is wrong for this network")
-    if root_of_parts(foundation.parts) != result.state_root:
+    if root_of_parts(manifest.parts) != result.state_root:
         raise SnapshotError("the chunks are not those of the certified state")
     return epochs
 
@@ -254,16 +254,16 @@ class IncomingSnapshot:
         """Close the folder. The fetched data stays."""
         self._database.close()
 
-    def begin(self, foundation: SnapshotManifest) -> None:
+    def begin(self, manifest: SnapshotManifest) -> None:
         """Use a verified manifest. Keep the chunks that are unchanged, and delete the others."""
         batch = self._database.batch()
-        if foundation != self.foundation:
-            for part in [part for part, held in self._held.items() if held != foundation.part_hash(part)]:
+        if manifest != self.foundation:
+            for part in [part for part, held in self._held.items() if held != manifest.part_hash(part)]:
                 self._delete_part(part)
             self._delete_seen(batch)
-        batch.put(_FOUNDATION_KEY, encode(foundation))
+        batch.put(_FOUNDATION_KEY, encode(manifest))
         self._database.write(batch)
-        self.foundation = foundation
+        self.foundation = manifest
 
     def _delete_part(self, part: int) -> None:
         """Delete a chunk in a batch of its own, because the keys of a large state do not fit in memory."""
@@ -392,7 +392,7 @@ def _part_key(part: int) -> bytes:
     return _PART_PREFIX + part.to_bytes(2, "big")
 
 
-def _check_part(part: int, entries: Iterable[tuple[bytes, bytes]], foundation: SnapshotManifest, depth: int) -> None:
+def _check_part(part: int, entries: Iterable[tuple[bytes, bytes]], manifest: SnapshotManifest, depth: int) -> None:
     shift, last = 24 - 4 * part_digits(depth), b""
     leaves: dict[bytes, bytes] = {}
     for key_hash, value in entries:
@@ -400,7 +400,7 @@ def _check_part(part: int, entries: Iterable[tuple[bytes, bytes]], foundation: S
             raise SnapshotError("the entries of a chunk are not in order, or belong to another chunk")
         leaves[key_hash] = entry_leaf(key_hash, sha256(value).digest())
         last = key_hash
-    if part_root(leaves, depth, splits=foundation.header.version >= SPLITS_SINCE) != foundation.part_hash(part):
+    if part_root(leaves, depth, splits=manifest.header.version >= SPLITS_SINCE) != manifest.part_hash(part):
         raise SnapshotError("a chunk does not match its certified hash")
 
 
@@ -484,7 +484,7 @@ def backfill_block(ledger: Ledger, block: Block, ids: Sequence[bytes], trail: Se
     assert height == ledger.history_from - 1, "history grows downwards, block by block"
     batch = ledger.database.batch(sync=False)
     stage_block(batch, block.header, block.result, block.envelopes, block.outcomes, block.certificate)
-    LedgerIndexes(ledger.database).stage(batch, height, ids, {}, (), trail_entries_without_heads(trail, len(ids)))
+    LedgerIndexes(ledger.database).stage(batch, height, ids, {}, (), trail_index_with_empty_values(trail, len(ids)))
     ledger.begin_at(height, batch)
 
 

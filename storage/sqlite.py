@@ -59,18 +59,18 @@ class FileSchema:
         if not path.exists():
             make_folder(path.parent)
             os.close(os.open(path, os.O_CREAT | os.O_RDWR, 0o600))
-        with _checked(sqlite3.connect(path, timeout=BUSY_S, check_same_thread=False), path) as file:
-            version = self._version(file, path)
-            if not file.execute("PRAGMA page_count").fetchone()[0]:
-                file.execute(f"PRAGMA page_size = {self.page_bytes}")
-                file.execute(f"PRAGMA application_id = {secrets.randbelow((1 << 31) - 1) + 1}")
+        with _checked(sqlite3.connect(path, timeout=BUSY_S, check_same_thread=False), path) as connection:
+            version = self._version(connection, path)
+            if not connection.execute("PRAGMA page_count").fetchone()[0]:
+                connection.execute(f"PRAGMA page_size = {self.page_bytes}")
+                connection.execute(f"PRAGMA application_id = {secrets.randbelow((1 << 31) - 1) + 1}")
             for pragma in (f"journal_mode = {self.journal}", "synchronous = FULL", *self.pragmas):
-                file.execute(f"PRAGMA {pragma}")
+                connection.execute(f"PRAGMA {pragma}")
             if version == 0:
-                file.executescript(self.tables)
+                connection.executescript(self.tables)
             while version < len(self.migrations):
-                version = self._migrate(file, path)
-            return file
+                version = self._migrate(connection, path)
+            return connection
 
     def open_read_only(self, path: Path, *, is_changing: bool = True) -> sqlite3.Connection:
         """Open an existing file without migrating it. It raises the same errors as ``open``.
@@ -80,31 +80,31 @@ class FileSchema:
         # SQLite creates two files beside the database, unless it is told that nobody writes.
         how = "mode=ro" if is_changing or Path(f"{path}-wal").exists() else "immutable=1"
         uri = f"{path.resolve().as_uri()}?{how}"
-        with _checked(sqlite3.connect(uri, timeout=BUSY_S, check_same_thread=False, uri=True), path) as file:
-            self._version(file, path)
+        with _checked(sqlite3.connect(uri, timeout=BUSY_S, check_same_thread=False, uri=True), path) as connection:
+            self._version(connection, path)
             for pragma in self.pragmas:
-                file.execute(f"PRAGMA {pragma}")
-            return file
+                connection.execute(f"PRAGMA {pragma}")
+            return connection
 
     @contextmanager
     def transaction(self, path: Path) -> Iterator[sqlite3.Connection]:
         """Open a file for one transaction."""
-        with closing(self.open(path)) as file, file:
-            yield file
+        with closing(self.open(path)) as connection, connection:
+            yield connection
 
     @contextmanager
-    def attached(self, file: sqlite3.Connection, path: Path) -> Iterator[None]:
+    def attached(self, connection: sqlite3.Connection, path: Path) -> Iterator[None]:
         """Migrate another file of this kind, and make it readable as ``old`` for one transaction."""
         self.open(path).close()
-        file.execute("ATTACH ? AS old", (str(path),))
+        connection.execute("ATTACH ? AS old", (str(path),))
         try:
-            with file:
+            with connection:
                 yield
         finally:
-            file.execute("DETACH old")
+            connection.execute("DETACH old")
 
-    def _version(self, file: sqlite3.Connection, path: Path) -> int:
-        version: int = file.execute("PRAGMA user_version").fetchone()[0]
+    def _version(self, connection: sqlite3.Connection, path: Path) -> int:
+        version: int = connection.execute("PRAGMA user_version").fetchone()[0]
         if version < 0:
             raise FileDamagedError(f"{path}: its schema version is negative")
         if version > (known := max(len(self.migrations), self.marked_version)):
@@ -114,37 +114,39 @@ class FileSchema:
             )
         return version
 
-    def _migrate(self, file: sqlite3.Connection, path: Path) -> int:
+    def _migrate(self, connection: sqlite3.Connection, path: Path) -> int:
         """Run the next migration, unless another connection has done the last one meanwhile. Return the version."""
-        with file:
-            file.execute("BEGIN IMMEDIATE")
-            if (version := self._version(file, path)) < len(self.migrations):
-                self.migrations[version](file)
-                assert file.in_transaction, "a migration must not commit, which executescript does"
+        with connection:
+            connection.execute("BEGIN IMMEDIATE")
+            if (version := self._version(connection, path)) < len(self.migrations):
+                self.migrations[version](connection)
+                assert connection.in_transaction, "a migration must not commit, which executescript does"
                 version += 1
-                file.execute(f"PRAGMA user_version = {version}")
+                connection.execute(f"PRAGMA user_version = {version}")
         return version
 
 
-def compact(file: sqlite3.Connection) -> bool:
+def compact(connection: sqlite3.Connection) -> bool:
     """Write a file again, so that neither it nor its journal keeps remains of changed or deleted rows.
 
     Return False if a reader still needs the old pages. Then call it again later.
     """
-    file.execute("VACUUM")
-    return checkpoint_wal(file)
+    connection.execute("VACUUM")
+    return checkpoint_wal(connection)
 
 
-def checkpoint_wal(file: sqlite3.Connection, *, keeps_space: bool = False) -> bool:
+def checkpoint_wal(connection: sqlite3.Connection, *, keeps_space: bool = False) -> bool:
     """Move the write-ahead log into its file, and empty it. Return False at once if a reader still needs the log.
 
     Later commits are faster if the log ``keeps_space``, because its file need not grow again.
     """
-    file.execute("PRAGMA busy_timeout = 0")
+    connection.execute("PRAGMA busy_timeout = 0")
     try:
-        return not file.execute(f"PRAGMA wal_checkpoint({'RESTART' if keeps_space else 'TRUNCATE'})").fetchone()[0]
+        return not connection.execute(f"PRAGMA wal_checkpoint({'RESTART' if keeps_space else 'TRUNCATE'})").fetchone()[
+            0
+        ]
     finally:
-        file.execute(f"PRAGMA busy_timeout = {BUSY_S * 1000:.0f}")
+        connection.execute(f"PRAGMA busy_timeout = {BUSY_S * 1000:.0f}")
 
 
 def is_corruption_error(error: BaseException) -> bool:
@@ -162,9 +164,9 @@ def find_corruption(path: Path) -> str:
         sqlite3.Error: the file cannot be checked now.
     """
     try:
-        with closing(_connect_existing(path)) as file:
-            file.text_factory = bytes
-            (found,) = file.execute("PRAGMA integrity_check(1)").fetchone()
+        with closing(_connect_existing(path)) as connection:
+            connection.text_factory = bytes
+            (found,) = connection.execute("PRAGMA integrity_check(1)").fetchone()
     except UnicodeDecodeError:  # SQLite's message quotes a damaged definition of a table.
         return "malformed database schema"
     except sqlite3.DatabaseError as error:
@@ -180,8 +182,8 @@ def read_application_id(path: Path) -> int:
     Raises:
         sqlite3.Error: the file cannot be read.
     """
-    with closing(_connect_existing(path)) as file:
-        return int(file.execute("PRAGMA application_id").fetchone()[0])
+    with closing(_connect_existing(path)) as connection:
+        return int(connection.execute("PRAGMA application_id").fetchone()[0])
 
 
 def query_integer(path: Path, query: str) -> int:
@@ -190,9 +192,9 @@ def query_integer(path: Path, query: str) -> int:
     Raises:
         sqlite3.Error: the file cannot be read.
     """
-    with closing(_connect_existing(path)) as file:
+    with closing(_connect_existing(path)) as connection:
         try:
-            (found,) = file.execute(query).fetchone() or (0,)
+            (found,) = connection.execute(query).fetchone() or (0,)
         except sqlite3.OperationalError as error:
             if error.sqlite_errorcode != sqlite3.SQLITE_ERROR:
                 raise
@@ -206,12 +208,12 @@ def _connect_existing(path: Path) -> sqlite3.Connection:
 
 
 @contextmanager
-def _checked(file: sqlite3.Connection, path: Path) -> Iterator[sqlite3.Connection]:
+def _checked(connection: sqlite3.Connection, path: Path) -> Iterator[sqlite3.Connection]:
     """Close a new connection if it cannot be used, and name a damaged file."""
     try:
-        yield file
+        yield connection
     except BaseException as error:
-        file.close()
+        connection.close()
         if isinstance(error, UnicodeDecodeError):
             raise FileDamagedError(f"{path}: malformed database schema") from None
         if is_corruption_error(error):

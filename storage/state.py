@@ -31,7 +31,7 @@ from caretrace.merkle.state_tree import (
 from caretrace.protocol.declaring import Layer
 from caretrace.protocol.receipt import StateEntry, StateProof
 from storage.database import AREAS, STATE, DatabaseCorruptError, DatabaseReader, stage_all
-from storage.subtrees import SplitBucketHashes, Subtrees, check_subtree_hash, compute_subtrees
+from storage.subtrees import SubtreeStore, TreeUpgradeHashCache, check_subtree_hash, compute_subtrees
 from storage.tree_files import BucketHashFile
 
 T = TypeVar("T")
@@ -69,10 +69,10 @@ class State:
     def __init__(self, database: DatabaseReader, depth: int, version: int = 0) -> None:
         """Create the state of a database that contains no entries, for a protocol version."""
         self._database = database
-        self._subtrees = Subtrees(database, depth)
+        self._subtrees = SubtreeStore(database, depth)
         splits = version >= SPLITS_SINCE
         self._tree = StateTree(depth, self._subtrees.load if splits else self._subtrees.load_unsplit, splits=splits)
-        self._ahead: SplitBucketHashes | None = None
+        self._ahead: TreeUpgradeHashCache | None = None
         self._splitting = RLock()
         self._values = _Values(VALUES_BYTES_MAX, self._find)
         self.get = self._values.young.__getitem__
@@ -147,7 +147,7 @@ class State:
             tree = self._tree
             if tree.splits:
                 return
-            ahead = self._ahead = self._ahead or SplitBucketHashes(tree, self._subtrees)
+            ahead = self._ahead = self._ahead or TreeUpgradeHashCache(tree, self._subtrees)
         for index in ahead.outdated():
             with self._splitting:
                 if self._tree is not tree:
@@ -163,7 +163,7 @@ class State:
                 pass
             assert self._ahead is not None, "split_ahead has created it"
             if next(self._ahead.outdated(), None) is not None:
-                raise DatabaseCorruptError(AREAS[STATE], "not what the head's certificate covers")
+                raise DatabaseCorruptError(AREAS[STATE], "does not match the certified state root")
             hashes = self._ahead.hashes()
         tree = StateTree(old.depth, self._subtrees.load, splits=True)
         tree.restore(hashes)

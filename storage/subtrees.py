@@ -33,7 +33,7 @@ _HASHES_PER_COMPARISON = 64
 _SAMPLES, _ENTRIES_PER_SAMPLE = 4, 64
 
 
-class Subtrees:
+class SubtreeStore:
     """The subtrees over the stored entries. Any thread may use it."""
 
     def __init__(self, database: DatabaseReader, depth: int) -> None:
@@ -178,7 +178,7 @@ def check_subtree_hash(found: bytes, expected: bytes) -> None:
         DatabaseCorruptError: it is not the expected one.
     """
     if found != expected:
-        raise DatabaseCorruptError(AREAS[STATE], "not what the head's certificate covers")
+        raise DatabaseCorruptError(AREAS[STATE], "does not match the certified state root")
 
 
 def memory_bytes_max(system: Path = Path("/")) -> int:
@@ -196,10 +196,10 @@ def memory_bytes_max(system: Path = Path("/")) -> int:
     return min(limits) // 8
 
 
-class SplitBucketHashes:
+class TreeUpgradeHashCache:
     """For each bucket of a tree that does not split yet: a hash that it had, and the hash of the same entries split."""
 
-    def __init__(self, tree: StateTree, subtrees: Subtrees) -> None:
+    def __init__(self, tree: StateTree, subtrees: SubtreeStore) -> None:
         """Begin with the hashes of an empty state."""
         self._tree = tree
         self._subtrees = subtrees

@@ -36,8 +36,8 @@ from cli.options import INPUT_FOLDER
 from cli.options import engine as engine_option
 from cli.summary import StatusMark
 from testnet.cluster import Cluster, ClusterNode, interrupting_on_termination
-from testnet.commands import close_network, create_or_start_network
-from testnet.gateway_bench import CASES, DISTANT, GatewayBenchmark, report_lines
+from testnet.commands import create_or_start_network, stop_network
+from testnet.gateway_bench import CASES, DISTANT, GatewayBenchmark, format_metric_rows
 from testnet.machine import (
     MachineProfile,
     cpu_seconds,
@@ -49,10 +49,10 @@ from testnet.machine import (
 from testnet.population import (
     BenchPopulation,
     add_records,
-    base_grants,
-    enrol,
+    generate_signed_workload,
     post_and_wait,
-    workload,
+    register_member_population,
+    sign_initial_grants,
 )
 
 # --- The load ---------------------------------------------------------------------------------------------------------
@@ -128,31 +128,31 @@ def run_paced_load(load: LoadState, rate: float) -> None:
     Raises:
         CareTraceError: a transaction was refused or not committed.
     """
-    calls = workload(load.people, 0, 1)
+    transactions = generate_signed_workload(load.people, 0, 1)
     start = time.monotonic()
     with ThreadPoolExecutor(64) as pool:
         timed = []
         for number in count():
             if load.stop.wait(max(0.0, start + number / rate - time.monotonic())):
                 break
-            timed.append(pool.submit(_time_one, load, load.nodes[number % len(load.nodes)], next(calls)))
+            timed.append(pool.submit(_time_one, load, load.nodes[number % len(load.nodes)], next(transactions)))
             load.offered += 1
     for future in timed:
         future.result()
 
 
 def _fill_window(load: LoadState, number: int) -> None:
-    calls = workload(load.people, number, len(load.nodes) + 1)
+    transactions = generate_signed_workload(load.people, number, len(load.nodes) + 1)
     node = load.nodes[number]
     while not load.stop.is_set():
         if load.offered - load.committed_seen - load.refused > _WINDOW:
             time.sleep(0.005)
             continue
-        _submit(load, node, calls)
+        _submit(load, node, transactions)
 
 
-def _submit(load: LoadState, node: NodeClient, calls: Iterator[bytes]) -> None:
-    batch = list(islice(calls, _BATCH))
+def _submit(load: LoadState, node: NodeClient, transactions: Iterator[bytes]) -> None:
+    batch = list(islice(transactions, _BATCH))
     with load.lock:
         load.offered += len(batch)
     if refused := len(node.post_batch(batch, Json)["refused"]):
@@ -161,8 +161,8 @@ def _submit(load: LoadState, node: NodeClient, calls: Iterator[bytes]) -> None:
 
 
 def _sample(load: LoadState) -> None:
-    calls = workload(load.people, len(load.nodes), len(load.nodes) + 1)
-    for number, call in enumerate(calls):
+    transactions = generate_signed_workload(load.people, len(load.nodes), len(load.nodes) + 1)
+    for number, call in enumerate(transactions):
         if load.stop.is_set():
             return
         with load.lock:
@@ -217,22 +217,22 @@ def _read_usage(node: NodeClient, place: ClusterNode) -> NodeUsage:
     return NodeUsage(time.monotonic(), cpu_seconds(place), counted)
 
 
-def measure_window(
-    load: LoadState, places: tuple[ClusterNode, ...], run: Callable[[], None], warm_up_s: float, seconds: float
+def measure_under_load(
+    load: LoadState, nodes: tuple[ClusterNode, ...], run: Callable[[], None], warm_up_s: float, seconds: float
 ) -> tuple[list[NodeUsage], list[float]]:
     """Run a load, and return each node's usage and the latencies for ``seconds`` after the warm-up.
 
     Raises:
         CareTraceError: the load failed.
     """
-    with ThreadPoolExecutor(len(places) + 1) as pool:
+    with ThreadPoolExecutor(len(nodes) + 1) as pool:
         try:
             running = pool.submit(run)
             wait([running], warm_up_s)
-            first = list(pool.map(_read_after_a_block, load.nodes, places))
+            first = list(pool.map(_read_after_a_block, load.nodes, nodes))
             skipped = len(load.latencies_ms)
             wait([running], seconds)
-            last = list(pool.map(_read_after_a_block, load.nodes, places))
+            last = list(pool.map(_read_after_a_block, load.nodes, nodes))
             latencies_ms = load.latencies_ms[skipped:]
         finally:
             load.stop.set()
@@ -410,16 +410,16 @@ def _running(
             from testnet.aging import fill_state_with_expired_permits  # Imported late: it loads the ledger's code.
 
             _tell(f"adding {age:,} entries to the state")
-            close_network(cluster)
+            stop_network(cluster)
             fill_state_with_expired_permits(cluster, age)
             create_or_start_network(folder, count, engine, base_port, _tell, is_relayed=is_relayed)
         yield cluster
     finally:
-        close_network(cluster)
+        stop_network(cluster)
 
 
-def _tell(words: str) -> None:
-    click.echo(words, err=True)
+def _tell(message: str) -> None:
+    click.echo(message, err=True)
 
 
 def _measure(cluster: Cluster, machine: MachineProfile, plan: LoadPlan) -> dict[str, Any]:
@@ -432,7 +432,7 @@ def _measure(cluster: Cluster, machine: MachineProfile, plan: LoadPlan) -> dict[
     before, disk_before = list(map(_read_usage, nodes, cluster.places)), disk_bytes(cluster)
     rate_before = measure_signature_rate()
     run = partial(run_paced_load, load, plan.rate) if plan.rate else partial(run_saturating_load, load)
-    window, latencies_ms = measure_window(load, cluster.places, run, plan.warm_up_s, plan.seconds)
+    window, latencies_ms = measure_under_load(load, cluster.places, run, plan.warm_up_s, plan.seconds)
     divergence = _settle(nodes)
     rate_after = measure_signature_rate()
     # The checks and the disk cover the warm-up too: only nodes at rest have finished all that they began.
@@ -478,7 +478,7 @@ def _populate(nodes: list[NodeClient], genesis: Genesis, signers: int) -> BenchP
     with ThreadPoolExecutor(len(nodes)) as pool:
         enrolled = list(
             pool.map(
-                lambda node, status, share: enrol(
+                lambda node, status, share: register_member_population(
                     genesis.chain_id, node, bytes.fromhex(status["service_key"]), status["name"], share
                 ),
                 nodes,
@@ -490,7 +490,7 @@ def _populate(nodes: list[NodeClient], genesis: Genesis, signers: int) -> BenchP
     patients = tuple(patient for share, _ in enrolled for patient in share)
     staff = tuple(person for _, share in enrolled for person in share)
     people = BenchPopulation(genesis.chain_id, patients, staff, tuple(record for share in records for record in share))
-    post_and_wait(nodes[0], base_grants(people))
+    post_and_wait(nodes[0], sign_initial_grants(people))
     _settle(nodes)
     return people
 
@@ -544,7 +544,7 @@ def _report_text(fields: dict[str, Any]) -> str:
             ("machine", f"{machine['cpus']} cores, {machine['filesystem']}, a sync takes {machine['fsync_ms']} ms"),
             ("protocol version", fields["protocol"]),
             *([("aged by", f"{fields['aged_entries']:,} state entries")] if fields["aged_entries"] else ()),
-            *report_lines(fields.get(RECORDS, {})),
+            *format_metric_rows(fields.get(RECORDS, {})),
             *(_transaction_lines(fields) if "committed" in fields else ()),
             ("divergence", fields["divergence"] or "none"),
         )

@@ -118,7 +118,7 @@ class Cluster:
     @property
     def is_relayed(self) -> bool:
         """Whether the nodes are connected through a relay."""
-        return any(place.reach for place in self.places)
+        return any(node.reach for node in self.places)
 
     def genesis(self) -> Genesis:
         """Read the network's genesis file."""
@@ -130,10 +130,10 @@ class Cluster:
         Raises:
             ClusterError: there is no such node.
         """
-        for place in self.places:
-            if place.name == name:
-                return place
-        names = ", ".join(place.name for place in self.places)
+        for node in self.places:
+            if node.name == name:
+                return node
+        names = ", ".join(node.name for node in self.places)
         raise ClusterError(f"no node {name}; there are {names}", "node.not_found")
 
     def save(self) -> None:
@@ -176,17 +176,17 @@ def load_cluster(folder: Path) -> Cluster:
         raise ClusterError(f"{folder / TESTNET_FILE} is damaged", "testnet.damaged", DAMAGED_HINT) from None
 
 
-def start_node(place: ClusterNode) -> "subprocess.Popen[bytes]":
+def start_node(node: ClusterNode) -> "subprocess.Popen[bytes]":
     """Start a node in the background; it outlives this command unless ``end_processes`` stops it.
 
     Raises:
         ClusterError: it is already running.
     """
-    place.log_file.parent.mkdir(mode=0o700, exist_ok=True)
-    with place.log_file.open("ab") as output:
-        process = start_in_background(Home(place.home), output)
+    node.log_file.parent.mkdir(mode=0o700, exist_ok=True)
+    with node.log_file.open("ab") as output:
+        process = start_in_background(Home(node.home), output)
     if process is None:
-        raise ClusterError(f"{place.name} is already running as process {place.pid}")
+        raise ClusterError(f"{node.name} is already running as process {node.pid}")
     return process
 
 
@@ -237,29 +237,29 @@ def interrupting_on_termination() -> Iterator[None]:
             signal.signal(number, handler)
 
 
-def send_signal(place: ClusterNode, number: signal.Signals) -> int:
+def send_signal(node: ClusterNode, signal_number: signal.Signals) -> int:
     """Send a signal to a node's process; returns its pid.
 
     Raises:
         ClusterError: it does not run.
     """
-    pid = place.pid
+    pid = node.pid
     if pid is None:
-        raise ClusterError(f"{place.name} is not running")
-    os.kill(pid, number)
+        raise ClusterError(f"{node.name} is not running")
+    os.kill(pid, signal_number)
     return pid
 
 
-def stop_node(place: ClusterNode, timeout_s: float = 10.0) -> bool:
+def stop_node(node: ClusterNode, timeout_s: float = 10.0) -> bool:
     """Stop a node, and kill it if that takes too long; returns False if it was not running."""
-    if place.pid is None:
+    if node.pid is None:
         return False
     # The node may end by itself between these steps.
     with suppress(ClusterError, ProcessLookupError):
-        send_signal(place, signal.SIGCONT)
-        send_signal(place, signal.SIGTERM)
-        if not _wait(lambda: place.pid is None, timeout_s):
-            kill_node(place)
+        send_signal(node, signal.SIGCONT)
+        send_signal(node, signal.SIGTERM)
+        if not _wait(lambda: node.pid is None, timeout_s):
+            kill_node(node)
     return True
 
 
@@ -275,14 +275,14 @@ def end_processes(processes: Sequence["subprocess.Popen[bytes]"], timeout_s: flo
             process.wait(_KILLED_S)
 
 
-def kill_node(place: ClusterNode) -> int:
+def kill_node(node: ClusterNode) -> int:
     """Kill a node like a crash (SIGKILL); returns its former pid."""
-    pid = send_signal(place, signal.SIGKILL)
-    _wait(lambda: place.pid is None, _KILLED_S)
+    pid = send_signal(node, signal.SIGKILL)
+    _wait(lambda: node.pid is None, _KILLED_S)
     return pid
 
 
-def wait_for(places: tuple[ClusterNode, ...], why_not: Callable[[ClusterNode], str], timeout_s: float) -> None:
+def wait_for_nodes(nodes: tuple[ClusterNode, ...], why_not: Callable[[ClusterNode], str], timeout_s: float) -> None:
     """Wait until ``why_not`` returns no reason for any node.
 
     Raises:
@@ -291,49 +291,49 @@ def wait_for(places: tuple[ClusterNode, ...], why_not: Callable[[ClusterNode], s
     """
     deadline = time.monotonic() + timeout_s
     said_since: dict[ClusterNode, float] = {}
-    reasons = dict.fromkeys(places, "")
+    reasons = dict.fromkeys(nodes, "")
     while reasons:
-        for place in list(reasons):
-            if place.pid is None:
-                raise ClusterError(f"{place.name} has ended: {_why_ended(place)}")
-            reasons[place] = why_not(place)
-            said = "" if reasons[place].startswith(_NO_ANSWER) else reasons[place]
+        for node in list(reasons):
+            if node.pid is None:
+                raise ClusterError(f"{node.name} has ended: {_why_ended(node)}")
+            reasons[node] = why_not(node)
+            said = "" if reasons[node].startswith(_NO_ANSWER) else reasons[node]
             if not any(part in said for part in _SOON_LASTING):
-                said_since.pop(place, None)
-            said_s = time.monotonic() - said_since.setdefault(place, time.monotonic())
+                said_since.pop(node, None)
+            said_s = time.monotonic() - said_since.setdefault(node, time.monotonic())
             lasting = "; ".join(each for each in said.split("; ") if any(part in each for part in _LASTING))
             if lasting or said_s > _MOMENT_S:
-                raise ClusterError(f"{place.name} cannot become ready: {lasting or said}", hint=_doctor(place))
-            if not reasons[place]:
-                del reasons[place]
+                raise ClusterError(f"{node.name} cannot become ready: {lasting or said}", hint=_doctor(node))
+            if not reasons[node]:
+                del reasons[node]
         if reasons and time.monotonic() > deadline:
-            told = "\n".join(f"{place.name}: {reason}" for place, reason in reasons.items())
+            told = "\n".join(f"{node.name}: {reason}" for node, reason in reasons.items())
             raise ClusterError(f"not ready in {timeout_s:.0f} s:\n{told}")
         time.sleep(0.05)
 
 
-def _doctor(place: ClusterNode) -> str:
-    return f"caretrace doctor {format_home_option(place.home)}"
+def _doctor(node: ClusterNode) -> str:
+    return f"caretrace doctor {format_home_option(node.home)}"
 
 
-def _why_ended(place: ClusterNode) -> str:
+def _why_ended(node: ClusterNode) -> str:
     """Return the end of a node's log, and whether its disk is full, which the log cannot say."""
-    free_bytes = shutil.disk_usage(place.home).free
-    full = f"the disk of {place.home} is full\n" if free_bytes < _FULL_BYTES else ""
-    return f"{full}its log ends with\n{tail_node_log(place)}"
+    free_bytes = shutil.disk_usage(node.home).free
+    full = f"the disk of {node.home} is full\n" if free_bytes < _FULL_BYTES else ""
+    return f"{full}its log ends with\n{tail_node_log(node)}"
 
 
-def why_not_ready(place: ClusterNode) -> str:
-    """Return the reasons why a node is not ready, for ``wait_for``; empty if it is ready."""
+def why_not_ready(node: ClusterNode) -> str:
+    """Return the reasons why a node is not ready, for ``wait_for_nodes``; empty if it is ready."""
     try:
-        return "; ".join(NodeClient(place.name, place.socket, 2.0).why_not_ready())
+        return "; ".join(NodeClient(node.name, node.socket, 2.0).why_not_ready())
     except CareTraceError:
-        return f"{_NO_ANSWER}; its log ends with\n{tail_node_log(place)}"
+        return f"{_NO_ANSWER}; its log ends with\n{tail_node_log(node)}"
 
 
-def needs_new_node_key(place: ClusterNode) -> bool:
+def needs_new_node_key(node: ClusterNode) -> bool:
     """Return whether a node follows the ledger without a vote until it gets new keys, as after a restored backup."""
-    return _names_keys(why_not_ready(place))
+    return _names_keys(why_not_ready(node))
 
 
 def _names_keys(reasons: str) -> bool:
@@ -341,25 +341,25 @@ def _names_keys(reasons: str) -> bool:
     return "needs a new node key" in reasons and not reasons.startswith(_NO_ANSWER)
 
 
-def why_not_started(place: ClusterNode) -> str:
-    """Return why a node is not ready, for ``wait_for``; empty if it gets no further before it has new keys."""
-    reasons = why_not_ready(place)
+def why_not_started(node: ClusterNode) -> str:
+    """Return why a node is not ready, for ``wait_for_nodes``; empty if it gets no further before it has new keys."""
+    reasons = why_not_ready(node)
     return "" if _names_keys(reasons) else reasons
 
 
-def why_not_up(place: ClusterNode) -> str:
-    """Return why a node does not answer, for ``wait_for``; without a quorum it cannot do more than answer."""
+def why_not_responding(node: ClusterNode) -> str:
+    """Return why a node does not answer, for ``wait_for_nodes``; without a quorum it cannot do more than answer."""
     try:
-        NodeClient(place.name, place.socket, 2.0).status_of("/livez")
+        NodeClient(node.name, node.socket, 2.0).status_of("/livez")
     except CareTraceError:
-        return why_not_ready(place)
+        return why_not_ready(node)
     return ""
 
 
-def tail_node_log(place: ClusterNode, count: int = 8) -> str:
+def tail_node_log(node: ClusterNode, count: int = 8) -> str:
     """Return the end of a node's log."""
     try:
-        lines = place.log_file.read_text(errors="replace").splitlines()
+        lines = node.log_file.read_text(errors="replace").splitlines()
     except OSError:
         return "(it printed nothing)"
     return "\n".join(lines[-count:]) or "(it printed nothing)"
@@ -397,25 +397,25 @@ def prepare_gateways(cluster: Cluster) -> None:
     folder = _gateways_folder(cluster)
     folder.mkdir(mode=0o700)
     key = ECKey.generate_key("P-256", parameters={"kid": _PROGRAM, "alg": "ES256", "use": "sig"})
-    _program_key(cluster).touch(mode=0o600)
-    _program_key(cluster).write_text(json.dumps(key.as_dict(private=True)))
+    _service_client_key(cluster).touch(mode=0o600)
+    _service_client_key(cluster).write_text(json.dumps(key.as_dict(private=True)))
     public = json.dumps({"keys": [key.as_dict(private=False)]})
-    for place in cluster.places:
-        if place.gateway:
-            home = Home(place.home)
+    for node in cluster.places:
+        if node.gateway:
+            home = Home(node.home)
             keys = home.key_file.with_name(f"{_PROGRAM}.json")
             keys.write_text(public)
             with home.config_file.open("a", encoding="utf-8") as settings:
-                settings.write(_gateway_settings(cluster, place, keys))
+                settings.write(_gateway_settings(cluster, node, keys))
 
 
-def _gateway_settings(cluster: Cluster, place: ClusterNode, keys: Path) -> str:
+def _gateway_settings(cluster: Cluster, node: ClusterNode, keys: Path) -> str:
     from testnet.openid_provider import OFFICES, PAGES_CLIENT, ROLES
 
     lines = [
         "",
         "[gateway]",
-        f'url = "http://{place.gateway}"',
+        f'url = "http://{node.gateway}"',
         f'issuer = "http://{cluster.provider}"',
         f'client_id = "{PAGES_CLIENT}"',
         "names = true",
@@ -424,7 +424,7 @@ def _gateway_settings(cluster: Cluster, place: ClusterNode, keys: Path) -> str:
         "[gateway.roles]",
         *(f'{theirs} = "{ours}"' for theirs, ours in ROLES.items()),
         f"[gateway.programs.{_PROGRAM}]",
-        f'keys = "{keys.relative_to(place.home)}"',
+        f'keys = "{keys.relative_to(node.home)}"',
         'scopes = ["system/*.crus", "system/AuditEvent.c", "__declare-treatments"]',
     ]
     return "\n".join(lines) + "\n"
@@ -439,7 +439,7 @@ def start_gateways(cluster: Cluster) -> "list[subprocess.Popen[bytes]]":
     return [process for process in started if process]
 
 
-def await_provider(cluster: Cluster) -> None:
+def await_openid_provider(cluster: Cluster) -> None:
     """Wait until the provider answers. A node that does not find it would try again only some time later.
 
     Raises:
@@ -455,7 +455,7 @@ def await_gateways(cluster: Cluster) -> None:
     Raises:
         ClusterError: one has ended, or cannot do so in time.
     """
-    _await_answers(cluster, {place.name: f"http://{place.gateway}/readyz" for place in cluster.places if place.gateway})
+    _await_answers(cluster, {node.name: f"http://{node.gateway}/readyz" for node in cluster.places if node.gateway})
 
 
 def _await_answers(cluster: Cluster, addresses: dict[str, str]) -> None:
@@ -474,11 +474,11 @@ def _gateway_commands(cluster: Cluster) -> dict[str, list[str]]:
     found = {}
     if cluster.provider:
         found["provider"] = [*python, "testnet.openid_provider", cluster.provider.rpartition(":")[2]]
-    for place in cluster.places:
-        if place.gateway:
-            socket, data = place.home / "run" / "gateway.sock", _gateways_folder(cluster) / place.name
-            options = ["--socket", str(socket), "--data", str(data), "--listen", place.gateway]
-            found[place.name] = [*python, "cli.main", "gateway", *options]
+    for node in cluster.places:
+        if node.gateway:
+            socket, data = node.home / "run" / "gateway.sock", _gateways_folder(cluster) / node.name
+            options = ["--socket", str(socket), "--data", str(data), "--listen", node.gateway]
+            found[node.name] = [*python, "cli.main", "gateway", *options]
     return found
 
 
@@ -488,50 +488,50 @@ def stop_gateways(cluster: Cluster) -> None:
         stop_by_pid_file(_pid_file(cluster, name))
 
 
-def describe_gateway(cluster: Cluster, place: ClusterNode) -> dict[str, Any]:
+def gateway_urls_and_tokens(cluster: Cluster, node: ClusterNode) -> dict[str, Any]:
     """Return the URLs of a hospital's FHIR server and staff pages, and tokens for a physician and a service client.
 
     None while no token is available.
     """
-    if not place.gateway:
+    if not node.gateway:
         return {}
-    fhir, programs = f"http://{place.gateway}/fhir", f"http://{place.gateway}/services/fhir"
+    fhir, programs = f"http://{node.gateway}/fhir", f"http://{node.gateway}/services/fhir"
     described: dict[str, Any] = {"fhir": fhir, "token": None, "programs_fhir": programs, "program_token": None}
-    described["staff_pages"] = f"http://{place.gateway}/"
+    described["staff_pages"] = f"http://{node.gateway}/"
     with suppress(OSError, ValueError, KeyError):
         query = urlencode({"user": _PHYSICIAN, "aud": fhir})
         described["token"] = _ask(f"http://{cluster.provider}/any-token?{query}")["access_token"]
-        described["program_token"] = _program_token(cluster, f"http://{place.gateway}/services/token")
+        described["program_token"] = _service_client_token(cluster, f"http://{node.gateway}/services/token")
     return described
 
 
-def physician_token(cluster: Cluster, place: ClusterNode, number: int) -> str:
+def physician_token(cluster: Cluster, node: ClusterNode, physician_index: int) -> str:
     """Log one of many physicians in at a hospital, and return the access token."""
-    claims = {"sub": f"physician-{number}", "fhirUser": f"Practitioner/p{number}"}
-    query = urlencode({"user": _PHYSICIAN, "aud": f"http://{place.gateway}/fhir", **claims})
+    claims = {"sub": f"physician-{physician_index}", "fhirUser": f"Practitioner/p{physician_index}"}
+    query = urlencode({"user": _PHYSICIAN, "aud": f"http://{node.gateway}/fhir", **claims})
     return str(_ask(f"http://{cluster.provider}/any-token?{query}")["access_token"])
 
 
-def gateway_pid(cluster: Cluster, place: ClusterNode) -> int:
+def gateway_pid(cluster: Cluster, node: ClusterNode) -> int:
     """Return the process of a hospital's gateway.
 
     Raises:
         ClusterError: it does not run.
     """
-    pid = pid_holding_lock(_pid_file(cluster, place.name))
+    pid = pid_holding_lock(_pid_file(cluster, node.name))
     if pid is None:
-        raise ClusterError(f"the gateway of {place.name} is not running")
+        raise ClusterError(f"the gateway of {node.name} is not running")
     return pid
 
 
-def _program_token(cluster: Cluster, token_url: str) -> Any:
+def _service_client_token(cluster: Cluster, token_url: str) -> Any:
     """Get a token for a service client with SMART Backend Services."""
     from joserfc import jwt
     from joserfc.jwk import ECKey
 
     now_s = int(time.time())
     claims = {"iss": _PROGRAM, "sub": _PROGRAM, "aud": token_url, "iat": now_s, "exp": now_s + _ASSERTION_S}
-    key = ECKey.import_key(json.loads(_program_key(cluster).read_text()))
+    key = ECKey.import_key(json.loads(_service_client_key(cluster).read_text()))
     assertion = jwt.encode({"alg": "ES256", "kid": _PROGRAM}, claims | {"jti": token_hex(16)}, key)
     form = {"grant_type": "client_credentials", "client_assertion_type": _JWT_BEARER, "client_assertion": assertion}
     # A network of an earlier release grants only the first scope.
@@ -541,8 +541,8 @@ def _program_token(cluster: Cluster, token_url: str) -> Any:
 
 def _ask(url: str, form: bytes | None = None) -> Any:
     # All servers of this network are on loopback, so ignore the proxy settings in the environment.
-    with build_opener(ProxyHandler({})).open(url, form, timeout=_ASK_S) as answer:
-        return json.load(answer)
+    with build_opener(ProxyHandler({})).open(url, form, timeout=_ASK_S) as response:
+        return json.load(response)
 
 
 def _answers(url: str) -> bool:
@@ -557,7 +557,7 @@ def _gateways_folder(cluster: Cluster) -> Path:
     return cluster.folder / "gateways"
 
 
-def _program_key(cluster: Cluster) -> Path:
+def _service_client_key(cluster: Cluster) -> Path:
     return _gateways_folder(cluster) / f"{_PROGRAM}.jwk"
 
 

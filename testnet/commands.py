@@ -49,11 +49,11 @@ from testnet.cluster import (
     ClusterError,
     ClusterNode,
     await_gateways,
-    await_provider,
+    await_openid_provider,
     choose_ports,
     deferring_signals,
-    describe_gateway,
     end_processes,
+    gateway_urls_and_tokens,
     interrupting_on_termination,
     kill_node,
     load_cluster,
@@ -66,12 +66,17 @@ from testnet.cluster import (
     stop_node,
     tail_node_log,
     testnet_folder,
-    wait_for,
+    wait_for_nodes,
     why_not_ready,
+    why_not_responding,
     why_not_started,
-    why_not_up,
 )
-from testnet.people import awaits_test_people, people_wallet_folder, prepare_test_people, register_test_people
+from testnet.people import (
+    are_test_people_unregistered,
+    create_test_people_files,
+    people_wallet_folder,
+    register_test_people,
+)
 from testnet.relay import (
     LinkImpairment,
     NetworkFaults,
@@ -83,7 +88,7 @@ from testnet.relay import (
     start_relay,
     stop_relay,
 )
-from testnet.tampering import tamper_with
+from testnet.tampering import tamper_and_verify_ledger
 from testnet.tour.process import TOUR_PORTS, await_tour, start_tour, stop_tour, tour_address
 
 # --- Starting, watching and removing a network ------------------------------------------------------------------------
@@ -103,7 +108,7 @@ def create_or_start_network(
     count: int,
     engine: EngineName,
     base_port: int | None,
-    tell: Callable[[str], None],
+    report_progress: Callable[[str], None],
     *,
     is_relayed: bool = False,
     allow_fewer: bool = False,
@@ -142,13 +147,13 @@ def create_or_start_network(
         with deferring_signals():
             started += filter(None, [start_relay(cluster)])
             started += start_gateways(cluster)
-        await_provider(cluster)
-        for place in cluster.places:
-            if place.pid is None:
-                tell(f"starting {place.name}")
+        await_openid_provider(cluster)
+        for node in cluster.places:
+            if node.pid is None:
+                report_progress(f"starting {node.name}")
                 with deferring_signals():
-                    started.append(start_node(place))
-        wait_for(cluster.places, why_not_started, READY_TIMEOUT_S)
+                    started.append(start_node(node))
+        wait_for_nodes(cluster.places, why_not_started, READY_TIMEOUT_S)
         await_gateways(cluster)
     return cluster
 
@@ -163,13 +168,13 @@ def _stopped_on_failure(started: "list[subprocess.Popen[bytes]]") -> Iterator[No
         raise
 
 
-def close_network(cluster: Cluster) -> None:
+def stop_network(cluster: Cluster) -> None:
     """Stop every node; their data stays."""
     with deferring_signals():
         stop_tour(cluster)  # First, because the tour starts nodes.
         stop_gateways(cluster)
-        for place in cluster.places:
-            stop_node(place)
+        for node in cluster.places:
+            stop_node(node)
         stop_relay(cluster)
 
 
@@ -221,11 +226,11 @@ def _create_network(
     draft = draft_genesis("testnet", cards, parameters, engine=engine, version=protocol)
     for file in colds:
         draft, _ = sign_draft(draft, file.open_secrets(None)["organisation"], file.public["organisation"])
-    for home in (folder, *(place.home for place in places)):
+    for home in (folder, *(node.home for node in places)):
         write_private(home / "genesis.json", draft.render(), replace=False)
     cluster = Cluster(folder, "testnet", tuple(places))
     if gateways:
-        speaking = [replace(place, gateway=f"{HOST}:{next(ports)}") for place in places[:gateways]]
+        speaking = [replace(node, gateway=f"{HOST}:{next(ports)}") for node in places[:gateways]]
         cluster = replace(cluster, places=(*speaking, *places[gateways:]), provider=f"{HOST}:{next(ports)}")
         prepare_gateways(cluster)
     cluster.save()
@@ -308,13 +313,13 @@ def up(
             raise CareTraceError(
                 "testnet.exists", f"the network in {folder} was made without gateways", hint="choose another --dir"
             )
-    tell = partial(click.echo, err=True)
+    report_progress = partial(click.echo, err=True)
     cluster = create_or_start_network(
         folder,
         count,
         engine,
         base_port,
-        tell,
+        report_progress,
         is_relayed=is_relayed,
         allow_fewer=allow_fewer,
         protocol=protocol,
@@ -322,13 +327,13 @@ def up(
         has_tour=not no_people,
     )
     if is_new and not no_people:
-        prepare_test_people(cluster)
+        create_test_people_files(cluster)
     if people_wallet_folder(cluster).exists():
-        open_tour(cluster, tell, tour_port)
+        open_tour(cluster, report_progress, tour_port)
     return _answer(cluster, is_tour_first=True)
 
 
-def open_tour(cluster: Cluster, tell: Callable[[str], None], first_port: int | None = None) -> str:
+def open_tour(cluster: Cluster, report_progress: Callable[[str], None], first_port: int | None = None) -> str:
     """Start the tour, register the test people if that is not done yet, and return the tour's address.
 
     Raises:
@@ -337,11 +342,11 @@ def open_tour(cluster: Cluster, tell: Callable[[str], None], first_port: int | N
     try:
         with deferring_signals():
             start_tour(cluster, first_port)  # It loads while the people are registered.
-        if awaits_test_people(cluster):
-            tell("registering a test patient and a test physician")
+        if are_test_people_unregistered(cluster):
+            report_progress("registering a test patient and a test physician")
             register_test_people(cluster)
     except BaseException:
-        close_network(cluster)
+        stop_network(cluster)
         raise
     return await_tour(cluster)
 
@@ -351,7 +356,7 @@ def open_tour(cluster: Cluster, tell: Callable[[str], None], first_port: int | N
 def down(folder: Path) -> CommandResult:
     """Stop all nodes and keep their data; `up` continues from there."""
     cluster = load_cluster(folder)
-    close_network(cluster)
+    stop_network(cluster)
     return CommandResult(
         {"dir": str(cluster.folder), "running": 0}, f"stopped; the data stays in {cluster.folder}"
     ).with_sentence("The test network has stopped.", f"its data stays in {cluster.folder}")
@@ -384,38 +389,38 @@ def start(name: str, folder: Path) -> CommandResult:
     If too few others are running for a quorum, or the node needs new keys, the command does not wait.
     """
     cluster = load_cluster(folder)
-    place = cluster.place(name)
+    node = cluster.place(name)
     started: list[subprocess.Popen[bytes]] = []
     with _stopped_on_failure(started):
         with deferring_signals():
-            started.append(start_node(place))
+            started.append(start_node(node))
         running, needed = sum(each.pid is not None for each in cluster.places), cluster.genesis().validators.quorum
         is_alone = running < needed
-        wait_for((place,), why_not_up if is_alone else why_not_started, READY_TIMEOUT_S)
-    if not is_alone and needs_new_node_key(place):
+        wait_for_nodes((node,), why_not_responding if is_alone else why_not_started, READY_TIMEOUT_S)
+    if not is_alone and needs_new_node_key(node):
         key = cluster.folder / "cold" / f"{name}-organisation.key"
-        rekey = f"caretrace members rekey {format_home_option(place.home)} --key {shlex.quote(str(key))}"
-        told = f"{name} runs (process {place.pid}) and has no vote until it has new keys: {rekey}\nThen restart it."
-        return CommandResult({"name": name, "pid": place.pid, "ready": False}, told).with_sentence("", body=told)
-    fields = {"name": name, "pid": place.pid, "ready": not is_alone}
+        rekey = f"caretrace members rekey {format_home_option(node.home)} --key {shlex.quote(str(key))}"
+        told = f"{name} runs (process {node.pid}) and has no vote until it has new keys: {rekey}\nThen restart it."
+        return CommandResult({"name": name, "pid": node.pid, "ready": False}, told).with_sentence("", body=told)
+    fields = {"name": name, "pid": node.pid, "ready": not is_alone}
     if not is_alone:
-        return CommandResult(fields, f"{name} is ready (process {place.pid})").with_sentence(
-            f"{name} is ready.", f"process {place.pid}"
+        return CommandResult(fields, f"{name} is ready (process {node.pid})").with_sentence(
+            f"{name} is ready.", f"process {node.pid}"
         )
     words = (
         f"{needed} nodes are needed to agree, but only {running} are running; `caretrace testnet up` starts all of them"
     )
-    return CommandResult(fields, f"{name} runs (process {place.pid}) and is not ready: {words}").with_sentence(
+    return CommandResult(fields, f"{name} runs (process {node.pid}) and is not ready: {words}").with_sentence(
         f"{name} runs, and is not ready.", words, mark=StatusMark.WARNING
     )
 
 
-@testnet.command(example="caretrace testnet clean")
+@testnet.command("clean", example="caretrace testnet clean")
 @testnet_folder
-def clean(folder: Path) -> CommandResult:
+def remove_network(folder: Path) -> CommandResult:
     """Stop all nodes and remove the network's folder with everything in it, including keys."""
     cluster = load_cluster(folder)
-    close_network(cluster)
+    stop_network(cluster)
     shutil.rmtree(cluster.folder)
     return CommandResult({"dir": str(cluster.folder)}, f"removed {cluster.folder}").with_sentence(
         f"Removed the test network in {cluster.folder}."
@@ -423,7 +428,7 @@ def clean(folder: Path) -> CommandResult:
 
 
 def _answer(cluster: Cluster, *, is_tour_first: bool = False) -> CommandResult:
-    nodes = [_describe(place) | describe_gateway(cluster, place) for place in cluster.places]
+    nodes = [_describe(place) | gateway_urls_and_tokens(cluster, place) for place in cluster.places]
     text = format_table(
         ("node", "running", "ready", "height", "state root", "pages", "home"),
         [
@@ -465,20 +470,20 @@ def _relay(cluster: Cluster) -> dict[str, Any] | None:
     return {"running": True, **_fault_fields(cluster)}
 
 
-def _describe(place: ClusterNode) -> dict[str, Any]:
+def _describe(node: ClusterNode) -> dict[str, Any]:
     known = None
-    if place.pid is not None:
+    if node.pid is not None:
         with suppress(CareTraceError):  # A node that does not answer is shown as not ready.
-            known = NodeClient(place.name, place.socket, 2.0).get("/v1/status", Status)
+            known = NodeClient(node.name, node.socket, 2.0).get("/v1/status", Status)
     return {
-        "name": place.name,
-        "pid": place.pid,
-        "home": str(place.home),
-        "http": place.http,
-        "pages": f"http://{place.http}/",
-        "web": place.web,
-        "p2p": place.p2p,
-        "running": place.pid is not None,
+        "name": node.name,
+        "pid": node.pid,
+        "home": str(node.home),
+        "http": node.http,
+        "pages": f"http://{node.http}/",
+        "web": node.web,
+        "p2p": node.p2p,
+        "running": node.pid is not None,
         "ready": bool(known and known.ready),
         "height": known.height if known else None,
         "state_root": known.state_root if known else None,
@@ -580,7 +585,7 @@ def partition(side: str, other: str | None, one_way: bool, folder: Path) -> Comm
     cluster = load_cluster(folder)
     before = fetch_network_faults(cluster).weather
     first = _side(cluster, side)
-    second = _side(cluster, other) if other else [place.name for place in cluster.places if place.name not in first]
+    second = _side(cluster, other) if other else [node.name for node in cluster.places if node.name not in first]
     if not second or set(first) & set(second):
         raise usage_error("name two sides of the partition; a node can be on only one", "north,east south,west")
     cuts = {(sender, receiver) for sender in first for receiver in second}
@@ -589,7 +594,7 @@ def partition(side: str, other: str | None, one_way: bool, folder: Path) -> Comm
     return _faults_output(set_network_faults(cluster, NetworkFaults(before.cuts | cuts, before.slow)))
 
 
-@testnet.command(example="caretrace testnet slow south --delay 50ms --jitter 20ms --loss 5 --kbit 1000")
+@testnet.command("slow", example="caretrace testnet slow south --delay 50ms --jitter 20ms --loss 5 --kbit 1000")
 @click.argument("name")
 @click.option(
     "--delay", "delay_ms", type=Milliseconds(), default=0, help="Additional delay of each packet, in each direction."
@@ -604,7 +609,9 @@ def partition(side: str, other: str | None, one_way: bool, folder: Path) -> Comm
     help="Bandwidth of the node's network link in kbit/s, in each direction.",
 )
 @testnet_folder
-def slow(name: str, delay_ms: int, jitter_ms: int, loss_percent: int, kbit_per_s: int, folder: Path) -> CommandResult:
+def slow_node_connections(
+    name: str, delay_ms: int, jitter_ms: int, loss_percent: int, kbit_per_s: int, folder: Path
+) -> CommandResult:
     """Slow all connections of a node until `heal`; this requires a network that was started with `testnet up --relay`.
 
     As with TCP, nothing is lost for good: a lost packet is sent again after 200 ms, and the following ones wait for it.
@@ -617,9 +624,9 @@ def slow(name: str, delay_ms: int, jitter_ms: int, loss_percent: int, kbit_per_s
     return _faults_output(set_network_faults(cluster, NetworkFaults(before.cuts, before.slow | slowness)))
 
 
-@testnet.command(example="caretrace testnet heal")
+@testnet.command("heal", example="caretrace testnet heal")
 @testnet_folder
-def heal(folder: Path) -> CommandResult:
+def heal_network_faults(folder: Path) -> CommandResult:
     """Repair all connections: none is cut or slow any more."""
     return _faults_output(set_network_faults(load_cluster(folder), NetworkFaults()))
 
@@ -673,21 +680,21 @@ _REPORTED_S = 20.0
 _ATTEMPTS = 3
 
 
-@testnet.command(example="caretrace testnet tamper west")
+@testnet.command("tamper", example="caretrace testnet tamper west")
 @click.argument("name")
 @testnet_folder
-def tamper(name: str, folder: Path) -> CommandResult:
+def tamper_with_ledger(name: str, folder: Path) -> CommandResult:
     """Tamper with a node's stored ledger, as a dishonest administrator could, and let verification find it.
 
     The database now claims that the newest transaction had no effect. `caretrace ledger verify` names the block. Then
     the node fetches the true ledger from the other members.
     """
     cluster = load_cluster(folder)
-    place, _ = cluster.place(name), _witness(cluster, name)
+    node, _ = cluster.place(name), _witness(cluster, name)
     try:
-        tampered, found = tamper_with(cluster, place)
+        tampered, found = tamper_and_verify_ledger(cluster, node)
     finally:
-        _restart(place, why_not_ready)
+        _restart(node, why_not_ready)
     fields = {
         "name": name,
         **tampered._asdict(),
@@ -702,39 +709,39 @@ def tamper(name: str, folder: Path) -> CommandResult:
     return CommandResult(fields, text).with_heading("The forgery was found and repaired.", StatusMark.GOOD)
 
 
-@testnet.command(example="caretrace testnet cheat south")
+@testnet.command("cheat", example="caretrace testnet cheat south")
 @click.argument("name")
 @testnet_folder
-def cheat(name: str, folder: Path) -> CommandResult:
+def simulate_double_vote(name: str, folder: Path) -> CommandResult:
     """Let a hospital sign two contradicting votes for one block, and the others prove it.
 
     The proof is on the ledger: see `caretrace evidence list`. The node then refuses to vote until it has a new key, so
     this network can lose no further node.
     """
     cluster = load_cluster(folder)
-    place, witness = cluster.place(name), _witness(cluster, name)
+    node, witness = cluster.place(name), _witness(cluster, name)
     voting = witness.get("/v1/status", Status).quorum
     if voting.have <= voting.need:
         hint = "make a new network: caretrace testnet clean, then caretrace testnet up"
-        raise ClusterError(f"{voting.have} members vote, and without {name} they are too few", hint=hint)
+        raise ClusterError(f"{voting.have} members vote, and without {name} they have no quorum", hint=hint)
     known = {each.evidence for each in _evidence(witness, name)}
-    stop_node(place)
+    stop_node(node)
     # Imported late: it loads libp2p.
     from testnet.byzantine import vote_twice
 
     new: list[Evidence] = []
     for _ in range(_ATTEMPTS):  # On a busy network the height may be decided before the votes arrive.
         status = witness.get("/v1/status", Status)
-        vote_twice(place.home, status.epoch, status.view, status.height + 1)
+        vote_twice(node.home, status.epoch, status.view, status.height + 1)
         deadline = time.monotonic() + _REPORTED_S
         while not new and time.monotonic() < deadline:
             time.sleep(0.2)
             new = [each for each in _evidence(witness, name) if each.evidence not in known]
         if new:
             break
-    _restart(place, why_not_up)
+    _restart(node, why_not_responding)
     if not new:
-        raise ClusterError(f"nobody reported {name} within {_ATTEMPTS * _REPORTED_S:.0f} s")
+        raise ClusterError(f"nobody reported the double vote of {name} within {_ATTEMPTS * _REPORTED_S:.0f} s")
     proof = new[0]
     text = (
         f"{name} signed two different votes for block {proof.height}.\n"
@@ -749,7 +756,7 @@ def cheat(name: str, folder: Path) -> CommandResult:
 
 def _witness(cluster: Cluster, name: str) -> NodeClient:
     """Return another node, if enough others run to notice and to continue."""
-    others = [place for place in cluster.places if place.name != name and place.pid is not None]
+    others = [node for node in cluster.places if node.name != name and node.pid is not None]
     needed = cluster.genesis().validators.quorum
     if len(others) < needed:
         raise ClusterError(f"{needed} other nodes must run; start them with: caretrace testnet up")
@@ -761,6 +768,6 @@ def _evidence(witness: NodeClient, member: str) -> list[Evidence]:
     return [each for each in listed if each.member == member]
 
 
-def _restart(place: ClusterNode, why_not: Callable[[ClusterNode], str]) -> None:
-    start_node(place)
-    wait_for((place,), why_not, READY_TIMEOUT_S)
+def _restart(node: ClusterNode, why_not: Callable[[ClusterNode], str]) -> None:
+    start_node(node)
+    wait_for_nodes((node,), why_not, READY_TIMEOUT_S)

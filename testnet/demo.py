@@ -28,10 +28,10 @@ from cli.commands.record.bundle_reader import BundleError, ClassifiedResource, P
 from cli.layout import VERBOSE, short_id
 from node.formats.analysis.identity_keys import replace_references_with_records
 from testnet.cluster import Cluster, interrupting_on_termination, kill_node
-from testnet.commands import close_network, create_or_start_network, open_tour
+from testnet.commands import create_or_start_network, open_tour, stop_network
 from testnet.demo_runner import DemoRunner, expect
 from testnet.demo_transfer import run_patient_transfer_demo
-from testnet.people import TEST_PATIENT_BUNDLE, prepare_test_people
+from testnet.people import TEST_PATIENT_BUNDLE, create_test_people_files
 from testnet.population import BenchSigner, forged_grant, make_signed_envelope
 
 # --- caretrace demo ---------------------------------------------------------------------------------------------------
@@ -79,12 +79,12 @@ def demo(count: int, keep: bool, bundles_folder: Path, base_port: int | None) ->
                 runner.tick(f"The demo uses {_PATIENTS_MAX} of the {len(bundles)} Bundles.")
             DemoStory(runner, cluster, bundles[:_PATIENTS_MAX], parts).tell()
             if keep:
-                prepare_test_people(cluster)
+                create_test_people_files(cluster)
                 tour = open_tour(cluster, partial(click.echo, err=True))
             kept = keep
         finally:
             if not kept:
-                close_network(cluster)
+                stop_network(cluster)
     finally:
         if not kept:
             shutil.rmtree(folder, ignore_errors=True)
@@ -250,12 +250,12 @@ class DemoStory:
     def register_records(self) -> None:
         """Encrypt every resource at the first hospital, and register it on the ledger."""
         for name, bundle in zip(self.names, self.bundles, strict=True):
-            answer = self.runner.run(
+            response = self.runner.run(
                 "record", "import", str(bundle.path.resolve()), "--patient", name, "--node", self.first
             )
-            self.runner.detail(f"{name}: {len(answer['records'])} records encrypted")
+            self.runner.detail(f"{name}: {len(response['records'])} records encrypted")
             if name == self.patient:
-                ids = [record["record"] for record in answer["records"]]
+                ids = [record["record"] for record in response["records"]]
                 self.records = dict(zip(ids, bundle.resources, strict=True))
         imported = sum(len(bundle.resources) for bundle in self.bundles)
         self.runner.tick(f"{self.first.title()} encrypts {imported} FHIR records. Their content stays off the ledger.")
@@ -282,15 +282,15 @@ class DemoStory:
     def grant_and_read(self) -> None:
         """Grant access to one category for seven days, and compare the record that is read byte by byte."""
         limits = ("--category", self.cast.category, "--except", self.cast.label, "--until", "7d")
-        answer = self.runner.run(
+        response = self.runner.run(
             *("consent", "grant", "--as", self.patient, "--patient", self.patient, "--to", PHYSICIAN),
             *("--purpose", "TREAT", *limits, "--node", self.first),
         )
-        self.consent = answer["consent"]
+        self.consent = response["consent"]
         scope = f"{self.cast.category} records for 7 days, except {self.cast.label}"
         self.runner.tick(f"{self.patient_name} grants {self.physician_name} {scope} ({short_id(self.consent)}).")
         out = self.runner.folder / "result.json"
-        answer = self.runner.run(*self._get(self.readable))
+        response = self.runner.run(*self._get(self.readable))
         resource = self.records[self.readable]
         # The import has replaced references between the entries by references to their records.
         names = {name: record for record, each in self.records.items() for name in (each.name, each.source) if name}
@@ -298,9 +298,9 @@ class DemoStory:
             out.read_bytes() == replace_references_with_records(resource.content, names),
             "the record that was read differs from the imported one",
         )
-        self.read = answer["served"]
+        self.read = response["served"]
         self.runner.tick(f"{self.physician_name} reads {short_id(self.readable)} from {self.second}: {resource.title}.")
-        self.runner.tick(f"Block {answer['height']} records the read. The content is intact, byte for byte.")
+        self.runner.tick(f"Block {response['height']} records the read. The content is intact, byte for byte.")
 
     def refuse_other_categories(self) -> None:
         """Show that other records are refused."""
@@ -381,8 +381,8 @@ class DemoStory:
         victim.write_bytes(content)
         genesis = str(self.cluster.folder / "genesis.json")
         arguments = ("ledger", "verify", "--data", str(copy), "--genesis", genesis)
-        answer = self.runner.run(*arguments, expect=Exit.UNVERIFIED)
-        bad = answer["first_bad"]
+        response = self.runner.run(*arguments, expect=Exit.UNVERIFIED)
+        bad = response["first_bad"]
         height = "" if bad["height"] is None else f" of block {bad['height']}"
         self.runner.detail(f"found: {bad['area']}{height}: {bad['why']}")
         self.runner.tick("The demo flips one bit in a copy of a ledger. Verification finds it.")
@@ -405,8 +405,8 @@ class DemoStory:
         empty.mkdir()
         self.runner.run("receipt", "get", self.read, "--out", str(empty / "read.receipt"), "--node", self.second)
         shutil.copy(self.cluster.folder / "genesis.json", empty)
-        answer = self.runner.run("receipt", "verify", "read.receipt", "--genesis", "genesis.json", cwd=empty)
-        self.runner.tick(f"The read's receipt verifies offline, signed by {', '.join(answer['signers'])}.")
+        response = self.runner.run("receipt", "verify", "read.receipt", "--genesis", "genesis.json", cwd=empty)
+        self.runner.tick(f"The read's receipt verifies offline, signed by {', '.join(response['signers'])}.")
         content = bytearray((empty / "read.receipt").read_bytes())
         content[len(content) // 3] ^= 1
         (empty / "forged.receipt").write_bytes(content)
@@ -421,9 +421,9 @@ class DemoStory:
     def verify_the_ledgers(self) -> None:
         """Have every node verify its whole ledger from genesis."""
         for node in self.nodes:
-            answer = self.runner.run("ledger", "verify", "--node", node.name)
-            expect(answer["ok"], f"{node.name}: {answer}")
-            self.runner.detail(f"{node.name}: ok, {answer['blocks']} blocks")
+            response = self.runner.run("ledger", "verify", "--node", node.name)
+            expect(response["ok"], f"{node.name}: {response}")
+            self.runner.detail(f"{node.name}: ok, {response['blocks']} blocks")
         self.runner.tick("Every node verifies its whole ledger from the genesis block.")
 
     def _get(self, record: str) -> tuple[str, ...]:

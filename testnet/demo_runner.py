@@ -100,11 +100,11 @@ def _surprise(arguments: Sequence[str], what: str) -> CareTraceError:
     return CareTraceError("demo.surprise", f"caretrace {' '.join(arguments)}: {what}")
 
 
-def expect(is_so: bool, words: str) -> None:
+def expect(condition: bool, message: str) -> None:
     """Stop the demo if a condition does not hold.
 
     Raises:
-        CareTraceError: with the message ``words``.
+        CareTraceError: with the message ``message``.
     """
-    if not is_so:
-        raise CareTraceError("demo.surprise", words)
+    if not condition:
+        raise CareTraceError("demo.surprise", message)

@@ -60,31 +60,31 @@ def vote_for_treatment_based_access(runner: DemoRunner, cluster: Cluster) -> Non
     runner.tick("The hospitals vote that an admission lets a hospital's clinicians read.")
 
 
-def connect_adt_feed(runner: DemoRunner, place: ClusterNode, partner: ClusterNode, **source: str) -> int:
+def connect_adt_feed(runner: DemoRunner, node: ClusterNode, partner: ClusterNode, **source: str) -> int:
     """Restart a node with an MLLP listener on loopback, and return its port."""
-    port, path = choose_ports(1, None)[0], Home(place.home).config_file
+    port, path = choose_ports(1, None)[0], Home(node.home).config_file
     settings = tomlkit.parse(path.read_text())
     settings.update(
-        patient_number_system=f"urn:{place.name}",
+        patient_number_system=f"urn:{node.name}",
         register_without_key=True,
         national_identifier_system=f"urn:oid:{_NATIONAL}",
         discovery_partners=[partner.name],
-        source={"mllp": f"127.0.0.1:{port}", "mllp_authority": place.name} | source,
+        source={"mllp": f"127.0.0.1:{port}", "mllp_authority": node.name} | source,
     )
     path.write_text(tomlkit.dumps(settings))
-    stop_node(place)
-    runner.run("testnet", "start", place.name)
+    stop_node(node)
+    runner.run("testnet", "start", node.name)
     return port
 
 
-def _admit(port: int, place: ClusterNode, mrn: str, family: str) -> None:
+def _admit(port: int, node: ClusterNode, mrn: str, family: str) -> None:
     segments = (
-        f"MSH|^~\\&|EHR|{place.name}|CARETRACE|{place.name}|||ADT^A01|{mrn}|P|2.5",
-        f"PID|1||{mrn}^^^{place.name}^MR~V800405^^^&{_NATIONAL}&ISO^NI||{family}^Vera||19800405|F",
+        f"MSH|^~\\&|EHR|{node.name}|CARETRACE|{node.name}|||ADT^A01|{mrn}|P|2.5",
+        f"PID|1||{mrn}^^^{node.name}^MR~V800405^^^&{_NATIONAL}&ISO^NI||{family}^Vera||19800405|F",
         "PV1|1|I",
     )
     ack = send_by_mllp(port, "\r".join(segments).encode())
-    expect(b"MSA|AA" in ack, f"{place.name} has not taken the admission: {ack!r}")
+    expect(b"MSA|AA" in ack, f"{node.name} has not taken the admission: {ack!r}")
 
 
 def send_by_mllp(port: int, message: bytes) -> bytes:
@@ -97,8 +97,8 @@ def send_by_mllp(port: int, message: bytes) -> bytes:
     return ack
 
 
-def _await_matches(runner: DemoRunner, place: ClusterNode, mrn: str) -> list[dict[str, Any]]:
+def _await_matches(runner: DemoRunner, node: ClusterNode, mrn: str) -> list[dict[str, Any]]:
     deadline = time.monotonic() + _WAIT_S
-    while (found := runner.run("patient", "other-files", mrn, "--node", place.name))["unanswered"]:
+    while (found := runner.run("patient", "other-files", mrn, "--node", node.name))["unanswered"]:
         expect(time.monotonic() < deadline, "the other hospital does not answer")
     return list(found["files"])

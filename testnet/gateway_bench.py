@@ -31,16 +31,16 @@ from testnet.cluster import (
     READY_TIMEOUT_S,
     Cluster,
     deferring_signals,
-    describe_gateway,
     gateway_pid,
+    gateway_urls_and_tokens,
     physician_token,
     start_node,
     stop_node,
-    wait_for,
+    wait_for_nodes,
     why_not_started,
 )
 from testnet.machine import cpu_seconds, memory_mib, process_cpu_seconds, signature_check_seconds
-from testnet.population import enrol, make_signed_envelope, post_and_wait
+from testnet.population import make_signed_envelope, post_and_wait, register_member_population
 from testnet.relay import LinkImpairment, NetworkFaults, set_network_faults
 
 Case = Literal["bulk", "large", "read", "readers", "chart", "posts", "history", "plain", "distant", "unpaged", "screen"]
@@ -141,10 +141,10 @@ class BenchPatient:
     records: list[str] = field(default_factory=list)
 
 
-def make_synthetic_resource(kind: str, chart: BenchPatient, number: int) -> Json:
+def make_synthetic_resource(kind: str, chart: BenchPatient, serial: int) -> Json:
     """Return a unique synthetic FHIR resource for a patient."""
     subject = {"reference": f"Patient/{chart.id}"}
-    code = {"coding": [{"system": "urn:oid:2.999.3", "code": f"T{number % 40}"}], "text": f"Test {number % 40}"}
+    code = {"coding": [{"system": "urn:oid:2.999.3", "code": f"T{serial % 40}"}], "text": f"Test {serial % 40}"}
     chance = random.SystemRandom()
     when = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(chance.randrange(15 * 10**8, 17 * 10**8)))
     result = {"status": "final", "category": [{"coding": [_LABORATORY]}], "code": code, "subject": subject}
@@ -161,7 +161,7 @@ def make_synthetic_resource(kind: str, chart: BenchPatient, number: int) -> Json
 
 
 def _laboratory(cluster: Cluster) -> FhirClient:
-    described = describe_gateway(cluster, cluster.places[0])
+    described = gateway_urls_and_tokens(cluster, cluster.places[0])
     return FhirClient(described["programs_fhir"], described["program_token"])
 
 
@@ -170,7 +170,7 @@ def register_bench_patients(cluster: Cluster, count: int) -> list[BenchPatient]:
     custodian, reading = cluster.places[:2]
     chain_id, node = cluster.genesis().chain_id, NodeClient(custodian.name, custodian.socket, _TIMEOUT_S)
     service_key = bytes.fromhex(node.get("/v1/status", Json)["service_key"])
-    patients, _ = enrol(chain_id, node, service_key, custodian.name, count)
+    patients, _ = register_member_population(chain_id, node, service_key, custodian.name, count)
     grant = Grant(Provision(effect="permit", members=(reading.name,), actions=("read",), purposes=("TREAT",)), None)
     post_and_wait(node, [make_signed_envelope(chain_id, each, "consent.grant", grant) for each in patients])
     charts = []
@@ -228,11 +228,11 @@ class GatewayBenchmark:
         self._node = NodeClient(self._custodian.name, self._custodian.socket, _TIMEOUT_S)
         self._charts = register_bench_patients(self._cluster, PATIENTS)
 
-    def run(self, cases: Sequence[Case], tell: Callable[[str], None]) -> dict[str, Figures]:
+    def run(self, cases: Sequence[Case], report_progress: Callable[[str], None]) -> dict[str, Figures]:
         """Return the metrics of these cases. ``bulk`` runs with all but ``DISTANT``: it ingests their data."""
         figures, wanted = dict[str, Figures](), {*cases, "bulk"} if {*cases} - DISTANT else {*cases}
         for case in (each for each in CASES if each in wanted):
-            tell(f"measuring the case {case}")
+            report_progress(f"measuring the case {case}")
             figures[case] = getattr(self, case)()
         return figures
 
@@ -351,7 +351,7 @@ class GatewayBenchmark:
         with deferring_signals():
             stop_node(self._custodian)
             start_node(self._custodian)
-        wait_for(self._cluster.places, why_not_started, READY_TIMEOUT_S)
+        wait_for_nodes(self._cluster.places, why_not_started, READY_TIMEOUT_S)
 
         def post(chart: BenchPatient) -> Figures:
             laboratory.ask("/Observation", make_synthetic_resource("Observation", chart, 0))
@@ -480,14 +480,14 @@ class GatewayBenchmark:
                 for each in range(first, min(count, first + TRANSACTION_ENTRIES))
             )
             entries = [{"resource": each, "request": {"method": "POST", "url": kind}} for each in resources]
-            answer = laboratory.ask("", {"resourceType": "Bundle", "type": "transaction", "entry": entries})
-            responses = [each["response"] for each in answer["entry"]]
+            response = laboratory.ask("", {"resourceType": "Bundle", "type": "transaction", "entry": entries})
+            responses = [each["response"] for each in response["entry"]]
             if {each["status"] for each in responses} != {"201 Created"}:
                 raise _failed(f"not all entries of a transaction became new records: {responses}")
             chart.records += (each["location"] for each in responses)
 
 
-def report_lines(figures: dict[str, Figures]) -> list[tuple[str, str]]:
+def format_metric_rows(figures: dict[str, Figures]) -> list[tuple[str, str]]:
     """Return the name and the text of each metric."""
     names = {
         "read": "a read alone",

@@ -77,15 +77,15 @@ def signature_check_seconds(count: int = 3000) -> float:
     return (time.thread_time() - start) / count
 
 
-def cpu_seconds(place: ClusterNode) -> float:
+def cpu_seconds(node: ClusterNode) -> float:
     """Return the processor time that a node has used, with all its threads, in seconds.
 
     Raises:
         ClusterError: the node has ended.
     """
-    pid = place.pid
+    pid = node.pid
     if pid is None:
-        raise ClusterError(f"{place.name} ended during the benchmark")
+        raise ClusterError(f"{node.name} ended during the benchmark")
     return process_cpu_seconds(pid)
 
 

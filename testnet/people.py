@@ -43,7 +43,7 @@ def _secrets_of(chain_id: bytes, kind: Kind) -> dict[str, bytes]:
     return {use: sha256(b"CARETRACE/test-person/1" + chain_id + f"{kind}/{use}".encode()).digest() for use in uses}
 
 
-def prepare_test_people(cluster: Cluster) -> None:
+def create_test_people_files(cluster: Cluster) -> None:
     """Create the people's key files, and the file with their records, which is removed after their registration."""
     folder, chain_id = people_wallet_folder(cluster), cluster.genesis().chain_id
     folder.mkdir(mode=0o700)
@@ -53,7 +53,7 @@ def prepare_test_people(cluster: Cluster) -> None:
     _records_of(cluster).write_text(content, encoding="utf-8")
 
 
-def awaits_test_people(cluster: Cluster) -> bool:
+def are_test_people_unregistered(cluster: Cluster) -> bool:
     """Return whether the people are not registered yet, also after an interruption."""
     return _records_of(cluster).exists()
 
@@ -66,12 +66,12 @@ def register_test_people(cluster: Cluster) -> None:
     """
     home, other = cluster.places[0], cluster.places[1 % len(cluster.places)]
     runner, wallet = DemoRunner(cluster.folder), ("--wallet", str(people_wallet_folder(cluster)))
-    for place in cluster.places:
+    for node in cluster.places:
         about = {
-            "hospital": f"{place.name.title()} Hospital",
-            "contact": f"Privacy office, privacy@{place.name}.example, 020 7946 0000",
+            "hospital": f"{node.name.title()} Hospital",
+            "contact": f"Privacy office, privacy@{node.name}.example, 020 7946 0000",
         }
-        NodeClient(place.name, place.socket, _TIMEOUT_S).post("/v1/staff", about, Json)
+        NodeClient(node.name, node.socket, _TIMEOUT_S).post("/v1/staff", about, Json)
     if not is_registered(cluster, home, "patient"):
         runner.run("patient", "register", "--as", "patient", "--node", home.name, *wallet)
     if not is_registered(cluster, other, "practitioner"):
@@ -91,10 +91,10 @@ def did_of(cluster: Cluster, name: str) -> str:
     return encode_did(load_key_file(people_wallet_folder(cluster) / f"{name}.key").public["signing"])
 
 
-def is_registered(cluster: Cluster, place: ClusterNode, name: str) -> bool:
+def is_registered(cluster: Cluster, node: ClusterNode, name: str) -> bool:
     """Return whether a node knows a test person."""
     try:
-        NodeClient(place.name, place.socket, _TIMEOUT_S).get(f"/v1/people/{quote(did_of(cluster, name))}", Json)
+        NodeClient(node.name, node.socket, _TIMEOUT_S).get(f"/v1/people/{quote(did_of(cluster, name))}", Json)
     except CareTraceError as error:
         if error.exit_code is Exit.NOT_FOUND:
             return False

@@ -42,7 +42,7 @@ class BenchPopulation:
     records: tuple[bytes, ...]
 
 
-def make_person(member: str) -> BenchSigner:
+def make_bench_signer(member: str) -> BenchSigner:
     """Create a key for somebody whom ``member`` registers or enrols."""
     seed = os.urandom(32)
     return BenchSigner(seed, public_key_of(seed), member)
@@ -67,7 +67,7 @@ def make_sponsored_envelope(
     return encode_envelope(body, [mine, bytes.fromhex(theirs)])
 
 
-def grant_to(practitioner: bytes) -> Grant:
+def typical_grant_to(practitioner: bytes) -> Grant:
     """Return a typical consent: one practitioner may read laboratory results for treatment, for thirty days."""
     period = Period(None, int(time.time()) + 30 * 24 * 3600)
     provision = Provision(
@@ -89,12 +89,12 @@ def forged_grant(chain_id: bytes, patient: BenchSigner, forger: BenchSigner) -> 
     )
 
 
-def enrol(
+def register_member_population(
     chain_id: bytes, node: NodeClient, service_key: bytes, member: str, patients: int
 ) -> tuple[list[BenchSigner], list[BenchSigner]]:
     """Register one member's share of the patients, and its practitioners, and wait for the commit."""
-    people = [make_person(member) for _ in range(patients)]
-    staff = [make_person(member) for _ in range(_PRACTITIONERS_PER_NODE)]
+    people = [make_bench_signer(member) for _ in range(patients)]
+    staff = [make_bench_signer(member) for _ in range(_PRACTITIONERS_PER_NODE)]
     sealing_key = public_key("sealing", os.urandom(32))
     now_s = int(time.time())
     enrolment = EnrolPractitioner(sealing_key, "physician", now_s - 60, now_s + _ENROLLED_S)
@@ -115,13 +115,13 @@ def add_records(node: NodeClient, patients: list[BenchSigner]) -> list[bytes]:
     """Add one small laboratory record for each patient; returns the records' ids after the commit."""
     records, last = [], ""
     for patient in patients:
-        answer = node.post(
+        response = node.post(
             f"/v1/records?patient={encode_did(patient.key)}&category=laboratory",
             {"resourceType": "Observation", "status": "final"},
             Json,
         )
-        records.append(IdKind.RECORD.parse(answer["record"]))
-        last = answer["transaction"]
+        records.append(IdKind.RECORD.parse(response["record"]))
+        last = response["transaction"]
     if last:
         node.get_bytes(f"/v1/transactions/{last}/receipt", wait_s=30)
     return records
@@ -134,14 +134,14 @@ def post_and_wait(node: NodeClient, envelopes: list[bytes]) -> None:
         CareTraceError: one of them was refused.
     """
     for start in range(0, len(envelopes), 250):
-        answer = node.post_batch(envelopes[start : start + 250], Json)
-        if answer["refused"]:
-            raise CareTraceError("bench.set_up", f"the network refused a set-up transaction: {answer['refused'][0]}")
-        for tx_id in answer["transactions"][-1:]:
+        response = node.post_batch(envelopes[start : start + 250], Json)
+        if response["refused"]:
+            raise CareTraceError("bench.set_up", f"the network refused a set-up transaction: {response['refused'][0]}")
+        for tx_id in response["transactions"][-1:]:
             node.get_bytes(f"/v1/transactions/{tx_id}/receipt", wait_s=30)
 
 
-def workload(people: BenchPopulation, offset: int, step: int) -> Iterator[bytes]:
+def generate_signed_workload(people: BenchPopulation, offset: int, step: int) -> Iterator[bytes]:
     """Sign transactions without end: alternately a grant, and a request that an earlier grant permits.
 
     Workers with the same ``step`` and different ``offset`` divide the patients between them.
@@ -151,17 +151,19 @@ def workload(people: BenchPopulation, offset: int, step: int) -> Iterator[bytes]
         turn = offset + number * step
         index = turn % len(patients)
         practitioner = staff[(index + turn // len(patients)) % len(staff)]
-        yield make_signed_envelope(people.chain_id, patients[index], "consent.grant", grant_to(practitioner.key))
+        yield make_signed_envelope(
+            people.chain_id, patients[index], "consent.grant", typical_grant_to(practitioner.key)
+        )
         reader = staff[index % len(staff)]
         yield make_signed_envelope(
             people.chain_id, reader, "access.request", RequestAccess(people.records[index], "TREAT")
         )
 
 
-def base_grants(people: BenchPopulation) -> list[bytes]:
+def sign_initial_grants(people: BenchPopulation) -> list[bytes]:
     """Return each patient's grant to the practitioner who will request the record."""
     staff = people.practitioners
     return [
-        make_signed_envelope(people.chain_id, patient, "consent.grant", grant_to(staff[index % len(staff)].key))
+        make_signed_envelope(people.chain_id, patient, "consent.grant", typical_grant_to(staff[index % len(staff)].key))
         for index, patient in enumerate(people.patients)
     ]

@@ -71,7 +71,7 @@ def relay_socket(folder: Path) -> Path:
     return folder / _SOCKET_NAME
 
 
-def send_relay_command(folder: Path, word: RelayCommand) -> RelayReport | None:
+def send_relay_command(folder: Path, command: RelayCommand) -> RelayReport | None:
     """Send a command to the relay, and return its response; None if it does not run.
 
     Raises:
@@ -81,12 +81,12 @@ def send_relay_command(folder: Path, word: RelayCommand) -> RelayReport | None:
         connection.settimeout(_ASK_S)
         try:
             connection.connect(str(relay_socket(folder)))
-            connection.sendall(msgspec.json.encode(word))
+            connection.sendall(msgspec.json.encode(command))
             connection.shutdown(socket.SHUT_WR)
-            answer = b""
+            response = b""
             while piece := connection.recv(_MESSAGE_BYTES_MAX):
-                answer += piece
-            return msgspec.json.decode(answer, type=RelayReport)
+                response += piece
+            return msgspec.json.decode(response, type=RelayReport)
         except (FileNotFoundError, ConnectionRefusedError):
             return None
         except (OSError, msgspec.DecodeError) as error:
@@ -130,14 +130,14 @@ def stop_relay(cluster: Cluster) -> None:
             time.sleep(_LOOK_S)
 
 
-def set_network_faults(cluster: Cluster, weather: NetworkFaults) -> RelayReport:
+def set_network_faults(cluster: Cluster, faults: NetworkFaults) -> RelayReport:
     """Apply new settings, and return those in force.
 
     Raises:
         ClusterError: the network has no relay, or it does not run.
     """
     report = fetch_network_faults(cluster)
-    return _running(send_relay_command(cluster.folder, RelayCommand(weather))) if report.weather != weather else report
+    return _running(send_relay_command(cluster.folder, RelayCommand(faults))) if report.weather != faults else report
 
 
 def fetch_network_faults(cluster: Cluster) -> RelayReport:
@@ -407,9 +407,9 @@ class FaultInjectingRelay:
             try:
                 while (piece := asker.recv(_MESSAGE_BYTES_MAX)) and len(said) <= _MESSAGE_BYTES_MAX:
                     said += piece
-                word = msgspec.json.decode(said, type=RelayCommand)
-                self._weather = self._weather if word.weather is None else word.weather
-                self._stopped = word.stop
+                command = msgspec.json.decode(said, type=RelayCommand)
+                self._weather = self._weather if command.weather is None else command.weather
+                self._stopped = command.stop
                 asker.sendall(msgspec.json.encode(RelayReport(os.getpid(), self._weather)))
             except (OSError, msgspec.DecodeError) as error:
                 print(f"invalid command: {error}", file=sys.stderr, flush=True)

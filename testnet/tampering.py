@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from testnet.byzantine import TamperedTransaction
 
 
-def tamper_with(cluster: Cluster, place: ClusterNode) -> "tuple[TamperedTransaction, LedgerDamage]":
+def tamper_and_verify_ledger(cluster: Cluster, node: ClusterNode) -> "tuple[TamperedTransaction, LedgerDamage]":
     """Stop a node, forge its ledger, and verify it. The forged ledger is removed, so the node fetches the true one.
 
     Raises:
@@ -20,11 +20,11 @@ def tamper_with(cluster: Cluster, place: ClusterNode) -> "tuple[TamperedTransact
     # Imported late: it loads the contracts and LevelDB.
     from testnet.byzantine import forge_newest_outcome
 
-    stop_node(place)
-    data, genesis = place.home / "data", cluster.folder / "genesis.json"
+    stop_node(node)
+    data, genesis = node.home / "data", cluster.folder / "genesis.json"
     tampered = forge_newest_outcome(data, genesis.read_bytes())
     if tampered is None:
-        raise ClusterError(f"the ledger of {place.name} has no transaction to tamper with; register a patient first")
+        raise ClusterError(f"the ledger of {node.name} has no transaction to tamper with; register a patient first")
     try:
         found = verify_ledger_folder(data, genesis).first_bad
     finally:

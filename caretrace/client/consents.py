@@ -4,7 +4,12 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from caretrace.client.errors import usage_error
-from caretrace.client.lookup import call_operation, find_signer, find_signer_and_patient, resolve_id_prefix
+from caretrace.client.lookup import (
+    call_operation,
+    find_signer_and_patient,
+    find_signing_key_for_patient,
+    resolve_id_prefix,
+)
 from caretrace.client.provisions import ConsentOptions, build_provision
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
@@ -54,14 +59,14 @@ def prepare_grant(
     """
     if not options.to or not options.purposes:
         error = usage_error("a grant requires --to and --purpose", "--to WHO --purpose TREAT")
-        raise error.for_programs("a grant requires to= and purposes=", 'to="ben", purposes="TREAT"')
+        raise error.with_library_message("a grant requires to= and purposes=", 'to="ben", purposes="TREAT"')
     key, did, named = find_signer_and_patient(session, patient, signer)
     provision, note = build_provision(session, did, "permit", options, key), ""
     if provision.studies:
         provision, note = _agree_to_names(session, provision, with_names=with_names)
     elif with_names:
         error = usage_error("--with-names is only for studies", "--to s-... --purpose HRESCH")
-        raise error.for_programs("with_names= is only for studies", 'to="s-...", purposes="HRESCH"')
+        raise error.with_library_message("with_names= is only for studies", 'to="s-...", purposes="HRESCH"')
     notes = (note,) if note else ()
 
     def result(receipt: Receipt) -> NewConsent:
@@ -126,17 +131,17 @@ def _end_of(receipt: Receipt) -> datetime | None:
     return None if end_s is None else datetime_from_ms(end_s * 1000)
 
 
-def _resolve(session: Session, thing: IdKind, text: str) -> str:
+def _resolve(session: Session, id_kind: IdKind, text: str) -> str:
     """Return the whole id of a consent or an exclusion, which end by different commands."""
-    if thing is IdKind.CONSENT and text.startswith(IdKind.EXCLUSION.prefix):
+    if id_kind is IdKind.CONSENT and text.startswith(IdKind.EXCLUSION.prefix):
         raise usage_error(
             f"{text} is an exclusion, not a consent", f"caretrace consent end-exclusion {text}"
-        ).for_programs(hint="use consents.end_exclusion")
-    if thing is IdKind.EXCLUSION and text.startswith(IdKind.CONSENT.prefix):
-        raise usage_error(f"{text} is a consent, not an exclusion", f"caretrace consent revoke {text}").for_programs(
-            hint="use consents.revoke"
-        )
-    return resolve_id_prefix(session, thing, text)
+        ).with_library_message(hint="use consents.end_exclusion")
+    if id_kind is IdKind.EXCLUSION and text.startswith(IdKind.CONSENT.prefix):
+        raise usage_error(
+            f"{text} is a consent, not an exclusion", f"caretrace consent revoke {text}"
+        ).with_library_message(hint="use consents.revoke")
+    return resolve_id_prefix(session, id_kind, text)
 
 
 def _owner_key(session: Session, consent_id: str, signer: str | None) -> Key:
@@ -144,7 +149,7 @@ def _owner_key(session: Session, consent_id: str, signer: str | None) -> Key:
         return session.key(signer)
     if len(keys := session.wallet.keys()) == 1:
         return session.key(keys[0].name)  # This needs no node.
-    return find_signer(session, call_operation(session, CONSENT, OneConsent(consent_id))[0].patient)
+    return find_signing_key_for_patient(session, call_operation(session, CONSENT, OneConsent(consent_id))[0].patient)
 
 
 def _agree_to_names(session: Session, provision: Provision, *, with_names: bool) -> tuple[Provision, str]:

@@ -33,7 +33,7 @@ from caretrace.protocol.refusals import REFUSALS
 
 
 def find_open_emergency(
-    session: Session, practitioner: bytes, patient: bytes, named: tuple[str, ...]
+    session: Session, practitioner: bytes, patient: bytes, categories: tuple[str, ...]
 ) -> Emergency | None:
     """Find an open emergency of the signer that covers what they want to read, and whose review is not late.
 
@@ -41,11 +41,11 @@ def find_open_emergency(
     """
     query = {"practitioner": encode_did(practitioner), "open": "true"}
     # The ledger's time does not advance while nobody writes to it.
-    wanted, now = set(named or EMERGENCY_CATEGORIES), rfc3339(int(time.time() * 1000))
-    for case in session.node.get(EMERGENCIES.path(), EmergencyPage, **query).cases:
-        is_live = now < min(case.until, case.review_by)
-        if is_live and case.patient == encode_did(patient) and wanted <= set(case.categories):
-            return case
+    wanted, now = set(categories or EMERGENCY_CATEGORIES), rfc3339(int(time.time() * 1000))
+    for emergency in session.node.get(EMERGENCIES.path(), EmergencyPage, **query).cases:
+        is_live = now < min(emergency.until, emergency.review_by)
+        if is_live and emergency.patient == encode_did(patient) and wanted <= set(emergency.categories):
+            return emergency
     return None
 
 
@@ -70,7 +70,7 @@ def _encrypt_justification(session: Session, practitioner: bytes, patient: bytes
         raw = list(map(from_hex, readers))
         return tuple(SealedWords(reader, seal_words(reader, text, about)) for reader in raw)
     except SealError as error:
-        raise usage_error(f"--words: {error}").for_programs(f"words=: {error}") from None
+        raise usage_error(f"--words: {error}").with_library_message(f"words=: {error}") from None
 
 
 def _add_what_to_do(session: Session, error: CareTraceError, practitioner: bytes) -> None:
@@ -132,21 +132,21 @@ def parse_emergency_categories(codes: Iterable[str]) -> tuple[str, ...]:
 
 
 def prepare_emergency(
-    session: Session, key: Key, patient: bytes, reason: str, categories: tuple[str, ...], words: str
+    session: Session, key: Key, patient: bytes, reason: str, categories: tuple[str, ...], justification: str
 ) -> PreparedTransaction[EmergencyAccess]:
     """Prepare the transaction that opens an emergency.
 
-    The justification (``words``) is encrypted to the patient and the informed members.
+    The justification (``justification``) is encrypted to the patient and the informed members.
 
     Raises:
         CareTraceError: the justification is missing or too long.
     """
-    if not words and session.status.protocol.version >= 1:
+    if not justification and session.status.protocol.version >= 1:
         # The ledger would refuse it too, but some seconds later.
         refusal = REFUSALS["emergency.words_missing"]
         raise CareTraceError("emergency.words_missing", refusal.words, field="words", hint=refusal.hint)
-    sealed = _encrypt_justification(session, key.did, patient, words) if words else ()
-    return PreparedTransaction(key, OpenEmergency(patient, reason, categories, sealed), emergency_from_receipt)
+    encrypted = _encrypt_justification(session, key.did, patient, justification) if justification else ()
+    return PreparedTransaction(key, OpenEmergency(patient, reason, categories, encrypted), emergency_from_receipt)
 
 
 @contextmanager
@@ -160,6 +160,6 @@ def adding_cosigner_hint_to_errors(session: Session, practitioner: bytes) -> Ite
         raise
 
 
-def fetch_linked_charts(session: Session, case: str) -> LinkedFiles:
+def fetch_linked_charts(session: Session, emergency_id: str) -> LinkedFiles:
     """Return the patient's other charts that a hospital knows, because an allergy may be recorded there."""
-    return session.node.get(LINKED_FILES.path(case=case), LinkedFiles)
+    return session.node.get(LINKED_FILES.path(case=emergency_id), LinkedFiles)

@@ -116,13 +116,13 @@ class CareTraceError(Exception):
         self.transaction = transaction
         self.facts = facts or {}
 
-    def for_programs(self, message: str | None = None, hint: str | None = None) -> Self:
+    def with_library_message(self, message: str | None = None, hint: str | None = None) -> Self:
         """Set the message and hint for library users, which name its arguments instead of a command's options."""
         self._in_library = (message, hint)
         return self
 
-    def use_words_for_programs(self) -> None:
-        """Replace the message and the hint by those of ``for_programs``."""
+    def use_library_message(self) -> None:
+        """Replace the message and the hint by those of ``with_library_message``."""
         message, hint = self._in_library
         self.message, self.hint = message or self.message, hint or self.hint
         self.args = (self.message,)

@@ -20,25 +20,25 @@ class _Block(Protocol):
 B = TypeVar("B", bound=_Block)
 
 
-def stream_blocks_until_node_stops(node: NodeClient, after: int | None, form: type[B]) -> Iterator[B]:
+def stream_blocks_until_node_stops(node: NodeClient, after: int | None, block_type: type[B]) -> Iterator[B]:
     """Yield the blocks above a height, or else the new ones, until the node stops.
 
     Raises:
         CareTraceError: the node is not reachable, or does not have these blocks.
     """
-    return filter(None, _messages(node, after, form))
+    return filter(None, _messages(node, after, block_type))
 
 
-def follow_blocks(node: NodeClient, after: int, form: type[B], patience_s: float) -> Iterator[B]:
+def follow_blocks(node: NodeClient, after: int, block_type: type[B], retry_for_s: float) -> Iterator[B]:
     """Yield each block above a height once, in order. If the connection ends, connect again and continue.
 
     Raises:
-        CareTraceError: the node was away for ``patience_s``, does not have these blocks, or has skipped one.
+        CareTraceError: the node was away for ``retry_for_s``, does not have these blocks, or has skipped one.
     """
     away_since: float | None = None
     while True:
         try:
-            for block in _messages(node, after, form):
+            for block in _messages(node, after, block_type):
                 if block is not None:
                     if block.height != after + 1:
                         detail = f"{node.name} sent block {block.height} after block {after}"
@@ -49,12 +49,12 @@ def follow_blocks(node: NodeClient, after: int, form: type[B], patience_s: float
             raise CareTraceError("node.not_reachable", "the node is stopping", exit_code=Exit.UNREACHABLE)
         except CareTraceError as error:
             away_since = time.monotonic() if away_since is None else away_since
-            if error.code not in TRANSIENT_ERRORS or time.monotonic() - away_since >= patience_s:
+            if error.code not in TRANSIENT_ERRORS or time.monotonic() - away_since >= retry_for_s:
                 raise
         time.sleep(_PAUSE_S)
 
 
-def _messages(node: NodeClient, after: int | None, form: type[B]) -> Iterator[B | None]:
+def _messages(node: NodeClient, after: int | None, block_type: type[B]) -> Iterator[B | None]:
     """Yield the block of each server-sent event that has one, and None for other events, such as keep-alives."""
     headers = {} if after is None else {"Last-Event-ID": str(after)}
     fields: dict[bytes, bytes] = {}
@@ -63,5 +63,5 @@ def _messages(node: NodeClient, after: int | None, form: type[B]) -> Iterator[B 
         if name in (b"event", b"data"):
             fields[name] = value
         elif not line:  # Only an empty line shows that a message is whole.
-            yield decode_response(fields.get(b"data", b""), form) if fields.get(b"event") == b"block" else None
+            yield decode_response(fields.get(b"data", b""), block_type) if fields.get(b"event") == b"block" else None
             fields = {}

@@ -6,7 +6,7 @@ from typing import Protocol
 MIB = 1 << 20
 
 
-class Meter(Protocol):
+class ProgressMeter(Protocol):
     """Shows the progress of one piece of work."""
 
     def tell(self, count: int, of: int | None = None) -> None:
@@ -23,7 +23,7 @@ class Feedback:
 
         logging.getLogger("caretrace.client").warning("%s", text)
 
-    def progress(self, done: str, unit: str) -> AbstractContextManager[Meter]:  # noqa: ARG002
+    def progress(self, done: str, unit: str) -> AbstractContextManager[ProgressMeter]:  # noqa: ARG002
         """Begin long work. For "fetched 3 of 9 MiB", ``done`` is "fetched", and ``unit`` is "MiB"."""
         return nullcontext(_NoMeter())
 

@@ -16,7 +16,7 @@ from typing import IO, TypeVar
 
 from caretrace.answers.record import CopyProgress
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.feedback import MIB, Meter
+from caretrace.client.feedback import MIB, ProgressMeter
 from caretrace.client.http import Json, NodeClient, convert_response
 from caretrace.operations.access import CIPHERTEXT
 from caretrace.operations.record import COPY_RECORD
@@ -37,7 +37,7 @@ _ENDS_THAT_KEEP = {Exit.INTERRUPTED, Exit.NOT_COMMITTED, Exit.UNREACHABLE}
 
 
 @contextmanager
-def ciphertext_file(record: str, out: Path | None) -> Iterator[IO[bytes]]:
+def open_resumable_download(record: str, out: Path | None) -> Iterator[IO[bytes]]:
     """Open the file for a record's ciphertext, with what was fetched before. Without ``out``, the file is temporary.
 
     Raises:
@@ -68,47 +68,51 @@ def ciphertext_file(record: str, out: Path | None) -> Iterator[IO[bytes]]:
                 path.unlink(missing_ok=True)
 
 
-def fetch_ciphertext(node: NodeClient, access: str, file: IO[bytes], patience_s: float) -> None:
+def fetch_ciphertext(node: NodeClient, access: str, file: IO[bytes], retry_for_s: float) -> None:
     """Fetch the missing part of the ciphertext that an access permits, and append it to a file.
 
-    After a temporary error, the client retries as long as new data arrives at least every ``patience_s``.
+    After a temporary error, the client retries as long as new data arrives at least every ``retry_for_s``.
 
     Raises:
-        CareTraceError: the node refused, or no data arrived for ``patience_s``. The message says how much is here.
+        CareTraceError: the node refused, or no data arrived for ``retry_for_s``. The message says how much is here.
     """
     path = CIPHERTEXT.path(access=access)
     _until_whole(
-        node, lambda progress: _append(node, path, file, progress), lambda: file.seek(0, os.SEEK_END), patience_s
+        node, lambda progress: _append(node, path, file, progress), lambda: file.seek(0, os.SEEK_END), retry_for_s
     )
 
 
 def ask_node_to_copy_record(
-    node: NodeClient, record: str, patience_s: float, *, anew: bool = False, unit: str = "MiB"
+    node: NodeClient, record: str, retry_for_s: float, *, replace_existing: bool = False, unit: str = "MiB"
 ) -> Json:
     """Have a node fetch a copy of a record for its member, with the same retries. Return the node's response.
 
-    ``anew`` fetches the copy again, to replace a damaged one. The progress line counts in ``unit``.
+    ``replace_existing`` fetches the copy again, to replace a damaged one. The progress line counts in ``unit``.
 
     Raises:
         CareTraceError: as for ``fetch_ciphertext``.
     """
-    path, said = COPY_RECORD.path(record=record), Json()
+    path, response = COPY_RECORD.path(record=record), Json()
     fetched = 0
 
-    def go_on(progress: Meter) -> bool:
+    def go_on(progress: ProgressMeter) -> bool:
         nonlocal fetched
-        said.update(node.post(path, {}, Json, anew="true" if anew else None))
-        copy = convert_response(said, CopyProgress)
+        response.update(node.post(path, {}, Json, anew="true" if replace_existing else None))
+        copy = convert_response(response, CopyProgress)
         fetched = copy.fetched
         progress.tell(fetched // MIB, copy.bytes // MIB)
         return fetched == copy.bytes
 
-    _until_whole(node, go_on, lambda: fetched, patience_s, unit)
-    return said
+    _until_whole(node, go_on, lambda: fetched, retry_for_s, unit)
+    return response
 
 
 def _until_whole(
-    node: NodeClient, go_on: Callable[[Meter], bool], count: Callable[[], int], patience_s: float, unit: str = "MiB"
+    node: NodeClient,
+    go_on: Callable[[ProgressMeter], bool],
+    count: Callable[[], int],
+    retry_for_s: float,
+    unit: str = "MiB",
 ) -> None:
     """Call ``go_on`` until it returns that everything was fetched. ``count`` returns the number of fetched bytes."""
     came_at = -inf
@@ -125,30 +129,30 @@ def _until_whole(
                 came_at = time.monotonic()
             if broken is None:
                 continue
-            if broken.code not in TRANSIENT_ERRORS or time.monotonic() - came_at > patience_s:
+            if broken.code not in TRANSIENT_ERRORS or time.monotonic() - came_at > retry_for_s:
                 if have:
                     broken.message += f"; {have} bytes of the ciphertext are here, and are not fetched again"
                 raise broken
             time.sleep(_PAUSE_S)
 
 
-def retry_on_transient_errors(ask: Callable[[], T], patience_s: float) -> T:
+def retry_on_transient_errors(send_request: Callable[[], T], retry_for_s: float) -> T:
     """Repeat a request after temporary errors, until it is answered. Repeating it must be harmless.
 
     Raises:
-        CareTraceError: refused, or it still failed after ``patience_s``.
+        CareTraceError: refused, or it still failed after ``retry_for_s``.
     """
-    until_s = time.monotonic() + patience_s
+    until_s = time.monotonic() + retry_for_s
     while True:
         try:
-            return ask()
+            return send_request()
         except CareTraceError as error:
             if error.code not in TRANSIENT_ERRORS or time.monotonic() > until_s:
                 raise
         time.sleep(_PAUSE_S)
 
 
-def _append(node: NodeClient, path: str, file: IO[bytes], progress: Meter) -> bool:
+def _append(node: NodeClient, path: str, file: IO[bytes], progress: ProgressMeter) -> bool:
     """Append the data of one response to the file; return whether the file is complete."""
     have = file.seek(0, os.SEEK_END)
     with node.get_range(path, have) as rest:
@@ -158,7 +162,7 @@ def _append(node: NodeClient, path: str, file: IO[bytes], progress: Meter) -> bo
             file.truncate()
             if rest.start:
                 return False
-        for piece in rest.pieces:
+        for piece in rest.chunks:
             file.write(piece)
             have += len(piece)
             progress.tell(have // MIB, rest.size_bytes // MIB)

@@ -24,19 +24,19 @@ class GoodsAct:
     quarantine: str | None = None
 
 
-def submit_goods_operation(session: Session, name: str, wish: Form | Json) -> list[SubmittedAct]:
+def submit_goods_operation(session: Session, name: str, request: Form | Json) -> list[SubmittedAct]:
     """Have the node sign and submit the transactions of an operation. The ledger may still refuse them."""
     session.require_same_network()
-    return session.node.post(ACT.path(act=name), wish, SubmittedActs).calls
+    return session.node.post(ACT.path(act=name), request, SubmittedActs).calls
 
 
-def commit_goods_operation(session: Session, act: Form) -> GoodsAct:
+def commit_goods_operation(session: Session, operation: Form) -> GoodsAct:
     """Submit an operation, and verify the receipt of each of its transactions."""
-    name = next((name for name, form in FORMS.items() if type(act) is form), None)
+    name = next((name for name, form in FORMS.items() if type(operation) is form), None)
     if name is None:
         forms = ", ".join(each.__name__ for each in FORMS.values())
-        raise usage_error(f"act is a {type(act).__name__}", f"use one of caretrace.operations.goods: {forms}")
+        raise usage_error(f"act is a {type(operation).__name__}", f"use one of caretrace.operations.goods: {forms}")
     started = time.monotonic()
-    calls = submit_goods_operation(session, name, act)
-    receipts = tuple(await_commit(session, each.transaction, started) for each in calls)
-    return GoodsAct(receipts, calls[-1].holding, calls[-1].quarantine) if calls else GoodsAct()
+    transactions = submit_goods_operation(session, name, operation)
+    receipts = tuple(await_commit(session, each.transaction, started) for each in transactions)
+    return GoodsAct(receipts, transactions[-1].holding, transactions[-1].quarantine) if transactions else GoodsAct()

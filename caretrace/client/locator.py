@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import NodeClient, NodeUrl, parse_address
+from caretrace.client.http import NodeClient, NodeUrl, parse_node_url
 
 TESTNET_FILE = "testnet.json"
 _TESTNET_BYTES_MAX = 1 << 20
@@ -42,7 +42,7 @@ class Testnet:
 
 
 @dataclass(frozen=True)
-class Locator:
+class NodeAndWalletLocator:
     """Finds the node and the wallet, when they are needed, from what the user gave.
 
     The node: ``--home`` or ``--node``, ``$CARETRACE_NODE``, ``$CARETRACE_HOME``, the wallet's home node, the first node
@@ -95,7 +95,7 @@ class Locator:
         named = self._node_named
         if named is None and not self._home_named:
             named = wallet_home
-        return parse_address(named) if named else None
+        return parse_node_url(named) if named else None
 
     @cached_property
     def wallet(self) -> Path:

@@ -40,7 +40,7 @@ _HEX = re.compile(r"\A[0-9a-f]{1,64}\Z")
 _PARAMETER = re.compile(r"\{(\w+)(?::path)?\}")
 
 
-def find_did(session: Session, who: str) -> str:
+def find_did(session: Session, name_or_did: str) -> str:
     """Return the DID, as text, of a name or a DID.
 
     Raises:
@@ -48,23 +48,25 @@ def find_did(session: Session, who: str) -> str:
         DidError: a malformed DID.
     """
     session.refuse_other_network()
-    member = None if is_did(who) else session.status.member
-    return encode_did(session.wallet.did(who, member))
+    member = None if is_did(name_or_did) else session.status.member
+    return encode_did(session.wallet.did(name_or_did, member))
 
 
-def find_dids(session: Session, who: str) -> list[str]:
+def find_dids(session: Session, name_or_did: str) -> list[str]:
     """Return all DIDs, as text, that somebody uses under one name at different hospitals.
 
     Raises:
         CareTraceError: as for ``find_did``.
     """
     # Some keyboards write an accent as a character of its own.
-    typed = normalize("NFC", who)
+    typed = normalize("NFC", name_or_did)
     names = [name for name in session.wallet.entries() if name == typed or name.startswith(f"{typed}@")]
-    return list(dict.fromkeys([find_did(session, who), *(encode_did(session.wallet.did(name)) for name in names)]))
+    return list(
+        dict.fromkeys([find_did(session, name_or_did), *(encode_did(session.wallet.did(name)) for name in names)])
+    )
 
 
-def find_signer(session: Session, patient: str) -> Key:
+def find_signing_key_for_patient(session: Session, patient: str) -> Key:
     """Return a patient's key, or the wallet's only key if it belongs to somebody who acts for the patient.
 
     Raises:
@@ -76,7 +78,7 @@ def find_signer(session: Session, patient: str) -> Key:
         return session.only_key(None)
 
 
-def resolve_id_prefix(session: Session, thing: IdKind, text: str) -> str:
+def resolve_id_prefix(session: Session, kind: IdKind, text: str) -> str:
     """Return the whole typed id of a thing for a unique prefix.
 
     Raises:
@@ -84,14 +86,14 @@ def resolve_id_prefix(session: Session, thing: IdKind, text: str) -> str:
     """
     session.refuse_other_network()
     text = text.strip().lower()
-    if thing.is_id(text):
+    if kind.is_id(text):
         return text
-    if kind_of_id(text) is not thing:
-        raise _not_an_id(text, thing.noun, thing.listed_by)
-    return _search(session, text, thing.noun, f"{thing.field}.not_found")
+    if kind_of_id(text) is not kind:
+        raise _not_an_id(text, kind.noun, kind.listed_by)
+    return _search(session, text, kind.noun, f"{kind.field}.not_found")
 
 
-def find_transaction(session: Session, text: str) -> str:
+def resolve_transaction_prefix(session: Session, text: str) -> str:
     """Return the whole hexadecimal id of a transaction for a unique prefix.
 
     Raises:
@@ -121,15 +123,17 @@ def _search(session: Session, text: str, noun: str, code: str, hint: str | None 
     return found[0]
 
 
-def find_signer_and_patient(session: Session, who: str | None, signer: str | None) -> tuple[Key, str, bytes | None]:
+def find_signer_and_patient(
+    session: Session, name_or_did: str | None, signer: str | None
+) -> tuple[Key, str, bytes | None]:
     """Return the signing key, the patient's DID, and for a delegate the patient as the transaction must name them."""
-    key = session.only_key(signer or who)
+    key = session.only_key(signer or name_or_did)
     # An empty name, as from an unset variable, must not turn a delegate's transaction into one about themselves.
-    patient = encode_did(key.did) if who is None else find_did(session, who)
+    patient = encode_did(key.did) if name_or_did is None else find_did(session, name_or_did)
     return key, patient, None if patient == encode_did(key.did) else parse_did(patient)
 
 
-def call_operation(session: Session, operation: Operation[Q, A], question: Q) -> tuple[A, Json]:
+def call_operation(session: Session, operation: Operation[Q, A], request: Q) -> tuple[A, Json]:
     """Return the response to an operation, with all pages of a list. The raw JSON also has newer nodes' fields.
 
     Raises:
@@ -138,10 +142,10 @@ def call_operation(session: Session, operation: Operation[Q, A], question: Q) ->
     method, _, template = operation.name.partition(" ")
     if method == "POST" and not operation.in_url:
         if unfilled := _PARAMETER.search(template):
-            raise usage_error(f"{operation.name} needs its {unfilled[1]}", f"add .at({unfilled[1]}=…) to the operation")
-        fields = session.node.post(template, question, Json)
+            raise usage_error(f"{operation.name} requires {unfilled[1]}", f"add .at({unfilled[1]}=…) to the operation")
+        fields = session.node.post(template, request, Json)
     else:
-        path, query = _path_and_query(template, question)
+        path, query = _path_and_query(template, request)
         if operation.pages:
             fields = fetch_all_pages(session, path, *operation.pages, **query)
         elif method == "POST":
@@ -152,17 +156,17 @@ def call_operation(session: Session, operation: Operation[Q, A], question: Q) ->
 
 
 def iter_list_entries(
-    session: Session, operation: Operation[Q, Any], question: Q, entry: type[A]
+    session: Session, operation: Operation[Q, Any], request: Q, entry_type: type[A]
 ) -> Iterator[tuple[A, Json]]:
     """Yield each entry of a list with its fields. Unlike ``call_operation``, it fetches pages lazily."""
     assert operation.pages, "the operation answers with a list"
-    path, query = _path_and_query(operation.name.removeprefix("GET "), question)
+    path, query = _path_and_query(operation.name.removeprefix("GET "), request)
     for fields in session.node.entries(path, *operation.pages, **query):
-        yield convert_response(fields, entry), fields
+        yield convert_response(fields, entry_type), fields
 
 
-def _path_and_query(template: str, question: msgspec.Struct) -> tuple[str, Json]:
-    given = msgspec.to_builtins(question)
+def _path_and_query(template: str, request: msgspec.Struct) -> tuple[str, Json]:
+    given = msgspec.to_builtins(request)
     path = _PARAMETER.sub(lambda name: quote(str(given.pop(name[1])), safe=""), template)
     return path, {name: str(value).lower() if isinstance(value, bool) else value for name, value in given.items()}
 

@@ -19,7 +19,7 @@ from caretrace.answers.access import ServedRead, ServedReads
 from caretrace.answers.consent import ReadsCheck
 from caretrace.answers.record import Record
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.fetching import ciphertext_file, fetch_ciphertext, retry_on_transient_errors
+from caretrace.client.fetching import fetch_ciphertext, open_resumable_download, retry_on_transient_errors
 from caretrace.client.http import from_hex
 from caretrace.client.lookup import call_operation, resolve_id_prefix
 from caretrace.client.provisions import parse_purpose
@@ -28,16 +28,16 @@ from caretrace.client.reading import (
     Reading,
     ReadRequest,
     Writable,
-    build_reading,
+    build_unconfirmed_reading,
     decrypt_to,
     fetch_record_commitment,
     read_record,
-    require_creating_transaction,
+    require_creating_transaction_id,
     require_own_hospital_node,
     unwrap_record_key,
 )
 from caretrace.client.receipts import Receipt
-from caretrace.client.sending import make_body
+from caretrace.client.sending import encode_transaction_body
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.client.writing import await_commit, commit
@@ -89,14 +89,19 @@ class BatchRecordReader:
     """Reads records of one patient, for one purpose."""
 
     def __init__(
-        self, session: Session, key: Key, place: Callable[[str], Path | Writable], purpose: str, case: str | None = None
+        self,
+        session: Session,
+        key: Key,
+        output_for: Callable[[str], Path | Writable],
+        purpose: str,
+        emergency_id: str | None = None,
     ) -> None:
-        """Read as the owner of ``key``, who has opened the emergency ``case``. ``place`` says where a record goes."""
+        """Read as the owner of ``key``, who has opened the emergency. ``output_for`` says where a record goes."""
         self._session = session
         self._key = key
-        self._place = place
-        self._purpose = EMERGENCY_PURPOSE if case else purpose
-        self._case = case
+        self._place = output_for
+        self._purpose = EMERGENCY_PURPOSE if emergency_id else purpose
+        self._emergency_id = emergency_id
 
     def read(self, wanted: Sequence[RecordToRead]) -> Iterator[tuple[str, Result]]:
         """Read records, and yield the id of each with its reading or its error."""
@@ -116,17 +121,17 @@ class BatchRecordReader:
     def _refused(self, batch: Sequence[RecordToRead]) -> dict[str, Result]:
         """Return the results of the records that the ledger would refuse. Many refusals would block permitted reads."""
         records, reader = [each.record for each in batch], encode_did(self._key.did)
-        question = {"requester": reader, "records": records, "purpose": self._purpose, "case": self._case or ""}
+        request = {"requester": reader, "records": records, "purpose": self._purpose, "case": self._emergency_id or ""}
         try:
-            checked = self._session.node.post(CHECK_READ.path(), question, ReadsCheck)
+            checked = self._session.node.post(CHECK_READ.path(), request, ReadsCheck)
         except CareTraceError as error:
             # A node of an older release does not know this request. The ledger then decides about all records.
             return {} if error.code == "request.invalid" else dict.fromkeys(records, _failed(error))
         return {each.record: CareTraceError(each.code, each.message, hint=each.hint) for each in checked.refused}
 
     def _read_one(self, record: str) -> Result:
-        purpose = None if self._case else self._purpose
-        request = ReadRequest(record=record, purpose=purpose, case=self._case, out=self._place(record))
+        purpose = None if self._emergency_id else self._purpose
+        request = ReadRequest(record=record, purpose=purpose, case=self._emergency_id, out=self._place(record))
         try:
             return read_record(self._session, self._key, request)
         except CareTraceError as error:
@@ -138,10 +143,10 @@ class BatchRecordReader:
         require_own_hospital_node(session, self._key)
         started, newest = time.monotonic(), {each.record: each.newest for each in batch}
         try:
-            asked, answer = self._ask(batch, secrets["signing"])
+            asked, response = self._ask(batch, secrets["signing"])
             permits = {IdKind.ACCESS.id(event.access): event for event in asked.events_of(AccessPermitted)}
             answered, served = time.monotonic(), dict[bytes, Receipt]()
-            for transaction in {read.served for read in answer.reads}:
+            for transaction in {read.served for read in response.reads}:
                 committed = await_commit(session, transaction, answered)
                 served |= {event.access: committed for event in committed.events_of(AccessServed)}
         except CareTraceError as error:
@@ -150,22 +155,20 @@ class BatchRecordReader:
         def open_one(read: ServedRead) -> Result:
             permit = permits.get(read.access)
             if permit is None or permit.access not in served or IdKind.RECORD.id(permit.record) != read.record:
-                raise CareTraceError(
-                    "node.bad_answer", "the custodian served another access", exit_code=Exit.UNVERIFIED
-                )
+                raise CareTraceError("node.bad_answer", "the response is for another permit", exit_code=Exit.UNVERIFIED)
             try:
                 written, check_key = self._open(read, permit, secrets["sealing"])
             except CareTraceError as error:
                 error.facts |= {"access": read.access}
                 return _failed(error)
-            reading = build_reading(permit, asked, served[permit.access], written, started)
+            reading = build_unconfirmed_reading(permit, asked, served[permit.access], written, started)
             return replace(reading, newest=newest.get(read.record) or read.record, commitment_key=check_key)
 
         # Attack: a node lists a record twice, so that its content is written twice.
-        reads = {read.record: read for read in answer.reads}
+        reads = {read.record: read for read in response.reads}
         came = dict(zip(reads, threads.map(open_one, reads.values()), strict=True))
         came |= self._confirmed([each for each in came.values() if isinstance(each, Reading)], secrets)
-        refused = [each for each in answer.refused if each.code not in _BY_ITSELF]
+        refused = [each for each in response.refused if each.code not in _BY_ITSELF]
         return came | {each.record: CareTraceError(each.code, each.message, hint=each.hint) for each in refused}
 
     def _confirmed(self, readings: Sequence[Reading], secrets: Mapping[str, bytes]) -> dict[str, Reading]:
@@ -183,15 +186,15 @@ class BatchRecordReader:
         """Request one permit, and have the custodian release the keys of the records that it covers."""
         session = self._session
         records = tuple(IdKind.RECORD.parse(each.record) for each in batch)
-        case = IdKind.CASE.parse(self._case) if self._case else None
+        emergency_id = IdKind.CASE.parse(self._emergency_id) if self._emergency_id else None
         payer = session.member_of(encode_did(self._key.did))
-        arguments = RequestReads(records, self._purpose, case)
-        body = make_body(session, payer, [self._key.signing_key], "access.request/2", arguments)
+        arguments = RequestReads(records, self._purpose, emergency_id)
+        body = encode_transaction_body(session, payer, [self._key.signing_key], "access.request/2", arguments)
         envelope, transaction = [body, [sign_body(body, seed)]], transaction_id(body).hex()
         started = time.monotonic()
         try:
             # Sending the same envelope again returns the same permit.
-            answer = retry_on_transient_errors(
+            response = retry_on_transient_errors(
                 lambda: session.node.post_msgpack(READ_MANY.path(), envelope, ServedReads, contents="true"),
                 session.timeout_s,
             )
@@ -201,7 +204,7 @@ class BatchRecordReader:
             # Check the node's response against the receipt.
             await_commit(session, transaction, started)
             raise
-        return await_commit(session, transaction, started), answer
+        return await_commit(session, transaction, started), response
 
     def _open(self, read: ServedRead, permit: AccessPermitted, sealing_secret: bytes) -> tuple[ContentDigest, bytes]:
         """Check and write a record. Return what was written, and the key of its commitment."""
@@ -209,21 +212,21 @@ class BatchRecordReader:
 
         session, out = self._session, self._place(read.record)
         commitment = fetch_record_commitment(
-            session, require_creating_transaction(read.registered, read.record), read.record
+            session, require_creating_transaction_id(read.registered, read.record), read.record
         )
-        sealed = from_hex(read.sealed_key)
-        data_key = unwrap_record_key(session, sealing_secret, sealed, permit, commitment, self._key)
+        wrapped_key = from_hex(read.sealed_key)
+        data_key = unwrap_record_key(session, sealing_secret, wrapped_key, permit, commitment, self._key)
         if read.content is not None:
             done = decrypt_to(session.feedback, BytesIO(read.content), data_key, commitment, out)
         else:
-            with ciphertext_file(read.record, out if isinstance(out, Path) else None) as ciphertext:
+            with open_resumable_download(read.record, out if isinstance(out, Path) else None) as ciphertext:
                 fetch_ciphertext(session.node, read.access, ciphertext, session.timeout_s)
                 done = decrypt_to(session.feedback, ciphertext, data_key, commitment, out)
         return done, commitment_key(data_key)
 
 
 def read_into_memory(
-    session: Session, key: Key, records: Sequence[Record | str], code: str | None, case: str | None
+    session: Session, key: Key, records: Sequence[Record | str], purpose_code: str | None, emergency_id: str | None
 ) -> Readings:
     """Read records of any patients, each once. Patients need no purpose for their own.
 
@@ -240,13 +243,19 @@ def read_into_memory(
             known[record] = call_operation(session, RECORD, OneRecord(record))[0]
         except CareTraceError as error:
             results[record] = _failed(error)
-    if code is None and case is None and all(each.patient == encode_did(key.did) for each in known.values()):
-        code = "PATRQT"
-    if (code is None) is (case is None):
+    if (
+        purpose_code is None
+        and emergency_id is None
+        and all(each.patient == encode_did(key.did) for each in known.values())
+    ):
+        purpose_code = "PATRQT"
+    if (purpose_code is None) is (emergency_id is None):
         raise usage_error("give one of purpose= and case=", 'for example purpose="TREAT"')
     contents = {record: BytesIO() for record in known}
     reason = (
-        (parse_purpose(code), None) if code is not None else ("", resolve_id_prefix(session, IdKind.CASE, case or ""))
+        (parse_purpose(purpose_code), None)
+        if purpose_code is not None
+        else ("", resolve_id_prefix(session, IdKind.CASE, emergency_id or ""))
     )
     reads = BatchRecordReader(session, key, contents.__getitem__, *reason)
     for patient in dict.fromkeys(each.patient for each in known.values()):

@@ -22,24 +22,24 @@ def linked_dids(session: Session, did: str) -> dict[str, str | None]:
 
     If the wallet has the key that asks, or else the patient's, that key must find the same DID in the link.
     """
-    who, keys = session.caller or did, session.wallet.keys()
-    if any(encode_did(key.did) == who for key in keys):
+    name_or_did, keys = session.caller or did, session.wallet.keys()
+    if any(encode_did(key.did) == name_or_did for key in keys):
         return {
             each.link: other if other == each.other else None
-            for each, other in decrypt_patient_links(session, did, who)
+            for each, other in decrypt_patient_links(session, did, name_or_did)
         }
     return {each.link: each.other for each in call_operation(session, LINKS, OfPatient(did))[0].links}
 
 
-def decrypt_patient_links(session: Session, did: str, who: str) -> list[tuple[PatientLink, str | None]]:
-    """Return a patient's links, each with the other DID if the key of ``who`` decrypts it."""
+def decrypt_patient_links(session: Session, did: str, name_or_did: str) -> list[tuple[PatientLink, str | None]]:
+    """Return a patient's links, each with the other DID if the key of ``name_or_did`` decrypts it."""
     from caretrace.keys.encryption import read_link
 
     standing = call_operation(session, LINKS, OfPatient(did))[0].links
-    secrets = [session.open(session.key(who))["sealing"]] if standing else []
+    secrets = [session.open(session.key(name_or_did))["sealing"]] if standing else []
     chain_id, opened = session.genesis.chain_id, []
     for each in standing:
-        found = read_link(secrets, [from_hex(sealed) for sealed in each.sealed], chain_id, parse_did(did))
+        found = read_link(secrets, [from_hex(encrypted) for encrypted in each.sealed], chain_id, parse_did(did))
         opened.append((each, encode_did(found[0]) if found else None))
     return opened
 
@@ -66,7 +66,7 @@ def prepare_registration(key: Key) -> PreparedTransaction[Registration]:
 
 
 def prepare_enrolment(
-    session: Session, who: str, role: str, from_s: int | None, until_s: int
+    session: Session, name_or_did: str, role: str, from_s: int | None, until_s: int
 ) -> PreparedTransaction[Registration]:
     """Return the transaction that enrols a practitioner at the node's member; without ``from_s``, from now on.
 
@@ -79,8 +79,8 @@ def prepare_enrolment(
 
     starts_s = int(time.time()) - _CLOCK_S if from_s is None else from_s
     if until_s < starts_s:
-        raise usage_error("--until is before --from").for_programs("until= is before start=")
-    key = session.key(who)
+        raise usage_error("--until is before --from").with_library_message("until= is before start=")
+    key = session.key(name_or_did)
     return PreparedTransaction(
         key, EnrolPractitioner(key.file.public["sealing"], role, starts_s, until_s), result, is_sponsored=True
     )

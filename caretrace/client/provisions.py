@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from caretrace.answers.consent import LabelKeeper, LabelTag, SealedLabelRule
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import from_hex
-from caretrace.client.lookup import current_members, find_signer, resolve_id_prefix
+from caretrace.client.lookup import current_members, find_signing_key_for_patient, resolve_id_prefix
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, is_did, parse_did
@@ -65,7 +65,7 @@ def build_provision(
         CareTraceError: a code, name or record is unknown, or the end is before the start.
     """
     if options.from_s is not None and options.until_s is not None and options.until_s < options.from_s:
-        raise usage_error("--until is before --from").for_programs("until= is before start=")
+        raise usage_error("--until is before --from").with_library_message("until= is before start=")
     version = session.status.protocol.version
     categories = tuple(parse_category(code, version) for code in options.categories)
     draft = Provision(
@@ -83,7 +83,11 @@ def build_provision(
         provisions=_exceptions(session, options.excepted, "deny" if effect == "permit" else "permit"),
     )
     return resolve_label_tags(
-        session, patient, draft, lambda: signer or find_signer(session, patient), is_exclusion=effect == "deny"
+        session,
+        patient,
+        draft,
+        lambda: signer or find_signing_key_for_patient(session, patient),
+        is_exclusion=effect == "deny",
     )
 
 
@@ -274,23 +278,23 @@ def _ask_keeper(
     from caretrace.keys import encryption
 
     keeper, chain_id = session.node.get(LABEL_KEEPER.path(), LabelKeeper, patient=patient), session.genesis.chain_id
-    question = encryption.RuleQuestion(parse_did(patient), draft, is_exclusion, token_bytes(32))
+    request = encryption.RuleQuestion(parse_did(patient), draft, is_exclusion, token_bytes(32))
     if keeper.member != session.status.member:
         key = signer()
-        signature = sign(session.open(key)["signing"], question.preimage(chain_id))
-        question = replace(question, signed=(key.signing_key, signature))
+        signature = sign(session.open(key)["signing"], request.preimage(chain_id))
+        request = replace(request, signed=(key.signing_key, signature))
     try:
-        sealed = encryption.seal_question(from_hex(keeper.encryption_key), question, chain_id)
-        said = session.node.post_msgpack(SEAL_LABEL_RULE.path(), sealed, SealedLabelRule, patient=patient)
-        answer = encryption.open_answer(question, from_hex(said.answer))
+        encrypted = encryption.seal_question(from_hex(keeper.encryption_key), request, chain_id)
+        said = session.node.post_msgpack(SEAL_LABEL_RULE.path(), encrypted, SealedLabelRule, patient=patient)
+        response = encryption.open_answer(request, from_hex(said.answer))
     except encryption.SealError:
         detail = f"the node's response about the labels is not from {keeper.member}; nothing was signed"
         hint = f"use the node of {keeper.member}"
         raise CareTraceError("node.bad_answer", detail, exit_code=Exit.UNVERIFIED, hint=hint) from None
-    if answer.all_shut:
-        shut = f"this also shuts these people out of records with other labels from {' and '.join(answer.all_shut)}"
+    if response.all_shut:
+        shut = f"this also shuts these people out of records with other labels from {' and '.join(response.all_shut)}"
         session.feedback.note(f"{shut}. Otherwise that hospital could tell which topic you hide")
-    return answer.provision, answer.not_covered
+    return response.provision, response.not_covered
 
 
 def _ask_others(

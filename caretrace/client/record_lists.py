@@ -8,7 +8,7 @@ import msgspec
 
 from caretrace.answers.gaps import EhrCopy, RecordGap
 from caretrace.answers.record import Record, RecordPage
-from caretrace.client.http import Json, split_page
+from caretrace.client.http import Json, split_off_raw_list
 from caretrace.client.lookup import fetch_all_pages
 from caretrace.client.session import Session
 from caretrace.operations.record import LIST_RECORDS
@@ -67,11 +67,11 @@ def has_transient_gap(gaps: Iterable[RecordGap]) -> bool:
 def list_records(session: Session, patient: str, **query: object) -> RecordListing:
     """Return all records of a DID. ``query`` has more arguments of the route."""
     fields = fetch_all_pages(session, LIST_RECORDS.path(), "records", "before", patient=patient, **query)
-    page, records = split_page(fields, RecordPage, "records")
+    page, records = split_off_raw_list(fields, RecordPage, "records")
     return RecordListing(records, page.incomplete or [], page.ehr_copies or [], bool(page.withheld))
 
 
-def wait_for_ehrs(session: Session, patient: str, **query: object) -> list[RecordGap]:
+def wait_for_ehr_sync(session: Session, patient: str, **query: object) -> list[RecordGap]:
     """Begin an export: wait while hospitals copy the chart from their EHRs. Return what is still missing.
 
     The waiting ends if no further type arrives within the session's timeout.

@@ -16,7 +16,7 @@ from caretrace.protocol.record import RecordAmended, RecordRegistered
 T = TypeVar("T")
 
 
-def upload(session: Session, file: IO[bytes], query: Mapping[str, object]) -> FiledRecord:
+def upload_record_content(session: Session, file: IO[bytes], query: Mapping[str, object]) -> FiledRecord:
     """Send a file's content to the node, with its description.
 
     Raises:
@@ -46,7 +46,7 @@ def upload_new_record(
     session.require_same_network()
     session.member_of(patient)  # For somebody who is not registered, the node would only name the missing right.
     about = {"patient": patient, "category": ",".join(categories), "sensitivity": tuple(labels), "date": days}
-    return upload(session, file, about | more)
+    return upload_record_content(session, file, about | more)
 
 
 @dataclass(frozen=True)
@@ -67,7 +67,7 @@ def new_record_from_receipt(receipt: Receipt, deposited: FiledRecord) -> NewReco
     made = {event.record for event in receipt.events_of(RecordRegistered)}
     made |= {event.record for event in receipt.events_of(RecordAmended)}
     if not deposited.record or {IdKind.RECORD.id(record) for record in made} != {deposited.record}:
-        detail = f"the node answered for another record, {deposited.record}"
+        detail = f"the node's response is about another record, {deposited.record}"
         raise CareTraceError("node.bad_answer", detail, exit_code=Exit.UNVERIFIED)
     return NewRecord(deposited.record, tuple(deposited.guesses), receipt)
 

@@ -38,22 +38,22 @@ _UNKNOWN_HERE = ("tx.not_found", "tx.not_committed", "tx.expired", "history.inco
 _EXPIRED = "it has expired"
 
 
-def is_refused(error: CareTraceError) -> bool:
+def is_permanent_refusal(error: CareTraceError) -> bool:
     """Return whether the node has refused the transaction itself, so that resending it is useless."""
-    is_about_call = error.code.partition(".")[0] in ("tx", "bytes", "member", "signature")
-    return is_about_call and error.code not in ("tx.not_committed", "tx.replayed")
+    is_about_transaction = error.code.partition(".")[0] in ("tx", "bytes", "member", "signature")
+    return is_about_transaction and error.code not in ("tx.not_committed", "tx.replayed")
 
 
 class OutboxSender:
     """Retries the transactions in the outbox. Each method returns the entry as it is stored afterwards."""
 
-    def __init__(self, session: Session, *, may_ask: bool) -> None:
-        """Use a command's node and wallet; ``may_ask`` allows asking for a passphrase."""
+    def __init__(self, session: Session, *, may_prompt: bool) -> None:
+        """Use a command's node and wallet; ``may_prompt`` allows asking for a passphrase."""
         self.outbox = Outbox(session.wallet.outbox)
         self._session = session
-        self._may_ask = may_ask
+        self._may_prompt = may_prompt
 
-    def advance(self, kept: OutboxEntry, *, insisted: Value | None = None) -> OutboxEntry:
+    def advance(self, entry: OutboxEntry, *, insisted: Value | None = None) -> OutboxEntry:
         """Look a transaction up, send it if the ledger does not have it, and sign it again if it is a restriction.
 
         Other calls are signed again only if the user has asked for it: ``insisted`` has the arguments to sign then.
@@ -62,92 +62,94 @@ class OutboxSender:
             CareTraceError: the node is not reachable, or cannot take the transaction now.
             ReceiptError: its receipt does not verify.
         """
-        proven = self._proven(kept.id)
-        if proven is not None and (proven.outcome.code == "ok" or not self._has_new_key(kept)):
-            return self._decide(kept, proven)
+        proven = self._proven(entry.id)
+        if proven is not None and (proven.outcome.code == "ok" or not self._has_new_key(entry)):
+            return self._decide(entry, proven)
         if proven is not None:
-            return self._sign_again(kept)
+            return self._sign_again(entry)
         try:
-            return self.send(kept)
+            return self.send(entry)
         except CareTraceError as error:
-            if not is_refused(error):
+            if not is_permanent_refusal(error):
                 raise
-            return self._after_refusal(kept, error, insisted)
+            return self._after_refusal(entry, error, insisted)
 
-    def send(self, kept: OutboxEntry, lifetime_s: int = LASTING_S) -> OutboxEntry:
+    def send(self, entry: OutboxEntry, lifetime_s: int = LASTING_S) -> OutboxEntry:
         """Send a transaction. If this computer's clock is far ahead of the node's, sign it again with a shorter life.
 
         Raises:
             CareTraceError: the node is not reachable, or refuses it.
         """
         try:
-            send(self._session, kept.transaction.body_bytes, kept.transaction.signatures)
+            send(self._session, entry.transaction.body_bytes, entry.transaction.signatures)
         except CareTraceError as error:
-            if error.code == "tx.too_far_future" and is_lasting(kept.call) and lifetime_s >= 2 * LIFETIME_S:
-                return self._sign_again(kept, lifetime_s // 2)
+            if error.code == "tx.too_far_future" and is_lasting(entry.call) and lifetime_s >= 2 * LIFETIME_S:
+                return self._sign_again(entry, lifetime_s // 2)
             if error.code != "tx.replayed":
                 raise
-        return self._mark_pending(kept, "")
+        return self._mark_pending(entry, "")
 
-    def wait(self, kept: OutboxEntry, wait_s: float) -> OutboxEntry:
+    def wait(self, entry: OutboxEntry, wait_s: float) -> OutboxEntry:
         """Wait for the commit of a transaction that was sent.
 
         Raises:
             CareTraceError, ReceiptError: as for ``advance``.
         """
-        proven = self._proven(kept.id, max(0.001, wait_s))
-        return kept if proven is None else self._decide(kept, proven)
+        proven = self._proven(entry.id, max(0.001, wait_s))
+        return entry if proven is None else self._decide(entry, proven)
 
     def is_ready(self) -> bool:
         """Return whether the node expects blocks, so that waiting makes sense."""
         return fetch_current_status(self._session).ready
 
-    def still_counts(self, kept: OutboxEntry) -> bool:
+    def still_counts(self, entry: OutboxEntry) -> bool:
         """Return whether a committed transaction is still in effect, and has a receipt for a repeated command.
 
         Raises:
             CareTraceError: it is a consent or exclusion in force, and this node does not have the receipt.
         """
-        if self._status_of_consent(kept) in ("active", "pending"):
-            if self._proven(kept.id) is None:
-                detail = f"this is already in force as {_made_by(kept)}; this node no longer has its receipt"
-                raise CareTraceError("history.incomplete", detail, hint="no action is needed", transaction=kept.id)
+        if self._status_of_consent(entry) in ("active", "pending"):
+            if self._proven(entry.id) is None:
+                detail = f"this is already in force as {_made_by(entry)}; this node no longer has its receipt"
+                raise CareTraceError("history.incomplete", detail, hint="no action is needed", transaction=entry.id)
             return True
-        return isinstance(kept.call, Revoke) and not kept.reason and self._proven(kept.id) is not None
+        return isinstance(entry.call, Revoke) and not entry.reason and self._proven(entry.id) is not None
 
-    def _after_refusal(self, kept: OutboxEntry, error: CareTraceError, insisted: Value | None) -> OutboxEntry:
-        wants_again = insisted is not None or is_lasting(kept.call)
-        if error.code != "tx.expired" and not self._has_new_key(kept):
+    def _after_refusal(self, entry: OutboxEntry, error: CareTraceError, insisted: Value | None) -> OutboxEntry:
+        wants_again = insisted is not None or is_lasting(entry.call)
+        if error.code != "tx.expired" and not self._has_new_key(entry):
             # A node that is behind may not know the signer yet.
             return (
-                self._end(kept, "failed", error.message) if self.is_ready() else self._mark_pending(kept, error.message)
+                self._end(entry, "failed", error.message)
+                if self.is_ready()
+                else self._mark_pending(entry, error.message)
             )
-        if wants_again and not isinstance(kept.call, Grant | Exclude):
+        if wants_again and not isinstance(entry.call, Grant | Exclude):
             # If the first is committed after all, the ledger refuses the second, or it changes nothing.
-            return self._sign_again(kept)
+            return self._sign_again(entry)
         # A replaced key cannot sign in any later block, so its transaction need not expire first.
-        is_over = error.code != "tx.expired" or self._has_passed(kept, makes_block=wants_again)
+        is_over = error.code != "tx.expired" or self._has_passed(entry, makes_block=wants_again)
         # Only now does "not found" prove something. The state has every consent, also where old blocks are missing.
-        if (proven := self._proven(kept.id)) is not None:
-            return self._decide(kept, proven)
-        if self._status_of_consent(kept):
-            return self._end(kept, "done")
+        if (proven := self._proven(entry.id)) is not None:
+            return self._decide(entry, proven)
+        if self._status_of_consent(entry):
+            return self._end(entry, "done")
         if not is_over:
             return self._mark_pending(
-                kept, f"{_EXPIRED}, and {self._session.node.name} cannot tell yet whether it was committed"
+                entry, f"{_EXPIRED}, and {self._session.node.name} cannot tell yet whether it was committed"
             )
         if wants_again:
-            return self._sign_again(kept, call=insisted)
-        return self._end(kept, "failed", f"{_EXPIRED}, and this node has not found it on the ledger")
+            return self._sign_again(entry, payload=insisted)
+        return self._end(entry, "failed", f"{_EXPIRED}, and this node has not found it on the ledger")
 
-    def _has_passed(self, kept: OutboxEntry, *, makes_block: bool) -> bool:
+    def _has_passed(self, entry: OutboxEntry, *, makes_block: bool) -> bool:
         """Return whether the node has a block that is later than a transaction's expiry.
 
         An idle network makes no blocks. With ``makes_block``, the signer revokes a consent that does not exist: the
         ledger refuses that in a new block.
         """
-        head, not_after_s = fetch_current_status(self._session), kept.transaction.body.not_after_s
-        if head.time_ms // 1000 <= not_after_s and head.ready and makes_block and (key := self._opened_key(kept)):
+        head, not_after_s = fetch_current_status(self._session), entry.transaction.body.not_after_s
+        if head.time_ms // 1000 <= not_after_s and head.ready and makes_block and (key := self._opened_key(entry)):
             envelope = sign(self._session, key, Revoke(bytes(32)), sponsored=False, lifetime_s=LIFETIME_S)
             nothing = decode_transaction(envelope)
             send(self._session, nothing.body_bytes, nothing.signatures)
@@ -155,38 +157,40 @@ class OutboxSender:
             head = fetch_current_status(self._session)
         return head.time_ms // 1000 > not_after_s
 
-    def _sign_again(self, kept: OutboxEntry, lifetime_s: int | None = None, call: Value | None = None) -> OutboxEntry:
-        key = self._opened_key(kept) if kept.signer else None
-        if kept.signer and key is None:
-            return self._mark_pending(kept, f"it must be signed again by {self._session.wallet.shown(kept.signer)}")
-        payer = kept.transaction.body.payer
-        if kept.is_sponsored and payer != self._session.status.member:
-            return self._mark_pending(kept, f"it must be signed again at the node of {payer}")
-        envelope = sign(self._session, key, call or kept.call, sponsored=kept.is_sponsored, lifetime_s=lifetime_s)
-        stored = self.outbox.change(kept, lambda old: replace(old, envelope=envelope, state="waiting", reason=""))
+    def _sign_again(
+        self, entry: OutboxEntry, lifetime_s: int | None = None, payload: Value | None = None
+    ) -> OutboxEntry:
+        key = self._opened_key(entry) if entry.signer else None
+        if entry.signer and key is None:
+            return self._mark_pending(entry, f"it must be signed again by {self._session.wallet.shown(entry.signer)}")
+        payer = entry.transaction.body.payer
+        if entry.is_sponsored and payer != self._session.status.member:
+            return self._mark_pending(entry, f"it must be signed again at the node of {payer}")
+        envelope = sign(self._session, key, payload or entry.call, sponsored=entry.is_sponsored, lifetime_s=lifetime_s)
+        stored = self.outbox.change(entry, lambda old: replace(old, envelope=envelope, state="waiting", reason=""))
         if stored is None:
-            return replace(kept, state="failed", reason="another command has removed it from the outbox")
+            return replace(entry, state="failed", reason="another command has removed it from the outbox")
         # Another command may have been faster. Then its signature counts, and ours is never sent.
         return self.send(stored, lifetime_s or LASTING_S)
 
-    def _key(self, kept: OutboxEntry) -> Key | None:
+    def _key(self, entry: OutboxEntry) -> Key | None:
         with suppress(KeyFileError):
-            return self._session.wallet.key(kept.signer) if kept.signer else None
+            return self._session.wallet.key(entry.signer) if entry.signer else None
         return None
 
-    def _opened_key(self, kept: OutboxEntry) -> Key | None:
+    def _opened_key(self, entry: OutboxEntry) -> Key | None:
         """Return the signer's key if it can sign now.
 
         Raises:
             KeyFileError: the user was asked, and the passphrase is wrong.
         """
-        key = self._key(kept)
-        return key if key and (self._may_ask or self._session.unlock_without_prompt(key)) else None
+        key = self._key(entry)
+        return key if key and (self._may_prompt or self._session.unlock_without_prompt(key)) else None
 
-    def _has_new_key(self, kept: OutboxEntry) -> bool:
+    def _has_new_key(self, entry: OutboxEntry) -> bool:
         """Return whether the signer of a restriction has replaced their key since."""
-        key = self._key(kept) if is_lasting(kept.call) else None
-        return key is not None and key.signing_key != kept.transaction.body.signers[0]
+        key = self._key(entry) if is_lasting(entry.call) else None
+        return key is not None and key.signing_key != entry.transaction.body.signers[0]
 
     def _proven(self, transaction: str, wait_s: float = 0) -> Proven | None:
         """Return the verified receipt of a transaction; None if this node knows of none."""
@@ -195,57 +199,57 @@ class OutboxSender:
             try:
                 return fetch_receipt(self._session, transaction, wait_s).proven
             except CareTraceError as error:
-                if error.code in _UNKNOWN_HERE or is_refused(error):
+                if error.code in _UNKNOWN_HERE or is_permanent_refusal(error):
                     return None
                 raise
 
-    def _status_of_consent(self, kept: OutboxEntry) -> str:
+    def _status_of_consent(self, entry: OutboxEntry) -> str:
         """Return the status of the consent or exclusion that a transaction makes; empty if there is none."""
         try:
-            made = _made_by(kept)
+            made = _made_by(entry)
             return self._session.node.get(CONSENT.path(consent=made), Consent).status if made else ""
         except CareTraceError as error:
             if error.code != "consent.not_found":
                 raise
             return ""
 
-    def _decide(self, kept: OutboxEntry, proven: Proven) -> OutboxEntry:
-        for stored in self.outbox.overtaken_by(kept):
+    def _decide(self, entry: OutboxEntry, proven: Proven) -> OutboxEntry:
+        for stored in self.outbox.overtaken_by(entry):
             earlier = self.advance(stored) if stored.state == "waiting" else stored
             if earlier.state == "waiting" and self.wait(earlier, _BLOCK_WAIT_S).state == "waiting":
-                return self._mark_pending(kept, "your earlier delegation may still be committed and undo it")
+                return self._mark_pending(entry, "your earlier delegation may still be committed and undo it")
             landed = self._proven(earlier.id)
             if landed and landed.outcome.code == "ok" and landed.header.height >= proven.header.height:
-                return self._sign_again(kept)
+                return self._sign_again(entry)
         outcome = proven.outcome
         if outcome.code == "ok":
-            return self._end(kept, "done")
+            return self._end(entry, "done")
         # Imported late, because most transactions are accepted.
         from caretrace.protocol.refusals import NOTHING_TO_DO, explain, refusal_of
 
-        if is_lasting(kept.call) and refusal_of(outcome.code).hint == NOTHING_TO_DO:
-            return self._end(kept, "done", explain(outcome)[1])
-        return self._end(kept, "failed", f"the ledger refused it: {explain(outcome)[1]} ({outcome.code})")
+        if is_lasting(entry.call) and refusal_of(outcome.code).hint == NOTHING_TO_DO:
+            return self._end(entry, "done", explain(outcome)[1])
+        return self._end(entry, "failed", f"the ledger refused it: {explain(outcome)[1]} ({outcome.code})")
 
-    def _end(self, kept: OutboxEntry, state: Literal["done", "failed"], reason: str = "") -> OutboxEntry:
-        return self._change(kept, lambda old: replace(old, state=state, reason=reason, decided_s=int(time.time())))
+    def _end(self, entry: OutboxEntry, state: Literal["done", "failed"], reason: str = "") -> OutboxEntry:
+        return self._change(entry, lambda old: replace(old, state=state, reason=reason, decided_s=int(time.time())))
 
-    def _mark_pending(self, kept: OutboxEntry, reason: str) -> OutboxEntry:
-        if (kept.state, kept.reason) == ("waiting", reason):
-            return kept
+    def _mark_pending(self, entry: OutboxEntry, reason: str) -> OutboxEntry:
+        if (entry.state, entry.reason) == ("waiting", reason):
+            return entry
         return self._change(
-            kept, lambda old: old if old.state == "done" else replace(old, state="waiting", reason=reason)
+            entry, lambda old: old if old.state == "done" else replace(old, state="waiting", reason=reason)
         )
 
-    def _change(self, kept: OutboxEntry, changed: Callable[[OutboxEntry], OutboxEntry]) -> OutboxEntry:
-        return self.outbox.change(kept, changed) or changed(kept)
+    def _change(self, entry: OutboxEntry, changed: Callable[[OutboxEntry], OutboxEntry]) -> OutboxEntry:
+        return self.outbox.change(entry, changed) or changed(entry)
 
 
-def _made_by(kept: OutboxEntry) -> str:
+def _made_by(entry: OutboxEntry) -> str:
     """Return the id of the consent or exclusion that a transaction makes; empty for other transactions."""
     things: dict[type[Value], IdKind] = {Grant: IdKind.CONSENT, Exclude: IdKind.EXCLUSION}
-    thing = things.get(type(kept.call))
-    return thing.id(derived_id(kept.transaction.id)) if thing else ""
+    thing = things.get(type(entry.call))
+    return thing.id(derived_id(entry.transaction.id)) if thing else ""
 
 
 # --- Sending pending transactions before other work, and describing them ----------------------------------------------
@@ -262,21 +266,21 @@ _REMEMBERED_S = 7 * 86_400
 def resend_leftover_transactions(session: Session) -> None:
     """Send the transactions that earlier commands have left, and tell the user what became of them."""
     outbox, now_s = Outbox(session.wallet.outbox), time.time()
-    calls = outbox.entries()
-    due = [kept for kept in calls if kept.state == "waiting" and kept.awaited_until_s < now_s]
-    chosen = sorted(due, key=lambda kept: not is_lasting(kept.call))[:_CALLS_BEFORE_A_COMMAND]
+    entries = outbox.entries()
+    due = [entry for entry in entries if entry.state == "waiting" and entry.awaited_until_s < now_s]
+    chosen = sorted(due, key=lambda entry: not is_lasting(entry.call))[:_CALLS_BEFORE_A_COMMAND]
     notes = [f"cannot read {path}: if it holds a transaction, that is not sent" for path in outbox.unreadable]
     try:
-        sent = send_all(session, [kept for kept in due if kept in chosen], _WAIT_BEFORE_A_COMMAND_S)
-        notes += [_status_sentence(session, kept) for kept in sent if kept.is_late or kept.state != "done"]
-        for kept in sent:
-            if kept.state == "waiting" and not kept.is_late:
-                outbox.change(kept, lambda old: replace(old, awaited_until_s=0))
-        for kept in [*calls, *sent]:
+        sent = send_outbox_entries(session, [entry for entry in due if entry in chosen], _WAIT_BEFORE_A_COMMAND_S)
+        notes += [_status_sentence(session, entry) for entry in sent if entry.is_late or entry.state != "done"]
+        for entry in sent:
+            if entry.state == "waiting" and not entry.is_late:
+                outbox.change(entry, lambda old: replace(old, awaited_until_s=0))
+        for entry in [*entries, *sent]:
             # A transaction that is done stays only to recognise a repeated command.
-            is_needless = kept.state == "done" and not kept.is_late and not isinstance(kept.call, Exclude)
-            if is_needless or (kept.state != "waiting" and kept.decided_s + _REMEMBERED_S < now_s):
-                outbox.remove(kept)
+            is_needless = entry.state == "done" and not entry.is_late and not isinstance(entry.call, Exclude)
+            if is_needless or (entry.state != "waiting" and entry.decided_s + _REMEMBERED_S < now_s):
+                outbox.remove(entry)
     except OSError as error:
         notes.append(f"cannot write {outbox.folder}: {error.strerror}")
     if len(due) > len(chosen):
@@ -287,106 +291,106 @@ def resend_leftover_transactions(session: Session) -> None:
         session.feedback.note(note)
 
 
-def refresh_recent_entries(session: Session) -> None:
+def refresh_recent_outbox_entries(session: Session) -> None:
     """Check whether the transactions that ``resend_leftover_transactions`` skips, as after --no-wait, are committed."""
     recent = [
-        kept for kept in unfinished_outbox_entries(session.wallet) if kept.state == "waiting" and not kept.is_late
+        entry for entry in unfinished_outbox_entries(session.wallet) if entry.state == "waiting" and not entry.is_late
     ]
     with session.view.lifted():
-        send_all(session, recent, 0)
+        send_outbox_entries(session, recent, 0)
 
 
-def send_all(
-    session: Session, calls: Sequence[OutboxEntry], wait_s: float, *, may_ask: bool = False, insists: bool = False
+def send_outbox_entries(
+    session: Session, entries: Sequence[OutboxEntry], wait_s: float, *, may_prompt: bool = False, insists: bool = False
 ) -> list[OutboxEntry]:
     """Send transactions, wait for their commits if the node is ready, and return them. Pending ones have a ``reason``.
 
     Raises:
         CareTraceError: the user has interrupted it.
     """
-    resending = OutboxSender(session, may_ask=may_ask)
+    resending = OutboxSender(session, may_prompt=may_prompt)
 
-    def tried(kept: OutboxEntry, wait_until: float | None = None) -> OutboxEntry:
+    def tried(entry: OutboxEntry, wait_until: float | None = None) -> OutboxEntry:
         try:
             # Attack, by mistake: a hospital learns that two DIDs are one patient, because one sends the other's
             # transaction.
-            if session.caller not in (None, kept.signer):
-                return replace(kept, reason="over the network, only its signer sends it: --node https://NAME@HOST")
+            if session.caller not in (None, entry.signer):
+                return replace(entry, reason="over the network, only its signer sends it: --node https://NAME@HOST")
             session.require_same_network()
             if wait_until is None:
-                return resending.advance(kept, insisted=kept.call if insists else None)
-            while kept.state == "waiting" and not kept.reason and (may_ask or resending.is_ready()):
+                return resending.advance(entry, insisted=entry.call if insists else None)
+            while entry.state == "waiting" and not entry.reason and (may_prompt or resending.is_ready()):
                 left_s = wait_until - time.monotonic()
-                awaited, kept = kept.id, resending.wait(kept, min(left_s, _WAIT_STEP_S))
-                if left_s <= _WAIT_STEP_S and kept.id == awaited:
+                awaited, entry = entry.id, resending.wait(entry, min(left_s, _WAIT_STEP_S))
+                if left_s <= _WAIT_STEP_S and entry.id == awaited:
                     break
         except CareTraceError as error:
             if error.exit_code is Exit.INTERRUPTED:
                 raise
             session.mark_if_unreachable(error)
-            return replace(kept, reason=error.message)
+            return replace(entry, reason=error.message)
         except (KeyFileError, ReceiptError, EpochError) as error:
-            return replace(kept, reason=str(error))
+            return replace(entry, reason=str(error))
         except OSError as error:
             # A full disk or a read-only wallet must not hold up the other transactions.
-            return replace(kept, reason=f"this may be out of date: cannot write the wallet ({error.strerror})")
-        return kept
+            return replace(entry, reason=f"this may be out of date: cannot write the wallet ({error.strerror})")
+        return entry
 
-    sent = [tried(kept) for kept in calls]
+    sent = [tried(entry) for entry in entries]
     wait_until = time.monotonic() + wait_s
-    return [tried(kept, wait_until) if kept.state == "waiting" and not kept.reason else kept for kept in sent]
+    return [tried(entry, wait_until) if entry.state == "waiting" and not entry.reason else entry for entry in sent]
 
 
-def _status_sentence(session: Session, kept: OutboxEntry) -> str:
+def _status_sentence(session: Session, entry: OutboxEntry) -> str:
     """Say whether a transaction is in force, and what the user can do if it is not."""
-    what, reason = describe_outbox_entry(session.wallet, kept), f"; {kept.reason}" if kept.reason else ""
-    if kept.state == "done":
+    what, reason = describe_outbox_entry(session.wallet, entry), f"; {entry.reason}" if entry.reason else ""
+    if entry.state == "done":
         return f"now in force: {what}{reason}"
-    if kept.state == "failed":
+    if entry.state == "failed":
         return f"FAILED, and not in force: {what}{reason}. If you still want it, give the command again"
-    words = "send" if is_lasting(kept.call) else f"send {kept.id[:16]}"
+    words = "send" if is_lasting(entry.call) else f"send {entry.id[:16]}"
     return f"{NOT_YET}: {what}{reason}. To send it and wait: {format_outbox_command(session, words)}"
 
 
-def format_retry_advice(kept: OutboxEntry) -> str:
+def format_retry_advice(entry: OutboxEntry) -> str:
     """Say what becomes of a transaction that was not committed in time."""
-    until = rfc3339(kept.transaction.body.not_after_s * 1000)
+    until = rfc3339(entry.transaction.body.not_after_s * 1000)
     kept_here = "Your wallet keeps it, and your next command sends it again."
-    if is_lasting(kept.call) or isinstance(kept.call, Grant):
+    if is_lasting(entry.call) or isinstance(entry.call, Grant):
         kept_here += " Repeating this command does no harm."
-    if is_lasting(kept.call):
+    if is_lasting(entry.call):
         return f"{kept_here}\nIt is valid until {until}. After that, it is signed again; that may need your passphrase."
     return f"{kept_here}\nIt is valid until {until}. After that, it is signed again only if you say so."
 
 
-def format_outbox_command(session: Session, words: str) -> str:
+def format_outbox_command(session: Session, subcommand: str) -> str:
     """Return a command of ``caretrace outbox``, with the user's options for node and wallet."""
-    return " ".join([f"caretrace outbox {words}", *session.locator.options])
+    return " ".join([f"caretrace outbox {subcommand}", *session.locator.options])
 
 
-def describe_outbox_entry(wallet: Wallet, kept: OutboxEntry) -> str:
+def describe_outbox_entry(wallet: Wallet, entry: OutboxEntry) -> str:
     """Describe a transaction in a few words, with its signer."""
-    signer = wallet.shown(kept.signer) if kept.signer else kept.transaction.body.payer
-    return f"{_what(wallet, kept)}, signed by {signer}"
+    signer = wallet.shown(entry.signer) if entry.signer else entry.transaction.body.payer
+    return f"{_what(wallet, entry)}, signed by {signer}"
 
 
-def _what(wallet: Wallet, kept: OutboxEntry) -> str:
+def _what(wallet: Wallet, entry: OutboxEntry) -> str:
     def names(dids: Sequence[bytes]) -> list[str]:
         return [wallet.shown(encode_did(did)) for did in dids]
 
-    match call := kept.call:
+    match payload := entry.call:
         case Revoke():
-            words = f"revocation of {IdKind.CONSENT.id(call.consent)}"
+            words = f"revocation of {IdKind.CONSENT.id(payload.consent)}"
         case EndExclusion():
-            words = f"end of exclusion {IdKind.EXCLUSION.id(call.exclusion)}"
+            words = f"end of exclusion {IdKind.EXCLUSION.id(payload.exclusion)}"
         case Grant() | Exclude():
-            said = call.provision
+            said = payload.provision
             groups = [
                 *(IdKind.TEAM.id(team) for team in said.care_teams),
                 *(IdKind.STUDY.id(one) for one in said.studies),
             ]
             who = ", ".join([*names(said.practitioners), *said.members, *said.roles, *groups]) or "everyone"
-            words = f"grant to {who}" if isinstance(call, Grant) else f"exclusion of {who}"
+            words = f"grant to {who}" if isinstance(payload, Grant) else f"exclusion of {who}"
             plain = Provision(
                 effect=said.effect,
                 period=said.period,
@@ -398,58 +402,60 @@ def _what(wallet: Wallet, kept: OutboxEntry) -> str:
                 actions=said.actions,
                 categories=said.categories,
             )
-            is_limited = said != replace(plain, purposes=said.purposes if isinstance(call, Grant) else ())
+            is_limited = said != replace(plain, purposes=said.purposes if isinstance(payload, Grant) else ())
             limits = [*said.categories, *(["with limits"] if is_limited else [])]
             words += f" ({', '.join(limits)})" if limits else ""
-            words += f" for {names([call.patient])[0]}" if call.patient else ""
+            words += f" for {names([payload.patient])[0]}" if payload.patient else ""
         case ChangeCareTeam():
             changes = [
-                *(f"{name} joins" for name in names(call.joining)),
-                *(f"{n} leaves" for n in names(call.leaving)),
+                *(f"{name} joins" for name in names(payload.joining)),
+                *(f"{n} leaves" for n in names(payload.leaving)),
             ]
             words = f"change of a care team ({', '.join(changes)})"
         case SetResearchRule():
-            words = "research rule" if call.rule else "end of the research rule"
+            words = "research rule" if payload.rule else "end of the research rule"
         case SetSealedRule():
             words = "research rule"
         case Delegate():
-            words = f"delegation to {names([call.delegate])[0]}"
+            words = f"delegation to {names([payload.delegate])[0]}"
         case EndDelegation():
-            words = f"end of the delegation to {names([call.delegate])[0]}"
+            words = f"end of the delegation to {names([payload.delegate])[0]}"
         case RequestErasure():
-            words = f"erasure of {IdKind.RECORD.id(call.record)}"
+            words = f"erasure of {IdKind.RECORD.id(payload.record)}"
         case WithdrawFromStudy() | StopStudy():
-            words = f"{'stop of' if isinstance(call, StopStudy) else 'withdrawal from'} {IdKind.STUDY.id(call.study)}"
+            words = (
+                f"{'stop of' if isinstance(payload, StopStudy) else 'withdrawal from'} {IdKind.STUDY.id(payload.study)}"
+            )
         case _:
-            words = kept.transaction.method.action.replace("-", " ")
+            words = entry.transaction.method.action.replace("-", " ")
     return words
 
 
 def unfinished_outbox_entries(wallet: Wallet) -> list[OutboxEntry]:
     """Return the transactions that wait or have failed."""
-    return [kept for kept in Outbox(wallet.outbox).entries() if kept.state != "done"]
+    return [entry for entry in Outbox(wallet.outbox).entries() if entry.state != "done"]
 
 
-def is_about_patient(kept: OutboxEntry, patient: str, consents: Container[object]) -> bool:
+def is_about_patient(entry: OutboxEntry, patient: str, consents: Container[object]) -> bool:
     """Return whether a transaction is about a patient, or about one of the ids of their consents and exclusions."""
-    match call := kept.call:
-        case Revoke() if IdKind.CONSENT.id(call.consent) in consents:
+    match payload := entry.call:
+        case Revoke() if IdKind.CONSENT.id(payload.consent) in consents:
             return True
-        case EndExclusion() if IdKind.EXCLUSION.id(call.exclusion) in consents:
+        case EndExclusion() if IdKind.EXCLUSION.id(payload.exclusion) in consents:
             return True
-    named = getattr(call, "patient", None)
-    return patient == (encode_did(named) if isinstance(named, bytes) else kept.signer)
+    named = getattr(payload, "patient", None)
+    return patient == (encode_did(named) if isinstance(named, bytes) else entry.signer)
 
 
-def outbox_entry_fields(wallet: Wallet, kept: OutboxEntry) -> dict[str, Any]:
+def outbox_entry_fields(wallet: Wallet, entry: OutboxEntry) -> dict[str, Any]:
     """Return the JSON fields of an outbox entry."""
     return {
-        "transaction": kept.id,
-        "status": kept.state,
-        "method": kept.transaction.method.name,
-        "what": _what(wallet, kept),
-        "signer": kept.signer or None,
-        "asked": rfc3339(kept.asked_s * 1000),
-        "valid_until": rfc3339(kept.transaction.body.not_after_s * 1000),
-        "reason": kept.reason or None,
+        "transaction": entry.id,
+        "status": entry.state,
+        "method": entry.transaction.method.name,
+        "what": _what(wallet, entry),
+        "signer": entry.signer or None,
+        "asked": rfc3339(entry.asked_s * 1000),
+        "valid_until": rfc3339(entry.transaction.body.not_after_s * 1000),
+        "reason": entry.reason or None,
     }

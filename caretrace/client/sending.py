@@ -50,7 +50,7 @@ from caretrace.protocol.versions import how_to_support, supported_version
 LIFETIME_S = 600
 
 
-def sign(session: Session, key: Key | None, call: Value, *, sponsored: bool, lifetime_s: int | None = None) -> bytes:
+def sign(session: Session, key: Key | None, payload: Value, *, sponsored: bool, lifetime_s: int | None = None) -> bytes:
     """Return the envelope of a transaction that a person's keys sign, or the node's member, or both in this order.
 
     ``sponsored`` transactions are signed last, and paid, by the member whose node is used. Others are paid by the
@@ -66,8 +66,8 @@ def sign(session: Session, key: Key | None, call: Value, *, sponsored: bool, lif
         signers.append(bytes.fromhex(session.status.service_key))
     elif key:
         payer = session.member_of(encode_did(key.did))
-    lifetime_s = lifetime_s or (LASTING_S if is_lasting(call) else LIFETIME_S)
-    body = make_body(session, payer, signers, DECLARED[type(call)].name, call, lifetime_s)
+    lifetime_s = lifetime_s or (LASTING_S if is_lasting(payload) else LIFETIME_S)
+    body = encode_transaction_body(session, payer, signers, DECLARED[type(payload)].name, payload, lifetime_s)
     signatures = [sign_body(body, secret)] if secret else []
     if sponsored:
         try:
@@ -75,11 +75,11 @@ def sign(session: Session, key: Key | None, call: Value, *, sponsored: bool, lif
         except CareTraceError as error:
             if error.code != "tx.too_far_future" or lifetime_s < 2 * LIFETIME_S:
                 raise
-            return sign(session, key, call, sponsored=True, lifetime_s=lifetime_s // 2)
+            return sign(session, key, payload, sponsored=True, lifetime_s=lifetime_s // 2)
     return encode_envelope(body, signatures)
 
 
-def make_body(
+def encode_transaction_body(
     session: Session,
     payer: str,
     signers: Sequence[bytes],
@@ -101,8 +101,8 @@ def make_body(
 
 
 def _sponsor(session: Session, body: bytes, signatures: Sequence[bytes]) -> bytes:
-    answer = session.node.post_msgpack(SPONSOR.path(), [body, list(signatures)], MemberSignature)
-    return from_hex(answer.signature)
+    response = session.node.post_msgpack(SPONSOR.path(), [body, list(signatures)], MemberSignature)
+    return from_hex(response.signature)
 
 
 def send(session: Session, body: bytes, signatures: Sequence[bytes]) -> None:
@@ -196,11 +196,11 @@ def encrypt_text_for_readers(
     option: str,
     *,
     patient: bytes,
-    speaker: bytes,
+    author: bytes,
     people: Iterable[str],
     members: Iterable[str],
 ) -> tuple[SealedWords, ...]:
-    """Encrypt a text by ``speaker`` about a patient to these people (DIDs as text) and members.
+    """Encrypt a text by ``author`` about a patient to these people (DIDs as text) and members.
 
     ``option`` is the command-line option that contains the text.
 
@@ -215,7 +215,7 @@ def encrypt_text_for_readers(
     keys = [fetch_person(session, did, only_keys=True).sealing_key for did in people]
     named = set(members)
     keys += [each.encryption_key for each in current_members(session) if each.name in named]
-    words = Words(session.genesis.chain_id, patient, speaker)
+    words = Words(session.genesis.chain_id, patient, author)
     try:
         return tuple(SealedWords(key, seal_words(key, text, words)) for key in map(from_hex, dict.fromkeys(keys)))
     except SealError as error:
@@ -252,13 +252,13 @@ def write_partly_signed(file: Path, body: bytes, signature: bytes) -> None:
 
 
 def read_partly_signed(
-    session: Session, file: Path, kind: type[Value], what: str, place: int = 0
+    session: Session, file: Path, payload_type: type[Value], description: str, signer_index: int = 0
 ) -> tuple[Transaction, bytes]:
     """Return the transaction in a file and its first signature. The second one is still missing.
 
-    The file may contain any transaction, so it is checked before a key signs it. ``kind`` is the payload type that the
-    file must contain, and ``what`` describes it for messages. ``place`` is the number of signers before the one that
-    wrote the file.
+    The file may contain any transaction, so it is checked before a key signs it. ``payload_type`` is the payload type
+    that the file must contain, and ``description`` describes it for messages. ``signer_index`` is the number of signers
+    before the one that wrote the file.
 
     Raises:
         CareTraceError: it contains another transaction or one for another network, or the first signature is invalid.
@@ -266,12 +266,12 @@ def read_partly_signed(
     found = _load_draft(file)
     body, first = bytes.fromhex(found.body), bytes.fromhex(found.signature)
     try:
-        call = decode_transaction(encode_envelope(body, [bytes(64)] * (place + 2)))
-        verify_signature(call.body.signers[place], signing_preimage(body), first)
+        call = decode_transaction(encode_envelope(body, [bytes(64)] * (signer_index + 2)))
+        verify_signature(call.body.signers[signer_index], signing_preimage(body), first)
     except (DecodeError, SignatureError) as error:
         raise _invalid_draft(f"{file} does not contain a transaction to sign: {error}") from None
-    if not isinstance(call.arguments, kind):
-        raise _invalid_draft(f"{file} contains {call.body.method}, not {what}")
+    if not isinstance(call.arguments, payload_type):
+        raise _invalid_draft(f"{file} contains {call.body.method}, not {description}")
     if call.body.chain_id != session.genesis.chain_id:
         raise CareTraceError("network.other", f"{file} is for another network", exit_code=Exit.UNVERIFIED)
     return call, first

@@ -15,8 +15,8 @@ from caretrace.answers.people import Person
 from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.feedback import Feedback
-from caretrace.client.http import Hex, Json, NodeClient, NodeUrl, RemoteNodeClient, ViewerScope, from_hex
-from caretrace.client.locator import Locator
+from caretrace.client.http import Hex, Json, MemberFilterState, NodeClient, NodeUrl, RemoteNodeClient, from_hex
+from caretrace.client.locator import NodeAndWalletLocator
 from caretrace.client.outbox import OutboxEntry
 from caretrace.client.wallet import Key, PassphraseSource, Wallet, replacement_key_path, require_person_key
 from caretrace.keys.did import encode_did
@@ -60,7 +60,13 @@ class Session:
     """The node, the wallet and the network of one command; each is loaded when it is first needed."""
 
     def __init__(
-        self, locator: Locator, passphrases: PassphraseSource, feedback: Feedback, timeout_s: float, *, waits: bool
+        self,
+        locator: NodeAndWalletLocator,
+        passphrases: PassphraseSource,
+        feedback: Feedback,
+        timeout_s: float,
+        *,
+        waits: bool,
     ) -> None:
         """Keep the user's choices; ``waits`` says whether a write waits for its commit."""
         self.locator = locator
@@ -77,7 +83,7 @@ class Session:
         """Whether a transaction of this command was sent, or waits in the outbox."""
         self.committed: list[OutboxEntry] = []
         """The transactions of this command that are committed."""
-        self.view = ViewerScope()
+        self.view = MemberFilterState()
         """The limit of what a node on this machine shows to this command."""
         self._unreachable: CareTraceError | None = None
         self._opened: dict[str, dict[str, bytes]] = {}
@@ -137,12 +143,14 @@ class Session:
     @cached_property
     def _asking(self) -> Key:
         assert self._address is not None, "only a distant node wants to know who asks"
-        who = self._address.who or self.asker
+        who = self._address.key_name or self.asker
         keys = [self.wallet.key(who)] if who else self.wallet.keys()
         if len(keys) != 1:
             scheme, _, place = self._address.url.partition("://")
             detail = f"{self.wallet.folder} has {len(keys)} keys; choose the one that signs requests"
-            raise usage_error(detail, f"--node {scheme}://NAME@{place}").for_programs(hint="Client(..., signer=NAME)")
+            raise usage_error(detail, f"--node {scheme}://NAME@{place}").with_library_message(
+                hint="Client(..., signer=NAME)"
+            )
         require_person_key(keys[0])
         return keys[0]
 
@@ -150,7 +158,7 @@ class Session:
         """Return a session that asks the same node as another DID, if the wallet has its key. The node sees both."""
         keys, other = self.wallet.keys(), copy(self)
         if key := next((key for key in keys if encode_did(key.did) == did), None):
-            other.view = ViewerScope(self.view.viewer and f"member {did}")
+            other.view = MemberFilterState(self.view.viewer and f"member {did}")
             vars(other).pop("node", None)
             vars(other)["_asking"] = key
         return other
@@ -182,13 +190,13 @@ class Session:
         except CareTraceError as error:
             if self.signs_offline and self.mark_if_unreachable(error):
                 with suppress(msgspec.DecodeError, UnicodeDecodeError):
-                    return msgspec.json.decode(self.wallet.recall(subject), type=form)
+                    return msgspec.json.decode(self.wallet.cached_response(subject), type=form)
             raise
 
-    def remember(self, signer: str, payer: str) -> None:
+    def cache_for_offline_signing(self, signer: str, payer: str) -> None:
         """Let the wallet remember what it needs to sign for a person while this node is not reachable."""
-        self.wallet.remember(f"status of {self.node.name}", msgspec.json.encode(self.status))
-        self.wallet.remember(signer, msgspec.json.encode(_Sponsor(payer)))
+        self.wallet.cache_response(f"status of {self.node.name}", msgspec.json.encode(self.status))
+        self.wallet.cache_response(signer, msgspec.json.encode(_Sponsor(payer)))
 
     def mark_if_unreachable(self, error: CareTraceError) -> bool:
         """Return whether an error says that the node is not reachable. Then the command does not wait for it again."""
@@ -231,7 +239,7 @@ class Session:
                 f"but this wallet to {genesis.body.name} ({genesis.chain_id.hex()[:16]}..)",
                 exit_code=Exit.UNVERIFIED,
                 hint="use another wallet for each network: --wallet DIR",
-            ).for_programs(hint="use another wallet for each network")
+            ).with_library_message(hint="use another wallet for each network")
         return genesis
 
     @property
@@ -295,7 +303,7 @@ class Session:
         keys = self.wallet.keys()
         if len(keys) != 1:
             error = usage_error(f"{self.wallet.folder} has {len(keys)} keys; choose one", "--as NAME")
-            raise error.for_programs(hint="Client(..., signer=NAME), or client.signed_by(NAME)")
+            raise error.with_library_message(hint="Client(..., signer=NAME), or client.signed_by(NAME)")
         require_person_key(keys[0])
         return keys[0]
 

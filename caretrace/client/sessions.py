@@ -9,7 +9,7 @@ from typing_extensions import override
 
 from caretrace.client.errors import CareTraceError, Exit, converting_coded_errors
 from caretrace.client.feedback import Feedback
-from caretrace.client.locator import Locator
+from caretrace.client.locator import NodeAndWalletLocator
 from caretrace.client.resending import resend_leftover_transactions
 from caretrace.client.session import Session
 from caretrace.client.wallet import PassphraseSource
@@ -19,7 +19,7 @@ Passphrase = str | bytes | Callable[[str], str | bytes]
 """A passphrase, or a function that returns the one for a key's name."""
 
 
-class KeyRing(PassphraseSource):
+class DecryptedKeyCache(PassphraseSource):
     """Decrypts each key once, because key derivation is deliberately slow, and keeps its secrets in memory."""
 
     def __init__(self, passphrase: Passphrase | None) -> None:
@@ -70,9 +70,9 @@ class KeyRing(PassphraseSource):
 class SessionFactory:
     """What all sessions of a client share. ``signer`` is the name of a key; None stands for the wallet's only one."""
 
-    locator: Locator
+    locator: NodeAndWalletLocator
     signer: str | None
-    keys: KeyRing
+    keys: DecryptedKeyCache
     feedback: Feedback
     timeout_s: float
 
@@ -93,5 +93,5 @@ class SessionFactory:
             # A program that catches our errors must still end on Ctrl-C.
             if error.exit_code is Exit.INTERRUPTED:
                 raise KeyboardInterrupt from error
-            error.use_words_for_programs()
+            error.use_library_message()
             raise

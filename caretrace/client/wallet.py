@@ -46,7 +46,7 @@ _PIN_BYTES_MAX = 2 << 20
 _ORGANISATION_KEY = "use your organisation's key file, which caretrace init has written as NAME-organisation.key"
 
 
-class Pin(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class PinnedNetwork(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The network of a wallet: its genesis file at first use, and the folder or address of the home node."""
 
     schema: str
@@ -270,26 +270,26 @@ class Wallet:
             text = file.read(_DID_BYTES_MAX)
         return parse_did(text.decode("ascii", "replace").strip())
 
-    def remember(self, subject: str, answer: bytes) -> None:
+    def cache_response(self, subject: str, answer: bytes) -> None:
         """Cache a node's response, so that a transaction can be signed while the node is not reachable."""
-        if self.recall(subject) != answer:
+        if self.cached_response(subject) != answer:
             # Without it, only signing without a node fails, and says so.
             with suppress(OSError):
-                self._answer_file(subject).parent.mkdir(mode=0o700, exist_ok=True)
-                write_private(self._answer_file(subject), answer, replace=True, is_durable=False)
+                self._response_file(subject).parent.mkdir(mode=0o700, exist_ok=True)
+                write_private(self._response_file(subject), answer, replace=True, is_durable=False)
 
-    def recall(self, subject: str) -> bytes:
+    def cached_response(self, subject: str) -> bytes:
         """Return what ``remember`` has stored; empty if there is nothing."""
         try:
-            with self._answer_file(subject).open("rb") as file:
+            with self._response_file(subject).open("rb") as file:
                 return file.read(_ANSWER_BYTES_MAX)
         except OSError:
             return b""
 
-    def _answer_file(self, subject: str) -> Path:
+    def _response_file(self, subject: str) -> Path:
         return self.outbox / f"{sha256(subject.encode()).hexdigest()[:32]}.json"
 
-    def pin(self) -> Pin | None:
+    def pin(self) -> PinnedNetwork | None:
         """Return the wallet's network, or None before its first use.
 
         Raises:
@@ -298,7 +298,7 @@ class Wallet:
         path = self.folder / "network.json"
         try:
             with path.open("rb") as file:
-                return msgspec.json.decode(file.read(_PIN_BYTES_MAX), type=Pin)
+                return msgspec.json.decode(file.read(_PIN_BYTES_MAX), type=PinnedNetwork)
         except (FileNotFoundError, NotADirectoryError):
             return None
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -309,13 +309,13 @@ class Wallet:
                 hint="remove the file. The wallet then accepts the next network it sees, so check its genesis file",
             ) from None
 
-    def keep_pin(self, chain_id: bytes, genesis: bytes, home: str) -> Pin:
+    def keep_pin(self, chain_id: bytes, genesis: bytes, home: str) -> PinnedNetwork:
         """Pin the network. If two commands do this at the same time, the first one decides.
 
         Raises:
             CareTraceError: the file of the other command is damaged.
         """
-        pin = Pin("caretrace.network/1", chain_id.hex(), genesis.decode("ascii"), home)
+        pin = PinnedNetwork("caretrace.network/1", chain_id.hex(), genesis.decode("ascii"), home)
         self.make_folder()
         try:
             write_private(self.folder / "network.json", msgspec.json.encode(pin), replace=False)
@@ -390,6 +390,6 @@ class PassphraseSource(ABC):
         Raises:
             KeyFileError, CareTraceError: as for ``open``.
         """
-        is_sealed = any(file.is_sealed for file in files)
-        passphrase = self.of(name) if is_sealed else None
+        is_encrypted = any(file.is_sealed for file in files)
+        passphrase = self.of(name) if is_encrypted else None
         return [file.open_secrets(passphrase) for file in files], passphrase

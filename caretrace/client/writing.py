@@ -18,11 +18,11 @@ from caretrace.client.resending import (
     OutboxSender,
     format_outbox_command,
     format_retry_advice,
-    is_refused,
+    is_permanent_refusal,
     outbox_entry_fields,
-    send_all,
+    send_outbox_entries,
 )
-from caretrace.client.sending import adding_transaction_id_to_errors, make_body, send, sign
+from caretrace.client.sending import adding_transaction_id_to_errors, encode_transaction_body, send, sign
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.wallet import Key
@@ -59,16 +59,18 @@ class PreparedTransaction(Generic[T]):
     notes: tuple[str, ...] = ()
 
 
-def commit_prepared(session: Session, call: PreparedTransaction[T]) -> T:
+def commit_prepared(session: Session, prepared: PreparedTransaction[T]) -> T:
     """Sign a transaction, send it, wait for its commit, and return its result.
 
     Raises:
         CareTraceError: the node or the ledger refused it, or it was not committed in time.
         ReceiptError: the receipt does not verify.
     """
-    with sending_through_outbox(session, call.key, [call.arguments], sponsored=call.is_sponsored) as (transaction,):
-        result = call.result(await_commit(session, transaction, time.monotonic()))
-    for note in call.notes:
+    with sending_through_outbox(session, prepared.key, [prepared.arguments], sponsored=prepared.is_sponsored) as (
+        transaction,
+    ):
+        result = prepared.result(await_commit(session, transaction, time.monotonic()))
+    for note in prepared.notes:
         session.feedback.note(note)
     return result
 
@@ -87,20 +89,20 @@ def allowing_offline_signing(session: Session) -> Iterator[None]:
 
 @contextmanager
 def sending_through_outbox(
-    session: Session, key: Key | None, calls: Sequence[Value], *, sponsored: bool = False, waits: bool = True
+    session: Session, key: Key | None, payloads: Sequence[Value], *, sponsored: bool = False, waits: bool = True
 ) -> Iterator[list[str]]:
     """Sign, store and send transactions, and yield their ids. They stay in the outbox if the ``with`` block fails.
 
     Raises:
         CareTraceError: the error of the block, or of sending; it says so if the transactions may still be committed.
     """
-    if not all(map(is_lasting, calls)):
+    if not all(map(is_lasting, payloads)):
         session.require_node()
-    resending = OutboxSender(session, may_ask=True)
-    signed = [_sign(session, key, call, sponsored=sponsored) for call in calls]
+    resending = OutboxSender(session, may_prompt=True)
+    signed = [_sign(session, key, payload, sponsored=sponsored) for payload in payloads]
     stored = _store(session, resending.outbox, signed)
     if key:
-        session.remember(signed[0].signer, signed[0].transaction.body.payer)
+        session.cache_for_offline_signing(signed[0].signer, signed[0].transaction.body.payer)
     if stored is None:
         session.has_signed = True
         for new in signed:
@@ -133,8 +135,8 @@ def _finished(kept: OutboxEntry) -> OutboxEntry | None:
     return replace(kept, state="done", decided_s=int(time.time())) if kept.is_late else None
 
 
-def _sign(session: Session, key: Key | None, call: Value, *, sponsored: bool) -> OutboxEntry:
-    envelope, signer = sign(session, key, call, sponsored=sponsored), encode_did(key.did) if key else ""
+def _sign(session: Session, key: Key | None, payload: Value, *, sponsored: bool) -> OutboxEntry:
+    envelope, signer = sign(session, key, payload, sponsored=sponsored), encode_did(key.did) if key else ""
     awaited_until_s = math.ceil(time.time() + session.timeout_s)
     return OutboxEntry(
         name=new_sortable_entry_name(),
@@ -175,7 +177,7 @@ def _send_or_resend(session: Session, resending: OutboxSender, new: OutboxEntry,
 
 def _await_end(session: Session, end: OutboxEntry) -> OutboxEntry:
     """Wait until the end of a delegation is committed after the delegation. That may need a second signature."""
-    (kept,) = send_all(session, [end], session.timeout_s, may_ask=True)
+    (kept,) = send_outbox_entries(session, [end], session.timeout_s, may_prompt=True)
     if kept.state == "waiting":
         detail = kept.reason or f"not committed within {session.timeout_s:g} s"
         advice = (
@@ -192,7 +194,7 @@ def _leave_in_outbox(
     names, left = {kept.name for kept in stored}, []
     for kept in (kept for kept in outbox.entries() if kept.name in names):
         # A grant that a full node has refused must not be sent later. A restriction waits for room.
-        is_rejected = is_refused(error) or (error.code == "mempool.full" and not is_lasting(kept.call))
+        is_rejected = is_permanent_refusal(error) or (error.code == "mempool.full" and not is_lasting(kept.call))
         # A node that refuses a late transaction may only be behind, and another may have it.
         is_final = error.receipt is not None or (is_rejected and not kept.is_late and not was_accepted)
         if is_final and kept.id == error.transaction:
@@ -214,7 +216,7 @@ def _leave_in_outbox(
 def commit(
     session: Session,
     key: Key,
-    opened: Mapping[str, bytes],
+    secrets: Mapping[str, bytes],
     method: str,
     arguments: Value,
     with_seed: bytes | None = None,
@@ -227,16 +229,16 @@ def commit(
         CareTraceError: the node or the ledger refused it, or it was not committed in time.
         ReceiptError: the receipt does not verify.
     """
-    seeds = [opened["signing"]] if with_seed is None else [opened["signing"], with_seed]
+    seeds = [secrets["signing"]] if with_seed is None else [secrets["signing"], with_seed]
     signers = [public_key_of(seed) for seed in seeds]
-    body = make_body(session, session.member_of(encode_did(key.did)), signers, method, arguments)
+    body = encode_transaction_body(session, session.member_of(encode_did(key.did)), signers, method, arguments)
     started = time.monotonic()
     send(session, body, [sign_body(body, seed) for seed in seeds])
     return await_commit(session, transaction_id(body).hex(), started)
 
 
 def commit_each(
-    session: Session, key: Key, opened: Mapping[str, bytes], method: str, calls: Sequence[Value]
+    session: Session, key: Key, secrets: Mapping[str, bytes], method: str, payloads: Sequence[Value]
 ) -> list[Receipt]:
     """Sign several payloads of one method with decrypted keys, send them all, and wait for each in order.
 
@@ -244,15 +246,15 @@ def commit_each(
         CareTraceError: as for ``commit``, for the first that fails; the others may be committed.
         ReceiptError: as for ``commit``.
     """
-    if calls and all(map(is_lasting, calls)):
-        with sending_through_outbox(session, key, calls) as transactions:
+    if payloads and all(map(is_lasting, payloads)):
+        with sending_through_outbox(session, key, payloads) as transactions:
             started = time.monotonic()
             return [await_commit(session, transaction, started) for transaction in transactions]
-    payer = session.member_of(encode_did(key.did)) if calls else ""
-    bodies = [make_body(session, payer, [key.signing_key], method, arguments) for arguments in calls]
+    payer = session.member_of(encode_did(key.did)) if payloads else ""
+    bodies = [encode_transaction_body(session, payer, [key.signing_key], method, arguments) for arguments in payloads]
     started = time.monotonic()
     for body in bodies:
-        send(session, body, [sign_body(body, opened["signing"])])
+        send(session, body, [sign_body(body, secrets["signing"])])
     return [await_commit(session, transaction_id(body).hex(), started) for body in bodies]
 
 

@@ -530,7 +530,7 @@ def open_pointer(encryption_secrets: Sequence[bytes], pointer: bytes, commitment
     try:
         return _LOCATION.decode(_open_with_any(encryption_secrets, pointer, b"CARETRACE/pointer/1" + commitment))
     except DecodeError as error:
-        raise SealError(f"the pointer holds no location: {error}") from None
+        raise SealError(f"the record's decrypted pointer holds no location: {error}") from None
 
 
 def seal_results(sealing_key: bytes, place: bytes, study: bytes, patient: bytes, digest: bytes) -> bytes:

@@ -329,7 +329,7 @@ class RecordsDisclosed(_JointEvent, frozen=True, tag="access.disclosed", kw_only
     def __post_init__(self) -> None:
         """Refuse a record without a ground, or with two."""
         if sorted(place for ground in self.grounds for place in ground.places) != list(range(len(self.records))):
-            raise ValueError("each record must have one ground")
+            raise ValueError("each record must have one ground for its access")
 
 
 def disclosures_subject(patient: bytes) -> bytes:

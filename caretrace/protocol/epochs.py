@@ -100,10 +100,10 @@ def _check_reopening(link: ReopenedLink, chain_id: bytes, ended: ValidatorSet, v
     """
     reopening = link.recovery
     if (reopening.chain_id, reopening.epoch) != (chain_id, ended.epoch):
-        raise ReopeningError(f"a recovery is not of this network's epoch {ended.epoch}")
+        raise ReopeningError(f"a network recovery is not of this network's epoch {ended.epoch}")
     block = (link.header.height, link.header.digest(), link.result.digest())
     if (reopening.height, reopening.digest, reopening.result) != block:
-        raise ReopeningError("a recovery names another block than the one that it contains")
+        raise ReopeningError("a network recovery names another block than the one that it contains")
     _check_next(reopening, ended, validators_min)
     _check_keys(reopening, ended)
     _check_signatures(link, ended)
@@ -112,49 +112,49 @@ def _check_reopening(link: ReopenedLink, chain_id: bytes, ended: ValidatorSet, v
 def _check_next(reopening: Reopening, ended: ValidatorSet, validators_min: int) -> None:
     after = reopening.validators
     if (after.epoch, after.engine) != (ended.epoch + 1, ended.engine):
-        raise ReopeningError("a recovery hands over to an epoch that is not the next one, or to another engine")
+        raise ReopeningError("a network recovery hands over to an epoch that is not the next one, or to another engine")
     count = len(after.validators)
     least = 1 if reopening.allow_fewer or ended.engine != "pbft" else validators_min
     if not least <= count <= VALIDATORS_MAX:
-        raise ReopeningError(f"a recovery hands over to {count} validators, and at least {least} are required")
+        raise ReopeningError(f"a network recovery hands over to {count} validators, and at least {least} are required")
     if any(a.name >= b.name for a, b in pairwise(after.validators)):
-        raise ReopeningError("a recovery's validators are not distinct members in order")
+        raise ReopeningError("a network recovery's validators are not distinct members in order")
 
 
 def _check_keys(reopening: Reopening, ended: ValidatorSet) -> None:
     new = {keys.name: keys for keys in reopening.keys}
     if [keys.name for keys in reopening.keys] != sorted(new):
-        raise ReopeningError("a recovery's keys are not of distinct members in order")
+        raise ReopeningError("a network recovery's keys are not of distinct members in order")
     before = {validator.name: validator for validator in ended.validators}
     for validator in reopening.validators.validators:
         keys, was = new.pop(validator.name, None), before.get(validator.name)
         if keys is not None and keys.node_key != validator.node_key:
-            raise ReopeningError(f"a recovery states two node keys of {validator.name}")
+            raise ReopeningError(f"a network recovery states two node keys of {validator.name}")
         if was is not None and was.organisation_key != validator.organisation_key:
-            raise ReopeningError(f"a recovery states another organisation key of {validator.name}")
+            raise ReopeningError(f"a network recovery states another organisation key of {validator.name}")
         if was is not None and keys is None and was.node_key != validator.node_key:
-            raise ReopeningError(f"a recovery changes the node key of {validator.name} alone")
+            raise ReopeningError(f"a network recovery changes the node key of {validator.name} alone")
     if new:
-        raise ReopeningError("a recovery states keys of a member that is not in its validator set")
+        raise ReopeningError("a network recovery states keys of a member that is not in its validator set")
     for keys in reopening.keys:
         sound = is_sound_signing_key(keys.node_key) and is_sound_signing_key(keys.service_key)
         if not sound or not is_sound_sealing_key(keys.encryption_key):
-            raise ReopeningError(f"a recovery states a key of {keys.name} that is not secure")
+            raise ReopeningError(f"a network recovery states a key of {keys.name} that is not secure")
 
 
 def _check_signatures(link: ReopenedLink, ended: ValidatorSet) -> None:
     signers = link.signers
     if len(signers) != len(link.signatures) or any(a >= b for a, b in pairwise(signers)):
-        raise ReopeningError("a recovery's signers are not distinct, in order, with one signature each")
+        raise ReopeningError("a network recovery's signers are not distinct, in order, with one signature each")
     if signers and signers[-1] >= len(ended.validators):
-        raise ReopeningError("a recovery is signed by an organisation that did not validate")
+        raise ReopeningError("a network recovery is signed by an organisation that did not validate")
     preimage = link.recovery.preimage()
     for signer, signature in zip(signers, link.signatures, strict=True):
         try:
             verify_signature(ended.validators[signer].organisation_key, preimage, signature)
         except SignatureError:
             name = ended.validators[signer].name
-            raise ReopeningError(f"the signature of {name} under a recovery does not verify") from None
+            raise ReopeningError(f"the signature of {name} under a network recovery does not verify") from None
 
 
 def missing_signatures(link: ReopenedLink, ended: ValidatorSet) -> int:
@@ -275,7 +275,7 @@ class Epochs:
         self.check_draft(link)
         missing = missing_signatures(link, self.newest)
         if missing:
-            raise EpochError(f"a recovery lacks the signatures of {missing} more organisations")
+            raise EpochError(f"a network recovery lacks the signatures of {missing} more organisations")
 
     def check_draft(self, link: ReopenedLink) -> None:
         """Verify a reopening that may still lack signatures. Existing signatures are verified.
@@ -293,26 +293,26 @@ class Epochs:
         place = (header.chain_id, header.epoch, header.validators_hash, link.result.next_validators_hash)
         is_within = place == (self.chain_id, newest.epoch, newest.digest(), newest.digest())
         if not is_handover and not (is_within and header.height > self.handover_height):
-            raise EpochError(f"a recovery builds on no block of epoch {newest.epoch}")
+            raise EpochError(f"a network recovery builds on no block of epoch {newest.epoch}")
         if not certified(header, link.result, link.certificate):
-            raise EpochError("a recovery's certificate is about another block or another result")
+            raise EpochError("a network recovery's certificate is about another block or another result")
         self._verify(link.certificate, self.of(header.epoch))
 
     def _check_voted(self, link: EpochLink) -> None:
         newest, header = self.newest, link.header
         if (header.chain_id, header.epoch, header.validators_hash) != (self.chain_id, newest.epoch, newest.digest()):
-            raise EpochError(f"a link is not of this network's epoch {newest.epoch}")
+            raise EpochError(f"an epoch link is not of this network's epoch {newest.epoch}")
         if not certified(header, link.result, link.certificate):
-            raise EpochError("a link's certificate is about another block or another result")
+            raise EpochError("an epoch link's certificate is about another block or another result")
         if link.validators.epoch != newest.epoch + 1 or link.result.next_validators_hash != link.validators.digest():
-            raise EpochError("a link hands over to a set that its block does not name")
+            raise EpochError("an epoch link hands over to a set that its block does not name")
         self._verify(link.certificate, newest)
 
     def _verify(self, certificate: Certificate, by: ValidatorSet) -> None:
         try:
             verify_certificate(certificate, VoteType.COMMIT, self.chain_id, by)
         except CertificateError as error:
-            raise EpochError(f"a link's certificate is invalid: {error}") from None
+            raise EpochError(f"an epoch link's certificate is invalid: {error}") from None
 
     def append(self, link: Link) -> None:
         """Add the next link, which was already verified."""
@@ -352,7 +352,7 @@ def load_draft(data: bytes, genesis: Genesis) -> tuple[Epochs, ReopenedLink]:
     """
     links = _links_of(data, genesis)
     if not links or not isinstance(links[-1], ReopenedLink):
-        raise EpochError("not the file of a recovery")
+        raise EpochError("not the file of a network recovery")
     epochs, last = Epochs(genesis), links[-1]
     for link in links[:-1]:
         epochs.extend(link)

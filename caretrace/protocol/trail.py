@@ -143,7 +143,7 @@ def verify_head(proof: TrailProof, patient: bytes, genesis: Genesis, epochs: Epo
         ReceiptError: names the step that failed.
     """
     if proof.head is None:
-        raise ReceiptError("the proof has no signed head")
+        raise ReceiptError("the audit trail's proof has no signed head")
     state = verify_state_receipt(proof.head, genesis, epochs)
     if state.key != TRAIL_HEADS.key(patient):
         raise ReceiptError("the head belongs to another trail")

@@ -21,7 +21,7 @@ from cli.layout import format_fields, format_table
 from cli.options import FILE, FOLDER, INPUT_FOLDER, new_passphrase_options, passphrase_option
 from cli.passphrases import CliPassphraseSource
 from cli.progress import Progress
-from cli.session import home_of, load_usable_config
+from cli.session import load_usable_config, resolve_home
 from cli.summary import StatusMark, format_count, format_size
 from cli.times import AGO
 from node.config import BucketSettings, Config, ConfigError
@@ -31,7 +31,13 @@ from node.hospital.backup.backups import CreatedBackup, verify_decryption
 from node.hospital.backup.backups import create_backup as create_set
 from node.hospital.backup.backups import verify_backups as verify_sets
 from node.hospital.backup.encryption import create_backup_key, load_backup_key, parse_recipient
-from node.hospital.backup.sets import BackupError, BackupFolder, name_in_home, time_of_set, write_backup_status
+from node.hospital.backup.sets import (
+    BackupError,
+    BackupFolder,
+    archive_name_to_home_path,
+    time_of_set,
+    write_backup_status,
+)
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.store_files import StorePaths
 
@@ -53,7 +59,7 @@ def backup() -> None:
 @click.argument("file", metavar="FILE", type=FILE)
 @click.option("--show", is_flag=True, help="Only show the public part of the key in FILE.")
 @new_passphrase_options
-def key(file: Path, show: bool, passphrases: CliPassphraseSource, no_passphrase: bool) -> CommandResult:
+def generate_backup_key(file: Path, show: bool, passphrases: CliPassphraseSource, no_passphrase: bool) -> CommandResult:
     """Create the key that decrypts backups, and show its public key.
 
     Backups are encrypted to the public key, so the node needs no secret for them. Keep FILE offline with the
@@ -90,7 +96,7 @@ def key(file: Path, show: bool, passphrases: CliPassphraseSource, no_passphrase:
 @click.option("--upload", is_flag=True, help="Then copy FOLDER to the bucket of the setting backup_bucket.")
 @click.option("--require-folder", is_flag=True, help="Fail if FOLDER is missing, as when its disk is not mounted.")
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
-def create(
+def back_up_node(
     folder: Path,
     recipients: tuple[str, ...],
     oldest_s: int,
@@ -113,7 +119,7 @@ def create(
     Old backups contain the keys of records that were erased since: delete them within weeks. For --keep, a
     pause or a jump of the clock counts as one day, or as the usual time between your backups if that is longer.
     """
-    place = home_of(home)
+    place = resolve_home(home)
     config = load_usable_config(place)
     if upload and not config.backup_bucket:
         raise usage_error(f"--upload requires the setting backup_bucket in {place.config_file}")
@@ -239,7 +245,7 @@ def _bucket(home: Home, settings: BucketSettings, prefix: str) -> Iterator["S3Bu
 @click.option("--region", metavar="NAME", help="Region of the bucket.  [us-east-1]")
 @click.option("--credentials", metavar="FILE", type=FILE, help="TOML file with access_key_id and secret_access_key.")
 @click.option("--ca", metavar="FILE", type=FILE, help="Certificate of the store's private CA.")
-def download(folder: Path, **options: str | Path | None) -> CommandResult:
+def download_bucket_backups(folder: Path, **options: str | Path | None) -> CommandResult:
     """Fetch the backups in a bucket into a folder, to verify or restore them.
 
     Without --credentials, the command reads AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. If it is interrupted, run it
@@ -271,7 +277,7 @@ def list_backups(folder: Path | None, home: Path | None) -> CommandResult:
     The command restore takes the last one, or the one that you name with --set. Only the descriptions are read; to
     check the content, use backup verify. Exit code 6 if a description is damaged.
     """
-    backups = BackupFolder(folder or _configured_folder(home_of(home)))
+    backups = BackupFolder(folder or _configured_folder(resolve_home(home)))
     names = backups.names()
     sets = [_describe_set(backups, name, names[place + 1 :]) for place, name in enumerate(names)]
     rows = [(each["backup"], each["member"], each["ciphertexts"], "; ".join(each["notes"])) for each in sets]
@@ -294,7 +300,7 @@ def _describe_set(backups: BackupFolder, name: str, later: Sequence[str]) -> dic
         content, missing = backups.load(name), backups.missing_files(name)
     except BackupError as error:
         return {**fields, "member": None, "ciphertexts": None, "damaged": True, "notes": [str(error)]}
-    notes = [f"it lacks {name_in_home(entry)}" for entry in missing]
+    notes = [f"it lacks {archive_name_to_home_path(entry)}" for entry in missing]
     notes += ["the clock went back after it"] if later and later[0] < name else []
     return {**fields, "member": content.member, "ciphertexts": content.ciphertexts, "damaged": False, "notes": notes}
 
@@ -308,7 +314,7 @@ def _describe_set(backups: BackupFolder, name: str, later: Sequence[str]) -> dic
 @click.option("--key", "key_file", metavar="FILE", type=FILE, help="Decrypt the newest backup and all its records.")
 @click.option("--node-passphrase-file", metavar="FILE", type=FILE, help="File with the passphrase of the node's keys.")
 @passphrase_option
-def verify(
+def verify_backup_folder(
     folder: Path, key_file: Path | None, node_passphrase_file: Path | None, passphrases: CliPassphraseSource
 ) -> CommandResult:
     """Check a folder of backups completely, without the node, and list what is damaged or missing.
@@ -358,19 +364,21 @@ def _check_no_home(folder: Path, home: Home, config: Config) -> None:
         )
 
 
-def build_damage_report(sentence: str, fields: dict[str, Any], bad: dict[str, str], words: str | None) -> CommandResult:
+def build_damage_report(
+    sentence: str, fields: dict[str, Any], damaged: dict[str, str], words: str | None
+) -> CommandResult:
     """Build a command's output that lists damaged or missing items, and set the exit code."""
     shown = format_fields((name, value) for name, value in fields.items() if name != "next")
-    damage = format_table(["DAMAGED OR MISSING", "WHY"], bad.items(), "") if bad else None
-    listed = [{"name": name, "why": why} for name, why in bad.items()]
+    damage = format_table(["DAMAGED OR MISSING", "WHY"], damaged.items(), "") if damaged else None
+    listed = [{"name": name, "why": why} for name, why in damaged.items()]
     done = CommandResult(
-        {"ok": not bad, **fields, "damaged": listed}, shown, exit_code=Exit.UNVERIFIED if bad else Exit.OK
+        {"ok": not damaged, **fields, "damaged": listed}, shown, exit_code=Exit.UNVERIFIED if damaged else Exit.OK
     )
-    verdict = f" Damaged or missing: {len(bad):,}." if bad else ""
+    verdict = f" Damaged or missing: {len(damaged):,}." if damaged else ""
     said = done.with_sentence(
         sentence + verdict,
         *(_detail(*each) for each in fields.items()),
-        mark=StatusMark.BAD if bad else StatusMark.GOOD,
+        mark=StatusMark.BAD if damaged else StatusMark.GOOD,
     )
     return said.followed_by("".join(f"\n\n{part}" for part in (damage, words) if part))
 

@@ -9,6 +9,7 @@ _VARIABLE = "_CARETRACE_COMPLETE"
 
 
 @click.command(
+    "completion",
     cls=CliCommand,
     example=(
         'eval "$(caretrace completion bash)"          # in ~/.bashrc\n'
@@ -18,7 +19,7 @@ _VARIABLE = "_CARETRACE_COMPLETE"
 )
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 @click.pass_context
-def completion(ctx: click.Context, shell: str) -> CommandResult:
+def print_completion_script(ctx: click.Context, shell: str) -> CommandResult:
     """Print the completion script for a shell."""
     from click.shell_completion import get_completion_class
 

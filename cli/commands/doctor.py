@@ -34,7 +34,7 @@ from cli.addresses import DIAL_S, find_peer_at, is_port_open, load_peer_addresse
 from cli.command import CliCommand, CommandResult, user_name_of_uid
 from cli.home import RETENTION_UNSET, SET_RETENTION, format_home_option, running_pid
 from cli.layout import ColouredVerdict, format_table, is_brief
-from cli.options import reading_command
+from cli.options import with_read_only_session
 from cli.running import check_membership, last_node_failure
 from cli.session import find_running_settings, home_of_node, load_config_in_force
 from cli.status_phrases import StatusPhrase, is_refused_by_members
@@ -43,7 +43,7 @@ from node.config import ENVIRONMENT_PREFIX, BucketSettings, Config, ConfigError,
 from node.home import Home, load_config, load_http_certificate
 from node.hospital.access_log.entries import GAP_CAUSES, Sources, SourceState
 from node.hospital.access_log.ingest import SOURCES
-from node.hospital.mail.messages import MailError, MailServer
+from node.hospital.mail.messages import MailError, SmtpMailSender
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.folder import why_not_writable
 from node.hospital.vault.mounts import mount_guards, required_writable_folders
@@ -89,7 +89,7 @@ _ADVICE = {
 
 
 @dataclass(frozen=True, slots=True)
-class DoctorFinding:
+class DiagnosticFinding:
     """The result of one check. The state "doubtful" is a warning; ``try_this`` says what the operator can do."""
 
     subject: str
@@ -99,10 +99,10 @@ class DoctorFinding:
 
 
 @click.command(
-    cls=CliCommand, example="caretrace doctor --home /var/lib/caretrace\ncaretrace doctor --node north --json"
+    "doctor", cls=CliCommand, example="caretrace doctor --home /var/lib/caretrace\ncaretrace doctor --node north --json"
 )
-@reading_command
-def doctor(session: Session) -> CommandResult:
+@with_read_only_session
+def run_diagnostics(session: Session) -> CommandResult:
     """Check settings, keys, disk, clock, ports and connections to other members, and show what is wrong.
 
     The command changes nothing, and the node need not be running. Exit code 8 if it finds a problem.
@@ -110,7 +110,7 @@ def doctor(session: Session) -> CommandResult:
     home = home_of_node(session)
     findings = list(diagnose_node(home, lambda: session.node.get(STATUS.path(), Json)))
     if any(each.subject == "node" and each.state == "good" for each in findings):
-        findings += (DoctorFinding("access log", *each) for each in diagnose_log_sources(session))
+        findings += (DiagnosticFinding("access log", *each) for each in diagnose_log_sources(session))
     is_well = all(finding.state != "bad" for finding in findings)
     labels = {"duty": "alert"} if is_brief() else {}
     rows = [
@@ -119,17 +119,17 @@ def doctor(session: Session) -> CommandResult:
     ]
     text = format_table(["", "", "FOUND", "TRY"], rows, "nothing was checked")
     fields = {"home": str(home.path), "well": is_well, "findings": [asdict(finding) for finding in findings]}
-    faults, doubts = (sum(each.state == state for each in findings) for state in ("bad", "doubtful"))
+    faults, warnings = (sum(each.state == state for each in findings) for state in ("bad", "doubtful"))
     sentence = (
         f"{format_count(len(findings), 'check')} found {format_count(faults, 'fault')} "
-        f"and {format_count(doubts, 'warning')}."
+        f"and {format_count(warnings, 'warning')}."
     )
     return CommandResult(fields, text, exit_code=Exit.OK if is_well else Exit.UNHEALTHY).with_heading(
-        sentence, StatusMark.BAD if faults else StatusMark.WARNING if doubts else StatusMark.GOOD
+        sentence, StatusMark.BAD if faults else StatusMark.WARNING if warnings else StatusMark.GOOD
     )
 
 
-def diagnose_node(home: Home, ask_status: Callable[[], Json]) -> Iterator[DoctorFinding]:
+def diagnose_node(home: Home, ask_status: Callable[[], Json]) -> Iterator[DiagnosticFinding]:
     """Yield the results of all checks of a home, in the order in which they depend on each other.
 
     A running node is checked with the settings that it runs with. It reports itself where the file differs.
@@ -141,12 +141,12 @@ def diagnose_node(home: Home, ask_status: Callable[[], Json]) -> Iterator[Doctor
     except ConfigError as error:
         is_missing = error.code == "config.not_found"
         advice = "name the node's home: --home DIR" if is_missing else "correct it: docs/reference/settings.md"
-        yield DoctorFinding("settings", "bad", str(error), advice)
+        yield DiagnosticFinding("settings", "bad", str(error), advice)
         if config is None:
             return
     else:
         config = config or stored
-        yield DoctorFinding("settings", "good", f"{config.name}, in {home.path}")
+        yield DiagnosticFinding("settings", "good", f"{config.name}, in {home.path}")
     yield _retention(config, running.text if running else home.config_file.read_text("utf-8"))
     yield from _owners(home, config)
     yield _keys(home, config)
@@ -171,19 +171,19 @@ def diagnose_node(home: Home, ask_status: Callable[[], Json]) -> Iterator[Doctor
         yield from _running(home, pid, ask_status)
 
 
-def _retention(config: Config, text: str) -> DoctorFinding:
+def _retention(config: Config, text: str) -> DiagnosticFinding:
     """Check that somebody has decided how long records are kept. An explicit 0 is a decision too."""
     if config.retain_years:
-        return DoctorFinding(
+        return DiagnosticFinding(
             "retention", "good", f"records are kept for {config.retain_years} years ({config.retain_basis})"
         )
     stated = tomllib.loads(text)
     if "retain_years" in stated or f"{ENVIRONMENT_PREFIX}RETAIN_YEARS" in os.environ:
-        return DoctorFinding("retention", "good", "records are erased as soon as their patient asks")
-    return DoctorFinding("retention", "doubtful", RETENTION_UNSET, SET_RETENTION)
+        return DiagnosticFinding("retention", "good", "records are erased as soon as their patient asks")
+    return DiagnosticFinding("retention", "doubtful", RETENTION_UNSET, SET_RETENTION)
 
 
-def _owners(home: Home, config: Config) -> Iterator[DoctorFinding]:
+def _owners(home: Home, config: Config) -> Iterator[DiagnosticFinding]:
     """Look for files of another user, such as root, which the node cannot read."""
     data = home.resolve(config.data)
     folders = [home.path, home.key_file.parent, home.run_folder, data, *data.glob("*/"), home.resolve(config.trade)]
@@ -192,40 +192,40 @@ def _owners(home: Home, config: Config) -> Iterator[DoctorFinding]:
         with suppress(FileNotFoundError):
             if (uid := path.lstat().st_uid) != owner:
                 found = f"{path} belongs to {user_name_of_uid(uid)}, and the home to {user_name_of_uid(owner)}"
-                yield DoctorFinding(
+                yield DiagnosticFinding(
                     "owner", "bad", found, f"chown -R {user_name_of_uid(owner)}: {shlex.quote(str(home.path))}"
                 )
                 return
 
 
-def _keys(home: Home, config: Config) -> DoctorFinding:
+def _keys(home: Home, config: Config) -> DiagnosticFinding:
     try:
         keys = load_key_file(home.key_file)
         check_membership(home, config, keys)
     except KeyFileNotPrivateError as error:
-        return DoctorFinding(
+        return DiagnosticFinding(
             "keys", "bad", str(error), "chmod 600 FILE; if somebody may have read it: caretrace members rekey"
         )
     except (KeyFileError, CareTraceError) as error:
         hint = error.hint if isinstance(error, CareTraceError) else None
-        return DoctorFinding(
+        return DiagnosticFinding(
             "keys", "bad", str(error), hint or "restore the file from a backup, or: caretrace members rekey"
         )
     if home.next_key_file.exists():
         found = "new keys are pending: caretrace members rekey was interrupted, or was run with --out"
-        return DoctorFinding("keys", "doubtful", found, "run it again (after members send), then restart the node")
+        return DiagnosticFinding("keys", "doubtful", found, "run it again (after members send), then restart the node")
     if mode := rights_of_others(home.key_file.parent.stat()):
-        return DoctorFinding(
+        return DiagnosticFinding(
             "keys", "doubtful", f"other users can open their folder (mode {mode:03o})", "chmod 700 its folder"
         )
-    return DoctorFinding("keys", "good", "private, and they match the keys that the network knows")
+    return DiagnosticFinding("keys", "good", "private, and they match the keys that the network knows")
 
 
-def _certificate(home: Home, config: Config) -> DoctorFinding:
+def _certificate(home: Home, config: Config) -> DiagnosticFinding:
     try:
         certificate = load_http_certificate(home, config)
     except ConfigError as error:
-        return DoctorFinding(
+        return DiagnosticFinding(
             "certificate", "bad", str(error), "a running node keeps the previous one, but would not start"
         )
     assert certificate is not None, "the settings name one"
@@ -234,17 +234,17 @@ def _certificate(home: Home, config: Config) -> DoctorFinding:
 
     # People see the certificate of a load balancer, which may know the node by any name.
     host = None if config.http_proxies else urlsplit(config.http_url).hostname
-    return DoctorFinding("certificate", *check_certificate(certificate, host))
+    return DiagnosticFinding("certificate", *check_certificate(certificate, host))
 
 
-def _disk(home: Home, config: Config) -> Iterator[DoctorFinding]:
+def _disk(home: Home, config: Config) -> Iterator[DiagnosticFinding]:
     places = [("data", home.resolve(config.data))]
     if isinstance(config.vault, str):
         places.append(("vault", home.resolve(config.vault)))
     else:
         yield _object_store(home, config.vault)
     missing = {name: mount.problem for name, mount in mount_guards(home, config).items() if mount.problem}
-    yield from (DoctorFinding(name, "bad", problem, _MOUNT_IT) for name, problem in missing.items())
+    yield from (DiagnosticFinding(name, "bad", problem, _MOUNT_IT) for name, problem in missing.items())
     if not missing:
         yield from _store(StorePaths.of(home, config))
     folders = {name: path if path.is_dir() else home.path for name, path in places}
@@ -253,25 +253,25 @@ def _disk(home: Home, config: Config) -> Iterator[DoctorFinding]:
         for name, path in (required_writable_folders(home, config) | folders).items()
         if name not in missing and (problem := why_not_writable(path))
     }
-    yield from (DoctorFinding(name, "bad", problem, _REPAIR_DISK) for name, problem in unwritable.items())
+    yield from (DiagnosticFinding(name, "bad", problem, _REPAIR_DISK) for name, problem in unwritable.items())
     for name, folder in folders.items():
         if name in missing or name in unwritable:
             continue
         free_bytes = shutil.disk_usage(folder).free
         if free_bytes < _FREE_BYTES_MIN:
-            yield DoctorFinding(
+            yield DiagnosticFinding(
                 name, "bad", f"{free_bytes >> 20} MiB are free", "free some space: a full disk stops the node"
             )
             continue
         sync_ms = measure_fsync_ms(folder)
         found = f"{free_bytes >> 30} GiB are free, an fsync takes {sync_ms:.1f} ms"
         if sync_ms > _FSYNC_MS_MAX:
-            yield DoctorFinding(name, "doubtful", found, "every block waits for two fsyncs: use a faster disk")
+            yield DiagnosticFinding(name, "doubtful", found, "every block waits for two fsyncs: use a faster disk")
         else:
-            yield DoctorFinding(name, "good", found)
+            yield DiagnosticFinding(name, "good", found)
 
 
-def _disk_use(home: Home, config: Config) -> DoctorFinding:
+def _disk_use(home: Home, config: Config) -> DiagnosticFinding:
     records = [each for each in (config.vault, config.data_keys, config.store) if each and isinstance(each, str)]
     parts = {
         "ledger": [home.resolve(config.data)],
@@ -280,7 +280,9 @@ def _disk_use(home: Home, config: Config) -> DoctorFinding:
         "logins": [home.logins_folder],
         "goods": [home.resolve(config.trade)],
     }
-    return DoctorFinding("disk use", "good", ", ".join(f"{name} {_format_use(each)}" for name, each in parts.items()))
+    return DiagnosticFinding(
+        "disk use", "good", ", ".join(f"{name} {_format_use(each)}" for name, each in parts.items())
+    )
 
 
 def _format_use(folders: Sequence[Path]) -> str:
@@ -292,14 +294,14 @@ def _format_use(folders: Sequence[Path]) -> str:
     return ("over " if next(found, None) else "") + format_size(used_bytes)
 
 
-def _store(place: StorePaths) -> Iterator[DoctorFinding]:
+def _store(place: StorePaths) -> Iterator[DiagnosticFinding]:
     try:
         with translate_store_errors():
             if not is_store_unused(place):
                 StoreFiles(place, writable=False).close()
-                yield DoctorFinding("store", "good", "its database and its key file belong together")
+                yield DiagnosticFinding("store", "good", "its database and its key file belong together")
     except VaultError as error:
-        yield DoctorFinding("store", "bad", str(error), "until then the node can neither add nor read records")
+        yield DiagnosticFinding("store", "bad", str(error), "until then the node can neither add nor read records")
 
 
 def measure_fsync_ms(folder: Path) -> float:
@@ -319,70 +321,74 @@ def measure_fsync_ms(folder: Path) -> float:
     return round(median(times) * 1000, 3)
 
 
-def _object_store(home: Home, settings: BucketSettings) -> DoctorFinding:
+def _object_store(home: Home, settings: BucketSettings) -> DiagnosticFinding:
     # Imported late: only this check needs the client for object stores.
     from node.runtime import vaults
 
     try:
         vaults.open_bucket(home, settings, os.environ).check()
     except ConfigError as error:
-        return DoctorFinding("vault", "bad", str(error), "see docs/operating/storage.md, Where records rest")
+        return DiagnosticFinding("vault", "bad", str(error), "see docs/operating/storage.md, Where records rest")
     except vaults.VaultError as error:
-        return DoctorFinding(
+        return DiagnosticFinding(
             "vault", "bad", f"{settings.url}: {error}", "ask its operator; the ledger continues without it"
         )
-    return DoctorFinding("vault", "good", f"{settings.url} answers")
+    return DiagnosticFinding("vault", "good", f"{settings.url} answers")
 
 
-def _gateway(home: Home, config: Config) -> DoctorFinding:
+def _gateway(home: Home, config: Config) -> DiagnosticFinding:
     # Imported late: only this check needs the library that reads tokens.
     from node.runtime import login_checks
 
-    return DoctorFinding(*login_checks.check_gateway(home, config))
+    return DiagnosticFinding(*login_checks.check_gateway_authentication(home, config))
 
 
-def _mail(home: Home, config: Config) -> DoctorFinding:
+def _mail(home: Home, config: Config) -> DiagnosticFinding:
     """Connect to the mail server and log in, without sending anything."""
     try:
-        with MailServer(home, config.mail, _MAIL_S).connected():
+        with SmtpMailSender(home, config.mail, _MAIL_S).connected():
             found = f"the node can connect to {config.mail.server}"
     except MailError as error:
-        return DoctorFinding("mail", "bad", str(error), "see docs/operating/mail.md; messages wait for seven days")
-    return DoctorFinding("mail", "good", found, "to try a delivery: caretrace mail test ADDRESS")
+        return DiagnosticFinding("mail", "bad", str(error), "see docs/operating/mail.md; messages wait for seven days")
+    return DiagnosticFinding("mail", "good", found, "to try a delivery: caretrace mail test ADDRESS")
 
 
-def _ports(config: Config, *, is_running: bool) -> Iterator[DoctorFinding]:
+def _ports(config: Config, *, is_running: bool) -> Iterator[DiagnosticFinding]:
     for address in config.listen:
         host, port = parse_multiaddr(address)
         if ":" in host and not _has_ipv6():
             continue
         answers = is_port_open(host, port)
         if answers == is_running:
-            yield DoctorFinding("port", "good", f"{address} {'answers' if answers else 'is free'}")
+            yield DiagnosticFinding("port", "good", f"{address} {'answers' if answers else 'is free'}")
         elif answers:
-            yield DoctorFinding(
+            yield DiagnosticFinding(
                 "port", "bad", f"another program uses {address}", "stop it, or change the setting listen"
             )
         else:
-            yield DoctorFinding("port", "bad", f"the node runs, and {address} does not answer", "see the node's log")
+            yield DiagnosticFinding(
+                "port", "bad", f"the node runs, and {address} does not answer", "see the node's log"
+            )
 
 
-def _announced_addresses(home: Home, config: Config) -> Iterator[DoctorFinding]:
+def _announced_addresses(home: Home, config: Config) -> Iterator[DiagnosticFinding]:
     """Dial the node as the other members do. Open connections hide a wrong address until they end."""
     move = "caretrace members move --host HOST --port PORT"
     for address in config.advertise:
         host, port = parse_multiaddr(address)
         silent = f"the node announces {address}, and nothing answers there"
         if other := find_peer_at(home, config.name, address):
-            yield DoctorFinding("address", "bad", f"the node announces {address}, the address of {other}", move)
+            yield DiagnosticFinding("address", "bad", f"the node announces {address}, the address of {other}", move)
         elif address in config.listen:
             continue  # The check of the ports has tried it.
         elif is_port_open(host, port):
-            yield DoctorFinding("address", "good", f"{address} answers")
+            yield DiagnosticFinding("address", "good", f"{address} answers")
         elif is_loopback(host):
-            yield DoctorFinding("address", "bad", silent, move)
+            yield DiagnosticFinding("address", "bad", silent, move)
         elif configured_proxy(home, config) is None:
-            yield DoctorFinding("address", "doubtful", silent, f"unless a firewall hides it from this machine: {move}")
+            yield DiagnosticFinding(
+                "address", "doubtful", silent, f"unless a firewall hides it from this machine: {move}"
+            )
 
 
 def _peers(ask_status: Callable[[], Json]) -> list[Peer] | None:
@@ -393,20 +399,22 @@ def _peers(ask_status: Callable[[], Json]) -> list[Peer] | None:
     return None
 
 
-def _connection(peer: Peer) -> DoctorFinding:
+def _connection(peer: Peer) -> DiagnosticFinding:
     name, why = peer.name, peer.why or "not connected"
     if not peer.connected:
-        return DoctorFinding(name, "doubtful", f"no record can be exchanged with it: {why}", _advice(why))
+        return DiagnosticFinding(name, "doubtful", f"no record can be exchanged with it: {why}", _advice(why))
     if peer.via:
-        return DoctorFinding(name, "good", f"connected through {peer.via}, because the direct connection fails: {why}")
-    return DoctorFinding(name, "good", "connected")
+        return DiagnosticFinding(
+            name, "good", f"connected through {peer.via}, because the direct connection fails: {why}"
+        )
+    return DiagnosticFinding(name, "good", "connected")
 
 
 def _advice(why: str) -> str:
     return _PROXY if "proxy" in why else _FIREWALLS
 
 
-def _dial_peers(home: Home, config: Config) -> Iterator[DoctorFinding]:
+def _dial_peers(home: Home, config: Config) -> Iterator[DiagnosticFinding]:
     """Connect to the other members, for a node that cannot report its own connections."""
     places = {name: config.reach.get(name) or known for name, known in load_peer_addresses(home, config.name).items()}
     proxy, addresses = configured_proxy(home, config), [address for each in places.values() for address in each]
@@ -416,22 +424,22 @@ def _dial_peers(home: Home, config: Config) -> Iterator[DoctorFinding]:
             with suppress(ProxyTargetError):
                 _tunnels(proxy, *parse_multiaddr(addresses[0]))
     except ProxyError as error:
-        yield DoctorFinding("proxy", "bad", str(error), _PROXY)
+        yield DiagnosticFinding("proxy", "bad", str(error), _PROXY)
         return
     # All at once, because a firewall lets each connection wait until its timeout.
     with ThreadPoolExecutor(max_workers=len(places) or 1) as pool:
         yield from pool.map(partial(_port_of, proxy), places, places.values())
 
 
-def _port_of(proxy: Proxy | None, member: str, addresses: Sequence[str]) -> DoctorFinding:
+def _port_of(proxy: Proxy | None, member: str, addresses: Sequence[str]) -> DiagnosticFinding:
     found = f"nothing answers at {', '.join(addresses)}"
     for host, port in map(parse_multiaddr, addresses):
         try:
             if is_port_open(host, port) if proxy is None else _tunnels(proxy, host, port):
-                return DoctorFinding(member, "good", "its port answers")
+                return DiagnosticFinding(member, "good", "its port answers")
         except ProxyError as error:
             found = str(error)
-    return DoctorFinding(member, "doubtful", found, _advice(found))
+    return DiagnosticFinding(member, "doubtful", found, _advice(found))
 
 
 def _tunnels(proxy: Proxy, host: str, port: int) -> bool:
@@ -448,16 +456,16 @@ def _tunnels(proxy: Proxy, host: str, port: int) -> bool:
     return tunnel.is_open
 
 
-def _stopped(home: Home) -> DoctorFinding:
+def _stopped(home: Home) -> DiagnosticFinding:
     start = f"caretrace start {format_home_option(home.path)}"
     ending = last_node_failure(home)
     if ending is None:
-        return DoctorFinding("node", "doubtful", "it does not run", start)
+        return DiagnosticFinding("node", "doubtful", "it does not run", start)
     found = f"it stopped at {rfc3339(ending.time_ms)}: {ending.code}: {ending.message}"
-    return DoctorFinding("node", "bad", found, ending.hint or start)
+    return DiagnosticFinding("node", "bad", found, ending.hint or start)
 
 
-def _missed_upgrade(home: Home, config: Config) -> Iterator[DoctorFinding]:
+def _missed_upgrade(home: Home, config: Config) -> Iterator[DiagnosticFinding]:
     """Look for the upgrade at which an older release has stopped: release 0.1.0 cannot name it."""
     # Imported late: it loads the contracts and LevelDB, which no other command needs.
     from node.runtime import ledger as stored_ledger
@@ -465,12 +473,12 @@ def _missed_upgrade(home: Home, config: Config) -> Iterator[DoctorFinding]:
     try:
         upgrade = stored_ledger.missed_upgrade(home.resolve(config.data), round(time.time() * 1000))
     except stored_ledger.LedgerInspectionError as error:
-        yield DoctorFinding("ledger", "bad", str(error), "start the node: it fetches a damaged ledger again")
+        yield DiagnosticFinding("ledger", "bad", str(error), "start the node: it fetches a damaged ledger again")
         return
     if upgrade is not None:
         since = f"the network follows protocol version {upgrade.version} since {rfc3339(upgrade.at_ms)}"
         found = f"{since}, and this node has no block of it: an older release stops there"
-        yield DoctorFinding("protocol", "doubtful", found, how_to_support(upgrade.version))
+        yield DiagnosticFinding("protocol", "doubtful", found, how_to_support(upgrade.version))
 
 
 def _uses_old_keys(home: Home, status: Status) -> bool:
@@ -481,16 +489,16 @@ def _uses_old_keys(home: Home, status: Status) -> bool:
     return False
 
 
-def _running(home: Home, pid: int, ask_status: Callable[[], Json]) -> Iterator[DoctorFinding]:
+def _running(home: Home, pid: int, ask_status: Callable[[], Json]) -> Iterator[DiagnosticFinding]:
     try:
         status = convert_response(ask_status(), Status)
     except CareTraceError as error:
-        yield DoctorFinding("node", "bad", f"process {pid} runs, and {error}", "see its log")
+        yield DiagnosticFinding("node", "bad", f"process {pid} runs, and {error}", "see its log")
         return
     release, installed = status.release or FIRST_PROGRAMS[0], version_of("caretrace")
     if release != installed:
         found = f"the node still runs CareTrace {release}, and {installed} is installed"
-        yield DoctorFinding("program", "doubtful", found, "restart the node")
+        yield DiagnosticFinding("program", "doubtful", found, "restart the node")
     reasons = status.why_not or []
     for reason in reasons:
         advice = next((advice for part, advice in _ADVICE.items() if part in reason), _RECOVERS_ITSELF)
@@ -500,31 +508,33 @@ def _running(home: Home, pid: int, ask_status: Callable[[], Json]) -> Iterator[D
         elif advice == _RESTART and home.next_key_file.exists():
             advice = "put the pending keys in place, then restart it: caretrace members rekey {home}"
         advice = advice.format(name=status.name, home=format_home_option(home.path))
-        yield DoctorFinding("node", "bad", reason, advice)
+        yield DiagnosticFinding("node", "bad", reason, advice)
     if not reasons:
-        yield DoctorFinding("node", "good", f"process {pid} is ready at height {status.height}")
+        yield DiagnosticFinding("node", "good", f"process {pid} is ready at height {status.height}")
     if unchecked := status.state_unchecked_percent:
-        yield DoctorFinding("ledger", "good", f"the node is verifying its state after startup: {unchecked} % remaining")
+        yield DiagnosticFinding(
+            "ledger", "good", f"the node is verifying its state after startup: {unchecked} % remaining"
+        )
     for warning in status.warnings or []:
         advice = next((advice for part, advice in _WARNING_ADVICE.items() if part in warning), _CORRECT_IN_TIME)
-        yield DoctorFinding("node", "doubtful", warning, advice)
-    for duty in status.duties or []:
-        if duty.kind != "settings_invalid":  # The first check has reported it.
-            yield DoctorFinding("duty", "doubtful", duty.what, duty.do)
+        yield DiagnosticFinding("node", "doubtful", warning, advice)
+    for alert in status.duties or []:
+        if alert.kind != "settings_invalid":  # The first check has reported it.
+            yield DiagnosticFinding("duty", "doubtful", alert.what, alert.do)
     yield from _upgrade(status.protocol) if status.protocol else ()
     behind_s = status.time_ms / 1000 - time.time()
     if behind_s > _CLOCK_BEHIND_S_MAX:
         found = f"this machine's clock is {behind_s:.0f} s behind the newest block"
-        yield DoctorFinding("clock", "bad", found, "synchronise it with NTP")
+        yield DiagnosticFinding("clock", "bad", found, "synchronise it with NTP")
 
 
-def _upgrade(protocol: ProtocolVersions) -> Iterator[DoctorFinding]:
+def _upgrade(protocol: ProtocolVersions) -> Iterator[DiagnosticFinding]:
     """Check whether the node supports an upgrade that the members have accepted."""
     upgrade = protocol.upgrade
     if upgrade and upgrade.version > protocol.newest:
         version = upgrade.version
         found = f"the network moves to protocol version {version} at {upgrade.at}, which this node does not support"
-        yield DoctorFinding("protocol", "bad", found, f"{how_to_support(version)}: docs/upgrading.md")
+        yield DiagnosticFinding("protocol", "bad", found, f"{how_to_support(version)}: docs/upgrading.md")
 
 
 def _has_ipv6() -> bool:

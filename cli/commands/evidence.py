@@ -9,7 +9,7 @@ from caretrace.operations.operation import NoQuestion
 from cli.command import CommandGroup, CommandResult
 from cli.layout import format_fields, format_table, short_id
 from cli.lookup import find_equivocation_evidence
-from cli.options import normalise_case, reading_command
+from cli.options import normalise_case, with_read_only_session
 from cli.summary import StatusMark, Summary, format_count, format_local_time
 
 
@@ -19,8 +19,8 @@ def evidence() -> None:
 
 
 @evidence.command("list", example="caretrace evidence list --node north")
-@reading_command
-def list_evidence(session: Session) -> CommandResult:
+@with_read_only_session
+def list_equivocation_evidence(session: Session) -> CommandResult:
     """List members whose nodes signed contradicting votes, the newest first."""
     page, fields = call_operation(session, EVIDENCE, NoQuestion())
     rows = [[each.evidence, each.member, each.view, each.height, each.reporter] for each in page.evidence]
@@ -31,8 +31,8 @@ def list_evidence(session: Session) -> CommandResult:
 
 @evidence.command("show", example="caretrace evidence show e-5f3a --node north")
 @click.argument("which", metavar="EVIDENCE", type=normalise_case)
-@reading_command
-def show_evidence(session: Session, which: str) -> CommandResult:
+@with_read_only_session
+def show_equivocation_evidence(session: Session, which: str) -> CommandResult:
     """Show the evidence against a member.
 
     EVIDENCE is its id, or that of its transaction. To prove it to others, use caretrace receipt get.

@@ -28,8 +28,8 @@ from cli.founding.draft import (
     default_parameters,
     draft_fields,
     draft_genesis,
-    draft_text,
     find_founder_by_key,
+    format_draft_in_full,
     load_draft,
     parameters_for_validator_count,
     save_draft,
@@ -44,7 +44,7 @@ from cli.home import (
 from cli.layout import printable
 from cli.options import FILE, allow_fewer, engine, passphrase_option, protocol
 from cli.passphrases import CliPassphraseSource
-from cli.session import home_of
+from cli.session import resolve_home
 from cli.summary import StatusMark, format_count
 
 _USUAL_DRAFT = Path("genesis.draft.json")
@@ -80,7 +80,7 @@ _limits = click.option(
 @_limits
 @engine
 @allow_fewer
-def online(
+def found_network_online(
     count: int,
     options: NewHospitalOptions,
     network: str,
@@ -116,7 +116,7 @@ def online(
 @click.option(
     "--out", metavar="FILE", type=FILE, default=_USUAL_DRAFT, show_default=True, help="Where to write the draft."
 )
-def draft(
+def write_genesis_draft(
     cards: tuple[Path, ...],
     network: str,
     changes: tuple[str, ...],
@@ -136,7 +136,7 @@ def draft(
         write_private(out, made.render(), replace=False)
     except FileExistsError:
         raise CareTraceError("draft.exists", f"{out} exists", hint="sign it, or remove it, or --out FILE") from None
-    return _draft_answer(
+    return _draft_output(
         made, out, "Each founder now signs: caretrace found sign, with this file and its organisation key."
     )
 
@@ -163,7 +163,7 @@ def sign_genesis(
     is_compared = _compare_with_card(founder, card, key_file)
     is_attended = sys.stdin.isatty() and sys.stderr.isatty() and not yes
     if is_attended:
-        click.echo(f"{printable(draft_text(before))}\n", err=True)
+        click.echo(f"{printable(format_draft_in_full(before))}\n", err=True)
     if not is_compared:
         note = f"the keys of {founder.name} in the draft were NOT COMPARED with its card. Give --card FILE"
         click.echo(f"warning: {note}", err=True)
@@ -174,7 +174,7 @@ def sign_genesis(
     signed, _ = sign_draft(before, passphrases.open(key.file, key.name)["organisation"], key.did)
     place = save_draft(signed, draft_file)
     after = "All have signed. Put genesis.json into each home, then: caretrace start"
-    answer = _draft_answer(
+    answer = _draft_output(
         signed, place, "Pass it on to the founders who have not signed." if signed.missing else after
     )
     return answer.with_fields(card_compared=is_compared)
@@ -182,7 +182,7 @@ def sign_genesis(
 
 def _compare_with_card(founder: Member, card: Path | None, key_file: Path) -> bool:
     """Refuse a draft whose entry for a founder differs from their card. Return False if there is no card."""
-    of_home, beside = home_of(None).card_file, card_path_beside_key(key_file)
+    of_home, beside = resolve_home(None).card_file, card_path_beside_key(key_file)
     if card is None and of_home.exists() and load_card(of_home).name == founder.name:
         card = of_home
     if card is None and not beside.exists():
@@ -208,9 +208,9 @@ def _parameters(changes: Sequence[str], usual: Parameters) -> Parameters:
     return replace(usual, **wanted)
 
 
-def _draft_answer(draft: GenesisDraft, place: Path, advice: str) -> CommandResult:
+def _draft_output(draft: GenesisDraft, place: Path, advice: str) -> CommandResult:
     return CommandResult(
-        draft_fields(draft) | {"file": str(place)}, f"{draft_text(draft, file=str(place))}\n\n{advice}"
+        draft_fields(draft) | {"file": str(place)}, f"{format_draft_in_full(draft, file=str(place))}\n\n{advice}"
     ).with_heading(
         f"{place} needs {format_count(len(draft.missing), 'more signature')}."
         if draft.missing

@@ -15,6 +15,7 @@ _PEM = click.Path(exists=True, dir_okay=False, path_type=Path)
 
 
 @click.command(
+    "gateway",
     cls=CliCommand,
     example="caretrace gateway --socket /run/caretrace-gateway/node.sock --data /var/lib/caretrace-gateway\n"
     "caretrace gateway --socket ~/.caretrace/run/gateway.sock --data ~/gateway --listen 127.0.0.1:8200",
@@ -52,7 +53,7 @@ _PEM = click.Path(exists=True, dir_okay=False, path_type=Path)
     show_default=True,
     help="Format of the log.",
 )
-def gateway(
+def run_fhir_gateway(
     socket: Path,
     data: Path,
     listen: str,
@@ -102,5 +103,5 @@ def _atna_settings(
     place = parse_host_port(atna or "")
     if not (place and atna_certificate and atna_clients):
         hint = "--atna 10.0.0.5:6514 --atna-certificate FILE --atna-key FILE --atna-clients FILE"
-        raise usage_error("ATNA requires an address, a certificate, and the senders' authority", hint)
+        raise usage_error("ATNA requires an address, a certificate, and the senders' certificate authority", hint)
     return *place, atna_certificate, atna_key or atna_certificate, atna_clients

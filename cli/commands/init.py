@@ -27,7 +27,7 @@ from cli.home import (
 from cli.layout import format_fields
 from cli.options import FILE, FOLDER, new_passphrase_options
 from cli.passphrases import CliPassphraseSource
-from cli.session import home_of
+from cli.session import resolve_home
 from node.config import format_multiaddr
 
 _ANSWER_S = 25
@@ -39,6 +39,7 @@ _NOT_APART = (
 
 
 @click.command(
+    "init",
     cls=CliCommand,
     example="caretrace init --name north --home /var/lib/caretrace --host north.example --port 4101",
 )
@@ -67,7 +68,7 @@ _NOT_APART = (
     help="How long your law requires you to keep a record that its patient wants erased.",
 )
 @new_passphrase_options
-def init(
+def init_node_home(
     name: str,
     home: Path | None,
     host: str,
@@ -94,7 +95,7 @@ def init(
         raise usage_error("--rejoin uses the existing organisation key: omit the options for a new one")
     if no_passphrase and organisation_passphrase_file:
         raise usage_error("use either --no-passphrase or --organisation-passphrase-file")
-    place = home_of(home)
+    place = resolve_home(home)
     cold = rejoin or organisation_key or Path(f"{name}-organisation.key")
     cold_source = CliPassphraseSource(organisation_passphrase_file) if organisation_passphrase_file else passphrases
     wanted = NewHomeSettings(

@@ -35,7 +35,7 @@ from cli.options import FILE
 from cli.passphrases import CliPassphraseSource
 from cli.prompts import print_status
 from cli.running import run_node
-from cli.session import home_of
+from cli.session import resolve_home
 from cli.settings_file import with_settings
 from cli.summary import Summary
 from node.home import Home, load_config
@@ -49,7 +49,7 @@ from node.home import Home, load_config
 @click.argument("invite_file", metavar="[INVITATION|FILE]", type=FILE, required=False)
 @click.option("--wait", "waits", is_flag=True, help="Join a network that exists: wait for a member to connect.")
 @new_hospital_options
-def join(invite_file: Path | None, waits: bool, options: NewHospitalOptions) -> CommandResult:
+def join_network(invite_file: Path | None, waits: bool, options: NewHospitalOptions) -> CommandResult:
     """Join the founders of a new network, or a network that exists.
 
     With the INVITATION that found --wait has printed, the command creates the home, signs the founding, and starts the
@@ -98,7 +98,7 @@ def _join_with_file(data: bytes, options: NewHospitalOptions) -> CommandResult:
         raise usage_error(
             f"--{unused[0].replace('_', '-')} requires an invitation or --wait", "caretrace init has it too"
         )
-    place = home_of(options.home)
+    place = resolve_home(options.home)
     config = load_config(place, os.environ)
     found = load_invite(data)
     _check_invited(place, config.name, found)

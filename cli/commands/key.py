@@ -22,7 +22,7 @@ from caretrace.protocol.people import (
 from cli.command import CommandGroup, CommandResult
 from cli.layout import format_fields, format_table
 from cli.lookup import with_remaining_delegations
-from cli.options import FILE, new_passphrase_options, signing_command, wallet_command
+from cli.options import FILE, new_passphrase_options, wallet_command, with_signing_session
 from cli.passphrases import CliPassphraseSource
 from cli.summary import format_count
 
@@ -45,7 +45,9 @@ def key() -> None:
 )
 @wallet_command
 @new_passphrase_options
-def new(wallet: Wallet, name: str, kind: Kind, passphrases: CliPassphraseSource, no_passphrase: bool) -> CommandResult:
+def create_personal_keys(
+    wallet: Wallet, name: str, kind: Kind, passphrases: CliPassphraseSource, no_passphrase: bool
+) -> CommandResult:
     """Create a person's keys: a signing key and an encryption key.
 
     Use NAME@MEMBER for a patient's second hospital. Others then cannot see that both DIDs belong to one person.
@@ -53,13 +55,13 @@ def new(wallet: Wallet, name: str, kind: Kind, passphrases: CliPassphraseSource,
     path = wallet.path_of(name)
     wallet.require_free(name)
     wallet.create_key(name, kind, passphrase=passphrases.choose(name, unprotected=no_passphrase))
-    return _key_answer(Key(name, load_key_file(path)))
+    return _key_output(Key(name, load_key_file(path)))
 
 
 @key.command("officer", example="caretrace key officer ann.key")
 @click.argument("path", metavar="FILE", type=FILE)
 @new_passphrase_options
-def officer(path: Path, passphrases: CliPassphraseSource, no_passphrase: bool) -> CommandResult:
+def create_signing_officer_key(path: Path, passphrases: CliPassphraseSource, no_passphrase: bool) -> CommandResult:
     """Create the key of an officer, who signs for a member, and show its public key. This needs no network.
 
     If FILE exists, it is only shown. Keep the file away from the node's machine.
@@ -101,10 +103,10 @@ def list_keys(wallet: Wallet) -> CommandResult:
 @key.command("show", example="caretrace key show pia")
 @click.argument("who", metavar="NAME")
 @wallet_command
-def show(wallet: Wallet, who: str) -> CommandResult:
+def show_public_key(wallet: Wallet, who: str) -> CommandResult:
     """Show the public part of a key, or the DID for a name."""
     if is_did(who) or wallet.knows_keys(who):
-        return _key_answer(wallet.key(who))
+        return _key_output(wallet.key(who))
     did = encode_did(wallet.did(who))
     return CommandResult({"name": who, "kind": "petname", "did": did}, format_fields([("name", who), ("did", did)]))
 
@@ -113,7 +115,7 @@ def show(wallet: Wallet, who: str) -> CommandResult:
 @click.argument("who", metavar="NAME")
 @click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [NAME.key]")
 @wallet_command
-def export(wallet: Wallet, who: str, out: Path | None) -> CommandResult:
+def export_key_file(wallet: Wallet, who: str, out: Path | None) -> CommandResult:
     """Copy a key file out of the wallet. It stays encrypted."""
     found = wallet.key(who)
     place = out or Path(f"{found.name}.key")
@@ -145,14 +147,14 @@ def import_key(wallet: Wallet, source: str, name: str | None) -> CommandResult:
     path = wallet.path_of(name)
     wallet.require_free(name)
     wallet.make_folder()
-    return _key_answer(Key(name, copy_key_file(file, path)))
+    return _key_output(Key(name, copy_key_file(file, path)))
 
 
 def _did(key: Key) -> str:
     return encode_did(key.did)
 
 
-def _key_answer(key: Key) -> CommandResult:
+def _key_output(key: Key) -> CommandResult:
     sealing = key.file.public.get("sealing")
     fields = {
         "name": key.name,
@@ -183,8 +185,8 @@ def _key_answer(key: Key) -> CommandResult:
 @click.option(
     "--new-passphrase-file", metavar="FILE", type=FILE, help="File with the passphrase for the new keys.  [as before]"
 )
-@signing_command
-def rotate(session: Session, who: str, new_passphrase_file: Path | None) -> CommandResult:
+@with_signing_session
+def rotate_personal_keys(session: Session, who: str, new_passphrase_file: Path | None) -> CommandResult:
     """Replace a person's keys. Do this immediately if somebody else may have the old ones.
 
     The DID and all its consents stay. The old key becomes invalid with the next block, and so do its unused permits.

@@ -13,7 +13,7 @@ from caretrace.answers.ledger import LedgerDamage, LedgerReport, PruningReport
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.events import stream_blocks_until_node_stops
 from caretrace.client.http import Json, convert_response, run_node_job
-from caretrace.client.lookup import call_operation, find_transaction
+from caretrace.client.lookup import call_operation, resolve_transaction_prefix
 from caretrace.client.session import Session
 from caretrace.keys.private_file import write_private
 from caretrace.operations.ledger import BLOCK, PRUNE_LEDGER, TRANSACTION, VERIFY_LEDGER, OneBlock, OneTransaction
@@ -23,7 +23,7 @@ from caretrace.protocol.genesis import GENESIS_BYTES_MAX
 from cli.command import CommandGroup, CommandResult, print_result, read_input, wants_json
 from cli.home import chown_new_files_to_owner
 from cli.layout import format_fields, format_table, is_brief, printable, short_id
-from cli.options import FILE, INPUT, INPUT_FOLDER, reading_command
+from cli.options import FILE, INPUT, INPUT_FOLDER, with_read_only_session
 from cli.progress import Progress
 from cli.summary import StatusMark, Summary, format_count, format_list, format_local_time
 
@@ -34,8 +34,8 @@ def ledger() -> None:
 
 
 @ledger.command("status", example="caretrace ledger status --node north")
-@reading_command
-def status(session: Session) -> CommandResult:
+@with_read_only_session
+def show_ledger_head(session: Session) -> CommandResult:
     """Show a node's newest block."""
     node, _ = call_operation(session, STATUS, NoQuestion())
     head, _ = call_operation(session, BLOCK, OneBlock("head"))
@@ -58,8 +58,8 @@ def status(session: Session) -> CommandResult:
 
 @ledger.command("block", example="caretrace ledger block 7 --node north\ncaretrace ledger block head")
 @click.argument("height", metavar="HEIGHT|head", default="head")
-@reading_command
-def block(session: Session, height: str) -> CommandResult:
+@with_read_only_session
+def show_block(session: Session, height: str) -> CommandResult:
     """Show a block: its header, its signers, and its outcomes."""
     if height != "head" and not (height.isascii() and height.isdigit() and len(height) < 20):
         raise usage_error(f"{height!r} is not a block height; use a number or head")
@@ -81,10 +81,12 @@ def block(session: Session, height: str) -> CommandResult:
 
 @ledger.command("tx", example="caretrace ledger tx 5f3a9c --node north")
 @click.argument("transaction", metavar="TXID")
-@reading_command
-def tx(session: Session, transaction: str) -> CommandResult:
+@with_read_only_session
+def show_transaction(session: Session, transaction: str) -> CommandResult:
     """Show a transaction's block and outcome."""
-    found, fields = call_operation(session, TRANSACTION, OneTransaction(find_transaction(session, transaction)))
+    found, fields = call_operation(
+        session, TRANSACTION, OneTransaction(resolve_transaction_prefix(session, transaction))
+    )
     is_done = found.status == "ok"
     sentence = (
         f"{found.method} was executed." if is_done else f"{found.method} was refused: {found.message or found.status}"
@@ -110,8 +112,8 @@ def tx(session: Session, transaction: str) -> CommandResult:
 )
 @click.option("--data", metavar="DIR", type=INPUT_FOLDER, help="Data folder of a stopped node, or a copy of it.")
 @click.option("--genesis", metavar="FILE", type=INPUT, help="With --data: the network's genesis file.")
-@reading_command
-def verify(session: Session, data: Path | None, genesis: Path | None) -> CommandResult:
+@with_read_only_session
+def verify_whole_ledger(session: Session, data: Path | None, genesis: Path | None) -> CommandResult:
     """Verify the whole ledger, from genesis to the newest block.
 
     The command checks certificates, signatures and trees, executes every block again, and compares the indexes with the
@@ -132,8 +134,8 @@ def verify(session: Session, data: Path | None, genesis: Path | None) -> Command
 
 
 @ledger.command("prune", example="caretrace ledger prune --node north")
-@reading_command
-def prune(session: Session) -> CommandResult:
+@with_read_only_session
+def prune_old_blocks(session: Session) -> CommandResult:
     """Remove blocks that are older than the setting history_days, to free disk space.
 
     Only blocks that enough other members have are removed. If you raise the setting, the node fetches them again. The
@@ -151,8 +153,8 @@ def prune(session: Session) -> CommandResult:
 @ledger.command("export", example="caretrace ledger export --epochs --out epochs.bin --node north")
 @click.option("--epochs", is_flag=True, required=True, help="The chain of epochs, for those who verify offline.")
 @click.option("--out", metavar="FILE", type=FILE, default=Path("epochs.bin"), show_default=True, help="Where to write.")
-@reading_command
-def export(session: Session, epochs: bool, out: Path) -> CommandResult:
+@with_read_only_session
+def export_validator_set_proofs(session: Session, epochs: bool, out: Path) -> CommandResult:
     """Write the proof of all later validator sets, which offline verifiers need in addition to genesis.
 
     The command first verifies it, starting from the wallet's genesis file.
@@ -206,7 +208,7 @@ def verify_ledger_folder(data: Path, genesis: Path) -> LedgerReport:
     try:
         # LevelDB rewrites files when it opens a folder, and the node must still be able to read them.
         with chown_new_files_to_owner(data / stored_ledger.LEDGER_FOLDER), Progress("verified", "blocks") as progress:
-            found = stored_ledger.verify_folder(data, content, progress.tell)
+            found = stored_ledger.verify_stopped_node_ledger(data, content, progress.tell)
     except stored_ledger.LedgerInspectionError as error:
         hint = (
             "its node is running: use caretrace ledger verify without --data"
@@ -243,8 +245,8 @@ class _Block(msgspec.Struct):
     "--from", "from_height", metavar="HEIGHT", type=click.IntRange(1), help="First block to show.  [the next block]"
 )
 @click.option("--count", type=click.IntRange(1), help="Stop after this number of blocks.")
-@reading_command
-def follow(session: Session, from_height: int | None, count: int | None) -> CommandResult:
+@with_read_only_session
+def stream_new_blocks(session: Session, from_height: int | None, count: int | None) -> CommandResult:
     """Show each new block with the outcomes of its transactions, until interrupted.
 
     With --json, each line is one block. To continue later, use --from with the height after the last block.

@@ -12,7 +12,7 @@ from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.session import Session
 from cli.command import CommandGroup, CommandResult
 from cli.layout import ColouredVerdict, format_fields, format_table, printable
-from cli.options import reading_command
+from cli.options import with_read_only_session
 from cli.session import home_of_node
 from cli.summary import StatusMark
 from node.home import load_config
@@ -55,8 +55,8 @@ def login() -> None:
     type=click.File(encoding="utf-8-sig", errors="replace"),
     help="Check this access token of the hospital's software instead; - reads it from standard input.",
 )
-@reading_command
-def try_login(session: Session, secret_file: Path | None, token_file: TextIO | None) -> CommandResult:
+@with_read_only_session
+def diagnose_sso_login(session: Session, secret_file: Path | None, token_file: TextIO | None) -> CommandResult:
     """Log in as the pages for staff do, and show what is right or wrong with each claim.
 
     Open the address that it prints in any browser, log in, and paste the address at which the browser ends. The
@@ -75,7 +75,7 @@ def try_login(session: Session, secret_file: Path | None, token_file: TextIO | N
         token = "".join(token_file.read(_LINE_MAX).strip().removeprefix("Bearer ").split())
         report = login_checks.check_access_token(home, settings, token)
     else:
-        report = login_checks.check_pages_login(home, settings, read_client_secret(secret_file), prompt_browser_login)
+        report = login_checks.check_browser_login(home, settings, read_client_secret(secret_file), prompt_browser_login)
     works = all(each.state != "bad" for each in report.checks)
     claims = format_fields((printable(name), _short(value)) for name, value in report.claims.items())
     rows = [(subject, ColouredVerdict(state), *rest) for subject, state, *rest in report.checks]

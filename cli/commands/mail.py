@@ -15,13 +15,13 @@ from caretrace.operations.mail import CHOOSE_MAIL, CONFIRM_MAIL, END_MAIL, MAIL,
 from caretrace.operations.people import OfPerson
 from cli.command import CommandGroup, CommandResult
 from cli.layout import format_fields, printable
-from cli.options import reading_command, signing_command
+from cli.options import with_read_only_session, with_signing_session
 from cli.session import home_of_node, load_usable_config
 from node.hospital.mail.messages import (
     MailError,
-    MailServer,
     MessageRefusedError,
     OutgoingMail,
+    SmtpMailSender,
     format_code_or_test_mail,
     parse_email_address,
 )
@@ -44,8 +44,8 @@ def mail() -> None:
 )
 @click.option("--names/--no-names", default=None, help="Name the clinician in each message.  [as before, or no]")
 @_who
-@signing_command
-def turn_on(
+@with_signing_session
+def enable_notifications(
     session: Session, address: str, language: Language | None, names: bool | None, who: str | None
 ) -> CommandResult:
     """Ask your own hospital for messages. It first sends a code to the address.
@@ -63,8 +63,8 @@ def turn_on(
 @mail.command("confirm", example="caretrace mail confirm 1234 5678 --as pia --node north")
 @click.argument("code", nargs=-1, required=True)
 @_who
-@signing_command
-def confirm(session: Session, code: tuple[str, ...], who: str | None) -> CommandResult:
+@with_signing_session
+def confirm_mail_address(session: Session, code: tuple[str, ...], who: str | None) -> CommandResult:
     """Confirm your address with the code that it got. Your previous address is told."""
     session, did = _as_addressee(session, who)
     return _shown(call_operation(session, CONFIRM_MAIL.at(did=did), MailCode(" ".join(code)))[0])
@@ -72,8 +72,8 @@ def confirm(session: Session, code: tuple[str, ...], who: str | None) -> Command
 
 @mail.command("off", example="caretrace mail off --as pia --node north")
 @_who
-@signing_command
-def turn_off(session: Session, who: str | None) -> CommandResult:
+@with_signing_session
+def disable_notifications(session: Session, who: str | None) -> CommandResult:
     """Stop the messages, and remove your address. It gets a last message that says so."""
     session, did = _as_addressee(session, who)
     return _shown(call_operation(session, END_MAIL, OfPerson(did))[0])
@@ -81,8 +81,8 @@ def turn_off(session: Session, who: str | None) -> CommandResult:
 
 @mail.command("show", example="caretrace mail show --as pia --node north")
 @_who
-@signing_command
-def show(session: Session, who: str | None) -> CommandResult:
+@with_signing_session
+def show_notification_settings(session: Session, who: str | None) -> CommandResult:
     """Show where your messages go."""
     session, did = _as_addressee(session, who)
     return _shown(call_operation(session, MAIL, OfPerson(did))[0])
@@ -114,11 +114,11 @@ def _shown(found: MailAddresses) -> CommandResult:
 
 @mail.command("test", example="caretrace mail test it@north.example --home /var/lib/caretrace")
 @click.argument("address")
-@reading_command
+@with_read_only_session
 def send_test(session: Session, address: str) -> CommandResult:
     """Send a test message with the settings in a node's home. The node need not be running."""
     config = load_usable_config(home_of_node(session))
-    server = MailServer(home_of_node(session), config.mail, session.timeout_s)
+    server = SmtpMailSender(home_of_node(session), config.mail, session.timeout_s)
     try:
         to = parse_email_address(address)
         with server.connected() as send:

@@ -11,7 +11,7 @@ from caretrace.client.resending import (
     NOT_YET,
     describe_outbox_entry,
     outbox_entry_fields,
-    send_all,
+    send_outbox_entries,
     unfinished_outbox_entries,
 )
 from caretrace.client.session import Session
@@ -19,13 +19,13 @@ from caretrace.client.times import rfc3339
 from caretrace.client.wallet import Wallet
 from cli.command import CommandGroup, CommandResult
 from cli.layout import format_table, shorten_ids_and_times
-from cli.options import normalise_case, outbox_command, wallet_command
+from cli.options import normalise_case, wallet_command, with_outbox_session
 from cli.summary import format_count
 
 _STATUSES = {"waiting": NOT_YET, "done": "in force", "failed": "failed"}
 
 
-def format_outbox_table(wallet: Wallet, calls: Sequence[OutboxEntry]) -> str:
+def format_outbox_table(wallet: Wallet, entries: Sequence[OutboxEntry]) -> str:
     """Format outbox transactions as a table."""
 
     def status(kept: OutboxEntry) -> str:
@@ -33,7 +33,7 @@ def format_outbox_table(wallet: Wallet, calls: Sequence[OutboxEntry]) -> str:
 
     rows = [
         [kept.id[:16], status(kept), describe_outbox_entry(wallet, kept), rfc3339(kept.asked_s * 1000), kept.reason]
-        for kept in calls
+        for kept in entries
     ]
     return format_table(["TRANSACTION", "STATUS", "WHAT", "SINCE", "WHY"], rows, "nothing is pending")
 
@@ -45,15 +45,15 @@ def outbox() -> None:
 
 @outbox.command("list", example="caretrace outbox list")
 @wallet_command
-def list_calls(wallet: Wallet) -> CommandResult:
+def list_outbox_transactions(wallet: Wallet) -> CommandResult:
     """List pending transactions, and those that failed in the last week. This needs no node."""
-    return _outbox_answer(wallet, unfinished_outbox_entries(wallet))
+    return _outbox_output(wallet, unfinished_outbox_entries(wallet))
 
 
 @outbox.command("send", example="caretrace outbox send --node north\ncaretrace outbox send 3fa9 --node south")
 @click.argument("call_id", metavar="[TXID]", required=False, type=normalise_case)
-@outbox_command
-def send_calls(session: Session, call_id: str | None) -> CommandResult:
+@with_outbox_session
+def submit_pending_transactions(session: Session, call_id: str | None) -> CommandResult:
     """Submit the pending transactions, and wait until they are committed.
 
     Expired revocations, exclusions and other restrictions are signed again, unless the ledger has them. Any other
@@ -61,17 +61,17 @@ def send_calls(session: Session, call_id: str | None) -> CommandResult:
     pending; 4: one has failed.
     """
     waiting = [kept for kept in unfinished_outbox_entries(session.wallet) if kept.state == "waiting"]
-    calls = [_find_transaction(session.wallet, call_id)] if call_id else waiting
-    sent = send_all(session, calls, session.timeout_s, may_ask=True, insists=bool(call_id))
+    entries = [_find_transaction(session.wallet, call_id)] if call_id else waiting
+    sent = send_outbox_entries(session, entries, session.timeout_s, may_prompt=True, insists=bool(call_id))
     states = {kept.state for kept in sent}
     exit_code = Exit.NOT_COMMITTED if "waiting" in states else Exit.REFUSED if "failed" in states else Exit.OK
-    return _outbox_answer(session.wallet, sent, exit_code)
+    return _outbox_output(session.wallet, sent, exit_code)
 
 
 @outbox.command("drop", example="caretrace outbox drop 3fa9")
 @click.argument("call_id", metavar="TXID", type=normalise_case)
 @wallet_command
-def drop(wallet: Wallet, call_id: str) -> CommandResult:
+def drop_transaction(wallet: Wallet, call_id: str) -> CommandResult:
     """Drop a transaction: this wallet no longer sends it, and does not sign it again.
 
     A node that has already received it can still commit it until it expires.
@@ -101,13 +101,14 @@ def _find_transaction(wallet: Wallet, prefix: str) -> OutboxEntry:
     return found[0]
 
 
-def _outbox_answer(wallet: Wallet, calls: list[OutboxEntry], exit_code: Exit = Exit.OK) -> CommandResult:
+def _outbox_output(wallet: Wallet, entries: list[OutboxEntry], exit_code: Exit = Exit.OK) -> CommandResult:
     stored = Outbox(wallet.outbox)
     stored.entries()
     unreadable = [str(path) for path in stored.unreadable]
     note = "\n".join(f"cannot read {path}: it is damaged, or comes from a later release" for path in unreadable)
-    fields = {"calls": [outbox_entry_fields(wallet, kept) for kept in calls], "unreadable": unreadable}
-    return CommandResult(fields, format_outbox_table(wallet, calls), note, exit_code).listing(
-        calls,
-        f"Not in force: {sum(kept.state != 'done' for kept in calls)} of {format_count(len(calls), 'transaction')}.",
+    fields = {"calls": [outbox_entry_fields(wallet, kept) for kept in entries], "unreadable": unreadable}
+    return CommandResult(fields, format_outbox_table(wallet, entries), note, exit_code).listing(
+        entries,
+        f"Not in force: {sum(kept.state != 'done' for kept in entries)} "
+        f"of {format_count(len(entries), 'transaction')}.",
     )

@@ -5,13 +5,13 @@ import click
 from caretrace.client.session import Session
 from cli.command import CliCommand, CommandResult
 from cli.commands.status import fetch_node_status, format_peer_table
-from cli.options import reading_command
+from cli.options import with_read_only_session
 from cli.summary import StatusMark, Summary, format_count
 
 
-@click.command(cls=CliCommand, example="caretrace peers --node north")
-@reading_command
-def peers(session: Session) -> CommandResult:
+@click.command("peers", cls=CliCommand, example="caretrace peers --node north")
+@with_read_only_session
+def list_peers(session: Session) -> CommandResult:
     """List the other members' nodes and their connections."""
     found, fields = fetch_node_status(session)
     count, text = sum(each.connected for each in found.peers), format_peer_table(found.peers)

@@ -18,7 +18,7 @@ from cli.command import CommandGroup, CommandResult
 from cli.commands.patient.patient import show_person
 from cli.commands.staff import change_staff, check_staff_text
 from cli.layout import format_table
-from cli.options import normalise_case, reading_command, scoped_to_member, writing_command
+from cli.options import normalise_case, scoped_to_member, with_read_only_session, with_transaction_session
 from cli.summary import format_count
 from cli.times import END, MOMENT
 from cli.writing import submit_payload, submit_prepared
@@ -35,8 +35,10 @@ def practitioner() -> None:
 @click.option("--from", "from_s", type=MOMENT, help="Start of the enrolment.  [now]")
 @click.option("--until", "until_s", type=END, default="365d", show_default=True, help="End of the enrolment.")
 @click.option("--name", metavar="TEXT", help="Their name in trails; see caretrace staff.")
-@writing_command
-def enrol(session: Session, who: str, role: str, from_s: int | None, until_s: int, name: str | None) -> CommandResult:
+@with_transaction_session
+def enrol_practitioner(
+    session: Session, who: str, role: str, from_s: int | None, until_s: int, name: str | None
+) -> CommandResult:
     """Enrol a practitioner, for the node's member.
 
     The practitioner and the node's member both sign.
@@ -54,8 +56,8 @@ def enrol(session: Session, who: str, role: str, from_s: int | None, until_s: in
 
 @practitioner.command("revoke", example="caretrace practitioner revoke ben --node south")
 @click.argument("who", metavar="PRACTITIONER")
-@writing_command
-def revoke(session: Session, who: str) -> CommandResult:
+@with_transaction_session
+def revoke_enrolment(session: Session, who: str) -> CommandResult:
     """End a practitioner's enrolment; their unused permits end too.
 
     Only the member that enrolled them can do this.
@@ -73,7 +75,7 @@ def revoke(session: Session, who: str) -> CommandResult:
 
 @practitioner.command("list", example="caretrace practitioner list --node south")
 @click.option("--member", metavar="NAME", type=normalise_case, help="Who enrolled them.  [the node's member]")
-@reading_command
+@with_read_only_session
 def list_practitioners(session: Session, member: str | None) -> CommandResult:
     """List a member's practitioners, the newest first."""
     page, fields = call_operation(session, PRACTITIONERS, OfMember(member))
@@ -87,7 +89,7 @@ def list_practitioners(session: Session, member: str | None) -> CommandResult:
 
 @practitioner.command("patients", example="caretrace practitioner patients ben --node south")
 @click.argument("who", metavar="PRACTITIONER")
-@reading_command
+@with_read_only_session
 @scoped_to_member
 def list_patients(session: Session, who: str) -> CommandResult:
     """List a practitioner's patients: those of the last 30 days, and those whose consents name the practitioner.
@@ -117,10 +119,10 @@ def _reading_right(each: PractitionersPatient) -> str:
 
 @practitioner.command("show", example="caretrace practitioner show ben --node south")
 @click.argument("who", metavar="PRACTITIONER")
-@reading_command
+@with_read_only_session
 def show_practitioner(session: Session, who: str) -> CommandResult:
     """Show what the ledger says of a practitioner.
 
     Patients can check whose code they have before they consent. Over the network, they get 20 strangers' names a day.
     """
-    return show_person(session, who, is_choosing=True)
+    return show_person(session, who, with_name=True)

@@ -12,8 +12,8 @@ from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.lookup import (
     fetch_state_receipt,
     find_did,
-    find_transaction,
     resolve_id_prefix,
+    resolve_transaction_prefix,
     stale_proof_warning,
 )
 from caretrace.client.receipts import fetch_receipt
@@ -42,7 +42,7 @@ from caretrace.protocol.study import SEALED_SINCE
 from cli.command import CommandGroup, CommandResult, read_input
 from cli.layout import format_field_name, format_fields, short_id
 from cli.lookup import find_equivocation_evidence
-from cli.options import FILE, INPUT, normalise_case, reading_command
+from cli.options import FILE, INPUT, normalise_case, with_read_only_session
 from node.hospital.access_log.entries import (
     ENTRY_PROOF,
     Line,
@@ -85,15 +85,15 @@ def receipt() -> None:
 @receipt.command("get", example="caretrace receipt get 5f3a9c --out read.receipt --node north")
 @click.argument("transaction", metavar="TXID", type=normalise_case)
 @click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [TXID.receipt]")
-@reading_command
-def get(session: Session, transaction: str, out: Path | None) -> CommandResult:
+@with_read_only_session
+def save_transaction_receipt(session: Session, transaction: str, out: Path | None) -> CommandResult:
     """Fetch a transaction's receipt, verify it, and store it in a file.
 
     For evidence, you can give its own id (e-...) instead of the transaction's.
     """
     if transaction.startswith(IdKind.EVIDENCE.prefix):
         transaction = find_equivocation_evidence(session, transaction)[0].transaction
-    found = find_transaction(session, transaction)
+    found = resolve_transaction_prefix(session, transaction)
     fetched = fetch_receipt(session, found)
     place = out or Path(f"{found[:16]}.receipt")
     write_private(place, fetched.data, replace=True)
@@ -105,17 +105,17 @@ def get(session: Session, transaction: str, out: Path | None) -> CommandResult:
 @click.argument("who", metavar="PATIENT")
 @click.argument("line", metavar="ENTRY", type=normalise_case)
 @click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [ENTRY.proof]")
-@reading_command
-def line_proof(session: Session, who: str, line: str, out: Path | None) -> CommandResult:
+@with_read_only_session
+def save_log_entry_proof(session: Session, who: str, line: str, out: Path | None) -> CommandResult:
     """Fetch the inclusion proof of one entry in a hospital's access log, verify it, and store it in a file.
 
     ENTRY is its id, or a prefix of it, as caretrace audit patient --unfold shows it. The file reveals this entry and
     the patient's MRN, and no other entry.
     """
     # Imported late: no other kind of receipt needs the access log.
-    from cli.access_log import AccessHistory, access_event_id, parse_access_event
+    from cli.access_log import AccessReportFetcher, access_event_id, parse_access_event
 
-    looks = AccessHistory(session, find_did(session, who), may_prompt=True)
+    looks = AccessReportFetcher(session, find_did(session, who), may_prompt=True)
     entries = looks.fetch({}, (), with_linked=False).entries
     found = {
         (each.member, access_event_id(each))
@@ -145,8 +145,8 @@ def line_proof(session: Session, who: str, line: str, out: Path | None) -> Comma
 @click.argument("what", type=click.Choice([*STATE_KEYS, "key"]))
 @click.argument("names", metavar="[NAME]...", nargs=-1)
 @click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [WHAT-HEIGHT.receipt]")
-@reading_command
-def state(session: Session, what: str, names: tuple[str, ...], out: Path | None) -> CommandResult:
+@with_read_only_session
+def save_state_proof(session: Session, what: str, names: tuple[str, ...], out: Path | None) -> CommandResult:
     """Fetch a proof that the ledger has an entry, or does not have it.
 
     It proves the state after the newest block, not after later ones. NAME is an id, the name of a person or member, or
@@ -204,8 +204,8 @@ def _key_part(session: Session, form: IdKind | str, name: str) -> bytes:
 @click.argument("path", metavar="FILE", type=INPUT)
 @click.option("--genesis", metavar="FILE", type=INPUT, help="The network's genesis file.  [that of your wallet]")
 @click.option("--epochs", metavar="FILE", type=INPUT, help="The chain of epochs, if the validators have changed.")
-@reading_command
-def verify(session: Session, path: Path, genesis: Path | None, epochs: Path | None) -> CommandResult:
+@with_read_only_session
+def verify_receipt_file(session: Session, path: Path, genesis: Path | None, epochs: Path | None) -> CommandResult:
     """Verify a receipt with its network's genesis file.
 
     This works offline. A receipt from an epoch above 0 also needs the file from caretrace ledger export --epochs, which

@@ -18,7 +18,9 @@ from cli.summary import StatusMark
 from node.home import Home
 
 
-@click.command(cls=CliCommand, example="caretrace restart --home /var/lib/caretrace\ncaretrace restart --all")
+@click.command(
+    "restart", cls=CliCommand, example="caretrace restart --home /var/lib/caretrace\ncaretrace restart --all"
+)
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
 @click.option("--all", "with_gateway", is_flag=True, help="Also restart the gateway. Staff must then log in again.")
 @click.option(
@@ -31,7 +33,7 @@ from node.home import Home
     help="How long to wait until it is ready.",
 )
 @force_option
-def restart(home: Path | None, with_gateway: bool, timeout_s: float, force: bool) -> CommandResult:
+def restart_running_node(home: Path | None, with_gateway: bool, timeout_s: float, force: bool) -> CommandResult:
     """Restart a node that runs as a service or in the background, and wait until it is ready.
 
     The command first checks the settings and the keys, and that the other validators have a quorum without this one.

@@ -42,13 +42,20 @@ from caretrace.protocol.ids import IdKind
 from cli.command import CommandGroup, CommandResult
 from cli.home import run_as_home_owner
 from cli.layout import format_fields, format_table, is_brief, printable
-from cli.options import reading_command
+from cli.options import with_read_only_session
 from cli.progress import Progress
 from cli.session import home_of_node
 from cli.summary import StatusMark, Summary, format_count
 from node.config import EHR_SEARCHES, Config
 from node.home import Home, load_config
-from node.hospital.ehr.bulk import JOB, MANIFEST, BulkExportRequest, ExportIndex, InvalidExportError, fetch_export
+from node.hospital.ehr.bulk import (
+    JOB,
+    MANIFEST,
+    BulkExportFileIndex,
+    BulkExportRequest,
+    InvalidExportError,
+    fetch_export,
+)
 from node.hospital.ehr.checks import check_chart_searches, check_name_and_birth_search
 from node.hospital.ehr.client import EhrClient, EhrError
 from node.hospital.ehr.patients import PatientIdentityError, find_person_by_mrns, merge_survivor_of
@@ -97,8 +104,8 @@ def source() -> None:
 
 
 @source.command("key", example="caretrace source key --home /var/lib/caretrace > caretrace-jwks.json")
-@reading_command
-def key(session: Session) -> CommandResult:
+@with_read_only_session
+def print_ehr_client_jwks(session: Session) -> CommandResult:
     """Print the public keys that the EHR must know, as a JWK set. The first run creates the keys."""
     home = home_of_node(session)
     load_config(home, os.environ)
@@ -122,8 +129,8 @@ def ensure_ehr_client_keys(home: Home) -> tuple[dict[str, Any], str]:
 
 @source.command("test", example="caretrace source test 4711 --home /var/lib/caretrace")
 @click.argument("number", metavar="MRN")
-@reading_command
-def check(session: Session, number: str) -> CommandResult:
+@with_read_only_session
+def check_ehr_connection(session: Session, number: str) -> CommandResult:
     """Log in at the EHR, and try each search for the patient with this MRN. Nothing is stored.
 
     It uses the settings in a node's home. The node need not be running. Exits with 1 if a reader would miss something.
@@ -132,11 +139,11 @@ def check(session: Session, number: str) -> CommandResult:
     return check_ehr_searches(home, load_config(home, os.environ), number)
 
 
-def check_ehr_searches(home: Home, config: Config, number: str) -> CommandResult:
+def check_ehr_searches(home: Home, config: Config, mrn: str) -> CommandResult:
     """Try each search of the EHR for one patient."""
     ehr, system = _ehr(home, config), config.patient_number_system
     with _ehr_errors():
-        person = find_person_by_mrns(ehr, [f"{system}|{number.strip().removeprefix(f'{system}|')}"])
+        person = find_person_by_mrns(ehr, [f"{system}|{mrn.strip().removeprefix(f'{system}|')}"])
         checks = [*check_chart_searches(ehr, person)]
         checks += [check_name_and_birth_search(ehr, person.resources[0])] if config.register_without_key else []
     rows = [each._asdict() | {"problem": each.problem and printable(each.problem)} for each in checks]
@@ -176,8 +183,8 @@ def _ehr_errors(hint: str = _PAGE) -> Iterator[None]:
 
 
 @source.command("status", example="caretrace source status --node north")
-@reading_command
-def status(session: Session) -> CommandResult:
+@with_read_only_session
+def show_ehr_sync_status(session: Session) -> CommandResult:
     """Show whether the node reads the EHR, and how far behind it is. Exits with 1 if the EHR cannot be read."""
     found, _ = call_operation(session, SOURCE, NoQuestion())
     waiting = f"{found.waiting}, the oldest for {found.delay_seconds} s" if found.waiting else 0
@@ -201,8 +208,8 @@ def status(session: Session) -> CommandResult:
 
 @source.command("problems", example="caretrace source problems --node north")
 @click.option("--limit", type=click.IntRange(1, 10_000), default=200, help="How many at most.  [200]")
-@reading_command
-def problems(session: Session, limit: int) -> CommandResult:
+@with_read_only_session
+def list_ehr_ingest_problems(session: Session, limit: int) -> CommandResult:
     """List the entries of the EHR that were not ingested, and the refused messages, the newest first."""
     found, _ = call_operation(session, PROBLEMS, ProblemsQuestion(limit))
     more = [f"{found.count - limit} more; use --limit"] if found.count > limit else []
@@ -220,8 +227,10 @@ def problems(session: Session, limit: int) -> CommandResult:
 @click.argument("patient", metavar="MRN")
 @click.option("--answer", "answers", metavar="ENTRY=RECORD", multiple=True, help="Answer a question: r-… or new.")
 @click.option("--other-person", metavar="MRN", help="Remove a wrongly merged patient and their records.")
-@reading_command
-def pull(session: Session, patient: str, answers: tuple[str, ...], other_person: str | None) -> CommandResult:
+@with_read_only_session
+def sync_chart_from_ehr(
+    session: Session, patient: str, answers: tuple[str, ...], other_person: str | None
+) -> CommandResult:
     """Sync one patient's chart with the EHR now, and wait for the result. Exits with 1 if something is missing.
 
     You can give the patient's DID instead of the MRN.
@@ -278,8 +287,8 @@ def _questions(found: Sequence[SourceProblem]) -> list[str]:
 @click.argument("target", metavar="FOLDER", type=click.Path(path_type=Path, file_okay=False))
 @click.option("--group", default="", metavar="ID", help="The EHR's Group of patients.  [all patients]")
 @click.option("--since", default="", metavar="TIME", help="Only changes since the time of an earlier export.")
-@reading_command
-def export(session: Session, target: Path, group: str, since: str) -> CommandResult:
+@with_read_only_session
+def download_ehr_bulk_export(session: Session, target: Path, group: str, since: str) -> CommandResult:
     """Have the EHR make a Bulk Data export, and download it into a new FOLDER.
 
     The files are not encrypted: remove them after caretrace source import. After an interruption, run this again.
@@ -318,8 +327,10 @@ def _is_instant(text: str) -> bool:
     type=click.Choice(["report", "withdraw", "keep"]),
     help="What to do with records that a whole export no longer has.  [report]",
 )
-@reading_command
-def import_export(session: Session, path: Path, linked_only: bool, system: str, missing: str | None) -> CommandResult:
+@with_read_only_session
+def ingest_bulk_export(
+    session: Session, path: Path, linked_only: bool, system: str, missing: str | None
+) -> CommandResult:
     """Ingest a Bulk Data export of any number of patients, and withdraw what it reports as deleted.
 
     EXPORT is a folder of NDJSON files, or one of them. Patients who have no chart here are counted and left out, unless
@@ -330,7 +341,7 @@ def import_export(session: Session, path: Path, linked_only: bool, system: str, 
     """
     with TemporaryDirectory() as scratch:
         try:
-            index = ExportIndex(path, Path(scratch) / "index.db")
+            index = BulkExportFileIndex(path, Path(scratch) / "index.db")
         except InvalidExportError as error:
             raise CareTraceError("input.no_bundle", str(error)) from None
         with closing(index):
@@ -387,7 +398,7 @@ def _import_summary(standings: Counter[str], results: Counter[str], deleted: int
     return Summary(sentence, deletions if deleted else (), "\n\n".join(filter(None, tables)))
 
 
-def _report(index: ExportIndex, missing: str) -> dict[str, Any]:
+def _report(index: BulkExportFileIndex, missing: str) -> dict[str, Any]:
     """Say what an export covers. If that is not known, it settles no earlier failure."""
     time_ms, since_ms, _, group = index.extent
     is_known = since_ms is not None or (index.may_be_full() and missing != "keep")
@@ -396,7 +407,7 @@ def _report(index: ExportIndex, missing: str) -> dict[str, Any]:
 
 
 def _import_patients(
-    session: Session, index: ExportIndex, missing: str, *, registers: bool
+    session: Session, index: BulkExportFileIndex, missing: str, *, registers: bool
 ) -> tuple[Counter[str], Counter[str], int]:
     """Return the patients by their registration status, the records by their result, and the number of problems."""
 
@@ -434,7 +445,7 @@ def _import_patients(
     return standings, results, refused
 
 
-def _survivor(index: ExportIndex, name: str) -> bytes:
+def _survivor(index: BulkExportFileIndex, name: str) -> bytes:
     """Return the Patient of an export that replaces one after all merges; empty if there is none."""
     seen, content, found = {name}, index.content(name), b""
     with suppress(ValueError, RecursionError):  # The node names a Patient that cannot be read.

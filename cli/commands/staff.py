@@ -12,7 +12,7 @@ from caretrace.client.session import Session
 from caretrace.operations.people import CHANGE_STAFF, STAFF, OfMember, StaffChange
 from cli.command import CommandGroup, CommandResult
 from cli.layout import format_fields, format_table
-from cli.options import normalise_case, reading_command, scoped_to_member
+from cli.options import normalise_case, scoped_to_member, with_read_only_session
 
 # What nodes accept (docs/spec/staff.md): control characters, and separators of lines and paragraphs, are refused.
 _STAFF_TEXT_MAX = 200
@@ -27,8 +27,8 @@ def staff() -> None:
 @staff.command("name", example='caretrace staff name ben "Dr Ben Osei" --node south')
 @click.argument("who", metavar="PRACTITIONER")
 @click.argument("name")
-@reading_command
-def name_staff(session: Session, who: str, name: str) -> CommandResult:
+@with_read_only_session
+def set_staff_display_name(session: Session, who: str, name: str) -> CommandResult:
     """Set a practitioner's name in trails, for the node's member; an empty NAME removes it.
 
     The node signs the list and sends it to the nodes of the other members. Everybody who has a key on this network can
@@ -46,8 +46,8 @@ def name_staff(session: Session, who: str, name: str) -> CommandResult:
 )
 @click.argument("name", required=False)
 @click.option("--ask", "contact", metavar="TEXT", help="Contact for patients who have a question about their trail.")
-@reading_command
-def name_hospital(session: Session, name: str | None, contact: str | None) -> CommandResult:
+@with_read_only_session
+def set_hospital_name_and_contact(session: Session, name: str | None, contact: str | None) -> CommandResult:
     """Set the hospital's name in trails, and its contact for patients."""
     if name is None and contact is None:
         raise usage_error("there is nothing to set", "NAME, --ask TEXT, or both")
@@ -58,14 +58,14 @@ def name_hospital(session: Session, name: str | None, contact: str | None) -> Co
 
 @staff.command("list", example="caretrace staff list --node south\ncaretrace staff list north --node south")
 @click.argument("member", type=normalise_case, required=False)
-@reading_command
+@with_read_only_session
 @scoped_to_member
 def list_staff(session: Session, member: str | None) -> CommandResult:
     """List the names of a member's people, as this node knows them.
 
     Without MEMBER it lists those of the node's member.
     """
-    return _staff_answer(session, *call_operation(session, STAFF, OfMember(member)))
+    return _staff_output(session, *call_operation(session, STAFF, OfMember(member)))
 
 
 def change_staff(session: Session, change: StaffChange) -> CommandResult:
@@ -74,7 +74,7 @@ def change_staff(session: Session, change: StaffChange) -> CommandResult:
     Raises:
         CareTraceError: the node is not reachable, or refused the change.
     """
-    return _staff_answer(session, *call_operation(session, CHANGE_STAFF, change))
+    return _staff_output(session, *call_operation(session, CHANGE_STAFF, change))
 
 
 def check_staff_text(text: str) -> str:
@@ -88,7 +88,7 @@ def check_staff_text(text: str) -> str:
     return text
 
 
-def _staff_answer(session: Session, found: StaffNames, fields: Json) -> CommandResult:
+def _staff_output(session: Session, found: StaffNames, fields: Json) -> CommandResult:
     rows = [[name, session.wallet.shown(did)] for did, name in found.names.items()]
     about = format_fields([("member", found.member), ("hospital", found.hospital), ("contact", found.contact)])
     people = format_table(["NAME", "PRACTITIONER"], rows, "there are no names yet: caretrace staff name WHO NAME")

@@ -20,19 +20,21 @@ from cli.options import FILE, FOLDER, passphrase_option
 from cli.passphrases import CliPassphraseSource
 from cli.running import require_startable, run_node
 from cli.service import BackgroundProcess, find_stored_passphrase, home_and_service, node_arguments
-from cli.session import home_of
+from cli.session import resolve_home
 from node.home import Home
 
 
 @click.command(
-    cls=CliCommand, example="caretrace start --home /var/lib/caretrace --passphrase-file /etc/caretrace/passphrase"
+    "start",
+    cls=CliCommand,
+    example="caretrace start --home /var/lib/caretrace --passphrase-file /etc/caretrace/passphrase",
 )
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
 @click.option("--genesis", metavar="FILE", type=FILE, help="The network's genesis file, for the first start.")
 @click.option("--no-heal", "keeps", is_flag=True, help="Stop if the ledger is damaged, instead of fetching it again.")
 @click.option("--background", is_flag=True, help="Start the node and its gateway, unless they run, and return.")
 @passphrase_option
-def start(
+def start_node(
     home: Path | None, genesis: Path | None, keeps: bool, background: bool, passphrases: CliPassphraseSource
 ) -> CommandResult:
     """Run a node until it is stopped, in the foreground or in the background.
@@ -42,7 +44,7 @@ def start(
     The log goes to standard error. SIGTERM and SIGINT stop the node cleanly, a second one immediately. SIGHUP makes it
     read its log level, address and certificate again. All other settings need a restart.
     """
-    place = home_and_service(home)[0] if background else home_of(home)
+    place = home_and_service(home)[0] if background else resolve_home(home)
     if genesis:
         load_key_file(place.key_file)
         _place_genesis(place, genesis)

@@ -20,7 +20,7 @@ from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.versions import FOUNDING, RELEASED
 from cli.command import CliCommand, CommandResult, escape_control_codes, print_result, render_result, wants_json
 from cli.layout import format_field_name, format_fields, format_table, is_brief, is_terminal
-from cli.options import reading_command
+from cli.options import with_read_only_session
 from cli.session import home_of_node
 from cli.status_phrases import is_refused_by_members
 from cli.summary import StatusMark, Summary, format_age, format_count, format_list, format_local_time, format_with_mark
@@ -35,18 +35,18 @@ _SUMMARISED = {
 """The fields that the summary covers, or leaves to --verbose. It lists all others, so also those of a newer node."""
 
 
-@click.command(cls=CliCommand, example="caretrace status --node north\ncaretrace status --watch")
-@reading_command
+@click.command("status", cls=CliCommand, example="caretrace status --node north\ncaretrace status --watch")
+@with_read_only_session
 @click.option("--watch", is_flag=True, help="Repeat every second. A terminal also shows members and the newest blocks.")
-def status(session: Session, watch: bool) -> CommandResult:
+def show_node_status(session: Session, watch: bool) -> CommandResult:
     """Show a node's state, and why it is not ready."""
     if watch and is_terminal() and not wants_json():
         _watch(session)
     while watch:
-        print_result(_answer(*fetch_node_status(session)), "caretrace.status/1", as_json=wants_json())
+        print_result(_status_output(*fetch_node_status(session)), "caretrace.status/1", as_json=wants_json())
         time.sleep(_WATCH_S)
     found, fields = fetch_node_status(session)
-    return _answer(found, fields).with_summary(lambda: _summary(session, found, fields))
+    return _status_output(found, fields).with_summary(lambda: _summary(session, found, fields))
 
 
 def fetch_node_status(session: Session) -> tuple[Status, Json]:
@@ -54,7 +54,7 @@ def fetch_node_status(session: Session) -> tuple[Status, Json]:
     return call_operation(session, STATUS, NoQuestion())
 
 
-def _answer(found: Status, fields: Json) -> CommandResult:
+def _status_output(found: Status, fields: Json) -> CommandResult:
     told = {name: value for name, value in fields.items() if name not in ("peers", "duties")}
     told["cannot_exchange_records_with"] = found.cannot_exchange_records_with or None
     if protocol := found.protocol:
@@ -131,12 +131,11 @@ def _votes(found: Status) -> str:
     return f"{voting}, and {have - need or 'none'} may fail."
 
 
-def format_operator_alert(duty: Duty) -> str:
+def format_operator_alert(alert: Duty) -> str:
     """Format an operator alert with the action to take."""
     # The second line is often a command, so it is not wrapped.
-    return (
-        f"{format_with_mark(StatusMark.BAD if duty.kind in LOSSES else StatusMark.WARNING, duty.what)}\n  do: {duty.do}"
-    )
+    mark = StatusMark.BAD if alert.kind in LOSSES else StatusMark.WARNING
+    return f"{format_with_mark(mark, alert.what)}\n  do: {alert.do}"
 
 
 def _unconnected(found: Status) -> list[str]:
@@ -194,7 +193,7 @@ def _screen(session: Session) -> str:
         for each in found.peers
     ]
     members = format_table(["MEMBER", "LINK", "ROLE", "BLOCK", "LATENCY MS", "RELEASE"], [own, *others], "")
-    head = render_result(_answer(found, fields).with_summary(lambda: _summary(session, found, fields)))
+    head = render_result(_status_output(found, fields).with_summary(lambda: _summary(session, found, fields)))
     return f"{head}\n\n{members}\n\n{_newest_blocks(session)}"
 
 

@@ -15,7 +15,7 @@ from cli.home import (
 from cli.options import FOLDER
 from cli.preflight import find_stop_risks, force_option, warn_or_refuse_on_risks
 from cli.service import GATEWAY, BackgroundProcess, find_installed_service, home_and_service
-from cli.session import home_of
+from cli.session import resolve_home
 from cli.summary import StatusMark
 from node.home import Home
 
@@ -24,6 +24,7 @@ _POLL_INTERVAL_S = 0.05
 
 
 @click.command(
+    "stop",
     cls=CliCommand,
     example="caretrace stop --home /var/lib/caretrace\ncaretrace stop --check && systemctl stop caretrace",
 )
@@ -40,12 +41,12 @@ _POLL_INTERVAL_S = 0.05
 @click.option("--check", is_flag=True, help="Stop nothing. Exit code 0 if the network can spare the node, else 8.")
 @click.option("--all", "with_gateway", is_flag=True, help="Also stop its gateway.")
 @force_option
-def stop(home: Path | None, timeout_s: float, check: bool, with_gateway: bool, force: bool) -> CommandResult:
+def stop_node(home: Path | None, timeout_s: float, check: bool, with_gateway: bool, force: bool) -> CommandResult:
     """Stop a home's node, and wait until it has ended.
 
     If the ledger would halt without this node, the command refuses in a terminal. In a script, it warns and stops.
     """
-    place = home_of(home)
+    place = resolve_home(home)
     if (check or with_gateway) and not place.config_file.exists():
         place, _ = home_and_service(home)
     pid = running_pid(place)

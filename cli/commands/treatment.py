@@ -5,7 +5,7 @@ from typing import get_args
 
 import click
 
-from caretrace.client.lookup import call_operation, find_did, find_signer
+from caretrace.client.lookup import call_operation, find_did, find_signing_key_for_patient
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.keys.did import parse_did
@@ -22,7 +22,13 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.treatment import TREATMENT_DAYS_MAX, Reason
 from cli.command import CommandGroup, CommandResult
 from cli.layout import format_fields, format_table, is_terminal
-from cli.options import SinglePatientOption, normalise_case, reading_command, revoking_command, scoped_to_member
+from cli.options import (
+    SinglePatientOption,
+    normalise_case,
+    scoped_to_member,
+    with_read_only_session,
+    with_revocation_session,
+)
 from cli.summary import StatusMark, Summary, format_count, format_local_time
 from cli.times import END, MOMENT
 from cli.writing import submit_payload
@@ -44,8 +50,8 @@ def treatment() -> None:
 )
 @click.option("--from", "from_s", type=MOMENT, help="The start.  [now, or that of a treatment under way]")
 @click.option("--until", "until_s", type=END, required=True, help=f"The end, at most {TREATMENT_DAYS_MAX} days ahead.")
-@reading_command
-def declare(session: Session, who: str, reason: Reason, from_s: int | None, until_s: int) -> CommandResult:
+@with_read_only_session
+def declare_treatment(session: Session, who: str, reason: Reason, from_s: int | None, until_s: int) -> CommandResult:
     """Declare that the node's member treats a patient. To prolong the treatment, declare it again.
 
     The member's clinicians may then read the patient's records for treatment, except what the patient excludes. The
@@ -53,8 +59,8 @@ def declare(session: Session, who: str, reason: Reason, from_s: int | None, unti
     caretrace members propose treatment-ground.
     """
     start = None if from_s is None else rfc3339(from_s * 1000)
-    wish = TreatmentToDeclare(find_did(session, who), reason, rfc3339(until_s * 1000), start)
-    done, fields = call_operation(session, DECLARE_TREATMENT, wish)
+    request = TreatmentToDeclare(find_did(session, who), reason, rfc3339(until_s * 1000), start)
+    done, fields = call_operation(session, DECLARE_TREATMENT, request)
 
     def summary() -> Summary:
         period = f"from {format_local_time(done.start)} until {format_local_time(done.end)}"
@@ -67,8 +73,8 @@ def declare(session: Session, who: str, reason: Reason, from_s: int | None, unti
 
 @treatment.command("end", example="caretrace treatment end --patient pia --node south")
 @_patient
-@reading_command
-def end(session: Session, who: str) -> CommandResult:
+@with_read_only_session
+def end_treatment(session: Session, who: str) -> CommandResult:
     """End the treatment of a patient at the node's member now, or cancel a planned one."""
     done, fields = call_operation(session, END_TREATMENT, TreatmentToEnd(find_did(session, who)))
     note = "" if done.changed else f"{done.member} had no treatment of this patient."
@@ -80,7 +86,7 @@ def end(session: Session, who: str) -> CommandResult:
 @click.option(
     "--patient", "--as", "who", cls=SinglePatientOption, metavar="PATIENT", required=True, help="Name or DID."
 )
-@reading_command
+@with_read_only_session
 @scoped_to_member
 def list_treatments(session: Session, who: str) -> CommandResult:
     """List the hospitals whose clinicians may read a patient's records because of a treatment."""
@@ -97,14 +103,14 @@ def list_treatments(session: Session, who: str) -> CommandResult:
 @treatment.command("object", example="caretrace treatment object south --patient pia --node north")
 @click.argument("member", metavar="MEMBER", type=normalise_case)
 @_patient
-@revoking_command
-def object_to(session: Session, member: str, who: str) -> CommandResult:
+@with_revocation_session
+def object_to_treatment_access(session: Session, member: str, who: str) -> CommandResult:
     """Stop a hospital from reading your records, in this treatment and in later ones.
 
     This is an exclusion of everybody there, so it also overrides your consents for them. Emergencies stay possible. To
     hide only some records, or from one person, use caretrace consent exclude.
     """
-    key = find_signer(session, who)
+    key = find_signing_key_for_patient(session, who)
     patient = key.did if key.name.partition("@")[0] == who.partition("@")[0] else parse_did(find_did(session, who))
     call = Exclude(
         Provision(effect="deny", members=(member,), actions=("read",)), False, None if patient == key.did else patient

@@ -6,8 +6,8 @@ from cli.command import CliCommand, CommandResult
 from cli.layout import format_fields
 
 
-@click.command(cls=CliCommand, example="caretrace version --json")
-def version() -> CommandResult:
+@click.command("version", cls=CliCommand, example="caretrace version --json")
+def show_version() -> CommandResult:
     """Show the version of CareTrace, and whether its dependencies have the versions that it was tested with."""
     # Imported late, because every command loads this file.
     import platform

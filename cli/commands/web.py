@@ -22,7 +22,7 @@ from caretrace.client.session import Session
 from caretrace.operations.node import STATUS
 from caretrace.protocol.versions import PROTOCOL_HEADER
 from cli.command import CliCommand, CommandResult, print_result, wants_json
-from cli.options import reading_command
+from cli.options import with_read_only_session
 from cli.session import home_of_node
 from node.home import Home
 
@@ -33,12 +33,14 @@ _PORT = 8790
 _SCHEMA = "caretrace.web/1"
 
 
-@click.command(cls=CliCommand, example="caretrace web --node north\ncaretrace web --home /var/lib/caretrace --port 0")
+@click.command(
+    "web", cls=CliCommand, example="caretrace web --node north\ncaretrace web --home /var/lib/caretrace --port 0"
+)
 @click.option(
     "--port", type=click.IntRange(0, 65535), default=_PORT, show_default=True, help="Port on this machine; 0: any free."
 )
-@reading_command
-def web(session: Session, port: int) -> CommandResult:
+@with_read_only_session
+def serve_operator_pages(session: Session, port: int) -> CommandResult:
     """Open the pages for operators and privacy officers in a browser, until interrupted.
 
     The pages can do what the node's operator can do. They are only served to browsers on this machine, and the address

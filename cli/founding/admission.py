@@ -37,22 +37,22 @@ def await_invite(me: JoiningMember, *, yes: bool) -> bytes:
         CareTraceError: the member has left, or the words were not confirmed.
     """
     invitation = Invitation("admission", me.card.addresses[0], me.card.member().node_key)
-    number = secrets.token_bytes(NONCE_BYTES)
+    nonce = secrets.token_bytes(NONCE_BYTES)
     with open_founding_session(me.node_seed, invitation.secret) as meeting:
-        meeting.lines.listen(me.config.listen)
+        meeting.transport.listen(me.config.listen)
         print_status(
             f"Send this to a member of the network, and call them:\n\n  caretrace members invite {invitation.text()}\n"
         )
         while not meeting.names:
-            line, message = meeting.receive()
+            connection_id, message = meeting.receive()
             if isinstance(message, AttendanceUpdate):
-                meeting.names[line] = "the member"
-        meeting.broadcast(Hello(me.card, commit_to_nonce(number)))
+                meeting.names[connection_id] = "the member"
+        meeting.broadcast(Hello(me.card, commit_to_nonce(nonce)))
         terms = meeting.expect(ContentToConfirm)
         found = load_invite(terms.content)
-        if terms.promises.get(_HOSPITAL) != commit_to_nonce(number) or found.invite.name != me.card.name:
+        if terms.promises.get(_HOSPITAL) != commit_to_nonce(nonce) or found.invite.name != me.card.name:
             raise CareTraceError("founding.cheated", "the invite is for another hospital", exit_code=Exit.UNVERIFIED)
-        meeting.broadcast(RevealedNonces({_HOSPITAL: number}))
+        meeting.broadcast(RevealedNonces({_HOSPITAL: nonce}))
         words = authentication_words(_both(me.card, terms), terms.promises, meeting.expect(RevealedNonces).numbers)
         members = ", ".join(each.name for each in found.invite.members)
         print_status(f"{found.invite.inviter} invites you to the network {found.genesis.body.name} of {members}.")
@@ -70,19 +70,19 @@ def deliver_invite(
     Raises:
         CareTraceError: the hospital cannot be reached or has left, or the words were not confirmed.
     """
-    number = secrets.token_bytes(NONCE_BYTES)
+    nonce = secrets.token_bytes(NONCE_BYTES)
     with open_founding_session(node_seed, invitation.secret) as meeting:
-        meeting.names[meeting.lines.dial(invitation.address, invitation.node_key, proxy)] = "the hospital"
+        meeting.names[meeting.transport.dial(invitation.address, invitation.node_key, proxy)] = "the hospital"
         meeting.broadcast(AttendanceUpdate((), 2))
         hello = meeting.expect(Hello)
         card = hello.card
         if card.member().node_key != invitation.node_key:
             raise founding_stopped_error(f"the card of {card.name} has the key of another machine")
-        terms = ContentToConfirm(write_invite(card.name), {_HOSPITAL: hello.promise, _MEMBER: commit_to_nonce(number)})
+        terms = ContentToConfirm(write_invite(card.name), {_HOSPITAL: hello.promise, _MEMBER: commit_to_nonce(nonce)})
         meeting.broadcast(terms)
-        numbers = meeting.expect(RevealedNonces).numbers | {_MEMBER: number}
-        words = authentication_words(_both(card, terms), terms.promises, numbers)
-        meeting.broadcast(RevealedNonces(numbers))
+        nonces = meeting.expect(RevealedNonces).numbers | {_MEMBER: nonce}
+        words = authentication_words(_both(card, terms), terms.promises, nonces)
+        meeting.broadcast(RevealedNonces(nonces))
         print_status(f"{card.name} at {', '.join(card.addresses)} wants to join.")
         confirm_authentication_words(words, is_waived=False)
         meeting.broadcast(Confirmation())

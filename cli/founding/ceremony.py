@@ -12,7 +12,7 @@ from pathlib import Path
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.genesis import GenesisError, check_body, load_file
-from cli.founding.draft import GenesisDraft, draft_summary, load_draft, sign_draft, with_signature
+from cli.founding.draft import GenesisDraft, format_draft_summary, load_draft, sign_draft, with_signature
 from cli.founding.invitation import Invitation
 from cli.founding.meeting import (
     AttendanceUpdate,
@@ -47,18 +47,18 @@ def host_founding(
         CareTraceError: a founder has left or declined, so there is no network.
     """
     invitation, name = Invitation("founding", me.card.addresses[0], me.card.member().node_key), me.card.name
-    number = secrets.token_bytes(NONCE_BYTES)
+    nonce = secrets.token_bytes(NONCE_BYTES)
     with open_founding_session(me.node_seed, invitation.secret) as meeting:
-        meeting.lines.listen(me.config.listen)
+        meeting.transport.listen(me.config.listen)
         print_status(f"Send this to the other founders, and call them:\n\n  caretrace join {invitation.text()}\n")
-        hellos = _gather(meeting, _hello(me, number), count)
+        hellos = _gather(meeting, _hello(me, nonce), count)
         draft = write_draft([each.card for each in hellos])
         terms = ContentToConfirm(draft.body, {each.card.name: each.promise for each in hellos})
         meeting.broadcast(terms)
-        numbers = {guest: each.numbers.get(guest, b"") for guest, each in meeting.collect(RevealedNonces).items()}
-        numbers[name] = number
-        words = authentication_words(terms.content, terms.promises, numbers)
-        meeting.broadcast(RevealedNonces(numbers))
+        nonces = {guest: each.numbers.get(guest, b"") for guest, each in meeting.collect(RevealedNonces).items()}
+        nonces[name] = nonce
+        words = authentication_words(terms.content, terms.promises, nonces)
+        meeting.broadcast(RevealedNonces(nonces))
         draft = with_signature(draft, name, _signature(me, draft, words, yes=yes))
         for guest, consent in meeting.collect(Confirmation, is_last=True).items():
             draft = with_signature(draft, guest, consent.signature)
@@ -74,33 +74,35 @@ def join_founding(me: JoiningMember, invitation: Invitation, *, yes: bool) -> Si
     Raises:
         CareTraceError: the draft is wrong about this hospital, or the founding was stopped.
     """
-    name, number = me.card.name, secrets.token_bytes(NONCE_BYTES)
+    name, nonce = me.card.name, secrets.token_bytes(NONCE_BYTES)
     with open_founding_session(me.node_seed, invitation.secret) as meeting:
-        line = meeting.lines.dial(invitation.address, invitation.node_key, configured_proxy(me.home, me.config))
-        meeting.names[line] = "the inviting hospital"
-        meeting.send(line, _hello(me, number))
+        connection_id = meeting.transport.dial(
+            invitation.address, invitation.node_key, configured_proxy(me.home, me.config)
+        )
+        meeting.names[connection_id] = "the inviting hospital"
+        meeting.send(connection_id, _hello(me, nonce))
         print_status("Connected. Waiting for the other founders.")
         first: ContentToConfirm | SignedGenesis = meeting.expect(ContentToConfirm | SignedGenesis, _show_news)  # type: ignore[arg-type]
         if isinstance(first, ContentToConfirm):
             draft = GenesisDraft(first.content, check_body(first.content), {})
             founders = {member.name for member in draft.genesis.body.members}
             is_mine = draft.genesis.member(name) == me.card.member() and first.promises.get(name) == commit_to_nonce(
-                number
+                nonce
             )
             if not is_mine or first.promises.keys() != founders:
                 detail = f"the draft is wrong about {name}'s keys or about the founders; nothing was signed"
                 raise CareTraceError("founding.card_differs", detail, exit_code=Exit.UNVERIFIED)
-            meeting.send(line, RevealedNonces({name: number}))
+            meeting.send(connection_id, RevealedNonces({name: nonce}))
             words = authentication_words(first.content, first.promises, meeting.expect(RevealedNonces).numbers)
-            meeting.send(line, Confirmation(_signature(me, draft, words, yes=yes)))
+            meeting.send(connection_id, Confirmation(_signature(me, draft, words, yes=yes)))
         founded = first if isinstance(first, SignedGenesis) else meeting.expect(SignedGenesis)
         _store(me, founded)
-        meeting.send(line, GenesisStored())
+        meeting.send(connection_id, GenesisStored())
     return founded
 
 
-def _hello(me: JoiningMember, number: bytes) -> Hello:
-    return Hello(me.card, commit_to_nonce(number), me.organisation_seed is not None and "validator" in me.card.roles)
+def _hello(me: JoiningMember, nonce: bytes) -> Hello:
+    return Hello(me.card, commit_to_nonce(nonce), me.organisation_seed is not None and "validator" in me.card.roles)
 
 
 def _show_news(news: AttendanceUpdate) -> None:
@@ -111,33 +113,33 @@ def _gather(meeting: FoundingSession, own: Hello, count: int) -> list[Hello]:
     """Wait until all founders have connected. One who leaves frees their place."""
     hellos = {own.card.name: own}
     while len(hellos) < count:
-        line, message = meeting.receive()
-        if line in meeting.names:
-            gone = hellos.pop(meeting.names.pop(line))
-            meeting.lines.disconnect(line)
+        connection_id, message = meeting.receive()
+        if connection_id in meeting.names:
+            gone = hellos.pop(meeting.names.pop(connection_id))
+            meeting.transport.disconnect(connection_id)
             print_status(f"{gone.card.name} has left ({len(hellos)} of {count}).")
         elif not isinstance(message, Hello):
-            meeting.lines.disconnect(line)
+            meeting.transport.disconnect(connection_id)
             continue
-        elif objection := _objection(meeting, line, message.card, [each.card for each in hellos.values()]):
+        elif objection := _objection(meeting, connection_id, message.card, [each.card for each in hellos.values()]):
             print_status(f"A connection was refused: {objection}.")
-            meeting.refuse(line, objection)
+            meeting.refuse(connection_id, objection)
             continue
         else:
-            hellos[message.card.name], meeting.names[line] = message, message.card.name
+            hellos[message.card.name], meeting.names[connection_id] = message, message.card.name
             print_status(f"{message.card.name} has come ({len(hellos)} of {count}).")
         meeting.broadcast(AttendanceUpdate(tuple(hellos), count))
     return list(hellos.values())
 
 
-def _objection(meeting: FoundingSession, line: int, card: MemberCard, present: Sequence[MemberCard]) -> str:
+def _objection(meeting: FoundingSession, connection_id: int, card: MemberCard, present: Sequence[MemberCard]) -> str:
     if any(card.name == each.name for each in present):
         return f"the name {card.name} is taken"
     if not card.addresses or not all(map(is_multiaddr, card.addresses)) or len(card.roles) != 1:
         return f"the card of {card.name} has no valid address or role"
     if twin := next((each for each in present if _marks(each) & _marks(card)), None):
         return f"{card.name} has the address or a key of {twin.name}"
-    if not meeting.lines.is_authenticated_as(line, card.member().node_key):
+    if not meeting.transport.is_authenticated_as(connection_id, card.member().node_key):
         return f"the card of {card.name} has the key of another machine"
     return ""
 
@@ -148,7 +150,7 @@ def _marks(card: MemberCard) -> set[str]:
 
 def _signature(me: JoiningMember, draft: GenesisDraft, words: str, *, yes: bool) -> bytes:
     """Show the draft, have the words compared, and return this founder's signature."""
-    print_status(f"\n{draft_summary(draft)}\n")
+    print_status(f"\n{format_draft_summary(draft)}\n")
     confirm_authentication_words(words, is_waived=yes)
     if me.organisation_seed is None:
         signed = _signed_offline(me, draft)
@@ -192,8 +194,8 @@ def _hand_out(meeting: FoundingSession, founded: SignedGenesis, cards: Sequence[
     meeting.broadcast(founded)
     try:
         while lacking:
-            line, message = meeting.receive()
-            name = meeting.names.pop(line, None)
+            connection_id, message = meeting.receive()
+            name = meeting.names.pop(connection_id, None)
             if name and isinstance(message, GenesisStored):
                 lacking.discard(name)
             elif name in lacking:
@@ -201,12 +203,14 @@ def _hand_out(meeting: FoundingSession, founded: SignedGenesis, cards: Sequence[
                     f"The connection to {name} has ended. It gets the genesis if it types the same command again."
                 )
             elif (
-                isinstance(message, Hello) and message.card in cards and not _objection(meeting, line, message.card, ())
+                isinstance(message, Hello)
+                and message.card in cards
+                and not _objection(meeting, connection_id, message.card, ())
             ):
-                meeting.names[line] = message.card.name
-                meeting.send(line, founded)
+                meeting.names[connection_id] = message.card.name
+                meeting.send(connection_id, founded)
             elif message:
-                meeting.refuse(line, "the network is founded; join it with: caretrace join --wait")
+                meeting.refuse(connection_id, "the network is founded; join it with: caretrace join --wait")
     except (CareTraceError, KeyboardInterrupt):
         print_status(
             f"Send genesis.json from this home to {', '.join(sorted(lacking))}, for: caretrace start --genesis FILE"

@@ -203,7 +203,7 @@ def draft_fields(draft: GenesisDraft) -> dict[str, object]:
     }
 
 
-def draft_text(draft: GenesisDraft, **more: str) -> str:
+def format_draft_in_full(draft: GenesisDraft, **more: str) -> str:
     """Return all that the founders sign: the network, its unusual limits, and each member with all keys."""
     body = draft.genesis.body
     members = [
@@ -216,7 +216,7 @@ def draft_text(draft: GenesisDraft, **more: str) -> str:
     return "\n\n".join([format_fields((draft_fields(draft) | _unusual_limits(draft) | more).items()), *members])
 
 
-def draft_summary(draft: GenesisDraft) -> str:
+def format_draft_summary(draft: GenesisDraft) -> str:
     """Return what people must read of a draft whose keys the authentication words confirm."""
     body = draft.genesis.body
     lines = [

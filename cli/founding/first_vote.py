@@ -13,7 +13,7 @@ from caretrace.answers.members import Proposal
 from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.lookup import call_operation, fetch_current_status
-from caretrace.client.sending import make_body, send
+from caretrace.client.sending import encode_transaction_body, send
 from caretrace.client.session import Session
 from caretrace.operations.members import PROPOSALS
 from caretrace.operations.operation import NoQuestion
@@ -164,5 +164,7 @@ def _is_upgrade(proposal: Proposal, version: int) -> bool:
 
 def _send(session: Session, me: JoiningMember, call: Propose | VoteOn) -> None:
     assert me.organisation_seed is not None, "only founders with their key at hand vote"
-    body = make_body(session, me.card.name, [me.card.member().organisation_key], DECLARED[type(call)].name, call)
+    body = encode_transaction_body(
+        session, me.card.name, [me.card.member().organisation_key], DECLARED[type(call)].name, call
+    )
     send(session, body, [sign_body(body, me.organisation_seed)])

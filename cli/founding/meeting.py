@@ -116,26 +116,26 @@ class FoundingTransport(Protocol):
 class FoundingSession:
     """One side of a founding or an admission. ``names`` has the participants by connection id."""
 
-    def __init__(self, lines: FoundingTransport) -> None:
+    def __init__(self, transport: FoundingTransport) -> None:
         """Begin without participants."""
-        self.lines = lines
+        self.transport = transport
         self.names: dict[int, str] = {}
         self.deadline = time.monotonic() + PATIENCE_S
         self._postponed: list[tuple[int, Message | None]] = []
 
-    def send(self, line: int, message: Message) -> None:
+    def send(self, connection_id: int, message: Message) -> None:
         """Send a message on one connection."""
-        self.lines.send(line, msgspec.msgpack.encode(message))
+        self.transport.send(connection_id, msgspec.msgpack.encode(message))
 
     def broadcast(self, message: Message) -> None:
         """Send a message to all participants."""
-        for line in self.names:
-            self.send(line, message)
+        for connection_id in self.names:
+            self.send(connection_id, message)
 
-    def refuse(self, line: int, reason: str) -> None:
+    def refuse(self, connection_id: int, reason: str) -> None:
         """Refuse a peer, and close its connection."""
-        self.send(line, AbortSession(reason, is_refusal=True))
-        self.lines.disconnect(line)
+        self.send(connection_id, AbortSession(reason, is_refusal=True))
+        self.transport.disconnect(connection_id)
 
     def receive(self) -> tuple[int, Message | None]:
         """Return (connection id, message). The message is None if it is unreadable, or the connection has closed.
@@ -146,14 +146,14 @@ class FoundingSession:
         if self._postponed:
             return self._postponed.pop(0)
         try:
-            line, data = self.lines.receive(self.deadline - time.monotonic())
+            connection_id, data = self.transport.receive(self.deadline - time.monotonic())
         except TimeoutError:
             raise founding_stopped_error("the invitation has expired") from None
         try:
-            return line, None if data is None else _DECODER.decode(data)
+            return connection_id, None if data is None else _DECODER.decode(data)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-            self.refuse(line, "a message could not be read; do all use the same release of CareTrace?")
-            return line, None
+            self.refuse(connection_id, "a message could not be read; do all use the same release of CareTrace?")
+            return connection_id, None
 
     def collect(
         self, kind: type[M], on_news: Callable[[AttendanceUpdate], None] = lambda _: None, *, is_last: bool = False
@@ -168,24 +168,25 @@ class FoundingSession:
         collected: dict[str, M] = {}
         postponed: list[tuple[int, Message | None]] = []
         while len(collected) < len(self.names):
-            line, message = self.receive()
+            connection_id, message = self.receive()
             returns = isinstance(message, Hello) and message.card.name in collected
-            if is_last and (returns or (message is None and self.names.get(line) in collected)):
-                postponed.append((line, message))
-            elif line not in self.names:
+            if is_last and (returns or (message is None and self.names.get(connection_id) in collected)):
+                postponed.append((connection_id, message))
+            elif connection_id not in self.names:
                 if isinstance(message, Hello):
                     print_status(f"{message.card.name} was refused: the list of participants is full.")
-                self.refuse(line, "the list of participants is full; ask who is on it")
+                self.refuse(connection_id, "the list of participants is full; ask who is on it")
             elif isinstance(message, kind):
-                collected[self.names[line]] = message
+                collected[self.names[connection_id]] = message
             elif isinstance(message, AttendanceUpdate):
                 on_news(message)
             elif isinstance(message, AbortSession):
                 raise founding_stopped_error(
-                    f"{self.names[line]} has {'refused' if message.is_refusal else 'stopped'}: {message.reason}"
+                    f"{self.names[connection_id]} has {'refused' if message.is_refusal else 'stopped'}: "
+                    f"{message.reason}"
                 )
             else:
-                raise founding_stopped_error(f"the connection to {self.names[line]} has ended")
+                raise founding_stopped_error(f"the connection to {self.names[connection_id]} has ended")
         self._postponed += postponed
         return collected
 
@@ -201,8 +202,8 @@ def open_founding_session(node_seed: bytes, secret: bytes) -> Iterator[FoundingS
     # Imported late: it loads libp2p, which takes a second that no other command should spend.
     from node.runtime import founding_connections
 
-    with founding_connections.FoundingConnections(node_seed, secret) as lines:
-        meeting = FoundingSession(lines)
+    with founding_connections.FoundingConnections(node_seed, secret) as transport:
+        meeting = FoundingSession(transport)
         try:
             yield meeting
         except CareTraceError as error:
@@ -221,7 +222,7 @@ def confirm_authentication_words(words: str, *, is_waived: bool) -> None:
         "Do you know each name, and do all see the same words?", "yes or no in a terminal"
     ):
         hint = "if words or names were wrong, somebody has interfered. Begin again, and keep the new invitation private"
-        raise CareTraceError("founding.not_confirmed", "the words were not confirmed", hint=hint)
+        raise CareTraceError("founding.not_confirmed", "the authentication words were not confirmed", hint=hint)
 
 
 def founding_stopped_error(reason: str) -> CareTraceError:

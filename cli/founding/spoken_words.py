@@ -36,21 +36,21 @@ waffle walnut waterfall whistle window wizard yellow yogurt zebra zipper
 """.split()  # noqa: SIM905 - one word a line would fill five screens
 
 
-def commit_to_nonce(number: bytes) -> bytes:
+def commit_to_nonce(nonce: bytes) -> bytes:
     """Return the hash commitment to a nonce."""
-    return sha256(b"CARETRACE/promise/1" + number).digest()
+    return sha256(b"CARETRACE/promise/1" + nonce).digest()
 
 
-def authentication_words(content: bytes, promises: Mapping[str, bytes], numbers: Mapping[str, bytes]) -> str:
+def authentication_words(content: bytes, commitments: Mapping[str, bytes], nonces: Mapping[str, bytes]) -> str:
     """Return the authentication words for a content, and for the nonces that all sides have revealed.
 
     Raises:
         CareTraceError: a nonce is missing, or does not match its commitment.
     """
-    if {name: commit_to_nonce(number) for name, number in numbers.items()} != promises:
+    if {name: commit_to_nonce(nonce) for name, nonce in nonces.items()} != commitments:
         detail = "a participant's nonce does not match its commitment; nothing was signed"
         raise CareTraceError("founding.cheated", detail, exit_code=Exit.UNVERIFIED)
-    digest = sha256(b"CARETRACE/words/1" + msgspec.msgpack.encode([content, sorted(numbers.items())])).digest()
+    digest = sha256(b"CARETRACE/words/1" + msgspec.msgpack.encode([content, sorted(nonces.items())])).digest()
     return " ".join(WORDS[byte] for byte in digest[:_SPOKEN])
 
 

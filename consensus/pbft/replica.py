@@ -28,9 +28,9 @@ from consensus.engine import (
     Signer,
     TimerFired,
     TransactionsCensored,
+    TransactionsPending,
     ViewEntered,
     ViewLeft,
-    WorkWaiting,
 )
 from consensus.pbft.state import (
     AHEAD_MAX,
@@ -78,7 +78,7 @@ from consensus.replica import (
     on_executed,
     read_vote_log,
     request_execution,
-    set_block,
+    set_block_to_vote_on,
 )
 from consensus.votes import (
     HEIGHTS_HELD,
@@ -121,7 +121,7 @@ class PbftReplica(Replica[PbftState]):
     @override
     def _restore(self, head: CommittedBlock, now_ms: int, on_disk: PersistedState) -> PbftState:
         state = PbftState(self._members, head, now_ms)
-        restore(state, on_disk)
+        restore_from_vote_log(state, on_disk)
         return state
 
     @override
@@ -131,7 +131,7 @@ class PbftReplica(Replica[PbftState]):
                 self._on_received(peer, data)
             case TimerFired(name):
                 on_timer(self.state, name)
-            case WorkWaiting(waiting):
+            case TransactionsPending(waiting):
                 self.state.work_waiting = waiting
             case TransactionsCensored(primary):
                 if primary == self.primary:
@@ -145,9 +145,9 @@ class PbftReplica(Replica[PbftState]):
             case CaughtUp():
                 on_caught_up(self.state, event)
             case PeerConnected(peer):
-                position = self._members.positions.get(peer)
-                if position is not None and position != self._members.position:
-                    on_peer_connected(self.state, position)
+                validator = self._members.positions.get(peer)
+                if validator is not None and validator != self._members.position:
+                    on_peer_connected(self.state, validator)
 
     @override
     def _apply_rules(self) -> None:
@@ -167,43 +167,43 @@ class PbftReplica(Replica[PbftState]):
                 PeerFault(peer, "a message of an epoch, a view or a height that nobody can have reached")
             )
             return
-        position = self._sender(peer, epoch)
-        if position is None:
+        validator = self._sender(peer, epoch)
+        if validator is None:
             return
         # A busy primary may still be storing our head. One that is further behind cannot propose soon.
-        if position == self.state.primary and view == self.state.view and height >= self.state.head.height - 1:
+        if validator == self.state.primary and view == self.state.view and height >= self.state.head.height - 1:
             self.state.primary_heard_ms = self.state.now_ms
-        self._dispatch(position, message)
+        self._dispatch(validator, message)
 
-    def _dispatch(self, position: int, message: Message) -> None:
+    def _dispatch(self, validator: int, message: Message) -> None:
         state = self.state
         match message:
             case Vote():
-                state.record_height(position, message.height - 1)
-                self._on_vote(position, message)
+                state.record_height(validator, message.height - 1)
+                self._on_vote(validator, message)
             case Proposal():
-                self._on_proposal(position, message)
+                self._on_proposal(validator, message)
             case Status():
-                state.record_height(position, message.height)
-                on_status(state, position, message)
+                state.record_height(validator, message.height)
+                on_status(state, validator, message)
             case ViewChange():
-                on_view_change(state, position, message)
+                on_view_change(state, validator, message)
             case NewView():
-                on_new_view(state, position, message)
+                on_new_view(state, validator, message)
             case Hello():
-                on_hello(state, position, message)
+                on_hello(state, validator, message)
             case HelloResponse():
-                on_hello_response(state, position, message)
+                on_hello_response(state, validator, message)
             case Complaint():
-                on_complaint(state, position, message)
+                on_complaint(state, validator, message)
 
-    def _on_vote(self, position: int, vote: Vote) -> None:
+    def _on_vote(self, validator: int, vote: Vote) -> None:
         is_commit = vote.kind is VoteType.COMMIT
         primary = self._members.primary(vote.view, vote.height)
-        if vote.signer != position or (vote.result != ZERO_DIGEST) != is_commit:
-            self.state.fault(position, "a vote of another member, or a result in the wrong kind of vote")
-        elif not is_commit and (vote.kind is VoteType.PROPOSAL or position == primary):
-            self.state.fault(position, "a PREPARE of the primary, or a PROPOSAL without its block")
+        if vote.signer != validator or (vote.result != ZERO_DIGEST) != is_commit:
+            self.state.fault(validator, "a vote of another member, or a result in the wrong kind of vote")
+        elif not is_commit and (vote.kind is VoteType.PROPOSAL or validator == primary):
+            self.state.fault(validator, "a PREPARE of the primary, or a PROPOSAL without its block")
         else:
             self._hold(vote)
 
@@ -212,20 +212,20 @@ class PbftReplica(Replica[PbftState]):
         contradicted = self.state.ballots.add(vote)
         if contradicted is not None:
             report_equivocation(self.state, contradicted, vote)
-        ask_if_ahead(self.state, vote.signer, vote.view, vote.height)
+        request_retransmission_if_peer_ahead(self.state, vote.signer, vote.view, vote.height)
 
-    def _on_proposal(self, position: int, proposal: Proposal) -> None:
+    def _on_proposal(self, validator: int, proposal: Proposal) -> None:
         state, header = self.state, proposal.header
-        if position != self._members.primary(proposal.view, header.height):
-            state.fault(position, "a PROPOSAL from a member that is not its primary")
+        if validator != self._members.primary(proposal.view, header.height):
+            state.fault(validator, "a PROPOSAL from a member that is not its primary")
             return
         digest = header.digest()
-        key = (header.height, position)
+        key = (header.height, validator)
         held = state.proposals.get(key)
         is_newer = held is None or held[0].view < proposal.view
         if is_newer and proposal.view >= state.view and 0 <= header.height - state.height < HEIGHTS_HELD:
             state.proposals[key] = (proposal, digest)
-        self._hold(proposal_vote(proposal, digest, position))
+        self._hold(proposal_vote(proposal, digest, validator))
 
 
 # --- The normal case: from a proposal to a committed block ------------------------------------------------------------
@@ -236,7 +236,7 @@ class PbftReplica(Replica[PbftState]):
 def apply_rules(state: PbftState) -> None:
     """Apply the rules until nothing more is due."""
     while True:
-        review_view_changes(state)
+        act_on_view_changes(state)
         choose_block(state)
         request_block_check(state)
         prepare(state)
@@ -253,7 +253,7 @@ def choose_block(state: PbftState) -> None:
     if slot.block is not None or not state.entered or state.head.height < state.base:
         return
     if slot.prepared is not None and slot.prepared.certificate.view == state.view:
-        set_block(state, slot.blocks[slot.prepared.certificate.digest])
+        set_block_to_vote_on(state, slot.blocks[slot.prepared.certificate.digest])
     elif state.is_primary:
         choose_block_as_primary(state)
     else:
@@ -270,7 +270,7 @@ def choose_block_as_primary(state: PbftState) -> None:
     if digest != ZERO_DIGEST:
         block = slot.blocks.get(digest) or _block_from_changes(state, digest)
         if block is not None:
-            set_block(state, block)
+            set_block_to_vote_on(state, block)
     elif state.may_vote and slot.drafting != (state.view, state.height):
         slot.drafting = (state.view, state.height)
         state.effects.append(DraftBlock(state.view, state.height))
@@ -306,7 +306,7 @@ def accept_proposal(state: PbftState, proposal: Proposal, digest: bytes) -> None
     block = state.slot.blocks.get(digest)
     if block is None:
         block = ProposedBlock(header, digest, proposal.leaves, proposal.bodies)
-    set_block(state, block)
+    set_block_to_vote_on(state, block)
 
 
 def request_block_check(state: PbftState) -> None:
@@ -405,7 +405,7 @@ def decide(state: PbftState) -> bool:
         return False
     record_absent_validators(state, delivered[0].digest)
     finish_height(state, *delivered)
-    complain_if_absent(state)
+    complain_if_primary_absent(state)
     return True
 
 
@@ -519,26 +519,26 @@ def use_commit_certificate(state: PbftState, certificate: Certificate, witness: 
         state.persist(state.view_record())
 
 
-def on_view_change(state: PbftState, position: int, message: ViewChange) -> None:
+def on_view_change(state: PbftState, validator: int, message: ViewChange) -> None:
     """Keep the newest valid VIEW-CHANGE of each validator. Nothing in an invalid one is used."""
     change = message.signed.change
-    if change.signer != position:
-        state.fault(position, "a VIEW-CHANGE of another member")
+    if change.signer != validator:
+        state.fault(validator, "a VIEW-CHANGE of another member")
         return
-    held = state.changes.get(position)
+    held = state.changes.get(validator)
     newest = (-1, -1) if held is None else (held.signed.change.view, held.signed.change.height)
     if (change.view, change.height) > newest:
         objection = find_view_change_error(state.members, message.signed) or _leaves_objection(message)
         if objection is not None:
-            state.fault(position, objection)
+            state.fault(validator, objection)
             return
-        state.changes[position] = message
+        state.changes[validator] = message
         state.review_due = True
         _learn_from(state, message.signed)
     # Two replicas that wait for the same view do not answer each other, because that would never end.
     is_behind = change.view < state.view or (change.view == state.view and state.entered)
     if is_behind and change.height == state.head.height:
-        send_missing(state, position, change.view, False, ZERO_DIGEST)
+        send_missing(state, validator, change.view, False, ZERO_DIGEST)
 
 
 def _leaves_objection(message: ViewChange) -> str | None:
@@ -559,7 +559,7 @@ def _learn_from(state: PbftState, signed: SignedViewChange) -> None:
         use_commit_certificate(state, change.certificate, change.signer)
 
 
-def on_new_view(state: PbftState, position: int, message: NewView) -> None:
+def on_new_view(state: PbftState, validator: int, message: NewView) -> None:
     """Enter a view if its primary shows a quorum for it. Any member may pass a NEW-VIEW on."""
     if message.view < state.view or not message.changes:
         return
@@ -569,7 +569,7 @@ def on_new_view(state: PbftState, position: int, message: NewView) -> None:
         return
     objection = find_new_view_error(state.members, message, lambda signed: _is_known(state, signed))
     if objection is not None:
-        state.fault(position, objection)
+        state.fault(validator, objection)
         return
     enter_view(state, message.view, base, selected_digest(prepared), message)
     state.persist(state.view_record())
@@ -582,7 +582,7 @@ def _is_known(state: PbftState, signed: SignedViewChange) -> bool:
     return held is not None and held.signed == signed
 
 
-def review_view_changes(state: PbftState) -> None:
+def act_on_view_changes(state: PbftState) -> None:
     """Check the VIEW-CHANGEs we hold: follow others to a later view, wait for it, or open it as its primary."""
     if not state.review_due or not state.may_vote:
         return
@@ -599,7 +599,7 @@ def review_view_changes(state: PbftState) -> None:
     _open_view(state)
 
 
-def join_lone_member(state: PbftState) -> None:
+def join_next_view_if_peer_waits(state: PbftState) -> None:
     """Go to the next view if a member waits there. Called before each STATUS.
 
     That member cannot come back, because its VIEW-CHANGE binds it. It timed out too early, or its clock was wrong.
@@ -648,10 +648,10 @@ def report_equivocation(state: PbftState, first: Vote, second: Vote) -> None:
         start_view_change(state, state.view + 1, "the primary proposed two blocks")
 
 
-def ask_if_ahead(state: PbftState, position: int, view: int, height: int) -> None:
+def request_retransmission_if_peer_ahead(state: PbftState, validator: int, view: int, height: int) -> None:
     """Ask a validator for help if it votes in a later view or at a later height."""
     if view > state.view or height > state.height + 1:
-        request_retransmission(state, position)
+        request_retransmission(state, validator)
 
 
 # --- What a new view may propose, and whether it is valid -------------------------------------------------------------
@@ -739,12 +739,12 @@ def find_new_view_error(
 def record_absent_validators(state: PbftState, digest: bytes) -> None:
     """Record the validators whose votes have not arrived for the block that is being committed."""
     voters = state.ballots.voters(digest)
-    for position in range(len(state.members.names)):
-        if position not in voters:
-            state.absent_since_ms.setdefault(position, state.now_ms)
+    for validator in range(len(state.members.names)):
+        if validator not in voters:
+            state.absent_since_ms.setdefault(validator, state.now_ms)
 
 
-def complain_if_absent(state: PbftState) -> None:
+def complain_if_primary_absent(state: PbftState) -> None:
     """Complain about the next block's primary if blocks have been committed without it for the timeout."""
     if state.now_ms - state.absent_since_ms.get(state.primary, state.now_ms) >= state.timeout.current_ms():
         complain_about_primary(state)
@@ -758,18 +758,18 @@ def complain_about_primary(state: PbftState) -> None:
     _count_complaint(state, state.members.position)
 
 
-def on_complaint(state: PbftState, position: int, message: Complaint) -> None:
+def on_complaint(state: PbftState, validator: int, message: Complaint) -> None:
     """Count a complaint about the current primary. Members repeat their complaint while the reason lasts."""
     if message.epoch != state.members.epoch:
         return
     if message.view > state.view:
-        request_retransmission(state, position)
+        request_retransmission(state, validator)
     elif message.view == state.view and state.members.primary(message.view, message.height) == state.primary:
-        _count_complaint(state, position)
+        _count_complaint(state, validator)
 
 
-def _count_complaint(state: PbftState, position: int) -> None:
-    state.complaints.add(position)
+def _count_complaint(state: PbftState, validator: int) -> None:
+    state.complaints.add(validator)
     if len(state.complaints) > state.members.faults_tolerated and state.entered and state.may_vote:
         start_view_change(state, state.view + 1, "the primary keeps leaving out transactions, or has stopped voting")
 
@@ -810,7 +810,7 @@ def on_timer(state: PbftState, name: str) -> None:
     if not state.timers.is_due(name, state.now_ms):
         return
     if name == STATUS:
-        join_lone_member(state)
+        join_next_view_if_peer_waits(state)
         send_status(state)
     elif name == HELLO and not state.started and not state.halted:
         broadcast_hello(state)
@@ -851,24 +851,24 @@ def send_status(state: PbftState) -> None:
 # --- Catching up, and helping replicas that are behind ----------------------------------------------------------------
 
 
-def on_status(state: PbftState, position: int, message: Status) -> None:
+def on_status(state: PbftState, validator: int, message: Status) -> None:
     """Learn from a sender that is ahead, and help one that is behind."""
     certificate = message.certificate
-    if message.signer != position or not state.members.has_signed(position, message):
-        state.fault(position, "a STATUS that its sender did not sign")
+    if message.signer != validator or not state.members.has_signed(validator, message):
+        state.fault(validator, "a STATUS that its sender did not sign")
         return
     if state.members.certified_height(certificate) != message.height:
-        state.fault(position, "a STATUS without the certificate of its height")
+        state.fault(validator, "a STATUS without the certificate of its height")
         return
     if certificate is not None and _is_news(state, message):
         if not state.members.is_certificate(certificate, VoteType.COMMIT):
-            state.fault(position, "a STATUS with a bad certificate")
+            state.fault(validator, "a STATUS with a bad certificate")
             return
-        use_commit_certificate(state, certificate, position)
+        use_commit_certificate(state, certificate, validator)
     if message.view > state.view:
-        request_retransmission(state, position)
+        request_retransmission(state, validator)
     if message.ask is not StatusResponders.NOBODY and state.members.position is not None:
-        answer_status(state, position, message)
+        answer_status(state, validator, message)
 
 
 def _is_news(state: PbftState, message: Status) -> bool:
@@ -878,12 +878,12 @@ def _is_news(state: PbftState, message: Status) -> bool:
     return message.height > state.head.height or (message.height == state.head.height and is_later_view)
 
 
-def answer_status(state: PbftState, position: int, message: Status) -> None:
+def answer_status(state: PbftState, validator: int, message: Status) -> None:
     """Send what the sender of a STATUS lacks, or just our STATUS if it asked whether we are alive."""
     if message.height < state.head.height or message.ask is StatusResponders.EVERYBODY:
-        state.send(position, make_status(state, StatusResponders.NOBODY))
+        state.send(validator, make_status(state, StatusResponders.NOBODY))
     if message.height == state.head.height and message.view <= state.view:
-        send_missing(state, position, message.view, message.entered, message.proposal)
+        send_missing(state, validator, message.view, message.entered, message.proposal)
 
 
 def on_caught_up(state: PbftState, event: CaughtUp) -> None:
@@ -895,16 +895,16 @@ def on_caught_up(state: PbftState, event: CaughtUp) -> None:
         finish_height(state, certificate)
 
 
-def on_peer_connected(state: PbftState, position: int) -> None:
+def on_peer_connected(state: PbftState, validator: int) -> None:
     """Send a member that has reconnected what it may have missed."""
     if state.members.position is None:
         return
-    if not state.started and not state.halted and position not in state.answers:
-        state.send(position, Hello(state.members.epoch, state.start_number))
-    state.send(position, make_status(state, StatusResponders.HELPERS))
+    if not state.started and not state.halted and validator not in state.hello_responses:
+        state.send(validator, Hello(state.members.epoch, state.hello_nonce))
+    state.send(validator, make_status(state, StatusResponders.HELPERS))
     own = state.changes.get(state.members.position)
     if not state.entered and state.may_vote and own is not None:
-        state.send(position, own, after=state.last_token())
+        state.send(validator, own, after=state.last_token())
 
 
 # --- Restarting from the vote log -------------------------------------------------------------------------------------
@@ -913,7 +913,7 @@ def on_peer_connected(state: PbftState, position: int) -> None:
 # (docs/spec/pbft.md, "Starting").
 
 
-def restore(state: PbftState, on_disk: PersistedState) -> None:
+def restore_from_vote_log(state: PbftState, on_disk: PersistedState) -> None:
     """Read our promises from the vote log. Records about committed heights are ignored."""
     records = read_vote_log(state, on_disk, RECORD)
     if records is None:
@@ -972,26 +972,26 @@ def _epoch_of(record: Record) -> int | None:
     return None
 
 
-def on_hello(state: PbftState, position: int, message: Hello) -> None:
+def on_hello(state: PbftState, validator: int, message: Hello) -> None:
     """Tell a replica that starts which of its statements we hold, and send our STATUS."""
-    change = state.changes.get(position)
+    change = state.changes.get(validator)
     state.send(
-        position,
-        HelloResponse(message.start, state.ballots.newest(position), None if change is None else change.signed),
+        validator,
+        HelloResponse(message.start, state.ballots.newest(validator), None if change is None else change.signed),
     )
     if state.members.position is not None:
-        state.send(position, make_status(state, StatusResponders.NOBODY))
+        state.send(validator, make_status(state, StatusResponders.NOBODY))
 
 
-def on_hello_response(state: PbftState, position: int, message: HelloResponse) -> None:
+def on_hello_response(state: PbftState, validator: int, message: HelloResponse) -> None:
     """Count an answer to our HELLO. Halt if it shows a statement of ours that our log lacks."""
-    if message.start != state.start_number or state.members.position is None:
+    if message.start != state.hello_nonce or state.members.position is None:
         return
     if _is_forgotten(state, message):
         state.halt_for_missing_vote()
         return
-    state.answers.add(position)
-    if not state.started and not state.halted and len(state.answers) >= state.members.quorum - 1:
+    state.hello_responses.add(validator)
+    if not state.started and not state.halted and len(state.hello_responses) >= state.members.quorum - 1:
         state.started = True
         state.timers.clear(HELLO)
         resend_logged_votes(state)

@@ -26,7 +26,7 @@ from consensus.engine import (
     ShuttingDown,
     Signer,
     TimerFired,
-    WorkWaiting,
+    TransactionsPending,
 )
 from consensus.raft.state import (
     MESSAGE,
@@ -72,7 +72,7 @@ from consensus.replica import (
     on_executed,
     read_vote_log,
     request_execution,
-    set_block,
+    set_block_to_vote_on,
 )
 from consensus.votes import (
     HEIGHTS_HELD,
@@ -113,7 +113,7 @@ class RaftReplica(Replica[RaftState]):
     @override
     def _restore(self, head: CommittedBlock, now_ms: int, on_disk: PersistedState) -> RaftState:
         state = RaftState(self._members, head, now_ms)
-        restore(state, on_disk)
+        restore_from_vote_log(state, on_disk)
         return state
 
     @override
@@ -124,7 +124,7 @@ class RaftReplica(Replica[RaftState]):
                 self._on_received(peer, data)
             case TimerFired(name):
                 on_timer(state, name)
-            case WorkWaiting(waiting):
+            case TransactionsPending(waiting):
                 state.work_waiting = waiting
             case BlockDrafted():
                 on_drafted(state, event)
@@ -135,14 +135,14 @@ class RaftReplica(Replica[RaftState]):
             case CaughtUp():
                 on_caught_up(state, event)
             case PeerConnected(peer):
-                position = self._members.positions.get(peer)
-                if position is not None and position != self._members.position:
-                    on_peer_connected(state, position)
+                validator = self._members.positions.get(peer)
+                if validator is not None and validator != self._members.position:
+                    on_peer_connected(state, validator)
             case ShuttingDown():
                 state.leaving = True
                 state.slot.drafting = None  # Ignore the draft that the host may still be building.
             case ConfirmRead(number):
-                start_read(state, number)
+                request_read_index(state, number)
             case _:
                 pass  # TransactionsCensored: under Raft nobody lies, so the leader leaves nothing out.
 
@@ -160,46 +160,46 @@ class RaftReplica(Replica[RaftState]):
         if term_of(message) > self.state.view + TERMS_AHEAD_MAX:
             self.state.effects.append(PeerFault(peer, "a term that no election can have reached"))
             return
-        position = self._sender(peer, epoch_of(message))
-        if position is None:
+        validator = self._sender(peer, epoch_of(message))
+        if validator is None:
             return
         is_leading = isinstance(message, Proposal | Vote) or (isinstance(message, Status) and message.entered)
-        if is_leading and position == self.state.primary and term_of(message) == self.state.view:
+        if is_leading and validator == self.state.primary and term_of(message) == self.state.view:
             self.state.primary_heard_ms = self.state.now_ms
-        self._dispatch(position, message)
+        self._dispatch(validator, message)
 
-    def _dispatch(self, position: int, message: Message) -> None:
+    def _dispatch(self, validator: int, message: Message) -> None:
         state = self.state
         # A pre-vote only asks about its term. Nobody is bound to it yet.
         if not isinstance(message, RequestVote | VoteGranted) or message.binding:
             state.highest_term = max(state.highest_term, term_of(message))
         match message:
             case Vote():
-                state.record_height(position, message.height - 1)
-                self._on_vote(position, message)
+                state.record_height(validator, message.height - 1)
+                self._on_vote(validator, message)
             case Proposal():
-                self._on_proposal(position, message)
+                self._on_proposal(validator, message)
             case Status():
-                state.record_height(position, message.height)
-                on_status(state, position, message)
+                state.record_height(validator, message.height)
+                on_status(state, validator, message)
             case RequestVote():
-                on_request_vote(state, position, message)
+                on_request_vote(state, validator, message)
             case VoteGranted():
-                on_vote_granted(state, position, message)
+                on_vote_granted(state, validator, message)
             case Hello():
-                on_hello(state, position, message)
+                on_hello(state, validator, message)
             case HelloResponse():
-                on_hello_response(state, position, message)
+                on_hello_response(state, validator, message)
             case TakeOver():
-                on_take_over(state, position, message)
+                on_take_over(state, validator, message)
             case ReadIndexRequest():
-                on_read(state, position, message)
+                on_read(state, validator, message)
             case ReadIndexResponse():
-                on_read_response(state, position, message)
+                on_read_response(state, validator, message)
 
-    def _on_vote(self, position: int, vote: Vote) -> None:
-        if vote.signer != position or vote.kind is not VoteType.COMMIT or vote.result == ZERO_DIGEST:
-            self.state.fault(position, "a vote of another member, or not to commit, or without a result")
+    def _on_vote(self, validator: int, vote: Vote) -> None:
+        if vote.signer != validator or vote.kind is not VoteType.COMMIT or vote.result == ZERO_DIGEST:
+            self.state.fault(validator, "a vote of another member, or not to commit, or without a result")
         else:
             self._hold(vote)
 
@@ -213,23 +213,23 @@ class RaftReplica(Replica[RaftState]):
         if vote.view > state.view or vote.height > state.height + 1:
             request_retransmission(state, vote.signer)
 
-    def _on_proposal(self, position: int, proposal: Proposal) -> None:
+    def _on_proposal(self, validator: int, proposal: Proposal) -> None:
         state, header = self.state, proposal.header
-        if position != self._members.primary(proposal.view, header.height):
-            state.fault(position, "a PROPOSAL from a member that does not lead its term")
+        if validator != self._members.primary(proposal.view, header.height):
+            state.fault(validator, "a PROPOSAL from a member that does not lead its term")
             return
         if proposal.view < state.view:
             if self._members.position is not None:
-                state.send(position, make_status(state, StatusResponders.NOBODY))
+                state.send(validator, make_status(state, StatusResponders.NOBODY))
             return
         state.follow(proposal.view)
         digest = header.digest()
-        key = (header.height, position)
+        key = (header.height, validator)
         held = state.proposals.get(key)
         is_newer = held is None or held[0].view < proposal.view
         if is_newer and 0 <= header.height - state.height < HEIGHTS_HELD:
             state.proposals[key] = (proposal, digest)
-        self._hold(proposal_vote(proposal, digest, position))
+        self._hold(proposal_vote(proposal, digest, validator))
 
 
 # --- The normal case: a majority accepts and executes the leader's block ----------------------------------------------
@@ -263,7 +263,7 @@ def choose_block(state: RaftState) -> None:
     accepted = state.accepted
     if accepted is not None:
         # Other members may already have committed this block, so every later leader must propose it again.
-        set_block(state, slot.blocks[accepted.digest])
+        set_block_to_vote_on(state, slot.blocks[accepted.digest])
     elif state.may_vote and not state.leaving and slot.drafting != (state.view, state.height):
         slot.drafting = (state.view, state.height)
         state.effects.append(DraftBlock(state.view, state.height))
@@ -283,7 +283,7 @@ def accept_proposal(state: RaftState, proposal: Proposal, digest: bytes) -> None
             state.fault(leader, objection)
         return
     block = state.slot.blocks.get(digest)
-    set_block(state, block or ProposedBlock(header, digest, proposal.leaves, proposal.bodies))
+    set_block_to_vote_on(state, block or ProposedBlock(header, digest, proposal.leaves, proposal.bodies))
 
 
 def request_block_check(state: RaftState) -> None:
@@ -380,8 +380,8 @@ def transfer_leadership(state: RaftState) -> None:
     """As a leader whose host is about to stop: let another member take over once no block is in flight."""
     if not state.leaving or not state.is_leader or state.slot.block is not None:
         return
-    count, position = len(state.members.names), state.primary
-    others = [(position + step) % count for step in range(1, count)]
+    count, validator = len(state.members.names), state.primary
+    others = [(validator + step) % count for step in range(1, count)]
     level = [other for other in others if state.heights.get(other, 0) >= state.head.height]
     for successor in (level or others)[:1]:
         state.send(successor, make_status(state, StatusResponders.NOBODY))
@@ -395,43 +395,43 @@ def transfer_leadership(state: RaftState) -> None:
 # one. This needs neither a leader nor a clock. A lease would need both.
 
 
-def start_read(state: RaftState, number: bytes) -> None:
+def request_read_index(state: RaftState, nonce: bytes) -> None:
     """Ask everybody how far they have voted.
 
-    ``number`` is a nonce, so late responses to other reads do not count.
+    ``nonce`` is a nonce, so late responses to other reads do not count.
     """
     if state.members.position is None:
         return
-    state.reads[number] = (set(), _voted_height(state))
+    state.reads[nonce] = (set(), _voted_height(state))
     while len(state.reads) > READS_MAX:
         del state.reads[next(iter(state.reads))]
-    state.broadcast(ReadIndexRequest(state.members.epoch, number))
-    _finish_if_answered(state, number)
+    state.broadcast(ReadIndexRequest(state.members.epoch, nonce))
+    _finish_if_answered(state, nonce)
 
 
 def _voted_height(state: RaftState) -> int:
     return state.head.height if state.accepted is None else state.height
 
 
-def on_read(state: RaftState, position: int, message: ReadIndexRequest) -> None:
+def on_read(state: RaftState, validator: int, message: ReadIndexRequest) -> None:
     """Answer how far we have voted. A replica that may have forgotten its votes does not answer."""
     if state.may_vote:
-        state.send(position, ReadIndexResponse(state.members.epoch, message.number, _voted_height(state)))
+        state.send(validator, ReadIndexResponse(state.members.epoch, message.number, _voted_height(state)))
 
 
-def on_read_response(state: RaftState, position: int, message: ReadIndexResponse) -> None:
+def on_read_response(state: RaftState, validator: int, message: ReadIndexResponse) -> None:
     """Count a response towards the majority that confirms a read."""
     if message.number in state.reads:
         answered, height = state.reads[message.number]
-        state.reads[message.number] = ({*answered, position}, max(height, message.height))
+        state.reads[message.number] = ({*answered, validator}, max(height, message.height))
         _finish_if_answered(state, message.number)
 
 
-def _finish_if_answered(state: RaftState, number: bytes) -> None:
-    answered, height = state.reads[number]
+def _finish_if_answered(state: RaftState, nonce: bytes) -> None:
+    answered, height = state.reads[nonce]
     if state.may_vote and len(answered) + 1 >= state.members.quorum:
-        del state.reads[number]
-        state.effects.append(ReadConfirmed(number, height))
+        del state.reads[nonce]
+        state.effects.append(ReadConfirmed(nonce, height))
 
 
 # --- Elections --------------------------------------------------------------------------------------------------------
@@ -442,7 +442,7 @@ def _finish_if_answered(state: RaftState, number: bytes) -> None:
 # vote in a lower term afterwards.
 
 
-def next_term(state: RaftState) -> int:
+def next_own_term(state: RaftState) -> int:
     """Return our lowest term above all terms that we have heard of."""
     first = max(state.view, state.highest_term) + 1
     count = len(state.members.names)
@@ -453,7 +453,7 @@ def next_term(state: RaftState) -> int:
 def ask_for_prevotes(state: RaftState) -> None:
     """Ask whether a majority would support us. This disturbs nobody, because no term changes yet."""
     assert state.may_vote, "a replica that may not vote cannot lead"
-    state.prevote_term = next_term(state)
+    state.prevote_term = next_own_term(state)
     state.prevote_supporters.clear()
     state.broadcast(_candidacy(state, state.prevote_term, binding=False))
     _count_prevotes(state)
@@ -485,24 +485,24 @@ def _candidacy(state: RaftState, term: int, *, binding: bool) -> RequestVote:
     return RequestVote(state.members.epoch, term, binding, height, None if accepted < 0 else accepted)
 
 
-def on_request_vote(state: RaftState, position: int, message: RequestVote) -> None:
+def on_request_vote(state: RaftState, validator: int, message: RequestVote) -> None:
     """Support a candidate whose log goes at least as far as ours. Otherwise send it our STATUS."""
-    if state.members.primary(message.view, message.height + 1) != position:
-        state.fault(position, "a candidacy for another member's term")
+    if state.members.primary(message.view, message.height + 1) != validator:
+        state.fault(validator, "a candidacy for another member's term")
         return
     if not state.may_vote:
         return
     accepted = -1 if message.accepted is None else message.accepted
     if (message.height, accepted) < state.log_position or message.view < state.view:
-        state.send(position, make_status(state, StatusResponders.NOBODY))
+        state.send(validator, make_status(state, StatusResponders.NOBODY))
     elif message.binding:
         if message.view == state.view and state.entered:
             return  # The candidate was already elected, with or without our support.
         is_later = message.view > state.view
         token = state.bind(message.view, "another member stands for election") if is_later else state.last_token()
-        state.send(position, VoteGranted(state.members.epoch, message.view, True), after=token)
+        state.send(validator, VoteGranted(state.members.epoch, message.view, True), after=token)
     elif message.view > state.view and not _trusts_leader(state):
-        state.send(position, VoteGranted(state.members.epoch, message.view, False))
+        state.send(validator, VoteGranted(state.members.epoch, message.view, False))
 
 
 def _trusts_leader(state: RaftState) -> bool:
@@ -519,19 +519,19 @@ def _trusts_leader(state: RaftState) -> bool:
     return True
 
 
-def on_vote_granted(state: RaftState, position: int, message: VoteGranted) -> None:
+def on_vote_granted(state: RaftState, validator: int, message: VoteGranted) -> None:
     """Count a member that supports us, or would do so."""
     if message.binding and message.view == state.view and is_candidate(state):
-        state.supporters.add(position)
+        state.supporters.add(validator)
         _count_supporters(state)
     elif not message.binding and message.view == state.prevote_term:
-        state.prevote_supporters.add(position)
+        state.prevote_supporters.add(validator)
         _count_prevotes(state)
 
 
 def _count_prevotes(state: RaftState) -> None:
     if state.prevote_term is not None and len(state.prevote_supporters) + 1 >= state.members.quorum and state.may_vote:
-        stand_for_election(state, max(state.prevote_term, next_term(state)), "the leader did not answer in time")
+        stand_for_election(state, max(state.prevote_term, next_own_term(state)), "the leader did not answer in time")
 
 
 def _count_supporters(state: RaftState) -> None:
@@ -540,19 +540,19 @@ def _count_supporters(state: RaftState) -> None:
         state.broadcast(make_status(state, StatusResponders.HELPERS), after=token)
 
 
-def join_lone_member(state: RaftState) -> None:
+def stand_above_peer_term(state: RaftState) -> None:
     """As the leader: stand for election again, above the term that a member is bound to. Called before each STATUS.
 
     That member lost its election, and cannot come back to our term. Each term first commits a block if one is due.
     """
     if state.is_leader and state.is_awaited and (not state.progress_due or state.has_committed_in_view):
-        stand_for_election(state, next_term(state), "a member waits alone in a later term")
+        stand_for_election(state, next_own_term(state), "a member waits alone in a later term")
 
 
-def on_take_over(state: RaftState, position: int, message: TakeOver) -> None:
+def on_take_over(state: RaftState, validator: int, message: TakeOver) -> None:
     """Stand for election at once, because our leader is about to stop."""
-    if message.view == state.view and position == state.primary and state.may_vote and state.entered:
-        stand_for_election(state, next_term(state), "the leader is about to stop")
+    if message.view == state.view and validator == state.primary and state.may_vote and state.entered:
+        stand_for_election(state, next_own_term(state), "the leader is about to stop")
 
 
 # --- Timeouts ---------------------------------------------------------------------------------------------------------
@@ -600,7 +600,7 @@ def on_timer(state: RaftState, name: str) -> None:
     if not state.timers.is_due(name, state.now_ms):
         return
     if name == STATUS:
-        join_lone_member(state)
+        stand_above_peer_term(state)
         send_status(state)
     elif name == HELLO and not state.started and not state.halted:
         broadcast_hello(state)
@@ -654,35 +654,35 @@ def send_status(state: RaftState) -> None:
 # --- Catching up, and helping replicas that are behind ----------------------------------------------------------------
 
 
-def on_status(state: RaftState, position: int, message: Status) -> None:
+def on_status(state: RaftState, validator: int, message: Status) -> None:
     """Learn from a sender that is ahead, and help one that is behind."""
     certificate = message.certificate
     if state.members.certified_height(certificate) != message.height:
-        state.fault(position, "a STATUS without the certificate of its height")
+        state.fault(validator, "a STATUS without the certificate of its height")
         return
     if certificate is not None and message.height > state.head.height:
         if not state.members.is_certificate(certificate, VoteType.COMMIT):
-            state.fault(position, "a STATUS with a bad certificate")
+            state.fault(validator, "a STATUS with a bad certificate")
             return
-        use_commit_certificate(state, certificate, position)
+        use_commit_certificate(state, certificate, validator)
     if message.entered and message.view >= state.view:
         state.follow(message.view)
-        if position == state.primary and message.view == state.view and state.suspects_leader:
+        if validator == state.primary and message.view == state.view and state.suspects_leader:
             state.restart_wait()
     if message.ask is not StatusResponders.NOBODY and state.members.position is not None:
-        send_missing(state, position, message)
+        send_missing(state, validator, message)
 
 
-def send_missing(state: RaftState, position: int, message: Status) -> None:
+def send_missing(state: RaftState, validator: int, message: Status) -> None:
     """Send what the sender of a STATUS lacks, or just our STATUS if it asked whether we are alive."""
     is_behind = message.height < state.head.height
     own_status = make_status(state, StatusResponders.NOBODY)
     knows_less = (message.view, message.entered) < (own_status.view, own_status.entered)
     if is_behind or knows_less or message.ask is StatusResponders.EVERYBODY:
-        state.send(position, own_status)
+        state.send(validator, own_status)
     if message.height == state.head.height and message.view <= state.view and state.may_vote:
         for vote in votes_in_flight(state, message.proposal):
-            state.send(position, vote, after=state.last_token())
+            state.send(validator, vote, after=state.last_token())
 
 
 def use_commit_certificate(state: RaftState, certificate: Certificate, witness: int) -> None:
@@ -705,19 +705,19 @@ def on_caught_up(state: RaftState, event: CaughtUp) -> None:
         finish_height(state, certificate)
 
 
-def on_peer_connected(state: RaftState, position: int) -> None:
+def on_peer_connected(state: RaftState, validator: int) -> None:
     """Send a member that has reconnected what it may have missed."""
     if state.members.position is None:
         return
-    if not state.started and not state.halted and position not in state.answers:
-        state.send(position, Hello(state.members.epoch, state.start_number))
-    state.send(position, make_status(state, StatusResponders.HELPERS))
+    if not state.started and not state.halted and validator not in state.hello_responses:
+        state.send(validator, Hello(state.members.epoch, state.hello_nonce))
+    state.send(validator, make_status(state, StatusResponders.HELPERS))
 
 
 # --- Restarting from the vote log -------------------------------------------------------------------------------------
 
 
-def restore(state: RaftState, on_disk: PersistedState) -> None:
+def restore_from_vote_log(state: RaftState, on_disk: PersistedState) -> None:
     """Read our promises from the vote log. Records about committed heights are ignored."""
     records = read_vote_log(state, on_disk, RECORD)
     if records is None:
@@ -759,25 +759,25 @@ def _restore_vote(state: RaftState, record: VoteRecord) -> None:
         state.slot.bodies_logged.add(vote.digest)
 
 
-def on_hello(state: RaftState, position: int, message: Hello) -> None:
+def on_hello(state: RaftState, validator: int, message: Hello) -> None:
     """Tell a replica that starts which of its votes we hold, and send our STATUS."""
-    state.send(position, HelloResponse(message.start, state.ballots.newest(position), state.view))
+    state.send(validator, HelloResponse(message.start, state.ballots.newest(validator), state.view))
     if state.members.position is not None:
-        state.send(position, make_status(state, StatusResponders.NOBODY))
+        state.send(validator, make_status(state, StatusResponders.NOBODY))
 
 
-def on_hello_response(state: RaftState, position: int, message: HelloResponse) -> None:
+def on_hello_response(state: RaftState, validator: int, message: HelloResponse) -> None:
     """Count an answer to our HELLO. Halt if it shows a vote of ours that our log lacks."""
-    if message.start != state.start_number or state.members.position is None:
+    if message.start != state.hello_nonce or state.members.position is None:
         return
     if _is_forgotten(state, message):
         state.halt_for_missing_vote()
         return
-    state.answers.add(position)
+    state.hello_responses.add(validator)
     if message.view > state.view and not state.started and not state.halted:
         # We may have promised this term and forgotten it. Bind ourselves again before we vote.
         state.bind(message.view, "others are in a later term")
-    if not state.started and not state.halted and len(state.answers) >= state.members.quorum - 1:
+    if not state.started and not state.halted and len(state.hello_responses) >= state.members.quorum - 1:
         state.started = True
         state.timers.clear(HELLO)
         resend_logged_votes(state)

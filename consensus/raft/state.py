@@ -2,7 +2,7 @@
 
 from caretrace.protocol.block import ZERO_DIGEST, Certificate, VoteType
 from caretrace.protocol.codec import Bytes16, Bytes32, Form, Uint, Value, encode
-from consensus.engine import LaterEpoch, Truncate, ViewEntered, ViewLeft
+from consensus.engine import CompactVoteLog, PeerInLaterEpoch, ViewEntered, ViewLeft
 from consensus.replica import RESEND, CommittedBlock, ReplicaState, Slot
 from consensus.votes import (
     MESSAGE_BYTES_MAX,
@@ -264,14 +264,14 @@ class RaftState(ReplicaState[Slot]):
         """After a commit, reduce the vote log to the current term. Nothing else in it is needed."""
         assert not self.votes, "nobody votes above the height in flight"
         if not self.halted:
-            self.effects.append(Truncate((encode(self.term_record()),)))
+            self.effects.append(CompactVoteLog((encode(self.term_record()),)))
 
 
 # --- Describing the state to others -----------------------------------------------------------------------------------
 
 
-def make_status(state: RaftState, ask: StatusResponders) -> Status:
-    """Return a STATUS of this replica. ``ask`` says who should answer it. A leader that cannot vote does not lead."""
+def make_status(state: RaftState, responders: StatusResponders) -> Status:
+    """Return a STATUS of this replica, for ``responders`` to answer. A leader that cannot vote does not lead."""
     assert state.members.position is not None, "an observer sends no STATUS"
     block = state.slot.block
     entered = state.is_leader if state.is_primary else state.entered
@@ -282,21 +282,21 @@ def make_status(state: RaftState, ask: StatusResponders) -> Status:
         height=state.head.height,
         certificate=state.head.certificate,
         proposal=ZERO_DIGEST if block is None else block.digest,
-        ask=ask,
+        ask=responders,
     )
 
 
-def request_retransmission(state: RaftState, position: int) -> None:
+def request_retransmission(state: RaftState, validator: int) -> None:
     """Send our STATUS to a validator that seems to be ahead of us, at most once a second each.
 
     An observer sends no STATUS. Instead its host asks for the blocks, as it does if an epoch may have ended.
     """
-    if not state.may_ask(position):
+    if not state.may_ask(validator):
         return
     if state.members.position is None:
-        state.effects.append(LaterEpoch(state.members.names[position]))
+        state.effects.append(PeerInLaterEpoch(state.members.names[validator]))
     else:
-        state.send(position, make_status(state, StatusResponders.HELPERS))
+        state.send(validator, make_status(state, StatusResponders.HELPERS))
 
 
 def votes_in_flight(state: RaftState, proposal_held: bytes = ZERO_DIGEST) -> list[Message]:

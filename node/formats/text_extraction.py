@@ -38,11 +38,11 @@ def is_plain_text(content: bytes) -> bool:
 class ExtractedText(NamedTuple):
     """The text of a file, and whether that is all that it says: of a picture or a scan nothing is known."""
 
-    words: str
-    is_whole: bool
+    text: str
+    is_complete: bool
 
 
-NOTHING = ExtractedText("", is_whole=False)
+NOTHING = ExtractedText("", is_complete=False)
 
 
 def extract_text(content: bytes) -> ExtractedText:

@@ -86,8 +86,8 @@ def is_workbook(file: IO[bytes]) -> bool:
         file.seek(0)
 
 
-def visible_sheets(file: IO[bytes], note: Callable[[str], None]) -> Iterator[Sheet]:
-    """Yield each visible sheet that has cells. ``note`` gets a sentence about each hidden one.
+def visible_sheets(file: IO[bytes], warn: Callable[[str], None]) -> Iterator[Sheet]:
+    """Yield each visible sheet that has cells. ``warn`` gets a sentence about each hidden one.
 
     Raises:
         WorkbookError: also while the lines are read.
@@ -103,32 +103,32 @@ def visible_sheets(file: IO[bytes], note: Callable[[str], None]) -> Iterator[She
         if any(_lacks_results(archive, name) for name in sizes if "/worksheets/" in name):
             raise WorkbookError("the workbook has formulas without results; open and save it in a spreadsheet")
     with _reading(), warnings.catch_warnings(action="ignore"):  # They are about styles and other things than cells.
-        book = load_workbook(file, read_only=True, data_only=True, keep_links=False)
-    with closing(book):
-        for sheet in book.worksheets:
+        workbook = load_workbook(file, read_only=True, data_only=True, keep_links=False)
+    with closing(workbook):
+        for sheet in workbook.worksheets:
             # Some programs state a wrong size, and rows beyond it would be lost.
             sheet.reset_dimensions()
             if sheet.sheet_state != "visible":
-                note(f"the sheet {sheet.title!r} was not read: it is hidden")
+                warn(f"the sheet {sheet.title!r} was not read: it is hidden")
             elif any(_rows(sheet)):
                 yield Sheet(sheet.title, _lines(sheet), _hidden_rows(sheet))
 
 
-def sheets_with_hidden_rows(file: IO[bytes], note: Callable[[str], None]) -> Iterator[Sheet]:
-    """Like ``visible_sheets``, for readers that use hidden rows too. ``note`` gets a warning about these."""
-    for sheet in visible_sheets(file, note):
+def sheets_including_hidden_rows(file: IO[bytes], warn: Callable[[str], None]) -> Iterator[Sheet]:
+    """Like ``visible_sheets``, for readers that use hidden rows too. ``warn`` gets a warning about these."""
+    for sheet in visible_sheets(file, warn):
         if sheet.hidden:
-            note(f"{sheet.describe_hidden_rows()}; hidden rows were read too")
+            warn(f"{sheet.describe_hidden_rows()}; hidden rows were read too")
         yield sheet
 
 
-def read_single_sheet(file: IO[bytes], chars_max: int, note: Callable[[str], None]) -> str:
-    """Return the text of a workbook's one visible sheet. ``note`` gets a sentence about all that is hidden.
+def read_single_sheet(file: IO[bytes], chars_max: int, warn: Callable[[str], None]) -> str:
+    """Return the text of a workbook's one visible sheet. ``warn`` gets a sentence about all that is hidden.
 
     Raises:
         WorkbookError: it is damaged or too long, or has several sheets with cells.
     """
-    found = [(sheet.title, sheet.text(chars_max)) for sheet in islice(sheets_with_hidden_rows(file, note), 2)]
+    found = [(sheet.title, sheet.text(chars_max)) for sheet in islice(sheets_including_hidden_rows(file, warn), 2)]
     if len(found) > 1:
         raise WorkbookError(f"the workbook has the sheets {found[0][0]!r} and {found[1][0]!r}; keep only one")
     return found[0][1] if found else ""

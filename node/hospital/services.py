@@ -21,12 +21,12 @@ from caretrace.protocol.transaction import decode_transaction
 from node.config import LogSourceSettings
 from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.patient_queries import PatientLogService
-from node.hospital.ehr.gaps import GapExchange
+from node.hospital.ehr.gaps import ChartCoverageExchange
 from node.hospital.ehr.wiring import EhrConnector
 from node.hospital.mail.mailer import Mailer
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import Custodian
-from node.hospital.member.older_clients import OlderClientCounter
+from node.hospital.member.older_clients import OutdatedClientCounter
 from node.hospital.member.threads import in_thread
 from node.hospital.messages.wiring import MessagingComponents
 from node.hospital.people.emergency_links import LinkedChartFinder
@@ -41,20 +41,20 @@ from node.hospital.records.conversion_planner import read_row_unless_damaged
 from node.hospital.records.copies import RecordCopyService
 from node.hospital.records.delayed_release import DelayedReleases
 from node.hospital.records.derivation_table import ConversionRoleFlags
-from node.hospital.records.fact_store import RecordFactStore
+from node.hospital.records.fact_store import DeduplicationFactStore
 from node.hospital.records.fetcher import RecordFetcher
 from node.hospital.records.guardian_limits import GuardianLimits
 from node.hospital.records.held_records import HeldRecords, IntegrityReport, PartLinkService
 from node.hospital.records.ingest_request import IngestComponents, PatientLocks
 from node.hospital.records.key_release import KeyReleaseService
 from node.hospital.records.labels import LabelService
-from node.hospital.records.record_search import ListingLogger, RecordSearchService
+from node.hospital.records.record_search import ChartListingLogger, RecordSearchService
 from node.hospital.records.release_policy import ReleasePolicyFactory
 from node.hospital.records.uploads import UploadService
 from node.hospital.research.study import StudyMatcher
 from node.hospital.research.wiring import ResearchComponents
 from node.hospital.supply_chain.epcis.capture import CaptureService
-from node.hospital.supply_chain.wiring import SupplyChain
+from node.hospital.supply_chain.wiring import SupplyChainComponents
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.execution.includable import Submit, TransactionRejection
 from node.ledger.views.index import LedgerIndex
@@ -164,7 +164,7 @@ class BlockPruner(Protocol):
 class RemoteBlockLookup(Protocol):
     """Finds transactions in blocks that only other members store."""
 
-    async def creator(self, thing: bytes, height: int) -> bytes | None:
+    async def creator(self, object_id: bytes, height: int) -> bytes | None:
         """Return the transaction that created something at a height; None if no other member gives its block."""
         ...
 
@@ -193,7 +193,7 @@ class NodeServices:
     deposits: UploadService
     labels: LabelService
     reader: RecordFetcher
-    known: RecordFactStore
+    known: DeduplicationFactStore
     patient_numbers: MrnIndex
     patient_search: PatientSearch
     registrar: PatientRegistrar
@@ -211,13 +211,13 @@ class NodeServices:
     matching: StudyMatcher
     study_data: ResearchComponents
     catalogue: RecordSearchService
-    listings: ListingLogger
-    gaps: GapExchange
+    listings: ChartListingLogger
+    gaps: ChartCoverageExchange
     source: EhrConnector
     logins_folder: Path
     own_log: AccessLog
     patient_logs: PatientLogService
-    trade: SupplyChain
+    trade: SupplyChainComponents
     copies: RecordCopyService
     capture: CaptureService
     status: Callable[[], Status]
@@ -236,7 +236,7 @@ class NodeServices:
     gln: str
     catch_up: Callable[[], Awaitable[int | None]]
     turns: PatientLocks = field(default_factory=PatientLocks)
-    older_programs: OlderClientCounter = field(default_factory=OlderClientCounter)
+    older_programs: OutdatedClientCounter = field(default_factory=OutdatedClientCounter)
     log_sources: Mapping[str, LogSourceSettings] = field(default_factory=dict)
     patient_notice: str = ""
     trade_problem: str = ""
@@ -249,7 +249,7 @@ class NodeServices:
     @property
     def clearance(self) -> ReleasePolicyFactory:
         """The policy that decides whether a record's content may leave this member."""
-        return self.gatekeeper.clearance
+        return self.gatekeeper.release_policies
 
     @property
     def waiting(self) -> DelayedReleases:
@@ -272,14 +272,14 @@ class NodeServices:
         return IngestComponents(
             ledger=self.ledger,
             commits=self.commits,
-            deposits=self.deposits,
-            known=self.known,
+            uploads=self.deposits,
+            fact_store=self.known,
             held=self.held,
-            misfiled=self.misfiled,
-            closures=self.clearance.closures,
-            wholes=self.wholes,
-            patient_numbers=self.patient_numbers,
-            turns=self.turns,
+            classification_reviewer=self.misfiled,
+            holds=self.clearance.holds,
+            part_links=self.wholes,
+            mrn_index=self.patient_numbers,
+            patient_locks=self.turns,
             wall_ms=self.wall_ms,
         )
 
@@ -289,21 +289,21 @@ class NodeServices:
 # views, or ``node.hospital.sso`` does, which may import no routes.
 
 
-async def add_custodian_fields(services: NodeServices, shown: list[Record]) -> None:
+async def add_custodian_fields(services: NodeServices, records: list[Record]) -> None:
     """Add the fields that only the custodian knows to this member's records in a response.
 
     ``waits_until`` is when the patient may read a record; None if its release is not delayed here.
     ``entered_in_error``: a correction says that the record should never have been there.
     ``derived_from`` are the C-CDA documents or HL7 v2 messages that state a converted record.
     """
-    own = [each for each in shown if each.present_custodian == services.custodian.member]
+    own = [each for each in records if each.present_custodian == services.custodian.member]
     until = await services.waiting.until([IdKind.RECORD.parse(each.record) for each in own])
     found = {each.record: format_time_ms(until_ms) for each, until_ms in zip(own, until, strict=True) if until_ms}
     corrections = {IdKind.RECORD.parse(each.record): IdKind.RECORD.parse(each.amends) for each in own if each.amends}
     withdrawals = {IdKind.RECORD.id(record) for record in await services.known.withdrawals(corrections)}
     if own:
         await in_thread(_add_originals, services, own, reads_only=True)
-    for each in shown:
+    for each in records:
         each.waits_until = found.get(each.record)
         each.entered_in_error = each.record in withdrawals
 
@@ -319,13 +319,13 @@ def _add_originals(services: NodeServices, own: list[Record]) -> None:
             each.servable &= not table.is_destroyed(version, entry)
 
 
-async def find_creating_transaction(services: NodeServices, thing: bytes, height: int) -> str | None:
+async def find_creating_transaction(services: NodeServices, object_id: bytes, height: int) -> str | None:
     """Return the transaction that created something at a height, or None if no connected member has its block."""
     ledger = services.ledger
     if height < ledger.history_from:
-        tx_id = await services.past.creator(thing, height)
+        tx_id = await services.past.creator(object_id, height)
     else:
-        tx_id = ledger.outcome(*next(ledger.trail(thing, from_height=height, limit=1))).id
+        tx_id = ledger.outcome(*next(ledger.trail(object_id, from_height=height, limit=1))).id
     return None if tx_id is None else tx_id.hex()
 
 
@@ -342,6 +342,6 @@ def decrypt_justification(
         return None, None
     place = ledger.locate(transaction)
     assert place is not None, "every state entry comes from a transaction"
-    sealed = decode_transaction(ledger.block(height).envelopes[place[1]]).arguments.words
+    encrypted = decode_transaction(ledger.block(height).envelopes[place[1]]).arguments.words
     about = Words(custodian.chain_id, patient, practitioner)
-    return len(sealed), find_words(custodian.encryption_secrets, sealed, about)
+    return len(encrypted), find_words(custodian.encryption_secrets, encrypted, about)

@@ -24,7 +24,7 @@ from node.home import Home
 from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.entries import Seal, verify_checkpoint
 from node.hospital.access_log.login_journal import decrypt_journal_entry, encrypt_journals
-from node.hospital.backup.sets import OLD_KEY_FILE, TRADE, move_restored_log
+from node.hospital.backup.sets import OLD_KEY_FILE, TRADE, move_restored_access_log
 from node.hospital.ehr.former_copies import adopt_predecessor_sync_state
 from node.hospital.mail.mailer import MailStore
 from node.hospital.member.threads import in_thread
@@ -38,14 +38,14 @@ from node.hospital.people.patient_erasure import PatientDataStores
 from node.hospital.people.search_log import PatientSearchLog
 from node.hospital.people.staff import StaffListError
 from node.hospital.people.unclaimed import inherit_opt_outs_and_id_checks
-from node.hospital.records.classification import RuledOutTopicStore
-from node.hospital.records.delayed_release import copy_predecessor_release
+from node.hospital.records.classification import RuledOutLabelStore
+from node.hospital.records.delayed_release import inherit_clinician_release
 from node.hospital.records.derivation_table import DerivationTable
 from node.hospital.records.held_records import load_part_links
 from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
 from node.hospital.records.misfiled import link_related_records
 from node.hospital.records.registrations import current_record_id, load_pending_registrations
-from node.hospital.records.search_index import request_indexing
+from node.hospital.records.search_index import request_full_index_scan
 from node.hospital.records.uploads import copy_entered_in_error_mark, inherit_entered_in_error_mark
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError, DataKeyDamagedError, VaultError
@@ -85,14 +85,14 @@ class PredecessorBackupImporter(Worker[str]):
     # A ledger that is behind may lack erasures.
     needs_current_ledger = True
 
-    def __init__(self, home: Home, parts: "NodeComponents") -> None:
+    def __init__(self, home: Home, components: "NodeComponents") -> None:
         """Read nothing but the names of the backups."""
-        super().__init__(parts.context)
+        super().__init__(components.context)
         self._home = home
-        self._parts = parts
+        self._parts = components
         self._known_predecessors = self._predecessors
         self.warnings: dict[str, str] = {}
-        parts.erasures.adopting = set(self._waiting())
+        components.erasures.adopting = set(self._waiting())
 
     def on_members_changed(self) -> None:
         """Check at once whether this member has become a successor."""
@@ -109,8 +109,8 @@ class PredecessorBackupImporter(Worker[str]):
         """Import pending backups. After a succession, make all workers scan for the jobs that came with it."""
         predecessors = self._predecessors
         if await self.import_backups() or predecessors != self._known_predecessors:
-            for follower in self._parts.followers:
-                follower.rescan()
+            for worker in self._parts.workers:
+                worker.rescan()
         self._known_predecessors = predecessors
         return ()
 
@@ -164,20 +164,20 @@ class PredecessorBackupImporter(Worker[str]):
 class _Adoption:
     """One backup, unpacked as the home ``old``. Methods that are not ``async`` block on the disk."""
 
-    def __init__(self, member: str, old: Home, home: Home, parts: "NodeComponents", stores: ExitStack) -> None:
+    def __init__(self, member: str, old: Home, home: Home, components: "NodeComponents", stores: ExitStack) -> None:
         self._member = member
         self._old = old
         self._home = home
-        self._parts = parts
-        self._ledger = parts.opened.ledger
-        self._wall_ms = parts.context.wall_ms
+        self._parts = components
+        self._ledger = components.opened.ledger
+        self._wall_ms = components.context.wall_ms
         self._stores = stores
         self._keys = self._keys_in(old.path)
         self._numbers = MrnIndex(self._keys)
         self._names = DemographicsStore(self._keys, self._numbers)
-        self._notes = PatientSearchLog(old.logins_folder, parts.custodian)
-        self._mail = MailStore(old.mail_file, parts.custodian, self._keys.store)
-        custodian = replace(parts.custodian, member=member)
+        self._notes = PatientSearchLog(old.logins_folder, components.custodian)
+        self._mail = MailStore(old.mail_file, components.custodian, self._keys.store)
+        custodian = replace(components.custodian, member=member)
         self._log = stores.enter_context(closing(AccessLog(old.access_log_folder, custodian, self._keys.store)))
 
     def _keys_in(self, folder: Path) -> DataKeyStore:
@@ -189,7 +189,7 @@ class _Adoption:
         """Import and remove this backup. Discard the ``older`` ones, which may contain forgotten patients."""
         parts = self._parts
         await in_thread(move_restored_files, self._old.key_file.parent, *self._old.databases)
-        await in_thread(move_restored_log, self._old.key_file.parent, self._old.access_log_folder)
+        await in_thread(move_restored_access_log, self._old.key_file.parent, self._old.access_log_folder)
         # First, so that nothing of a patient whom the predecessor has forgotten since this backup arrives here.
         data = PatientDataStores(
             self._keys, self._numbers, self._names, self._notes, self._forget_mail, self._log.forget
@@ -208,7 +208,7 @@ class _Adoption:
         moved_to = await in_thread(lambda: [*filter(self._numbers.former_charts, patients)])
         await in_thread(adopt_predecessor_sync_state, self._keys, parts.data_keys, moved_to)
         await in_thread(self._take_moves, moved_to)
-        await parts.closures.adopt(self._keys)
+        await parts.chart_holds.adopt(self._keys)
         for patient in patients:
             await in_thread(parts.patient_names.adopt_patient, self._names, self._member, patient)
         for patient in patients:
@@ -216,22 +216,22 @@ class _Adoption:
                 await parts.label_keys.adopt(patient, key)
             await parts.wholes.add(patient, set((await in_thread(load_part_links, self._keys, patient)).all))
             await in_thread(self._take_derivations, patient)
-        owed = {
+        pending = {
             record
             for each in (await in_thread(load_pending_registrations, self._keys)).values()
             for record in each.records
         }
         for keys in (self._keys, *map(self._keys_in, older)):
             for record in await in_thread(_all_records, keys):
-                await in_thread(self._take_record, keys, record, record in owed)
+                await in_thread(self._take_record, keys, record, record in pending)
         await in_thread(self._keep_owed)
         await parts.stale_keys.check_all_keys()
-        await in_thread(request_indexing, parts.data_keys)
+        await in_thread(request_full_index_scan, parts.data_keys)
         await in_thread(parts.known.drop_indexes)
         await in_thread(parts.patient_names.adopt_keyless, self._names, self._member, self._wall_ms())
         # The predecessor may have left work unfinished, and missed blocks after its backup.
         parts.wholes.enqueue(*patients)
-        parts.newcomers.enqueue(*patients)
+        parts.patient_transfers.enqueue(*patients)
         await parts.mailer.subscriptions.adopt(self._mail)
         await parts.messages.store.adopt(self._keys)
         await in_thread(self._take_log)
@@ -254,7 +254,7 @@ class _Adoption:
 
     def _take_moves(self, patients: list[bytes]) -> None:
         """Import where each record went when its MRN was moved to another chart."""
-        state, own = self._ledger.state, self._parts.patient_numbers
+        state, own = self._ledger.state, self._parts.mrn_index
         for source in {source for patient in patients for _, source in self._numbers.former_charts(patient)}:
             person = PEOPLE.get(state, source)
             newest = person.newest_record if isinstance(person, Patient) else None
@@ -262,7 +262,7 @@ class _Adoption:
                 if (move := self._numbers.record_move(record)) and move.result and not own.record_move(record):
                     own.keep_record_move(record, move)
 
-    def _take_record(self, keys: DataKeyStore, record: bytes, is_owed: bool) -> None:
+    def _take_record(self, keys: DataKeyStore, record: bytes, is_pending: bool) -> None:
         """Import a record that this member holds now, or must register. Otherwise remove its ciphertext."""
         own, state = self._parts.data_keys, self._ledger.state
         entry = RECORDS.get(state, record)
@@ -277,12 +277,12 @@ class _Adoption:
             # A record that was ingested again since this backup has its ciphertext under another id.
             kept = own.get(record if entry else current_record_id(own, current_record_id(self._keys, record)))
         is_held = any(holder.destroyed_ms is None for holder in holders)
-        if keys is self._keys and (is_held or (is_owed and entry is None)):
-            copy_predecessor_release(own, keys, record)
+        if keys is self._keys and (is_held or (is_pending and entry is None)):
+            inherit_clinician_release(own, keys, record)
             copy_entered_in_error_mark(keys, record, record, to=own)
             inherit_entered_in_error_mark(own, keys, load_versions(state, record), record)
-            topics = RuledOutTopicStore(self._ledger, own)
-            topics.keep(record, (*topics.find(record), *RuledOutTopicStore(self._ledger, keys).find(record)))
+            topics = RuledOutLabelStore(self._ledger, own)
+            topics.keep(record, (*topics.find(record), *RuledOutLabelStore(self._ledger, keys).find(record)))
             if kept is None:
                 self._take_ciphertext(keys, adopted.blob)
                 own.keep(record, kept := adopted)
@@ -304,9 +304,11 @@ class _Adoption:
 
     def _keep_owed(self) -> None:
         """Take over the registrations of records that the predecessor had accepted."""
-        for key, owed in load_pending_registrations(self._keys).items():
-            if self._parts.data_keys.has(owed.records[0]) and not RECORDS.get(self._ledger.state, owed.records[0]):
-                self._parts.deposits.registrations.store(owed, key)
+        for key, pending in load_pending_registrations(self._keys).items():
+            if self._parts.data_keys.has(pending.records[0]) and not RECORDS.get(
+                self._ledger.state, pending.records[0]
+            ):
+                self._parts.uploads.registrations.store(pending, key)
 
     def _take_logins(self) -> None:
         """Import the keys held for staff, the proofs of logins, and the search log."""
@@ -334,9 +336,9 @@ class _Adoption:
         if not self._old.access_log_folder.exists():
             return
 
-        def verify(seal: Seal) -> int:
+        def verify(checkpoint: Seal) -> int:
             return verify_checkpoint(
-                member, seal, lambda each: verify_receipt(each, parts.genesis, self._ledger.epochs)
+                member, checkpoint, lambda each: verify_receipt(each, parts.genesis, self._ledger.epochs)
             )
 
         def renamed(patient: str) -> str:
@@ -345,8 +347,8 @@ class _Adoption:
             return patient if is_did(patient) else f"{member}:{patient}"
 
         newest = LOG_CHECKPOINTS.get(self._ledger.state, member)
-        for seal, why in old.inspect(newest.number + 1 if newest else 0, verify, lambda *_: None).changed.items():
-            log.error("the adopted access log of %s does not match its checkpoint %d: %s", member, seal, why)
+        for checkpoint, why in old.inspect(newest.number + 1 if newest else 0, verify, lambda *_: None).changed.items():
+            log.error("the adopted access log of %s does not match its checkpoint %d: %s", member, checkpoint, why)
         parts.own_log.adopt(old, member, renamed, self._wall_ms())
         parts.own_log.adopt_findings(old, member, renamed)
 
@@ -354,7 +356,7 @@ class _Adoption:
         parts, folder = self._parts, self._old.path / TRADE
         if folder.exists() and parts.trade_problem:
             raise VaultError(parts.trade_problem)
-        for store, name in ((parts.trade.book, "book.db"), (parts.capture.store, "events.db")):
+        for store, name in ((parts.trade.stock_store, "book.db"), (parts.capture.store, "events.db")):
             if (folder / name).exists():
                 store.adopt(folder / name)
 

@@ -19,8 +19,8 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.members import proposed_upgrade
 from caretrace.protocol.versions import FORM
 from node.home import Home
-from node.hospital.backup.sets import BackupStatus, read_backup_status
-from node.hospital.member.older_clients import COUNTED_DAYS, COUNTED_SINCE, OlderClientCounter
+from node.hospital.backup.sets import LastBackupStatus, read_backup_status
+from node.hospital.member.older_clients import COUNTED_DAYS, COUNTED_SINCE, OutdatedClientCounter
 from node.hospital.member.threads import in_thread
 from node.hospital.records.registrations import PendingRegistration
 from node.hospital.vault.inventory import ACCEPTED, MISSING, DataLoss
@@ -85,23 +85,25 @@ def _open_proposals(state: StateReader, now_ms: int) -> Iterator[tuple[bytes, Pr
             yield proposal, entry, until_ms
 
 
-def backup_alerts(note: BackupStatus, begun_ms: int, keys_ms: int, now_ms: int, minutes: int = 0) -> Iterator[Duty]:
+def backup_alerts(
+    status: LastBackupStatus, begun_ms: int, keys_ms: int, now_ms: int, interval_minutes: int = 0
+) -> Iterator[Duty]:
     """Yield what is wrong with the backups of a home that was made at ``begun_ms``, and got its keys at ``keys_ms``.
 
-    ``minutes`` is the period of the node's own backups; 0 if it makes none.
+    ``interval_minutes`` is the period of the node's own backups; 0 if it makes none.
     """
     create = "caretrace backup create (docs/operating/back-up.md)"
-    if note.failure:
-        yield Duty("backup_failed", f"the last backup failed: {note.failure}", f"see the reason with {create}")
-    days = (now_ms - (note.made_ms or begun_ms)) // _DAY_MS
-    if note.made_ms and note.made_ms > now_ms + _DAY_MS:
+    if status.failure:
+        yield Duty("backup_failed", f"the last backup failed: {status.failure}", f"see the reason with {create}")
+    days = (now_ms - (status.made_ms or begun_ms)) // _DAY_MS
+    if status.made_ms and status.made_ms > now_ms + _DAY_MS:
         yield Duty("backup_old", "the last backup is dated in the future, so its age is unknown", create)
     elif days >= BACKUP_DAYS_MAX:
-        what = f"the last backup is {days} days old" if note.made_ms else "no backup of this node is known"
+        what = f"the last backup is {days} days old" if status.made_ms else "no backup of this node is known"
         yield Duty("backup_old", what, create)
-    elif minutes and (age := (now_ms - (note.made_ms or begun_ms)) // 60_000) > 3 * minutes:
+    elif interval_minutes and (age := (now_ms - (status.made_ms or begun_ms)) // 60_000) > 3 * interval_minutes:
         yield Duty("backup_old", f"the node has made no backup for {age} minutes", "its log and its status say why")
-    elif note.made_ms and keys_ms > note.made_ms:
+    elif status.made_ms and keys_ms > status.made_ms:
         yield Duty("backup_old", "the node's keys or their passphrase have changed since the last backup", create)
 
 
@@ -139,46 +141,48 @@ def _named(patients: Sequence[bytes]) -> str:
     return ", ".join(map(encode_did, patients[:NAMED_MAX])) + (f" and {rest} more patients" if rest else "")
 
 
-class AlertWatch:
+class OperatorAlertMonitor:
     """Keeps one member's operator alerts up to date."""
 
-    def __init__(self, home: Home, parts: NodeComponents) -> None:
+    def __init__(self, home: Home, components: NodeComponents) -> None:
         """Read the home's status files."""
-        self.older_programs = OlderClientCounter(home.path / "older_programs.json")
+        self.older_programs = OutdatedClientCounter(home.path / "older_programs.json")
         self._home = home
-        self._member = parts.config.name
-        self._label_keys, self._lost_mrns = parts.label_keys, parts.source.lost_mrns
-        self.sampling = parts.sampling
-        self.registrations = parts.deposits.registrations
-        self.home_watch = HomeIntegrityWatch(parts, home)
-        self._backup_minutes = parts.config.backup_minutes if parts.config.backup_folder else 0
-        self.own_backups = BackupScheduler(home, parts.config, parts.store, partial(_is_in_service, parts))
+        self._member = components.config.name
+        self._label_keys, self._lost_mrns = components.label_keys, components.ehr.lost_mrns
+        self.sampling = components.sampling
+        self.registrations = components.uploads.registrations
+        self.home_watch = HomeIntegrityWatch(components, home)
+        self._backup_minutes = components.config.backup_minutes if components.config.backup_folder else 0
+        self.own_backups = BackupScheduler(
+            home, components.config, components.store, partial(_is_in_service, components)
+        )
         self._read_notes()
 
     def all(self, state: StateReader, now_ms: int) -> list[Duty]:
         """Return the current alerts."""
-        duties = [
+        alerts = [
             *pending_proposal_alerts(state, self._member, now_ms),
             *officer_appointment_alerts(state, self._member, now_ms),
         ]
-        duties += backup_alerts(self._note, self._begun_ms or now_ms, self._keys_ms, now_ms, self._backup_minutes)
+        alerts += backup_alerts(self._note, self._begun_ms or now_ms, self._keys_ms, now_ms, self._backup_minutes)
         if self.own_backups.is_on_own_disk:
             do = "mount another machine's disk there, or set backup_bucket"
-            duties.append(Duty("backup_failed", "backup_folder is on the same disk as the store", do))
-        duties += refused_record_alerts(self.registrations.refused())
+            alerts.append(Duty("backup_failed", "backup_folder is on the same disk as the store", do))
+        alerts += refused_record_alerts(self.registrations.refused())
         if missing := len(self.sampling.missing):
             what = f"{_counted(missing, 'record is', 'records are')} missing or damaged"
-            duties.append(Duty("records_missing", what, "caretrace vault verify --fetch (docs/operating/repair.md)"))
-        duties += data_loss_alerts(self.home_watch.losses)
-        duties += fail_closed_alerts(self.sampling.closed_in_doubt, sorted(self._label_keys.outdated_rules))
+            alerts.append(Duty("records_missing", what, "caretrace vault verify --fetch (docs/operating/repair.md)"))
+        alerts += data_loss_alerts(self.home_watch.losses)
+        alerts += fail_closed_alerts(self.sampling.closed_in_doubt, sorted(self._label_keys.outdated_rules))
         if lost := self._lost_mrns.warning():
-            duties.append(Duty("mrns_lost", lost, "have the desk enter each MRN, or close its task"))
+            alerts.append(Duty("mrns_lost", lost, "have the desk enter each MRN, or close its task"))
         version = min(_version_to_support(state, now_ms), FORM)
         if version >= COUNTED_SINCE and (count := self.older_programs.count(version, now_ms)):
             programs = _counted(count, "program", "programs")
             what = f"{programs} without protocol version {version} sent writes in the last {COUNTED_DAYS} days"
-            duties.append(Duty("older_programs", what, "have them upgraded: docs/upgrading.md, Programs and version 3"))
-        return duties
+            alerts.append(Duty("older_programs", what, "have them upgraded: docs/upgrading.md, Programs and version 3"))
+        return alerts
 
     def backup_age_s(self, now_ms: int) -> float:
         """Return the age of the last backup, or of the home if there is none."""
@@ -195,7 +199,7 @@ class AlertWatch:
         while True:
             await trio.sleep(ALERTS_EVERY_S)
             await self.read_backup_status()
-            if save := self.older_programs.saving(wall_ms()):
+            if save := self.older_programs.prepare_save(wall_ms()):
                 # Readiness names a disk that takes no writes. The next round tries again.
                 with suppress(OSError):
                     await in_thread(save)
@@ -212,9 +216,9 @@ class AlertWatch:
         self._begun_ms, self._keys_ms = _changed_ms(self._home.genesis_file), _changed_ms(self._home.key_file)
 
 
-def _is_in_service(parts: NodeComponents) -> bool:
+def _is_in_service(components: NodeComponents) -> bool:
     """Tell whether a home is the one in use, and not a restored copy that still has the old keys."""
-    return parts.driver.halted is None and not parts.why_out_of_service()
+    return components.driver.halted is None and not components.why_out_of_service()
 
 
 def _version_to_support(state: StateReader, now_ms: int) -> int:

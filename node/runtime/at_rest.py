@@ -37,11 +37,11 @@ class EncryptionMigration(Worker[str]):
     # An operator may put back a month of the log from an old backup.
     rescan_s = 86_400.0
 
-    def __init__(self, context: MemberContext, home: Home, own_log: AccessLog, store: CustodyStore) -> None:
+    def __init__(self, context: MemberContext, home: Home, access_log: AccessLog, store: CustodyStore) -> None:
         """Create the worker without reading any file."""
         super().__init__(context)
         self._home = home
-        self._log = own_log
+        self._log = access_log
         self._store = store
         self._small: dict[str, MailStore | WrappedKeyBackupStore] = {
             home.mail_file.name: MailStore(home.mail_file, context.custodian, store),
@@ -123,8 +123,8 @@ def decrypt_home(home: Home, custodian: Custodian, store: CustodyStore) -> None:
     for path in (*home.databases, home.logins_folder):
         if store.get_metadata(path.name):
             store.set_metadata(path.name, None)
-    with closing(AccessLog(home.access_log_folder, custodian, store)) as own_log:
-        own_log.unpack()
+    with closing(AccessLog(home.access_log_folder, custodian, store)) as access_log:
+        access_log.unpack()
     decrypt_journals(home.logins_folder, custodian.encryption_secrets)
     MailStore(home.mail_file, custodian, store).unpack()
     WrappedKeyBackupStore(home.key_boxes_file, store).unpack()

@@ -11,7 +11,7 @@ SMALL_BYTES_MAX = 256 << 10
 DAY_S = 86_400
 
 
-class FileCheckSchedule:
+class IntegrityCheckSchedule:
     """Remembers in the store when each large file was last found intact. All calls block on the disk."""
 
     def __init__(self, store: CustodyStore, paths: Mapping[str, Path], now_s: int) -> None:

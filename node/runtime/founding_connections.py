@@ -55,8 +55,8 @@ class FoundingConnections:
         quiet_library_logs()
         self._transport = Libp2pTransport(node_seed, _GREETING_S)
         self._secret = secret
-        self._lines: dict[int, _Connection] = {}
-        self._numbers = count()
+        self._connections: dict[int, _Connection] = {}
+        self._connection_ids = count()
         self._strangers = Counter[str]()
         self._received: SimpleQueue[tuple[int, bytes | None]] = SimpleQueue()
         self._started = Event()
@@ -89,14 +89,16 @@ class FoundingConnections:
         """
         return trio.from_thread.run(self._dial, address, node_key, proxy, trio_token=self._token)
 
-    def send(self, line: int, message: bytes) -> None:
+    def send(self, connection_id: int, message: bytes) -> None:
         """Send a message. If the connection has closed, ``receive`` reports that."""
         with suppress(trio.ClosedResourceError):
-            trio.from_thread.run_sync(self._lines[line].outgoing[0].send_nowait, message, trio_token=self._token)
+            trio.from_thread.run_sync(
+                self._connections[connection_id].outgoing[0].send_nowait, message, trio_token=self._token
+            )
 
-    def disconnect(self, line: int) -> None:
+    def disconnect(self, connection_id: int) -> None:
         """Close a connection once its queued messages are sent."""
-        trio.from_thread.run_sync(self._lines[line].outgoing[0].close, trio_token=self._token)
+        trio.from_thread.run_sync(self._connections[connection_id].outgoing[0].close, trio_token=self._token)
 
     def receive(self, timeout_s: float) -> tuple[int, bytes | None]:
         """Return (connection id, message). The message is None when the connection closes.
@@ -109,9 +111,9 @@ class FoundingConnections:
         except Empty:
             raise TimeoutError from None
 
-    def is_authenticated_as(self, line: int, node_key: bytes) -> bool:
+    def is_authenticated_as(self, connection_id: int, node_key: bytes) -> bool:
         """Tell whether the other end has proved that it holds a key."""
-        return bool(self._lines[line].peer_id == peer_id_of(node_key))
+        return bool(self._connections[connection_id].peer_id == peer_id_of(node_key))
 
     async def _run(self) -> None:
         async with trio.open_nursery() as self._nursery:
@@ -121,7 +123,7 @@ class FoundingConnections:
             self._nursery.cancel_scope.cancel()
 
     async def _close(self) -> None:
-        lines = list(self._lines.values())
+        lines = list(self._connections.values())
         for line in lines:
             line.outgoing[0].close()
         for line in lines:
@@ -180,9 +182,9 @@ class FoundingConnections:
             stream = await muxer.open_stream()
             await stream.write(self._secret)
             if await stream.read(1) == _CONFIRMED:
-                number = self._add(muxer)
-                self._nursery.start_soon(self._carry, number, stream, inf)
-                return number
+                connection_id = self._add(muxer)
+                self._nursery.start_soon(self._carry, connection_id, stream, inf)
+                return connection_id
         detail, hint = "this invitation is no longer valid", "ask for the one that the inviting command shows now"
         raise CareTraceError("founding.refused", detail, exit_code=Exit.REFUSED, hint=hint)
 
@@ -197,22 +199,22 @@ class FoundingConnections:
         raise failure
 
     def _add(self, muxer: Muxer) -> int:
-        number = next(self._numbers)
-        self._lines[number] = _Connection(muxer.peer_id)
-        return number
+        connection_id = next(self._connection_ids)
+        self._connections[connection_id] = _Connection(muxer.peer_id)
+        return connection_id
 
-    async def _carry(self, number: int, stream: MuxerStream, messages_max: float) -> None:
-        line = self._lines[number]
+    async def _carry(self, connection_id: int, stream: MuxerStream, messages_max: float) -> None:
+        line = self._connections[connection_id]
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_write, stream, line.outgoing[1], nursery.cancel_scope)
             with suppress(PeerFaultError, trio.TooSlowError, *STREAM_ENDS):
-                await self._read(number, stream, messages_max)
+                await self._read(connection_id, stream, messages_max)
             nursery.cancel_scope.cancel()
         await stream.muxed_conn.close()
-        self._received.put((number, None))
+        self._received.put((connection_id, None))
         line.ended.set()
 
-    async def _read(self, number: int, stream: MuxerStream, messages_max: float) -> None:
+    async def _read(self, connection_id: int, stream: MuxerStream, messages_max: float) -> None:
         frames = FrameDecoder(MESSAGE_BYTES_MAX)
         while True:
             with trio.fail_after(_SILENCE_S):
@@ -220,10 +222,10 @@ class FoundingConnections:
             for message in filter(None, frames.feed(data)):
                 if (messages_max := messages_max - 1) < 0:
                     return
-                self._received.put((number, message))
+                self._received.put((connection_id, message))
 
 
-async def _write(stream: MuxerStream, outgoing: trio.MemoryReceiveChannel[bytes], line: trio.CancelScope) -> None:
+async def _write(stream: MuxerStream, outgoing: trio.MemoryReceiveChannel[bytes], scope: trio.CancelScope) -> None:
     with suppress(trio.EndOfChannel, *STREAM_ENDS):
         while True:
             message = b""
@@ -232,4 +234,4 @@ async def _write(stream: MuxerStream, outgoing: trio.MemoryReceiveChannel[bytes]
             await stream.write(encode_frame(message))
     # The other side closes the connection when it has read everything.
     await stream.close()
-    line.deadline = trio.current_time() + _FAREWELL_S
+    scope.deadline = trio.current_time() + _FAREWELL_S

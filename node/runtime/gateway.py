@@ -141,8 +141,8 @@ async def _handle_signals(
 ) -> None:
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:
         task_status.started()
-        async for number in signals:
-            if number != signal.SIGHUP:
+        async for signal_number in signals:
+            if signal_number != signal.SIGHUP:
                 stop.set()
                 continue
             for certificate in certificates:

@@ -14,7 +14,7 @@ from typing_extensions import override
 
 from node.hospital.member.threads import in_thread
 from node.ledger.contracts.protocol import version_in_force
-from node.runtime.status import NodeStatus
+from node.runtime.status import NodeStatusReporter
 from node.runtime.wiring import NodeComponents, wall_ms
 
 ROOM_EVERY_S = 15.0
@@ -93,11 +93,13 @@ GAUGES = {
 class GaugeCollector(Collector):
     """Gauges of a running node: readiness, votes, peers, lag, clock, disks, and what is running out."""
 
-    def __init__(self, parts: NodeComponents, node_status: NodeStatus, folders: Mapping[str, Path]) -> None:
-        """Read ``parts`` and ``node_status``; ``run`` measures the free disk space under ``folders``."""
+    def __init__(
+        self, components: NodeComponents, node_status: NodeStatusReporter, folders: Mapping[str, Path]
+    ) -> None:
+        """Read ``components`` and ``node_status``; ``run`` measures the free disk space under ``folders``."""
         self.free_bytes: dict[str, int] = {}
         """Free bytes of each folder whose disk responds."""
-        self._parts = parts
+        self._parts = components
         self._node_status = node_status
         self._folders = folders
 
@@ -128,7 +130,7 @@ class GaugeCollector(Collector):
 
     def _single_values(self) -> dict[str, float]:
         parts, node_status, watch = self._parts, self._node_status, self._node_status.login_watch
-        duties = Counter(duty.kind for duty in node_status.alerts())
+        alerts = Counter(alert.kind for alert in node_status.alerts())
         return {
             "ready": not node_status.why_not_ready(),
             "validators_voting": len(node_status.voters()),
@@ -141,17 +143,17 @@ class GaugeCollector(Collector):
             "state_unchecked": parts.opened.ledger.state.unchecked_share,
             "storage_usable": not node_status.storage_problems(),
             "key_used_elsewhere": node_status.duplicate_node_warning() != "",
-            "votes_waiting": duties["vote"],
-            "proposals_about_us": duties["proposal_about_us"],
-            "backup_age_seconds": node_status.duty_watch.backup_age_s(wall_ms()),
-            "backup_due": duties["backup_old"],
-            "records_not_backed_up": node_status.duty_watch.own_backups.unsaved,
-            "backup_failed": duties["backup_failed"] > 0,
+            "votes_waiting": alerts["vote"],
+            "proposals_about_us": alerts["proposal_about_us"],
+            "backup_age_seconds": node_status.alert_monitor.backup_age_s(wall_ms()),
+            "backup_due": alerts["backup_old"],
+            "records_not_backed_up": node_status.alert_monitor.own_backups.unsaved,
+            "backup_failed": alerts["backup_failed"] > 0,
             "records_missing": len(parts.sampling.missing),
-            "files_damaged": len(node_status.duty_watch.home_watch.losses),
-            "closed_in_doubt": duties["closed_in_doubt"],
-            "records_refused": sum(len(each.records) for each in node_status.duty_watch.registrations.refused()),
-            "older_programs": node_status.older_programs() if duties["older_programs"] else 0,
+            "files_damaged": len(node_status.alert_monitor.home_watch.losses),
+            "closed_in_doubt": alerts["closed_in_doubt"],
+            "records_refused": sum(len(each.records) for each in node_status.alert_monitor.registrations.refused()),
+            "older_programs": node_status.older_programs() if alerts["older_programs"] else 0,
             "enrolments_ending": node_status.enrolments_ending(),
             "provider_down": watch.provider_problem != "",
             "gateway_down": watch.is_gateway_silent,
@@ -159,18 +161,18 @@ class GaugeCollector(Collector):
             "certificates_unreadable": len(watch.unreadable),
             "mail_waiting": parts.mailer.waiting,
             "mail_delay_seconds": parts.mailer.delay_s,
-            "source_down": bool(parts.source.ehr.outage),
-            "source_delay_seconds": (source := parts.source.metrics()).delay_s,
+            "source_down": bool(parts.ehr.ehr.outage),
+            "source_delay_seconds": (source := parts.ehr.metrics()).delay_s,
             "source_problems": source.problems,
         }
 
     def _labelled_values(self) -> dict[str, list[tuple[tuple[str, ...], float]]]:
         parts = self._parts
-        program, in_force = parts.programs.own, version_in_force(parts.chain.ledger.state)
+        release, in_force = parts.programs.own, version_in_force(parts.chain.ledger.state)
         return {
-            "info": [((program.release, str(in_force), str(program.newest_version)), 1)],
-            "work_pending": [((each.name,), each.pending_count()) for each in parts.followers],
-            "work_delay_seconds": [((each.name,), each.delay_s()) for each in parts.followers],
+            "info": [((release.release, str(in_force), str(release.newest_version)), 1)],
+            "work_pending": [((each.name,), each.pending_count()) for each in parts.workers],
+            "work_delay_seconds": [((each.name,), each.delay_s()) for each in parts.workers],
             "peer_connected": [((peer.name,), peer.connected) for peer in parts.network.statuses()],
             "disk_free_bytes": [((name,), free) for name, free in self.free_bytes.items()],
         }

@@ -27,7 +27,7 @@ from node.hospital.vault.inventory import DataLoss, FileInventory, restore_advic
 from node.hospital.vault.line_files import read_lines
 from node.hospital.vault.mounts import required_writable_folders
 from node.hospital.vault.store import ROWS_AT_ONCE
-from node.runtime.file_check_schedule import FileCheckSchedule
+from node.runtime.file_check_schedule import IntegrityCheckSchedule
 from node.runtime.store_watch import CHECK_EVERY_S, StoreWatch
 from node.runtime.wiring import NodeComponents, wall_ms
 
@@ -46,18 +46,20 @@ _MEND = "caretrace vault verify --backup FOLDER/vault"
 class HomeIntegrityWatch:
     """Keeps the list of one home's losses up to date."""
 
-    def __init__(self, parts: NodeComponents, home: Home) -> None:
+    def __init__(self, components: NodeComponents, home: Home) -> None:
         """Compare the files with their inventory once, so that the node never reports a lost file as good."""
-        self._parts = parts
-        self._inventory = FileInventory(home, parts.config)
-        self._folders = required_writable_folders(home, parts.config) | {"store": parts.store.place.database.parent}
-        self._boxes = WrappedKeyBackupStore(home.key_boxes_file, parts.store)
-        self._goods = LostStockRecovery(parts.config.name, parts.trade.book, parts.trade.serials)
-        self._searches = PatientSearchLog(home.logins_folder, parts.custodian)
+        self._parts = components
+        self._inventory = FileInventory(home, components.config)
+        self._folders = required_writable_folders(home, components.config) | {
+            "store": components.store.place.database.parent
+        }
+        self._boxes = WrappedKeyBackupStore(home.key_boxes_file, components.store)
+        self._goods = LostStockRecovery(components.config.name, components.trade.stock_store, components.trade.serials)
+        self._searches = PatientSearchLog(home.logins_folder, components.custodian)
         self._damaged_lines = Counter[str]()
         listed = (line.removeprefix("row ") for line in self._inventory.published())
         self.store_watch = StoreWatch(
-            parts.store, [int(slot) for slot in listed if slot.isdecimal() and len(slot) < 16]
+            components.store, [int(slot) for slot in listed if slot.isdecimal() and len(slot) < 16]
         )
         self._damaged_files: dict[str, DataLoss] = {}
         self._incomplete: list[DataLoss] = []
@@ -87,7 +89,7 @@ class HomeIntegrityWatch:
 
     async def _read_daily(self) -> None:
         while True:
-            await self.read_due_files()
+            await self.verify_due_files()
             await trio.sleep(CHECK_EVERY_S)
 
     async def quick_check(self) -> None:
@@ -98,13 +100,13 @@ class HomeIntegrityWatch:
             log.error("%s; %s", loss.what, loss.do)
         self.losses = losses
 
-    async def read_due_files(self) -> None:
+    async def verify_due_files(self) -> None:
         """Read the files whose turn it is, and those that were found damaged."""
         inventory = self._inventory
         paths = await in_thread(
             lambda: {name: inventory.path_of(name) for name, _ in inventory.files()}, reads_only=True
         )
-        schedule = FileCheckSchedule(self._parts.store, paths, wall_ms() // 1000)
+        schedule = IntegrityCheckSchedule(self._parts.store, paths, wall_ms() // 1000)
         due = await in_thread(schedule.choose_files, reads_only=True) | (paths.keys() & self._damaged_files.keys())
         await self.read_databases_and_keys(due)
         self._damaged_lines = Counter(await _slowly(self._check_lines(due)))
@@ -121,7 +123,7 @@ class HomeIntegrityWatch:
             await _slowly(self._boxes.complete_index())
         if names is None or _STOCK in names or self._damaged_goods_keys:
             with suppress(sqlite3.Error):  # The file is named already.
-                self._damaged_goods_keys = await in_thread(self._parts.trade.book.damaged_keys, reads_only=True)
+                self._damaged_goods_keys = await in_thread(self._parts.trade.stock_store.damaged_keys, reads_only=True)
         self._incomplete = await in_thread(self._find_incomplete, reads_only=True)
         await self.quick_check()
 

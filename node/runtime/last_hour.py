@@ -41,15 +41,15 @@ class NetworkObservation:
     lag: int
 
 
-def max_block_lag(own: int, blocks_behind: int, reported: Iterable[int], *, is_observer: bool) -> int:
-    """Return how far the slowest is behind: this node at the height ``own``, or a validator that has reported one."""
+def max_block_lag(own_height: int, blocks_behind: int, peer_heights: Iterable[int], *, is_observer: bool) -> int:
+    """Return how far the slowest is behind: this node at ``own_height``, or a validator that reported a height."""
     # An observer's reports are old. A vote reports only the block before its own, so a report may be one too low.
-    others = [] if is_observer else [height + 1 for height in reported]
+    others = [] if is_observer else [height + 1 for height in peer_heights]
     # Attack: a validator reports a height that does not exist. Only certified blocks count as the newest.
-    return own + blocks_behind - min([own, *others])
+    return own_height + blocks_behind - min([own_height, *others])
 
 
-class LastHourRecorder:
+class LastHourMetricsRecorder:
     """Collects metrics for each ten seconds, and the newest events."""
 
     def __init__(self, wall_ms: Callable[[], int]) -> None:
@@ -135,7 +135,7 @@ class NetworkSampler(SingleJobWorker):
     gather_s = 1.0  # The pause comes before each sample, because the engine may start after this task.
 
     def __init__(
-        self, context: MemberContext, recorder: LastHourRecorder, observe: Callable[[], NetworkObservation]
+        self, context: MemberContext, recorder: LastHourMetricsRecorder, observe: Callable[[], NetworkObservation]
     ) -> None:
         """Take each sample with ``observe``."""
         super().__init__(context)

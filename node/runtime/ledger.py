@@ -141,7 +141,7 @@ class LedgerInspectionError(Exception):
         self.code = code
 
 
-def verify_folder(data: Path, genesis_file: bytes, progress: Progress) -> LedgerIntegrityReport:
+def verify_stopped_node_ledger(data: Path, genesis_file: bytes, progress: Progress) -> LedgerIntegrityReport:
     """Verify the ledger in the data folder of a stopped node.
 
     Raises:
@@ -161,7 +161,9 @@ def verify_folder(data: Path, genesis_file: bytes, progress: Progress) -> Ledger
 def verify_open_ledger(ledger: Ledger, genesis: Genesis, progress: Progress) -> LedgerIntegrityReport:
     """Verify the ledger that this process has open, up to its newest block. Call this in a thread of its own."""
     state = genesis_state(genesis)
-    return integrity.verify(ledger.database, genesis, state, _executor(genesis), progress, trail_of=trail_index_entries)
+    return integrity.verify_ledger(
+        ledger.database, genesis, state, _executor(genesis), progress, trail_of=trail_index_entries
+    )
 
 
 class _StoredState:
@@ -216,14 +218,14 @@ def _executor(genesis: Genesis) -> Callable[[Header, Sequence[Transaction], Ledg
 # voting until the new ledger has reached the height of that log, and then votes again (docs/adr/0019).
 
 
-def quarantine_damaged_ledger(data: Path, damage: DatabaseError, votes: str) -> None:
+def quarantine_damaged_ledger(data: Path, damage: DatabaseError, vote_log_name: str) -> None:
     """Move the ledger of a data folder to quarantine, and record there the name of its vote log.
 
     Raises:
         QuarantineFullError: quarantine already has too many ledgers that this disk has damaged.
     """
     name = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-    place = move_to_quarantine(data / LEDGER_FOLDER, name, f"{damage.code}: {damage}", votes)
+    place = move_to_quarantine(data / LEDGER_FOLDER, name, f"{damage.code}: {damage}", vote_log_name)
     healing_log.error(
         "the ledger is damaged: %s. It is now in %s, and the other members send a new one",
         damage,
@@ -231,12 +233,12 @@ def quarantine_damaged_ledger(data: Path, damage: DatabaseError, votes: str) -> 
     )
 
 
-def can_refetch_ledger_from_peers(height: int, reached: Iterable[int], validator_count: int) -> bool:
+def can_refetch_ledger_from_peers(height: int, peer_heights: Iterable[int], validator_count: int) -> bool:
     """Tell whether enough connected members say that they have reached this node's height."""
-    return sum(at >= height for at in reached) > faults_tolerated(validator_count)
+    return sum(at >= height for at in peer_heights) > faults_tolerated(validator_count)
 
 
-def ignore_damage(damage: DatabaseCorruptError) -> None:
+def log_damage_without_repair(damage: DatabaseCorruptError) -> None:
     """Log the damage, and leave the ledger unchanged for an operator who wants to look at it first."""
     healing_log.error("the ledger is damaged: %s. It is left as it is", damage)
 

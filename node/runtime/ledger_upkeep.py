@@ -21,7 +21,7 @@ _TURN_S = 0.005
 _POLL_EVERY_S = 1.0
 
 
-async def check_state(state: State) -> None:
+async def verify_remaining_state_entries(state: State) -> None:
     """Compare all entries that were not compared when the ledger was opened, at a pace that ignores their number.
 
     The node checks each entry before it uses it (``storage.state``). This finds damage in the entries that nobody uses,

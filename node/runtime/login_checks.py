@@ -21,9 +21,9 @@ from node.hospital.sso.openid_client import (
     REDIRECT_PATH,
     SIGNED_OUT,
     TEST_STATE,
-    LoginAttempt,
     OpenIdClient,
     OpenIdTokens,
+    PendingLogin,
 )
 from node.hospital.sso.presets import PRESETS, staff_pages_settings, user_token_rules
 from node.hospital.sso.provider import (
@@ -38,14 +38,14 @@ from node.hospital.sso.provider import (
 )
 from node.hospital.sso.schemas import scope_grants
 from node.hospital.sso.service_clients import load_service_clients
-from node.hospital.sso.socket_folder import missing_socket_folder
+from node.hospital.sso.socket_folder import diagnose_missing_socket_folder
 from node.hospital.sso.tokens import (
     BY_PERSON,
     FRESH_LOGIN_S,
     LEEWAY_S,
-    PersonToken,
     TokenError,
-    sanitise_line,
+    UserTokenValidator,
+    sanitise_claim_text,
 )
 
 _PAGE = "see docs/operating/sso.md"
@@ -84,7 +84,7 @@ class DetectedLoginSettings(NamedTuple):
     is_by_person: bool = False
 
 
-def check_gateway(home: Home, config: Config) -> LoginCheck:
+def check_gateway_authentication(home: Home, config: Config) -> LoginCheck:
     """Check whether people can log in, and service clients can authenticate."""
     settings = config.gateway
     try:
@@ -92,7 +92,7 @@ def check_gateway(home: Home, config: Config) -> LoginCheck:
         load_service_clients(home, settings.programs)
     except ConfigError as error:
         return LoginCheck("gateway", "bad", str(error), _PAGE)
-    if missing := missing_socket_folder(home, socket):
+    if missing := diagnose_missing_socket_folder(home, socket):
         return LoginCheck("gateway", "bad", *missing)
     if not settings.issuer:
         return LoginCheck("gateway", "doubtful", "nobody can log in: the settings name no provider (issuer)", _PAGE)
@@ -120,7 +120,7 @@ def check_issuer(home: Home, settings: GatewaySettings) -> LoginCheck:
     return LoginCheck("provider", "good", settings.issuer)
 
 
-def check_pages_login(
+def check_browser_login(
     home: Home,
     settings: GatewaySettings,
     secret: str,
@@ -135,15 +135,15 @@ def check_pages_login(
     try:
         provider = fetch_provider_metadata(home, settings, needs_keys=False)
         client = OpenIdClient(settings.issuer, provider.document, staff_pages_settings(settings, provider.ca), secret)
-        attempt = LoginAttempt.begin(int(time.time()), "")
-        answer = _answer_in(visit(client.login_address(attempt, TEST_STATE)), attempt)
-        tokens = trio.run(client.redeem, attempt, answer, int(time.time()))
+        attempt = PendingLogin.begin(int(time.time()), "")
+        response = _answer_in(visit(client.login_url(attempt, TEST_STATE)), attempt)
+        tokens = trio.run(client.redeem, attempt, response, int(time.time()))
     except ProviderError as error:
         return LoginReport([LoginCheck("provider", "bad", str(error), "check gateway.issuer and gateway.ca")], {})
     except TokenError as error:
         refusal = LoginCheck("login", "bad", str(error), _login_remedy(error, settings, secret))
         return LoginReport([refusal], {}, is_client_refused="invalid_client" in str(error))
-    proof = client.proof(tokens)
+    proof = client.select_credential(tokens)
     if complete:
         provider = dataclasses.replace(provider, secret=secret)
         try:
@@ -162,17 +162,21 @@ def check_pages_login(
     return LoginReport([LoginCheck("login", "good", f"the pages use {kind}"), *checks], claims)
 
 
-def _sample(proof: LoginCredential, provider: ProviderMetadata, settings: GatewaySettings) -> DetectedLoginSettings:
+def _sample(
+    credential: LoginCredential, provider: ProviderMetadata, settings: GatewaySettings
+) -> DetectedLoginSettings:
     """Find the claim with the roles. If the login cannot be read, the checks say why."""
     found = DetectedLoginSettings()
     claims = _USUAL_ROLE_CLAIMS if settings.role_claim == BY_PERSON else ("", *_USUAL_ROLE_CLAIMS)
     with suppress(ProviderError, TokenError):
         for asks in (False, True):
-            userinfo = fetch_userinfo(provider, proof) if asks else b""
+            userinfo = fetch_userinfo(provider, credential) if asks else b""
             # Presets say how their provider sends roles, and its sub is no name that people know.
             for claim in (*claims, BY_PERSON) if asks and not settings.preset else claims:
                 rules = user_token_rules(replace(settings, role_claim=claim or settings.role_claim))
-                token = PersonToken(proof.token, rules, is_id_token=proof.is_id_token, userinfo=userinfo)
+                token = UserTokenValidator(
+                    credential.token, rules, is_id_token=credential.is_id_token, userinfo=userinfo
+                )
                 lifetime_s = token.claims.exp - token.claims.iat if token.claims.exp and token.claims.iat else 0
                 minutes = ceil(lifetime_s / 60) if lifetime_s > rules.lifetime_s else 0
                 found = DetectedLoginSettings(token_minutes=minutes, uses_secret=token.uses_secret)
@@ -190,14 +194,17 @@ def check_access_token(home: Home, settings: GatewaySettings, token: str) -> Log
     return _check_proof(LoginCredential(token), provider, settings, is_for_pages=False)
 
 
-def _answer_in(address: str, attempt: LoginAttempt) -> dict[str, str]:
+def _answer_in(address: str, attempt: PendingLogin) -> dict[str, str]:
     try:
-        answer = dict(parse_qsl(urlsplit(address.strip().strip("\"'<>")).query))
+        response = dict(parse_qsl(urlsplit(address.strip().strip("\"'<>")).query))
     except ValueError:
-        answer = {}
-    if answer.get("state") != TEST_STATE + attempt.value("state") or not answer.keys() & {"code", "error"}:
-        raise TokenError("login.expired", "this is not the address at which this login has ended")
-    return answer
+        response = {}
+    if response.get("state") != TEST_STATE + attempt.derive_parameter("state") or not response.keys() & {
+        "code",
+        "error",
+    }:
+        raise TokenError("login.expired", "this is not the redirect URL of this login attempt")
+    return response
 
 
 def _login_remedy(error: TokenError, settings: GatewaySettings, secret: str) -> str:
@@ -217,7 +224,7 @@ def _login_remedy(error: TokenError, settings: GatewaySettings, secret: str) -> 
 
 def _check_logout(client: OpenIdClient) -> LoginCheck:
     try:
-        client.logout_address(OpenIdTokens())
+        client.logout_url(OpenIdTokens())
     except ProviderError as error:
         return LoginCheck(
             "logout", "bad", str(error), "switch the provider's logout on, or remove gateway.provider_logout"
@@ -237,7 +244,9 @@ async def _check_renewal(
         return LoginCheck("renewal", "doubtful", f"the provider sent no refresh token: {locks}", remedy)
     try:
         tokens = await client.refresh(tokens.refresh_token)
-        await CachedProvider(lambda: provider, user_token_rules(settings), time.time).check(client.proof(tokens))
+        await CachedProvider(lambda: provider, user_token_rules(settings), time.time).check(
+            client.select_credential(tokens)
+        )
     except (ProviderError, TokenError) as error:
         return LoginCheck("renewal", "doubtful", f"{error}: {locks}", "let the client use refresh tokens")
     finally:
@@ -246,13 +255,13 @@ async def _check_renewal(
 
 
 def _check_proof(
-    proof: LoginCredential, provider: ProviderMetadata, settings: GatewaySettings, *, is_for_pages: bool
+    credential: LoginCredential, provider: ProviderMetadata, settings: GatewaySettings, *, is_for_pages: bool
 ) -> LoginReport:
     read = partial(
-        PersonToken,
-        proof.token,
+        UserTokenValidator,
+        credential.token,
         add_access_token_issuer(provider, user_token_rules(settings)),
-        is_id_token=proof.is_id_token,
+        is_id_token=credential.is_id_token,
     )
     try:
         token = read()
@@ -260,7 +269,9 @@ def _check_proof(
         return LoginReport([LoginCheck("token", "bad", str(error), f"let the provider send a signed JWT; {_PAGE}")], {})
     checks = []
     try:
-        if (not token.roles() or settings.role_claim == BY_PERSON) and (userinfo := fetch_userinfo(provider, proof)):
+        if (not token.roles() or settings.role_claim == BY_PERSON) and (
+            userinfo := fetch_userinfo(provider, credential)
+        ):
             token = read(userinfo=userinfo)
             checks.append(LoginCheck("userinfo", "good", "the ID token proves no role, so the node asks here"))
     except (ProviderError, TokenError) as error:
@@ -274,7 +285,7 @@ class _TokenChecks:
     """Applies each of the node's rules to a token, also if an earlier one is broken."""
 
     def __init__(
-        self, token: PersonToken, provider: ProviderMetadata, settings: GatewaySettings, *, is_for_pages: bool
+        self, token: UserTokenValidator, provider: ProviderMetadata, settings: GatewaySettings, *, is_for_pages: bool
     ) -> None:
         self._token = token
         self._provider = provider
@@ -335,14 +346,16 @@ class _TokenChecks:
         if not stated:
             usual = "let the provider put roles or groups into this token"
             remedy = f"{self._advice.get('roles', usual)}; if another claim has them, set gateway.role_claim"
-            return LoginCheck("roles", "bad", f"the provider states {self._token.no_roles()}", remedy)
-        offices = settings.offices if self._is_for_pages else {}
+            return LoginCheck("roles", "bad", f"the provider states {self._token.explain_missing_roles()}", remedy)
+        staff_roles = settings.offices if self._is_for_pages else {}
         given = [f"{name} is {role}" for name, role in settings.roles.items() if name in stated][:1]
-        given += [f"{name} is {office}" for name, office in offices.items() if name in stated]
+        given += [f"{name} is {staff_role}" for name, staff_role in staff_roles.items() if name in stated]
         if given:
             return LoginCheck("roles", "good", ", ".join(given))
         remedy = "add one to [gateway.roles] or [gateway.offices], with the same capitals"
-        return LoginCheck("roles", "bad", f"the settings have none of {sanitise_line(', '.join(stated), 400)}", remedy)
+        return LoginCheck(
+            "roles", "bad", f"the settings have none of {sanitise_claim_text(', '.join(stated), 400)}", remedy
+        )
 
     def _scopes(self) -> LoginCheck:
         scopes = self._token.scopes()

@@ -122,9 +122,9 @@ def _handler(form: str, environment: Mapping[str, str]) -> logging.Handler:
     return plain
 
 
-def set_up_logs(level: str, form: str) -> None:
+def set_up_logs(level: str, log_format: str) -> None:
     """Send CareTrace's log lines to standard error or the journal. Of libraries, log only warnings and errors."""
-    handler = _handler(form, os.environ)
+    handler = _handler(log_format, os.environ)
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(logging.WARNING)

@@ -21,7 +21,7 @@ REPEAT_MS = 600_000
 """A refused node dials every few seconds. Its refusal is logged again after this time."""
 
 
-class MembershipLog:
+class MembershipChangeLogger:
     """Writes one log entry for each admission, removal, new role, key rotation and refused node."""
 
     def __init__(self, state: StateReader, wall_ms: Callable[[], int]) -> None:

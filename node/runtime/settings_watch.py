@@ -14,7 +14,7 @@ from node.running_settings import find_changed_settings, running_settings_file, 
 log = logging.getLogger("caretrace.runtime")
 
 
-class SettingsWatch:
+class ActiveSettings:
     """Knows which settings are in force.
 
     Attributes:

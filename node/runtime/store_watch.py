@@ -11,7 +11,7 @@ import trio
 
 from node.hospital.member.threads import in_thread
 from node.hospital.vault.errors import DatabaseDamagedError, VaultError
-from node.hospital.vault.rows import BLOB, INDEX, RECORD, tag_range
+from node.hospital.vault.rows import BLOB, INDEX, RECORD, lookup_tag_range
 from node.hospital.vault.store import CustodyStore
 from node.hospital.vault.store_files import translate_store_errors
 
@@ -28,12 +28,12 @@ ROWS_PER_TURN, TURN_EVERY_S = 500, 5.0
 SMALL_BYTES_MAX = 32 << 20
 """Up to this size, SQLite's own check begins each pass. It also covers unused pages, but cannot be resumed."""
 _CURSOR = "checked up to"
-_CHECKED_ELSEWHERE = tuple(tag_range(kind)[0] for kind in (RECORD, BLOB, INDEX))
+_CHECKED_ELSEWHERE = tuple(lookup_tag_range(kind)[0] for kind in (RECORD, BLOB, INDEX))
 """The scrubber finds damaged records, and the node builds a damaged index of facts again."""
 
 
 class StoreWatch:
-    """Limits how many rows small damage can destroy. ``VaultWatch`` reports a store that cannot be used."""
+    """Limits how many rows small damage can destroy. ``VaultHealthMonitor`` reports a store that cannot be used."""
 
     def __init__(self, store: CustodyStore, damaged_slots: Iterable[int] = ()) -> None:
         """Begin with the damaged rows that an earlier run has found."""

@@ -25,15 +25,15 @@ from caretrace.protocol.versions import NEWEST, RELEASED
 from node.config import Config
 from node.home import Home
 from node.hospital.access_log.checkpoints import AccessLog, CheckpointWorker
-from node.hospital.access_log.days import hospital_zone_name, zone_of
+from node.hospital.access_log.days import hospital_time_zone_name, time_zone_by_name
 from node.hospital.access_log.expiry import LogRetentionWorker
 from node.hospital.access_log.notices import ChartNoticeLogger
-from node.hospital.access_log.patient_queries import PatientLogService, StaffNamePolicy
+from node.hospital.access_log.patient_queries import PatientLogService, StaffNameDisclosurePolicy
 from node.hospital.backup.sets import TIME_FORMAT, restore_marker_file
-from node.hospital.ehr.gaps import GapExchange
+from node.hospital.ehr.gaps import ChartCoverageExchange
 from node.hospital.ehr.wiring import EhrConnector
 from node.hospital.mail.mailer import Mailer, MailStore
-from node.hospital.mail.messages import MailServer
+from node.hospital.mail.messages import SmtpMailSender
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import Custodian, PeerUnreachableError
 from node.hospital.member.peer_service import collect_peer_handlers
@@ -57,8 +57,8 @@ from node.hospital.records.classification import ClassificationReviewer
 from node.hospital.records.conversion import ConversionWorker
 from node.hospital.records.copies import RecordCopyService
 from node.hospital.records.disclosures import DisclosureService
-from node.hospital.records.erasure import ErasureWorker, RetentionPolicy
-from node.hospital.records.fact_store import RecordFactStore
+from node.hospital.records.erasure import RecordErasureWorker, RetentionPolicy
+from node.hospital.records.fact_store import DeduplicationFactStore
 from node.hospital.records.fetcher import RecordFetcher
 from node.hospital.records.guardian_limits import GuardianLimits
 from node.hospital.records.held_records import HeldRecords, PartLinkService
@@ -69,9 +69,9 @@ from node.hospital.records.label_keys import LabelKeyStore
 from node.hospital.records.labels import LabelService
 from node.hospital.records.new_ids import copy_metadata_to_new_ids
 from node.hospital.records.patient_transfers import PatientTransferWorker
-from node.hospital.records.record_search import ListingLogger, RecordSearchService
+from node.hospital.records.record_search import ChartListingLogger, RecordSearchService
 from node.hospital.records.release_policy import ReleasePolicyFactory
-from node.hospital.records.scrubbing import Scrubber
+from node.hospital.records.scrubbing import VaultScrubber
 from node.hospital.records.store_maintenance import StaleKeyCleaner, StoreMigration
 from node.hospital.records.uploads import UploadService
 from node.hospital.research.loinc_map import LoincMap
@@ -80,7 +80,7 @@ from node.hospital.research.study_records import StudyRecordReader
 from node.hospital.research.wiring import ResearchComponents
 from node.hospital.services import CommitNotifier
 from node.hospital.supply_chain.epcis.capture import CaptureService
-from node.hospital.supply_chain.wiring import SupplyChain
+from node.hospital.supply_chain.wiring import SupplyChainComponents
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.folder import PrivateFolder
 from node.hospital.vault.mounts import mount_guards, required_writable_folders
@@ -97,7 +97,7 @@ from node.ledger.replication.peer_info import (
     RUN_ID_BYTES,
     AddressBook,
     DuplicateNodeDetector,
-    PresenceMonitor,
+    PeerVotingAndClockMonitor,
     ReleaseInfo,
 )
 from node.ledger.views.access import has_care_relationship
@@ -108,7 +108,7 @@ from node.runtime.at_rest import EncryptionMigration
 from node.runtime.disk_proof import DiskHeartbeat
 from node.runtime.ledger import OpenLedger
 from node.runtime.replica import KnownMembers, ReplicaComponents, ReplicaIdentity, current_peers, peers_after_reopening
-from node.runtime.supervision import MountWatch, VaultWatch, WritableFolderWatch, refuse_on_vault_error
+from node.runtime.supervision import MountWatch, VaultHealthMonitor, WritableFolderWatch, refuse_on_vault_error
 from node.runtime.vaults import open_store, open_vault
 from node.servers.api.server import CATCHING_UP, KEYS_REPLACED
 
@@ -234,9 +234,9 @@ class NodeComponents(ReplicaComponents):
 
     def _register_components(self) -> None:
         """List the background workers, and register the handlers of other members' requests."""
-        self.followers: list[Worker[Any]] = [
+        self.workers: list[Worker[Any]] = [
             self.staff,
-            self.deposits.registrations,
+            self.uploads.registrations,
             self.erasures,
             self.conversions,
             self.stale_keys,
@@ -253,12 +253,12 @@ class NodeComponents(ReplicaComponents):
             self.messages.verdict_notices,
             self.counting,
             self.label_keys,
-            self.newcomers,
+            self.patient_transfers,
             self.wholes,
-            self.closures,
+            self.chart_holds,
             self.link_notices,
-            self.namesakes,
-            *self.source.followers,
+            self.chart_matcher,
+            *self.ehr.workers,
             self.sealer,
             LogRetentionWorker(self.context, self.own_log, self.config.log_years),
             *(() if self.trade_problem else (*self.trade.followers, self.messages.recall_notices)),
@@ -278,11 +278,11 @@ class NodeComponents(ReplicaComponents):
             self.staff,
             *self.study_data.answering,
             self.linked,
-            self.closures,
+            self.chart_holds,
             self.link_notices,
-            self.namesakes,
+            self.chart_matcher,
             self.gaps,
-            *self.source.answering,
+            *self.ehr.answering,
             *self.messages.answering,
             self.forgetting.exchange,
         ).items():
@@ -292,7 +292,9 @@ class NodeComponents(ReplicaComponents):
     def _make_peer_services(self, home: Home, node_secret: bytes) -> None:
         config, genesis = self.config, self.genesis
         self._save_members()
-        self.presences = PresenceMonitor(self.votes, wall_ms, self.network, lambda: self.opened.ledger.validators.names)
+        self.presences = PeerVotingAndClockMonitor(
+            self.votes, wall_ms, self.network, lambda: self.opened.ledger.validators.names
+        )
         self.twins = DuplicateNodeDetector(randomness.token_bytes(RUN_ID_BYTES), self.network, wall_ms)
         self.address_book = AddressBook(
             config.name, node_secret, genesis.chain_id, home.addresses_file, partial(self._stated, ""), self.network
@@ -310,7 +312,7 @@ class NodeComponents(ReplicaComponents):
     def _make_custody(self, home: Home, data_keys: DataKeyStore) -> None:
         name, ledger = self.config.name, self.opened.ledger
         self.vault = vault = open_vault(home, self.config, os.environ, self.store, self.genesis.chain_id)
-        self.vault_watch = VaultWatch(vault)
+        self.vault_watch = VaultHealthMonitor(vault)
         self.held = HeldRecords(self.custodian, ledger, vault, data_keys)
         self.inspection = VaultVerifier(self.held, ledger, vault, home.path)
         self.staff = StaffListService(self.context, PrivateFolder(home.staff_folder))
@@ -320,143 +322,137 @@ class NodeComponents(ReplicaComponents):
             self.context,
             vault,
             data_keys,
-            self.clearance,
+            self.release_policies,
             self._foreseen,
             self._may_release,
             self.own_log.record_repeated_reads,
         )
         self.label_keys = LabelKeyStore(self.context, data_keys)
         self.labels = LabelService(self.context, self.gatekeeper, self.label_keys)
-        self.deposits = UploadService(self.context, vault, data_keys, self.labels)
-        self.known = RecordFactStore(name, ledger, data_keys, self.held, self.deposits)
+        self.uploads = UploadService(self.context, vault, data_keys, self.labels)
+        self.known = DeduplicationFactStore(name, ledger, data_keys, self.held, self.uploads)
         self.misfiled = ClassificationReviewer(self.custodian, ledger, self.held, data_keys, wall_ms)
         self.disclosures = DisclosureService(self.context, self.gatekeeper, self._foreseen)
         self.reader = RecordFetcher(self.context, self.gatekeeper, self.disclosures)
         self.wholes = PartLinkService(self.context, data_keys)
-        self.deposits.registrations.on_new_ids = partial(copy_metadata_to_new_ids, self.known, self.wholes)
+        self.uploads.registrations.on_new_ids = partial(copy_metadata_to_new_ids, self.known, self.wholes)
         self.copies = RecordCopyService(self.context, self.gatekeeper, vault, data_keys, self.wholes)
         self._make_upkeep(home, data_keys)
         self.named = LedgerIndex(ledger)
-        self.listings = ListingLogger(self.context)
+        self.listings = ChartListingLogger(self.context)
         self.linked = LinkedChartFinder(self.context)
-        self.catalogue = RecordSearchService(self.context, self.held, self.clearance)
+        self.catalogue = RecordSearchService(self.context, self.held, self.release_policies)
 
     def _make_clearance(self, data_keys: DataKeyStore) -> None:
-        self.file_notices, files = (
+        self.chart_notices, files = (
             ChartNoticeLogger(self.context, self.own_log, self.staff),
             ChartRelationStore(data_keys),
         )
-        self.closures = ChartHolds(self.context, data_keys, self.file_notices.log_misfiled_reads)
+        self.chart_holds = ChartHolds(self.context, data_keys, self.chart_notices.log_misfiled_reads)
         self.link_notices = ChartLinkNotifier(self.context, data_keys, files)
         self.protections = PatientProtections(data_keys, self.config.source.protected_patients, self.context.wall_ms)
-        self.clearance = ReleasePolicyFactory(self.context, data_keys, self.closures, files, self.protections)
-        self.network.on_connected(self.closures.enqueue)
+        self.release_policies = ReleasePolicyFactory(self.context, data_keys, self.chart_holds, files, self.protections)
+        self.network.on_connected(self.chart_holds.enqueue)
         self.network.on_connected(self.link_notices.on_connected)
 
     def _make_upkeep(self, home: Home, data_keys: DataKeyStore) -> None:
         context, vault = self.context, self.vault
         retention = RetentionPolicy(self.config.retain_basis, self.config.retain_years)
-        self.erasures = ErasureWorker(context, vault, data_keys, retention, self.copies)
+        self.erasures = RecordErasureWorker(context, vault, data_keys, retention, self.copies)
         self.stale_keys = StaleKeyCleaner(context, vault, data_keys, self.erasures.rescan)
         self.migration = StoreMigration(context, vault, data_keys)
-        self.sampling = Scrubber(context, home, restore_marker_file(home), self.held, vault, data_keys)
+        self.sampling = VaultScrubber(context, home, restore_marker_file(home), self.held, vault, data_keys)
         self.gatekeeper.on_failed_read = self.sampling.on_failed_read
         self.inspection.on_findings = self.sampling.on_findings
         self.copies.on_kept += [self.erasures.track_copy, self.sampling.on_recovered]
 
     def _make_names(self, home: Home, data_keys: DataKeyStore) -> None:
-        self.patient_numbers = MrnIndex(
-            data_keys, self.config.patient_number_system, self.config.patient_identifier_systems
-        )
-        self.patient_names = names = DemographicsStore(
-            data_keys, self.patient_numbers, self.config.patient_number_system
-        )
+        self.mrn_index = MrnIndex(data_keys, self.config.patient_number_system, self.config.patient_identifier_systems)
+        self.patient_names = names = DemographicsStore(data_keys, self.mrn_index, self.config.patient_number_system)
         notes = PatientSearchLog(home.logins_folder, self.custodian)
         is_on = self.config.register_without_key
-        self.registrar = PatientRegistrar(
-            self.context, data_keys, self.patient_numbers, names, self.protections, is_on=is_on
-        )
+        self.registrar = PatientRegistrar(self.context, data_keys, self.mrn_index, names, self.protections, is_on=is_on)
         self.guardian_limits = GuardianLimits(self.context, self.held, data_keys, names, self.config.private_from_age)
-        self.clearance.permit_checks += [self.registrar.check_read, self.guardian_limits.check_read]
+        self.release_policies.permit_checks += [self.registrar.check_read, self.guardian_limits.check_read]
         self.patient_search = PatientSearch(
             self.context,
             names,
             notes,
             has_care_relationship,
             self.registrar,
-            self.clearance.other_files.restricting_charts,
-            self.file_notices.log_discovery,
+            self.release_policies.relation_store.restricting_charts,
+            self.chart_notices.log_discovery,
         )
-        files, tell = self.clearance.other_files, self.file_notices.log_possible_match
-        self.namesakes = UnclaimedChartMatchWorker(self.context, files, self.patient_search, tell)
-        self.network.on_connected(self.namesakes.on_connected)
+        files, tell = self.release_policies.relation_store, self.chart_notices.log_possible_match
+        self.chart_matcher = UnclaimedChartMatchWorker(self.context, files, self.patient_search, tell)
+        self.network.on_connected(self.chart_matcher.on_connected)
 
     def _make_source(self, home: Home) -> None:
-        self.filing = IngestComponents(
+        self.ingest = IngestComponents(
             ledger=self.opened.ledger,
             commits=self.commits,
-            deposits=self.deposits,
-            known=self.known,
+            uploads=self.uploads,
+            fact_store=self.known,
             held=self.held,
-            misfiled=self.misfiled,
-            closures=self.closures,
-            wholes=self.wholes,
-            patient_numbers=self.patient_numbers,
-            turns=PatientLocks(),
+            classification_reviewer=self.misfiled,
+            holds=self.chart_holds,
+            part_links=self.wholes,
+            mrn_index=self.mrn_index,
+            patient_locks=PatientLocks(),
             wall_ms=wall_ms,
         )
-        self.conversions = ConversionWorker(self.context, self.filing, self.vault)
+        self.conversions = ConversionWorker(self.context, self.ingest, self.vault)
         self.erasures.before_destroying.append(self.conversions.destroy_derived)
-        self.gaps = GapExchange(self.context, self.data_keys)
+        self.gaps = ChartCoverageExchange(self.context, self.data_keys)
         self.network.on_connected(self.gaps.on_connected)
-        people = (self.patient_search, self.registrar, self.forgetting, self.namesakes)
-        self.source: EhrConnector = EhrConnector(home, self.config, self.context, self.filing, *people, self.gaps)
-        self.clearance.permit_checks.append(self.source.coverage.refresh_before_release)
-        self.linked.matches = self.source.matches.known_matches
-        self.source.lost_mrns.backup_ms = _restored_backup_ms(home)
-        self.network.on_connected(self.source.discovery.on_connected)
+        people = (self.patient_search, self.registrar, self.forgetting, self.chart_matcher)
+        self.ehr: EhrConnector = EhrConnector(home, self.config, self.context, self.ingest, *people, self.gaps)
+        self.release_policies.permit_checks.append(self.ehr.coverage.refresh_before_release)
+        self.linked.matches = self.ehr.matches.known_matches
+        self.ehr.lost_mrns.backup_ms = _restored_backup_ms(home)
+        self.network.on_connected(self.ehr.discovery.on_connected)
 
     def _make_log_services(self) -> None:
         self.sealer = CheckpointWorker(self.context, self.own_log, lambda: not self.why_out_of_service())
-        policy = StaffNamePolicy(self.config.log_names, self.config.log_names_reason)
-        zone = zone_of(hospital_zone_name(self.config.log_sources))
+        policy = StaffNameDisclosurePolicy(self.config.log_names, self.config.log_names_reason)
+        zone = time_zone_by_name(hospital_time_zone_name(self.config.log_sources))
         self.patient_logs = PatientLogService(
-            self.context, self.own_log, policy, self.patient_numbers, self.clearance.other_files, zone
+            self.context, self.own_log, policy, self.mrn_index, self.release_policies.relation_store, zone
         )
 
     def _make_research(self, home: Home) -> None:
         self.matching = StudyMatcher(self.context, self.genesis.parameters)
         self.counting = ParticipantCountWorker(self.context, self.matching, self.genesis.parameters.study_count_min)
         loinc_map = LoincMap(home.resolve(self.config.loinc_map) if self.config.loinc_map else None)
-        records = StudyRecordReader(self.context, self.held, self.clearance, self.patient_names, loinc_map)
+        records = StudyRecordReader(self.context, self.held, self.release_policies, self.patient_names, loinc_map)
         self.study_data = ResearchComponents(
             self.context, self.gatekeeper, self.reader, records, self.matching, self.data_keys, self._foreseen
         )
-        self.study_data.exports.copy_files = self.source.coverage.sync_for_study
+        self.study_data.exports.copy_files = self.ehr.coverage.sync_for_study
 
     def _make_patient_services(self, home: Home) -> None:
         self.key_boxes = KeyBackupService(self.context, WrappedKeyBackupStore(home.key_boxes_file, self.store))
-        self.newcomers = PatientTransferWorker(self.context, self.data_keys, self.labels, self.key_boxes)
+        self.patient_transfers = PatientTransferWorker(self.context, self.data_keys, self.labels, self.key_boxes)
         self.network.on_connected(self.key_boxes.enqueue)
-        mail = (MailStore(home.mail_file, self.custodian, self.store), MailServer(home, self.config.mail))
+        mail = (MailStore(home.mail_file, self.custodian, self.store), SmtpMailSender(home, self.config.mail))
         names = self.patient_names
         # After a restoration, mail waits like the names: its address may be a forgotten patient's.
         waiting = replace(self.context, is_current=lambda: self._is_current() and not names.are_withheld)
         self.mailer = Mailer(waiting, *mail, self.staff, self.metrics, self.guardian_limits)
-        limits, mailing = (self.guardian_limits, self.closures), self.mailer.subscriptions
+        limits, mailing = (self.guardian_limits, self.chart_holds), self.mailer.subscriptions
         self.messages = MessagingComponents(
             waiting, self.data_keys, *limits, mailing, self._recalls, records=self.catalogue
         )
-        self.namesakes.send_notice = self.messages.notify_of_possible_match
+        self.chart_matcher.send_notice = self.messages.notify_of_possible_match
         self.network.on_connected(self.messages.announcements.on_connected)
-        people = (self.patient_numbers, names, self.patient_search.notes)
+        people = (self.mrn_index, names, self.patient_search.search_log)
         data = PatientDataStores(self.data_keys, *people, self.messages.forget, self.own_log.forget)
         is_restored = restore_marker_file(home).exists()
         self.forgetting = PatientErasureService(self.context, TombstoneFile(home.path), data, is_restored=is_restored)
         self.network.on_connected(self.forgetting.exchange.enqueue)
         self.registrar.tombstones_replayed = self.forgetting.replayed
         self.protections.on_change = self.forgetting.announce_protections_soon
-        self.namesakes.on_found = self.forgetting.replay_soon
+        self.chart_matcher.on_found = self.forgetting.replay_soon
         self.encryption = EncryptionMigration(self.context, home, self.own_log, self.store)
 
     def _recalls(self) -> Sequence[RecallNotice]:
@@ -471,7 +467,7 @@ class NodeComponents(ReplicaComponents):
         if self.trade_problem:
             # The components need files to start. They stay unused, and these files are not kept.
             folder = stand_in
-        self.trade = SupplyChain(self.context, folder)
+        self.trade = SupplyChainComponents(self.context, folder)
         self.metrics.implants_recalled.set_function(self.trade.implants.count_recalled)
         self.capture = CaptureService(folder / "events.db", self.trade, ledger, wall_ms)
         for service, handler in self.trade.services.items():
@@ -499,8 +495,8 @@ class NodeComponents(ReplicaComponents):
         nursery.start_soon(self.sustain, self.twins.run)
         nursery.start_soon(self.sustain, self.address_book.run)
         nursery.start_soon(self._reach_others)
-        for follower in self.followers:
-            nursery.start_soon(follower.run if follower.ends_node else partial(self.sustain, follower.run))
+        for worker in self.workers:
+            nursery.start_soon(worker.run if worker.ends_node else partial(self.sustain, worker.run))
 
     def _is_current(self) -> bool:
         return self.has_reached_others.is_set() and self.catch_up.blocks_behind <= BEHIND_BLOCKS_MAX
@@ -508,7 +504,7 @@ class NodeComponents(ReplicaComponents):
     async def _reach_others(self) -> None:
         await wait_for_quorum_height(self.chain, self.network)
         self.has_reached_others.set()
-        await self.closures.wait_for_others()
+        await self.chart_holds.wait_for_others()
         self._may_release.set()
 
     def why_out_of_service(self) -> str:
@@ -560,8 +556,8 @@ class NodeComponents(ReplicaComponents):
         ids = [transaction.id for transaction in committed.transactions]
         self.commits.on_block(committed.header.height, ids)
         block = CommittedBlock(committed.header, committed.transactions, committed.outcomes)
-        for follower in self.followers:
-            follower.on_block(block)
+        for worker in self.workers:
+            worker.on_block(block)
         if committed.members_changed:
             self._save_members()
             self.address_book.on_members_changed()

@@ -11,7 +11,15 @@ from caretrace.api import Client
 from caretrace.client.errors import UnreachableError
 from caretrace.client.http import NodeClient
 from caretrace.keys.keyfile import KeyFile, load_key_file
-from testnet.cluster import READY_TIMEOUT_S, Cluster, ClusterError, ClusterNode, start_node, wait_for, why_not_up
+from testnet.cluster import (
+    READY_TIMEOUT_S,
+    Cluster,
+    ClusterError,
+    ClusterNode,
+    start_node,
+    wait_for_nodes,
+    why_not_responding,
+)
 from testnet.demo_runner import DemoRunner
 from testnet.people import PHYSICIAN_NAME, did_of, people_wallet_folder
 
@@ -105,4 +113,4 @@ class TourActors:
             for place in places:
                 if place.pid is None:
                     start_node(place)
-        wait_for(places, why_not_up, READY_TIMEOUT_S)
+        wait_for_nodes(places, why_not_responding, READY_TIMEOUT_S)

@@ -7,7 +7,7 @@ import msgspec
 
 from caretrace.answers.messages import ReceivedRequest, SentRequest
 from caretrace.answers.status import Status
-from caretrace.client.http import RemoteNodeClient, parse_address
+from caretrace.client.http import RemoteNodeClient, parse_node_url
 from caretrace.keys.did import parse_did
 from caretrace.keys.encryption import seal_message
 from caretrace.keys.request_text import request_preimage
@@ -22,31 +22,33 @@ _LIFETIME_S = 600
 _TIMEOUT_S = 30.0
 
 
-def send_and_answer_complaint(cast: TourActors) -> None:
+def send_and_answer_complaint(actors: TourActors) -> None:
     """Send the request, and answer it. A second call changes nothing."""
-    place, did, key = cast.place(PATIENT.hospital), cast.did(PATIENT), cast.key_file(PATIENT)
-    cast.catch_up(place)
+    place, did, key = actors.place(PATIENT.hospital), actors.did(PATIENT), actors.key_file(PATIENT)
+    actors.catch_up(place)
     status, seed, patient = (
-        cast.node(place).get("/v1/status", Status),
+        actors.node(place).get("/v1/status", Status),
         key.open_secrets(None)["signing"],
         parse_did(did),
     )
     chain_id, until_s = bytes.fromhex(status.chain_id), int(time.time()) + _LIFETIME_S
     details = msgspec.json.encode({"words": _ASKED})
-    sealed = seal_message(bytes.fromhex(status.encryption_key), details, chain_id + patient + patient + _ID)
-    text = request_preimage(chain_id, place.name, patient, _ID, kind=_KIND, record=b"", sealed=sealed, until_s=until_s)
+    encrypted = seal_message(bytes.fromhex(status.encryption_key), details, chain_id + patient + patient + _ID)
+    text = request_preimage(
+        chain_id, place.name, patient, _ID, kind=_KIND, record=b"", sealed=encrypted, until_s=until_s
+    )
     about = {"patient": did, "id": _ID.hex()}
     body = {
         **about,
         "hospital": place.name,
         "kind": _KIND,
         "until_s": until_s,
-        "sealed": b64encode(sealed).decode(),
+        "sealed": b64encode(encrypted).decode(),
         "signature": b64encode(sign(seed, text)).decode(),
     }
-    address = parse_address(f"http://{place.http}")
+    address = parse_node_url(f"http://{place.http}")
     assert address is not None, "it is a URL"
     RemoteNodeClient(address, lambda: (key.public["signing"], seed), lambda: None, _TIMEOUT_S).post(
         "/v1/messages", body, SentRequest
     )
-    cast.node(place).post("/v1/officer/answer", about | {"outcome": "agreed", "words": _ANSWER}, ReceivedRequest)
+    actors.node(place).post("/v1/officer/answer", about | {"outcome": "agreed", "words": _ANSWER}, ReceivedRequest)

@@ -132,17 +132,17 @@ class _PublicPort(NodeClient):
         return TcpConnection(HOST, self._port, timeout_s, is_encrypted=False)
 
 
-class _Door(_TourRelay):
+class _PersonaProxy(_TourRelay):
     def __init__(self, port: int, page: _Page, person: TourPersona) -> None:
         self.place = page.tour.cast.place(person.hospital)
-        super().__init__(port, _PublicPort(self.place).exchange, page.tour, _DoorRequest)
+        super().__init__(port, _PublicPort(self.place).exchange, page.tour, _PersonaRequest)
         self.person = person
         self.cookie = page.cookie
         self.framing = f"frame-ancestors {page.origin}"
 
 
-class _DoorRequest(_FileRequest):
-    server: _Door
+class _PersonaRequest(_FileRequest):
+    server: _PersonaProxy
 
     @override
     def serve(self) -> None:
@@ -199,7 +199,9 @@ class _DoorRequest(_FileRequest):
 
 def _listen(tour: Tour, ports: list[int]) -> list[LocalWebProxy]:
     page = _Page(ports[0], tour)
-    doors = {name: _Door(port, page, person) for (name, person), port in zip(_DOORS.items(), ports[1:], strict=True)}
+    doors = {
+        name: _PersonaProxy(port, page, person) for (name, person), port in zip(_DOORS.items(), ports[1:], strict=True)
+    }
     page.doors = {name: door.origin for name, door in doors.items()}
     return [page, *doors.values()]
 

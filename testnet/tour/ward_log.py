@@ -66,7 +66,7 @@ def access_log_csv(today: date) -> str:
     return _table(("time", "patient", "login", "name", "role", "what"), sorted([*_rounds(today), *curious]))
 
 
-def officer_tables_csv(today: date) -> dict[str, str]:
+def privacy_officer_tables_csv(today: date) -> dict[str, str]:
     """Return the tables for ``caretrace officer import``, by their kind."""
     staff = [(each.login, *each.name.split(), each.born, each.department, each.street, *_TOWN) for each in _STAFF]
     patients = [(each.number, *each.name.split(), each.born, each.street, *_TOWN) for each in _PATIENTS]

@@ -46,85 +46,85 @@ class SampleWeek(Struct):
     packs: dict[str, str] = {}
 
 
-def people(cast: TourActors, _week: SampleWeek) -> None:
+def people(actors: TourActors, _week: SampleWeek) -> None:
     """Enrol two more physicians and a pharmacist."""
-    wallet = Wallet(people_wallet_folder(cast.cluster))
+    wallet = Wallet(people_wallet_folder(actors.cluster))
     for person in (VISITOR, RESCUER, PHARMACIST):
-        place = cast.place(person.hospital)
+        place = actors.place(person.hospital)
         if not wallet.path_of(person.key).exists():
             wallet.create_key(person.key, "practitioner", passphrase=None)
-        if not is_registered(cast.cluster, place, person.key):
-            cast.client(person).people.enrol(person.role)
-        cast.run(place, "staff", "name", person.key, person.name)
+        if not is_registered(actors.cluster, place, person.key):
+            actors.client(person).people.enrol(person.role)
+        actors.run(place, "staff", "name", person.key, person.name)
 
 
-def records(cast: TourActors, week: SampleWeek) -> None:
+def records(actors: TourActors, week: SampleWeek) -> None:
     """Add a stay at the patient's hospital, and visits to her physician's clinic, which she permits to add them."""
-    clinic, patient = cast.place(PHYSICIAN.hospital), cast.client(PATIENT)
+    clinic, patient = actors.place(PHYSICIAN.hospital), actors.client(PATIENT)
     rules = [each.provision for each in patient.consents.of_patient() if each.status == "active"]
     may_add = any(clinic.name in each.members and "correct" in each.actions for each in rules)
-    if not may_add and clinic != cast.place(PATIENT.hospital):
+    if not may_add and clinic != actors.place(PATIENT.hospital):
         patient.consents.grant(to=clinic.name, purposes="TREAT", actions="correct", until=_CONSENT_LASTS)
     for person, bundle in (
         (PATIENT, chart.inpatient_stay_bundle(week.today)),
         (PHYSICIAN, chart.clinic_visits_bundle(week.today)),
     ):
-        file = _write(cast, f"records-{person.key}.json", json.dumps(bundle))
-        cast.run(cast.place(person.hospital), "record", "import", file, "--patient", PATIENT.key)
+        file = _write(actors, f"records-{person.key}.json", json.dumps(bundle))
+        actors.run(actors.place(person.hospital), "record", "import", file, "--patient", PATIENT.key)
 
 
-def own_log(cast: TourActors, week: SampleWeek) -> None:
+def own_log(actors: TourActors, week: SampleWeek) -> None:
     """Import the access log of the hospital's EHR, and the tables that the privacy officer needs."""
-    place = cast.place(PATIENT.hospital)
+    place = actors.place(PATIENT.hospital)
     home = Home(place.home)
     if _SOURCE not in load_config(home, {}).log_sources:
         with home.config_file.open("a", encoding="utf-8") as settings:
             settings.write(_SOURCE_SETTINGS)
-    cast.run(
-        place, "audit", "import", _write(cast, "log.csv", ward_log.access_log_csv(week.today)), "--source", _SOURCE
+    actors.run(
+        place, "audit", "import", _write(actors, "log.csv", ward_log.access_log_csv(week.today)), "--source", _SOURCE
     )
-    for name, table in ward_log.officer_tables_csv(week.today).items():
-        cast.run(place, "officer", "import", name, _write(cast, f"{name}.csv", table), "--source", _SOURCE)
+    for name, table in ward_log.privacy_officer_tables_csv(week.today).items():
+        actors.run(place, "officer", "import", name, _write(actors, f"{name}.csv", table), "--source", _SOURCE)
 
 
-def consent(cast: TourActors, _week: SampleWeek) -> None:
+def consent(actors: TourActors, _week: SampleWeek) -> None:
     """Have the patient permit her physician to read, and have him read."""
-    if not cast.consents_for(PHYSICIAN):
-        cast.client(PATIENT).consents.grant(to=PHYSICIAN.key, purposes="TREAT", until=_CONSENT_LASTS)
-    _read_newest(cast, PHYSICIAN, {"laboratory": 3, "medication": 1}, purpose="TREAT")
+    if not actors.consents_for(PHYSICIAN):
+        actors.client(PATIENT).consents.grant(to=PHYSICIAN.key, purposes="TREAT", until=_CONSENT_LASTS)
+    _read_newest(actors, PHYSICIAN, {"laboratory": 3, "medication": 1}, purpose="TREAT")
 
 
-def emergency(cast: TourActors, _week: SampleWeek) -> None:
+def emergency(actors: TourActors, _week: SampleWeek) -> None:
     """Have a physician of another hospital read without a consent."""
-    words = "Fainted at the railway station and is confused. I need her allergies and medicines."
-    opened = cast.client(RESCUER).emergencies.open(PATIENT.key, reason="OVRER", words=words)
-    _read_newest(cast, RESCUER, {"allergy": 2, "medication": 2}, case=opened.id)
+    justification = "Fainted at the railway station and is confused. I need her allergies and medicines."
+    opened = actors.client(RESCUER).emergencies.open(PATIENT.key, reason="OVRER", words=justification)
+    _read_newest(actors, RESCUER, {"allergy": 2, "medication": 2}, case=opened.id)
 
 
-def recall(cast: TourActors, week: SampleWeek) -> None:
+def recall(actors: TourActors, week: SampleWeek) -> None:
     """Have a hospital make two lots for the pharmacy, and recall one after the patient has got a pack of it."""
-    maker, pharmacy = cast.place(_MAKER), cast.place(PHARMACIST.hospital)
-    _grant_prefix(cast, maker)
-    cast.run(pharmacy, "product", "import", _write(cast, "products.csv", _CATALOG))
+    maker, pharmacy = actors.place(_MAKER), actors.place(PHARMACIST.hospital)
+    _grant_prefix(actors, maker)
+    actors.run(pharmacy, "product", "import", _write(actors, "products.csv", _CATALOG))
     # New numbers for each attempt: the ledger keeps the packs of one that has failed.
     batch, expiry = f"{secrets.randbelow(10_000):04}", week.today + timedelta(days=700)
     lots = {"genuine": f"A{batch}", "recalled": f"B{batch}"}
     serials = {lot: [f"{lot}{number:03}" for number in range(1, _PACKS_PER_LOT + 1)] for lot in lots.values()}
     for lot, numbers in serials.items():
-        cast.run(maker, "product", "commission", *_packs(numbers), "--lot", lot, "--expiry", expiry.isoformat())
+        actors.run(maker, "product", "commission", *_packs(numbers), "--lot", lot, "--expiry", expiry.isoformat())
     if maker != pharmacy:
         everything = [serial for numbers in serials.values() for serial in numbers]
-        shipped = cast.run(maker, "product", "ship", "--to", pharmacy.name, *_packs(everything))
-        cast.run(pharmacy, "product", "receive", shipped["shipment"])
-    cast.run(pharmacy, "product", "dispense", *_packs(serials[lots["recalled"]][-1:]), "--patient", PATIENT.key)
-    reason = ["--reason=impurity"] if cast.node(maker).get("/v1/status", Status).protocol_version >= 6 else []
-    cast.run(maker, "product", "recall", "--gtin", _GTIN, "--lot", lots["recalled"], *reason)
+        shipped = actors.run(maker, "product", "ship", "--to", pharmacy.name, *_packs(everything))
+        actors.run(pharmacy, "product", "receive", shipped["shipment"])
+    actors.run(pharmacy, "product", "dispense", *_packs(serials[lots["recalled"]][-1:]), "--patient", PATIENT.key)
+    reason = ["--reason=impurity"] if actors.node(maker).get("/v1/status", Status).protocol_version >= 6 else []
+    actors.run(maker, "product", "recall", "--gtin", _GTIN, "--lot", lots["recalled"], *reason)
     week.packs = {kind: f"(01){_GTIN}(17){expiry:%y%m%d}(10){lot}(21){serials[lot][0]}" for kind, lot in lots.items()}
 
 
-def request(cast: TourActors, _week: SampleWeek) -> None:
+def request(actors: TourActors, _week: SampleWeek) -> None:
     """Have the patient ask her hospital about the emergency, and have its officer answer."""
-    send_and_answer_complaint(cast)
+    send_and_answer_complaint(actors)
 
 
 CHAPTERS: dict[str, Callable[[TourActors, SampleWeek], None]] = {
@@ -132,14 +132,14 @@ CHAPTERS: dict[str, Callable[[TourActors, SampleWeek], None]] = {
 }
 
 
-def _write(cast: TourActors, name: str, content: str) -> str:
-    path = tour_folder(cast.cluster) / name
+def _write(actors: TourActors, name: str, content: str) -> str:
+    path = tour_folder(actors.cluster) / name
     path.write_text(content, encoding="utf-8")
     return str(path)
 
 
 def _read_newest(
-    cast: TourActors,
+    actors: TourActors,
     reader: TourPersona,
     counts: dict[str, int],
     *,
@@ -147,9 +147,9 @@ def _read_newest(
     case: str | None = None,
 ) -> None:
     """Read the newest records of some categories that the patient's own hospital holds."""
-    holder = cast.place(PATIENT.hospital).name
-    held = [each for each in cast.client(PATIENT).records.of_patient() if each.custodian == holder]
-    client = cast.client(reader)
+    holder = actors.place(PATIENT.hospital).name
+    held = [each for each in actors.client(PATIENT).records.of_patient() if each.custodian == holder]
+    client = actors.client(reader)
     for category, count in counts.items():
         for record in [each.record for each in held if each.category == category][:count]:
             client.records.read(record, purpose=purpose, case=case)
@@ -159,21 +159,21 @@ def _packs(serials: list[str]) -> list[str]:
     return ["--gtin", _GTIN, *(f"--serial={serial}" for serial in serials)]
 
 
-def _grant_prefix(cast: TourActors, maker: ClusterNode) -> None:
+def _grant_prefix(actors: TourActors, maker: ClusterNode) -> None:
     """Have the members vote that a hospital makes products, unless they have already."""
-    for voter in (place for place in cast.cluster.places if place.pid is not None):
-        cast.catch_up(voter)
-        if _has_prefix(cast, voter):
+    for voter in (place for place in actors.cluster.places if place.pid is not None):
+        actors.catch_up(voter)
+        if _has_prefix(actors, voter):
             return
-        key = ("--key", str(cast.cluster.folder / "cold" / f"{voter.name}-organisation.key"))
-        proposals = cast.node(voter).get("/v1/proposals", ProposalPage).proposals
+        key = ("--key", str(actors.cluster.folder / "cold" / f"{voter.name}-organisation.key"))
+        proposals = actors.node(voter).get("/v1/proposals", ProposalPage).proposals
         proposal = next((each for each in proposals if (each.status, each.change.prefix) == ("open", _PREFIX)), None)
         if proposal is None:
-            cast.run(voter, "members", "propose", "prefix", maker.name, _PREFIX, *key)
+            actors.run(voter, "members", "propose", "prefix", maker.name, _PREFIX, *key)
         elif all(vote.member != voter.name for vote in proposal.votes):
-            cast.run(voter, "members", "vote", proposal.proposal, *key)
+            actors.run(voter, "members", "vote", proposal.proposal, *key)
 
 
-def _has_prefix(cast: TourActors, place: ClusterNode) -> bool:
-    prefixes = response_field(cast.node(place).get("/v1/products/rights", Json), "prefixes", list[Json])
+def _has_prefix(actors: TourActors, place: ClusterNode) -> bool:
+    prefixes = response_field(actors.node(place).get("/v1/products/rights", Json), "prefixes", list[Json])
     return any(each["prefix"] == _PREFIX for each in prefixes)

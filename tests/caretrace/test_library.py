@@ -30,7 +30,7 @@ from caretrace import (
 )
 from caretrace.client import trail as trail_module
 from caretrace.client.http import NodeClient
-from caretrace.client.locator import Locator
+from caretrace.client.locator import NodeAndWalletLocator
 from caretrace.keys.did import parse_did
 from caretrace.operations import officer
 from caretrace.operations.consent import CONSENT, OneConsent
@@ -437,7 +437,7 @@ def test_the_library_finds_the_socket_that_the_node_uses(tmp_path: Path, monkeyp
     if variable:
         monkeypatch.setenv("CARETRACE_SOCKET", variable)
 
-    assert Locator().socket_of(tmp_path) == CliNodeLocator().socket_of(tmp_path)
+    assert NodeAndWalletLocator().socket_of(tmp_path) == CliNodeLocator().socket_of(tmp_path)
 
 
 def test_the_whole_library_loads_no_other_package_of_ours_and_no_server() -> None:

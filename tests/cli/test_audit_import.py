@@ -106,7 +106,7 @@ def test_a_dry_run_needs_no_running_node(tmp_path: Path) -> None:
 def test_doctor_asks_a_running_node_for_its_sources(hospital: Operated, monkeypatch: pytest.MonkeyPatch) -> None:
     take(hospital, extract("9", 1), "--source", "ehr")
     # This node has no process of its own, which the other checks look for.
-    monkeypatch.setattr(doctor, "diagnose_node", lambda *_: [doctor.DoctorFinding("node", "good", "")])
+    monkeypatch.setattr(doctor, "diagnose_node", lambda *_: [doctor.DiagnosticFinding("node", "good", "")])
 
     _, *findings = hospital.ask("doctor", "--node", "north")["findings"]
 

@@ -14,8 +14,8 @@ from caretrace.protocol.versions import FOUNDING
 from node.config import parse_config
 from node.home import Home
 from node.hospital.access_log.formats import KINDS, read_table_fields
-from node.hospital.sso.provider import ProviderError, request_provider
-from node.runtime.login_checks import check_gateway
+from node.hospital.sso.provider import ProviderError, send_provider_request
+from node.runtime.login_checks import check_gateway_authentication
 from testnet.openid_provider import OpenIdProvider
 from tests.support.operated_nodes import operated
 from tests.support.terminal import on_screen
@@ -55,7 +55,7 @@ def test_a_certificate_is_checked_for_name_dates_and_chain(tmp_path: Path, chain
 def test_a_missing_folder_of_the_gateways_socket_is_named_with_its_group_and_mode(tmp_path: Path) -> None:
     settings = f'name = "north"\nlisten = ["/ip4/127.0.0.1/tcp/1"]\n[gateway]\nurl = "https://{HOST}"\nsocket = "x/s"'
 
-    check = check_gateway(Home(tmp_path), parse_config(settings.encode(), {}))
+    check = check_gateway_authentication(Home(tmp_path), parse_config(settings.encode(), {}))
 
     assert (check.state, check.detail) == ("bad", f"gateway.socket: there is no folder {tmp_path}/x")
     assert "-m 2750 -o caretrace -g caretrace-gateway" in check.try_this
@@ -78,9 +78,9 @@ def test_the_providers_issuing_authority_is_trusted_without_its_root(tmp_path: P
     (tmp_path / "front.key").write_bytes(KEY.private_bytes(*plain))
     (certificate := tmp_path / "front.pem").write_bytes(issued("localhost", "issuing"))
     with OpenIdProvider() as provider, tls_front(certificate, int(provider.issuer.rpartition(":")[2])) as port:
-        assert b"keys" in request_provider(f"https://localhost:{port}/jwks", issued("issuing", "root").decode())
+        assert b"keys" in send_provider_request(f"https://localhost:{port}/jwks", issued("issuing", "root").decode())
         with pytest.raises(ProviderError, match="not trusted"):
-            request_provider(f"https://localhost:{port}/jwks", issued("other", "root").decode())
+            send_provider_request(f"https://localhost:{port}/jwks", issued("other", "root").decode())
 
 
 def test_status_asks_for_the_vote_that_the_founders_have_missed(tmp_path: Path) -> None:

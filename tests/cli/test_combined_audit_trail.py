@@ -22,8 +22,8 @@ from caretrace.protocol.own_log import SealLog
 from caretrace.protocol.signatures import sign
 from cli import access_log as own_log_module
 from node.hospital.access_log.entries import ENTRY_PROOF, LIST, PROGRAM, Access, Line, log_fetch_grant_signing_bytes
-from node.hospital.access_log.patient_queries import StaffNamePolicy
-from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.access_log.patient_queries import StaffNameDisclosurePolicy
+from node.hospital.people.mrn_index import ChangeAttribution
 from node.servers.api import access_log as own_log_routes
 from tests.cli.conftest import enrol
 from tests.support.audit_trail_ledger import holder, tell
@@ -245,7 +245,9 @@ def test_another_hospital_answers_only_to_the_patients_pass_for_the_asking_membe
 def test_withheld_names_break_no_proof(
     week: Operated, monkeypatch: pytest.MonkeyPatch, names: str, roles: set[str | None]
 ) -> None:
-    monkeypatch.setattr(week.nodes["north"].patient_logs, "policy", StaffNamePolicy(names, "threats against staff"))
+    monkeypatch.setattr(
+        week.nodes["north"].patient_logs, "policy", StaffNameDisclosurePolicy(names, "threats against staff")
+    )
     received, real = [], NodeClient._read
     monkeypatch.setattr(NodeClient, "_read", lambda *a, **k: received.append(real(*a, **k)) or received[-1])
 
@@ -395,7 +397,7 @@ def test_lines_follow_their_number_and_linked_keys_have_one_list_on_version_2(tm
         unlinked = network.ask(*LOOKS)
         link(network, "pia", NUMBER, SECOND)
         wrong = network.ask(*LOOKS)
-        link(network, "pat", SECOND, cause=ChangeCause(0, "desk", "the number was Pat's"))
+        link(network, "pat", SECOND, cause=ChangeAttribution(0, "desk", "the number was Pat's"))
         link(network, "pia-south", AT_SOUTH, member="south")
         network.ask("patient", "link", "--as", "pia", "--with", "pia-south", "--node", "north")
 

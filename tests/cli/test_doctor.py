@@ -62,7 +62,7 @@ def examined(folder: Path, exit_code: int = 0) -> dict[str, dict[str, Any]]:
     return {finding["subject"]: finding for finding in answer["findings"]}
 
 
-def findings_if(folder: Path, stated: dict[str, Any]) -> list[cli.commands.doctor.DoctorFinding]:
+def findings_if(folder: Path, stated: dict[str, Any]) -> list[cli.commands.doctor.DiagnosticFinding]:
     """Examine north, whose node says these things about itself."""
     home = Home(folder / "north")
     status = {f"{name}_key": key.hex() for name, key in load_key_file(home.key_file).public.items()}

@@ -8,7 +8,7 @@ from caretrace.protocol.epochs import Reopening
 from cli.commands.members.recover import (
     _check_reached,
     format_non_voting_warning,
-    format_reopening_warnings,
+    format_quorum_recovery_warnings,
 )
 from tests.support.live_node import LiveChain
 from tests.support.operated_nodes import Operated
@@ -57,8 +57,8 @@ def test_a_recovery_of_a_network_that_has_a_quorum_is_warned_of(tmp_path: Path) 
 
     well, stuck = (status_with(quorum={"have": have, "need": 3}) for have in (3, 2))
 
-    assert "STILL HAS A QUORUM" in format_reopening_warnings(well, named)
-    assert format_reopening_warnings(stuck, named) == ""
+    assert "STILL HAS A QUORUM" in format_quorum_recovery_warnings(well, named)
+    assert format_quorum_recovery_warnings(stuck, named) == ""
 
 
 def test_three_of_five_raft_nodes_are_enough_for_a_draft() -> None:

@@ -11,8 +11,8 @@ from caretrace.client import fetching
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.fetching import (
     ask_node_to_copy_record,
-    ciphertext_file,
     fetch_ciphertext,
+    open_resumable_download,
     retry_on_transient_errors,
 )
 from caretrace.client.http import Json, NodeClient
@@ -50,7 +50,7 @@ def fetched(folder: Path, behave: Behaviour, patience_s: float = PATIENCE_S) -> 
     """Let a command fetch a record to a folder; returns the ciphertext."""
     with raw_server(folder / "s", behave):
         try:
-            with ciphertext_file(RECORD, folder / "scan.dcm") as file:
+            with open_resumable_download(RECORD, folder / "scan.dcm") as file:
                 node = NodeClient("south", folder / "s", PATIENCE_S)
                 node.feedback = TerminalFeedback()
                 fetch_ciphertext(node, ACCESS, file, patience_s)
@@ -141,7 +141,7 @@ def test_a_copy_comes_on_though_whoever_has_it_breaks_off_on_the_way(tmp_path: P
 
 
 def test_a_node_that_never_answers_is_named_at_once(tmp_path: Path) -> None:
-    with ciphertext_file(RECORD, tmp_path / "out") as file:
+    with open_resumable_download(RECORD, tmp_path / "out") as file:
         error = refusal(lambda: fetch_ciphertext(NodeClient("south", tmp_path / "none", PATIENCE_S), ACCESS, file, 60))
 
     assert error.code == "node.not_reachable"
@@ -149,10 +149,10 @@ def test_a_node_that_never_answers_is_named_at_once(tmp_path: Path) -> None:
 
 def test_of_two_commands_for_one_record_and_folder_the_second_is_told(tmp_path: Path) -> None:
     def again() -> None:
-        with ciphertext_file(RECORD, tmp_path / "b"):
+        with open_resumable_download(RECORD, tmp_path / "b"):
             raise AssertionError("only one may write")
 
-    with ciphertext_file(RECORD, tmp_path / "a") as file:
+    with open_resumable_download(RECORD, tmp_path / "a") as file:
         error = refusal(again)
         file.write(b"goes on")
 

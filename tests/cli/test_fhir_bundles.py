@@ -117,7 +117,7 @@ def test_a_letter_and_its_pdf_are_one_record_with_the_labels_of_both(tmp_path: P
     (found,) = read_patient_bundle(bundle_in(tmp_path, PATIENT, pdf, genetic)).resources
 
     assert json.loads(found.content)["content"] == [{"attachment": {"contentType": "application/pdf", "data": "eA=="}}]
-    assert (found.filed.categories, {*found.filed.labels}, found.filed.days) == (
+    assert (found.classification.categories, {*found.classification.labels}, found.classification.days) == (
         ("genetics",),
         {"HIV", "PSY"},
         "2019-01-02",
@@ -134,7 +134,9 @@ def test_a_binary_that_names_its_letter_is_filed_like_it_and_two_that_name_each_
     labelled = letter(meta={"security": [{"code": "HIV"}]})
     entries = (binary("x", "DocumentReference/d"), labelled, binary("y", "Binary/z"), binary("z", "Binary/y"))
 
-    found = {each.name: each.filed for each in read_patient_bundle(bundle_in(tmp_path, PATIENT, *entries)).resources}
+    found = {
+        each.name: each.classification for each in read_patient_bundle(bundle_in(tmp_path, PATIENT, *entries)).resources
+    }
 
     assert found["Binary/x"].labels == ("HIV",)
     assert found["Binary/y"].categories == found["Binary/z"].categories == ("document",)
@@ -154,7 +156,8 @@ def test_results_take_over_the_labels_and_genetics_of_their_report_through_every
     ]
 
     found = {
-        each.name: each.filed for each in read_patient_bundle(bundle_in(tmp_path, PATIENT, *results, report)).resources
+        each.name: each.classification
+        for each in read_patient_bundle(bundle_in(tmp_path, PATIENT, *results, report)).resources
     }
 
     for name in ("Observation/panel", "Observation/one"):
@@ -182,7 +185,8 @@ def test_a_prescription_is_labelled_like_the_medicine_and_a_result_like_its_repo
     )
 
     found = {
-        each.type: each.filed.labels for each in read_patient_bundle(bundle_in(tmp_path, PATIENT, *entries)).resources
+        each.type: each.classification.labels
+        for each in read_patient_bundle(bundle_in(tmp_path, PATIENT, *entries)).resources
     }
 
     assert found == dict.fromkeys(found, ("HIV",)) | {"Condition": ()}
@@ -196,7 +200,7 @@ def test_entries_of_a_confidential_document_are_confidential_but_keep_their_cate
         bundle_in(tmp_path, PATIENT, document, {"resourceType": "Condition", "id": "c"})
     ).resources
 
-    assert [(each.filed.categories, each.filed.labels) for each in found] == [
+    assert [(each.classification.categories, each.classification.labels) for each in found] == [
         (("genetics", "document"), ("V",)),
         (("condition",), ("V",)),
     ]

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from cli.commands.record.bundle_reader import BundleError, read_patient_bundle
-from node.formats.analysis.identity_keys import identity_keys_of
+from node.formats.analysis.identity_keys import deduplication_keys_of
 from node.formats.fhir.file_formats import xml_to_resource
 
 PATIENT = {"resourceType": "Patient", "id": "k-100", "name": [{"given": ["Ives"], "family": "Tännler"}]}
@@ -194,7 +194,7 @@ def test_a_bundle_in_xml_is_filed_like_one_in_json(tmp_path: Path) -> None:
     read = read_patient_bundle(path)
 
     assert read.petname == "ives"
-    assert [(each.type, each.filed.labels) for each in read.resources] == [
+    assert [(each.type, each.classification.labels) for each in read.resources] == [
         ("Condition", ("HIV",)),
         ("Binary", ("PSY",)),
         ("DocumentReference", ("PSY",)),
@@ -225,7 +225,7 @@ def test_resources_of_other_fhir_versions_are_filed_like_those_of_r4(
     path = tmp_path / "b.json"
     for name in ("subject", "patient"):
         path.write_text(bundle(PATIENT, resource | {name: {"reference": "Patient/k-100"}}))
-        (filed,) = (each.filed for each in read_patient_bundle(path).resources)
+        (filed,) = (each.classification for each in read_patient_bundle(path).resources)
         assert (filed.categories, filed.days) == (categories, days)
         path.write_text(bundle(PATIENT, resource | {name: {"reference": "Patient/another"}}))
         with pytest.raises(BundleError, match="not provably this patient"):
@@ -277,7 +277,7 @@ def test_a_prescription_keeps_its_prescribers_name_and_is_the_same_record_as_wit
     read = read_patient_bundle(path).resources
 
     assert [json.loads(each.content)["requester"]["display"] for each in read] == ["Dr. Zoë Moor", "the locum"]
-    assert [each.facts for each in read] == [identity_keys_of(each) for each in orders]
+    assert [each.facts for each in read] == [deduplication_keys_of(each) for each in orders]
 
 
 @pytest.mark.parametrize("prefix", ["", "f:"])

@@ -136,7 +136,7 @@ def test_a_founder_who_leaves_frees_the_seat(call: Call) -> None:
     east = call.homes["east"]
     with meeting.open_founding_session(east.node_seed, invitation.secret) as leaving:
         leaving.send(
-            leaving.lines.dial(invitation.address, invitation.node_key, None), meeting.Hello(east.card, bytes(32))
+            leaving.transport.dial(invitation.address, invitation.node_key, None), meeting.Hello(east.card, bytes(32))
         )
         call.hear("east has come")
     call.hear("east has left")
@@ -165,8 +165,8 @@ def test_a_stranger_with_the_invitation_is_seen_and_one_no_ends_the_founding_for
 
     east, *others = call.join("east", invitation), call.join(stranger, invitation), host
 
-    assert failure(east) == "the words were not confirmed"
-    assert all("east has stopped: the words were not confirmed" in failure(each) for each in others)
+    assert failure(east) == "the authentication words were not confirmed"
+    assert all("east has stopped: the authentication words were not confirmed" in failure(each) for each in others)
     assert sum("  stranger: validator" in each for each in call.said) == 3
     assert not call.has_genesis()
     call.doubters = set()

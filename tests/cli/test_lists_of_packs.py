@@ -146,7 +146,7 @@ def test_doubts_about_a_plain_list_are_told(tmp_path: Path) -> None:
     listed = read_pack_list(file, NAMED)
 
     assert listed.serials == ["9", "10", "10"]
-    assert [doubt.partition(":")[0] for doubt in listed.doubts] == ["packs.txt, line 1", "packs.txt, line 3"]
+    assert [doubt.partition(":")[0] for doubt in listed.warnings] == ["packs.txt, line 1", "packs.txt, line 3"]
 
 
 @pytest.mark.parametrize(

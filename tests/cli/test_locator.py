@@ -4,7 +4,7 @@ from pathlib import Path
 import pytest
 
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.locator import Locator
+from caretrace.client.locator import NodeAndWalletLocator
 from cli.home import run_as_home_owner
 from tests.support.service_user_homes import home_of_service, only_for_root
 
@@ -32,12 +32,12 @@ def make_testnet(folder: Path, *names: str) -> Path:
     return folder
 
 
-def home_of(place: Locator, wallet_home: Path | None = None) -> Path:
+def home_of(place: NodeAndWalletLocator, wallet_home: Path | None = None) -> Path:
     return place.node_home(wallet_home)[1].absolute()
 
 
 def test_without_anything_said_the_users_own_folders_are_meant(here: Path) -> None:
-    place = Locator()
+    place = NodeAndWalletLocator()
 
     assert home_of(place) == here / "user" / ".caretrace"
     assert place.wallet == here / "user" / ".caretrace-wallet"
@@ -46,9 +46,9 @@ def test_without_anything_said_the_users_own_folders_are_meant(here: Path) -> No
 def test_a_test_network_in_this_folder_is_found_with_its_wallet(here: Path) -> None:
     net = make_testnet(here / "caretrace-testnet", "north", "south")
 
-    assert home_of(Locator()) == net / "north"
-    assert home_of(Locator("south")) == net / "south"
-    assert Locator("south").wallet.absolute() == Locator().wallet.absolute() == net / "wallet"
+    assert home_of(NodeAndWalletLocator()) == net / "north"
+    assert home_of(NodeAndWalletLocator("south")) == net / "south"
+    assert NodeAndWalletLocator("south").wallet.absolute() == NodeAndWalletLocator().wallet.absolute() == net / "wallet"
 
 
 @pytest.mark.parametrize("by", ["option", "environment"])
@@ -59,7 +59,7 @@ def test_a_test_network_elsewhere_is_found_where_it_is_said_to_be(
     if by == "environment":
         monkeypatch.setenv("CARETRACE_TESTNET", str(net))
 
-    place = Locator("north", folder_option=net if by == "option" else None)
+    place = NodeAndWalletLocator("north", folder_option=net if by == "option" else None)
 
     assert home_of(place) == net / "north"
     assert place.wallet == net / "wallet"
@@ -70,43 +70,43 @@ def test_what_is_said_goes_before_the_environment_and_that_before_what_the_walle
 ) -> None:
     remembered = here / "remembered"
 
-    assert home_of(Locator(), remembered) == remembered
+    assert home_of(NodeAndWalletLocator(), remembered) == remembered
     monkeypatch.setenv("CARETRACE_HOME", "variable-home")
-    assert home_of(Locator(), remembered) == here / "variable-home"
+    assert home_of(NodeAndWalletLocator(), remembered) == here / "variable-home"
     monkeypatch.setenv("CARETRACE_NODE", "./variable-node")
-    assert home_of(Locator(), remembered) == here / "variable-node"
-    assert home_of(Locator(home_option=Path("said-home")), remembered) == here / "said-home"
-    assert home_of(Locator("./said-node"), remembered) == here / "said-node"
+    assert home_of(NodeAndWalletLocator(), remembered) == here / "variable-node"
+    assert home_of(NodeAndWalletLocator(home_option=Path("said-home")), remembered) == here / "said-home"
+    assert home_of(NodeAndWalletLocator("./said-node"), remembered) == here / "said-node"
 
 
 def test_a_wallet_that_is_said_goes_before_the_environment(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("CARETRACE_WALLET", "variable")
 
-    assert Locator().wallet == Path("variable")
-    assert Locator(wallet_option=Path("said")).wallet == Path("said")
+    assert NodeAndWalletLocator().wallet == Path("variable")
+    assert NodeAndWalletLocator(wallet_option=Path("said")).wallet == Path("said")
 
 
 def test_a_node_outside_the_test_network_is_no_reason_to_use_its_wallet(here: Path) -> None:
     make_testnet(here / "caretrace-testnet", "north")
 
-    assert Locator("/var/lib/caretrace").wallet == here / "user" / ".caretrace-wallet"
-    assert Locator(home_option=Path("/var/lib/caretrace")).wallet == here / "user" / ".caretrace-wallet"
+    assert NodeAndWalletLocator("/var/lib/caretrace").wallet == here / "user" / ".caretrace-wallet"
+    assert NodeAndWalletLocator(home_option=Path("/var/lib/caretrace")).wallet == here / "user" / ".caretrace-wallet"
 
 
 @pytest.mark.parametrize(
     ("place", "words"),
     [
-        (Locator("north", home_option=Path("x")), "either --node or --home"),
-        (Locator("https://north.example:8443"), "requires the node's home"),
-        (Locator("http://north.example"), "must be encrypted"),
-        (Locator("https://north.example/v1"), "not the address of a node"),
-        (Locator("https://pia:secret@north.example"), "not the address of a node"),
-        (Locator("https://north.example:port"), "not the address of a node"),
-        (Locator("north"), "no test network"),
-        (Locator("north", folder_option=Path("nowhere")), "no test network in nowhere"),
+        (NodeAndWalletLocator("north", home_option=Path("x")), "either --node or --home"),
+        (NodeAndWalletLocator("https://north.example:8443"), "requires the node's home"),
+        (NodeAndWalletLocator("http://north.example"), "must be encrypted"),
+        (NodeAndWalletLocator("https://north.example/v1"), "not the address of a node"),
+        (NodeAndWalletLocator("https://pia:secret@north.example"), "not the address of a node"),
+        (NodeAndWalletLocator("https://north.example:port"), "not the address of a node"),
+        (NodeAndWalletLocator("north"), "no test network"),
+        (NodeAndWalletLocator("north", folder_option=Path("nowhere")), "no test network in nowhere"),
     ],
 )
-def test_what_cannot_be_meant_is_a_usage_error(here: Path, place: Locator, words: str) -> None:
+def test_what_cannot_be_meant_is_a_usage_error(here: Path, place: NodeAndWalletLocator, words: str) -> None:
     with pytest.raises(CareTraceError, match=words) as caught:
         place.node_home(None)
 
@@ -119,15 +119,15 @@ def test_a_services_user_finds_its_home_from_a_folder_that_only_root_can_enter(h
     here.chmod(0o700)
 
     with home_of_service(here / "net" / "north") as home, run_as_home_owner(home):
-        assert home_of(Locator(home_option=home)) == home
-        assert Locator(home_option=home).testnet is None
+        assert home_of(NodeAndWalletLocator(home_option=home)) == home
+        assert NodeAndWalletLocator(home_option=home).testnet is None
 
 
 def test_an_unknown_node_is_told_from_those_that_there_are(here: Path) -> None:
     make_testnet(here / "caretrace-testnet", "north", "south")
 
     with pytest.raises(CareTraceError, match="it has north, south"):
-        Locator("east").node_home(None)
+        NodeAndWalletLocator("east").node_home(None)
 
 
 @pytest.mark.parametrize("content", [b"", b"[]", b'{"schema": "x"}', b'{"schema": "x", "nodes": []}', b"\xff"])
@@ -136,7 +136,7 @@ def test_a_damaged_list_of_nodes_is_named(here: Path, content: bytes) -> None:
     (here / "caretrace-testnet" / "testnet.json").write_bytes(content)
 
     with pytest.raises(CareTraceError) as caught:
-        Locator("north").node_home(None)
+        NodeAndWalletLocator("north").node_home(None)
 
     assert caught.value.code == "testnet.damaged"
 
@@ -145,4 +145,4 @@ def test_a_folder_of_this_name_is_a_home_where_there_is_no_test_network(here: Pa
     (here / "north").mkdir()
     (here / "north" / "config.toml").write_text(CONFIG.format("north"))
 
-    assert home_of(Locator("north")) == here / "north"
+    assert home_of(NodeAndWalletLocator("north")) == here / "north"

@@ -14,7 +14,7 @@ from node.formats.fhir.patient_matching import Demographics
 from node.hospital.access_log.anomaly_rules import parse_postal_address
 from node.hospital.access_log.entries import LIST, PROGRAM
 from node.hospital.access_log.officer import PatientIdentity, accessed_resource_type
-from node.hospital.access_log.patient_queries import StaffNamePolicy
+from node.hospital.access_log.patient_queries import StaffNameDisclosurePolicy
 from node.hospital.vault import store
 from tests.cli.conftest import enrol
 from tests.cli.test_combined_audit_trail import LOOKS, link, log, seal
@@ -151,7 +151,7 @@ def test_the_number_on_a_patients_page_leads_to_the_access(north: Operated) -> N
 
 
 def test_the_officer_sees_names_that_the_patients_copy_withholds(north: Operated, monkeypatch: Any) -> None:
-    monkeypatch.setattr(north.nodes["north"].patient_logs, "policy", StaffNamePolicy("role", "threats"))
+    monkeypatch.setattr(north.nodes["north"].patient_logs, "policy", StaffNameDisclosurePolicy("role", "threats"))
 
     own, copy = (text_of(north, "patient", "Pia Weiss", *more) for more in ((), ("--for-patient",)))
 

@@ -7,9 +7,9 @@ import trio
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.ids import IdKind
-from node.hospital.member.custodian import WithheldError
+from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records.key_release import KeyReleaseService
-from node.hospital.records.read_messages import KeyRequest, KeysRequest
+from node.hospital.records.read_messages import RecordKeyRequest, RecordKeysRequest
 from node.hospital.research import single_extracts
 from node.hospital.research.encrypted_extracts import sign_and_encrypt_study_message
 from tests.support.operated_nodes import operated
@@ -127,18 +127,18 @@ def test_a_node_passes_no_key_for_a_study_to_a_gateway_a_page_or_an_older_comman
     reader = reading.network.nodes["south"].reader
 
     for fetch in (lambda: reader.fetch_key(access), lambda: reader.fetch_keys([access], with_contents=True)):
-        with pytest.raises(WithheldError) as refusal:
+        with pytest.raises(ReleaseRefusedError) as refusal:
             trio.run(fetch)
         assert refusal.value.code == "study.view_only"
 
 
 def test_a_custodian_gives_a_study_no_key_whatever_the_researchers_node_asks(reading):
-    request = KeyRequest(IdKind.ACCESS.parse(reading.get()["access"]), 0)
+    request = RecordKeyRequest(IdKind.ACCESS.parse(reading.get()["access"]), 0)
     gatekeeper = reading.network.nodes["north"].gatekeeper
 
-    with pytest.raises(WithheldError) as refusal:
+    with pytest.raises(ReleaseRefusedError) as refusal:
         trio.run(gatekeeper.key, "south", request)
-    keys = trio.run(gatekeeper.keys, "south", KeysRequest((request.access,), 0, True))
+    keys = trio.run(gatekeeper.keys, "south", RecordKeysRequest((request.access,), 0, True))
 
     assert [each.code for each in (refusal.value, *keys.withheld)] == ["study.view_only"] * 2
     assert not keys.reads

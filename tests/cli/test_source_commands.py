@@ -10,7 +10,7 @@ import pytest
 
 from caretrace.keys.did import encode_did
 from node.home import Home, load_config
-from node.hospital.ehr.bulk import ExportIndex, InvalidExportError
+from node.hospital.ehr.bulk import BulkExportFileIndex, InvalidExportError
 from tests.support.ehr_network import FOR_SOUTH
 from tests.support.live_node import MemberNode
 from tests.support.mock_ehr import CLIENT, SYSTEM, entry, mock_ehr, outcome, patient
@@ -167,7 +167,7 @@ def test_a_folder_that_is_no_whole_export_is_refused_with_the_reason(tmp_path, n
     (tmp_path / "export" / name).write_bytes(content)
 
     with pytest.raises(InvalidExportError, match=words):
-        ExportIndex(tmp_path / "export", tmp_path / "index.db")
+        BulkExportFileIndex(tmp_path / "export", tmp_path / "index.db")
 
 
 @only_for_root
@@ -307,7 +307,7 @@ def test_the_log_of_the_export_client_is_no_part_of_an_export(tmp_path):
     (tmp_path / "Patient.ndjson").write_text('{"resourceType": "Patient", "id": "p1"}\n')
     (tmp_path / "log.ndjson").write_text('{"eventId": "kickoff"}\n')
 
-    index = ExportIndex(tmp_path, tmp_path / "index")
+    index = BulkExportFileIndex(tmp_path, tmp_path / "index")
     index.close()
 
     assert index.faults == []

@@ -18,7 +18,7 @@ from statistics import median
 from caretrace.client.http import Json, NodeClient
 from testnet.aging import fill_state_with_expired_permits
 from testnet.cluster import Cluster, physician_token, send_signal
-from testnet.commands import close_network, create_or_start_network
+from testnet.commands import create_or_start_network, stop_network
 from testnet.gateway_bench import CHART, FhirClient, GatewayBenchmark, _laboratory, register_bench_patients
 from testnet.machine import cpu_seconds, memory_mib
 from tests.support.patience import PATIENCE_S, until
@@ -70,11 +70,11 @@ def main(folder: Path, sizes: list[int]) -> None:
             for kind, count in CHART.items():
                 GatewayBenchmark._ingest(laboratory, chart, kind, count)
         for before, size in zip([0, *sizes], sizes, strict=False):
-            close_network(cluster)
+            stop_network(cluster)
             fill_state_with_expired_permits(cluster, size - before)
             sys.stdout.write(f"{size:,} entries: {measure(cluster, chart.did)}\n")
     finally:
-        close_network(cluster)
+        stop_network(cluster)
 
 
 if __name__ == "__main__":

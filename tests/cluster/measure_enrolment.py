@@ -12,7 +12,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from testnet.bench import LoadState, _time_one, read_node_counters
-from testnet.population import BenchPopulation, BenchSigner, grant_to, make_signed_envelope
+from testnet.population import BenchPopulation, BenchSigner, make_signed_envelope, typical_grant_to
 from tests.support.research_ledger import HMB, rule
 from tests.support.research_participants import crowd
 from tests.support.running_network import RunningNetwork, running_network
@@ -90,7 +90,7 @@ def grant_on(load: LoadState, node: int) -> None:
     for person in load.people.patients[node :: len(load.nodes)]:
         if load.stop.wait(EVERY_S):
             return
-        call = make_signed_envelope(load.people.chain_id, person, "consent.grant", grant_to(person.key))
+        call = make_signed_envelope(load.people.chain_id, person, "consent.grant", typical_grant_to(person.key))
         _time_one(load, load.nodes[node], call)
 
 

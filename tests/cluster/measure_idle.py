@@ -10,7 +10,7 @@ import time
 from pathlib import Path
 
 from testnet.bench import _tell
-from testnet.commands import close_network, create_or_start_network
+from testnet.commands import create_or_start_network, stop_network
 
 SETTLE_S = 15.0
 
@@ -31,7 +31,7 @@ def main() -> None:
         shares = [100 * (used_s(pid) - was) / lasted_s for pid, was in zip(pids, before, strict=True)]
         memory = [resident_mib(pid) for pid in pids]
     finally:
-        close_network(cluster)
+        stop_network(cluster)
         shutil.rmtree(folder, ignore_errors=True)
     found = {"core_percent": [round(share, 2) for share in shares], "memory_mib": memory}
     sys.stdout.write(json.dumps(found, indent=1) + "\n")

@@ -28,7 +28,15 @@ from caretrace.protocol.access import RequestReads
 from caretrace.protocol.consent import Revoke
 from caretrace.protocol.ids import IdKind
 from testnet import bench
-from testnet.population import BenchSigner, add_records, enrol, grant_to, make_signed_envelope, post_and_wait, workload
+from testnet.population import (
+    BenchSigner,
+    add_records,
+    generate_signed_workload,
+    make_signed_envelope,
+    post_and_wait,
+    register_member_population,
+    typical_grant_to,
+)
 from tests.support.running_network import RunningNetwork, running_network
 
 BATCH = 200
@@ -48,7 +56,7 @@ class Scene:
         self._reader = self._enrol("south", 0)[1][0]
         self._records = cycle(add_records(self.nodes["north"], patients))
         self._patients = cycle(patients)
-        self._grant = grant_to(self._reader.key)
+        self._grant = typical_grant_to(self._reader.key)
         grants = [make_signed_envelope(self._chain_id, each, "consent.grant", self._grant) for each in patients]
         post_and_wait(self.nodes["north"], grants)
         network.settle()
@@ -58,7 +66,7 @@ class Scene:
 
     def _enrol(self, name: str, patients: int) -> tuple[list[BenchSigner], list[BenchSigner]]:
         key = bytes.fromhex(self.network.status(name)["service_key"])
-        return enrol(self._chain_id, self.nodes[name], key, name, patients)
+        return register_member_population(self._chain_id, self.nodes[name], key, name, patients)
 
     def move_apart(self) -> None:
         """Make each round trip between two nodes take 80 ms."""
@@ -114,7 +122,11 @@ class Scene:
 
     def _flood(self, name: str, every_s: float, ended: threading.Event) -> None:
         names = self.network.names
-        calls, batch, due_s = workload(self._people, names.index(name), len(names) + 1), [], time.monotonic()
+        calls, batch, due_s = (
+            generate_signed_workload(self._people, names.index(name), len(names) + 1),
+            [],
+            time.monotonic(),
+        )
         while not ended.wait(max(0.0, due_s - time.monotonic())):
             batch, due_s = batch or list(islice(calls, BATCH)), due_s + every_s
             try:

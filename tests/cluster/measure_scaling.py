@@ -29,14 +29,14 @@ from testnet.bench import (
     cpu_seconds,
     describe_machine,
     disk_bytes,
-    measure_window,
+    generate_signed_workload,
+    measure_under_load,
     post_and_wait,
     read_node_counters,
     run_paced_load,
-    workload,
 )
 from testnet.cluster import Cluster, interrupting_on_termination
-from testnet.commands import close_network, create_or_start_network
+from testnet.commands import create_or_start_network, stop_network
 from tests.cluster import measure_idle_peers
 from tests.simulation.whole.many_members import ManyMembers
 from tests.support.source_tree import ROOT
@@ -75,7 +75,7 @@ def idle_run(cluster: Cluster, nodes: list[NodeClient]) -> Run:
 
 def send_batches(load: LoadState) -> None:
     """Send the next batch when the last one is committed. A backlog would be sent again, which the model leaves out."""
-    calls, nodes = workload(load.people, 0, 1), cycle(load.nodes)
+    calls, nodes = generate_signed_workload(load.people, 0, 1), cycle(load.nodes)
     while not load.stop.is_set():
         post_and_wait(next(nodes), list(islice(calls, BATCH)))
 
@@ -84,7 +84,7 @@ def loaded_run(cluster: Cluster, nodes: list[NodeClient], people: BenchPopulatio
     load = LoadState(people=people, genesis=cluster.genesis(), nodes=nodes)
     disk, committed = disk_bytes(cluster), read_node_counters(nodes[0])["transactions_committed"]
     run = partial(send_batches, load) if is_full else partial(run_paced_load, load, SLOW_PER_S)
-    window, _ = measure_window(load, cluster.places, run, 0.5, WINDOW_S)
+    window, _ = measure_under_load(load, cluster.places, run, 0.5, WINDOW_S)
     assert _settle(nodes) is None
     disk_per_tx = (disk_bytes(cluster) - disk) / (read_node_counters(nodes[0])["transactions_committed"] - committed)
     transactions, blocks, sent = (
@@ -105,8 +105,8 @@ def real_runs(count: int, folder: Path) -> tuple[list[Run], float]:
         slow = loaded_run(cluster, nodes, people, is_full=False)
         runs = [idle_run(cluster, nodes), slow, loaded_run(cluster, nodes, people, is_full=True)]
     finally:
-        close_network(cluster)
-    return runs, mean(map(len, islice(workload(people, 0, 1), 10))) + 3
+        stop_network(cluster)
+    return runs, mean(map(len, islice(generate_signed_workload(people, 0, 1), 10))) + 3
 
 
 def fit(four: list[Run], ten: list[Run], check_s: float, envelope_bytes: float, further: tuple[float, float]) -> Costs:

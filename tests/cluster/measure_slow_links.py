@@ -11,7 +11,7 @@ from itertools import islice
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from testnet.bench import _populate, post_and_wait, workload
+from testnet.bench import _populate, generate_signed_workload, post_and_wait
 from tests.support.patience import until
 from tests.support.running_network import RunningNetwork, running_network
 
@@ -39,7 +39,7 @@ def leave_behind(network: RunningNetwork, name: str) -> int:
     """Stop a node, and commit ``CALLS`` without it. Return the height that it then lacks."""
     others = [network.node(each) for each in network.names if each != name]
     network.kill(name)
-    calls = workload(_populate(others, network.genesis, 40), 0, 1)
+    calls = generate_signed_workload(_populate(others, network.genesis, 40), 0, 1)
     for _ in range(CALLS // BATCH):
         post_and_wait(others[0], list(islice(calls, BATCH)))
     return network.status(others[0].name)["height"]

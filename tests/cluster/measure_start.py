@@ -27,8 +27,8 @@ from node.home import Home
 from node.runtime.ledger import LEDGER_FOLDER
 from testnet.bench import _tell
 from testnet.cluster import Cluster, load_cluster, start_node
-from testnet.commands import close_network, create_or_start_network
-from testnet.population import BenchSigner, grant_to, make_person
+from testnet.commands import create_or_start_network, stop_network
+from testnet.population import BenchSigner, make_bench_signer, typical_grant_to
 from tests.cluster.measure_idle import used_s
 from tests.support.chain import certify_by
 from tests.support.persistent_ledger import KeptLedger
@@ -69,7 +69,7 @@ def filled(folder: Path, count: int) -> Cluster:
     if (folder / TESTNET_FILE).exists():
         return load_cluster(folder)
     cluster = create_or_start_network(folder, 1, "pbft", None, _tell, allow_fewer=True)
-    close_network(cluster)
+    stop_network(cluster)
     if count:
         home = cluster.places[0].home
         shutil.rmtree(home / "data")
@@ -94,7 +94,7 @@ def start_measured(cluster: Cluster) -> dict[str, float]:
             time.sleep(REST_S)
         return {"ready_after_s": round(ready_s, 1), "processor_s": round(used, 1), **memory_of(place.pid)}
     finally:
-        close_network(cluster)
+        stop_network(cluster)
 
 
 def memory_of(pid: int) -> dict[str, float]:
@@ -125,8 +125,8 @@ def calls_of(genesis: Genesis, service_seed: bytes, count: int) -> Iterator[Call
     member = genesis.body.members[0]
     hospital = BenchSigner(service_seed, member.service_key, member.name)
     sealing_key, now_s = public_key("sealing", os.urandom(32)), int(time.time())
-    staff = [make_person(member.name) for _ in range(8)]
-    patients = [make_person(member.name) for _ in range((count - len(staff)) // (GRANTS_PER_PATIENT + 1))]
+    staff = [make_bench_signer(member.name) for _ in range(8)]
+    patients = [make_bench_signer(member.name) for _ in range((count - len(staff)) // (GRANTS_PER_PATIENT + 1))]
     enrolment = EnrolPractitioner(sealing_key, "physician", now_s - 10 * 86_400, now_s + 86_400)
     enrolled: Iterator[Call] = (([person, hospital], "identity.enrol_practitioner", enrolment) for person in staff)
     registration = RegisterPatient(sealing_key)
@@ -134,7 +134,7 @@ def calls_of(genesis: Genesis, service_seed: bytes, count: int) -> Iterator[Call
         ([person, hospital], "identity.register_patient", registration) for person in patients
     )
     granted: Iterator[Call] = (
-        ([patient], "consent.grant", grant_to(staff[number % len(staff)].key))
+        ([patient], "consent.grant", typical_grant_to(staff[number % len(staff)].key))
         for number in range(GRANTS_PER_PATIENT)
         for patient in patients
     )

@@ -24,7 +24,7 @@ from threading import Event, Thread
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json, NodeClient
 from node.runtime.disk_proof import SILENT_S
-from testnet.cluster import Cluster, describe_gateway, gateway_pid, load_cluster, physician_token, stop_node
+from testnet.cluster import Cluster, gateway_pid, gateway_urls_and_tokens, load_cluster, physician_token, stop_node
 from testnet.gateway_bench import BenchPatient, FhirClient, make_synthetic_resource, register_bench_patients
 from tests.support.ceph import MountedImage, ceph, fence, run
 from tests.support.patience import PATIENCE_S, until
@@ -119,7 +119,7 @@ class Laboratory(Thread):
 
     def _file(self, results: list[Json]) -> bool:
         entries = [{"resource": each, "request": {"method": "POST", "url": "Observation"}} for each in results]
-        gateway = describe_gateway(self._cluster, self._cluster.places[0])
+        gateway = gateway_urls_and_tokens(self._cluster, self._cluster.places[0])
         with closing(FhirClient(gateway["programs_fhir"], gateway["program_token"])) as client:
             answer = client.ask("", {"resourceType": "Bundle", "type": "transaction", "entry": entries})
         for result, entry in zip(results, answer["entry"], strict=True):

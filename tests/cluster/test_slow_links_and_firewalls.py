@@ -11,7 +11,7 @@ import pytest
 from caretrace.keys.private_file import write_private
 from node.config import format_multiaddr, parse_multiaddr
 from node.ledger.replication.transaction_relay import PENDING_ALWAYS_ALLOWED
-from testnet.bench import _populate, workload
+from testnet.bench import _populate, generate_signed_workload
 from tests.cluster.measure_slow_links import GRANT, add_image, leave_behind, reading
 from tests.support.libp2p_members import free_port
 from tests.support.past_release import VERSION_3, past_release
@@ -74,7 +74,7 @@ def test_an_import_waits_while_its_node_refuses_bulk_work_and_then_adds_everythi
     path.write_text("\n".join(map(json.dumps, [{"resourceType": "Patient", "id": "p"}, *results])))
     listing = ("record", "list", "--patient", "pia", "--node", "north")
     before = len(network.ask(*listing)["records"])
-    calls = workload(_populate([north], network.genesis, 4), 0, 1)
+    calls = generate_signed_workload(_populate([north], network.genesis, 4), 0, 1)
     for name in ("east", "west"):
         network.ask("testnet", "pause", name)
     try:

@@ -12,7 +12,7 @@ from caretrace.protocol.genesis import check_body
 from caretrace.protocol.refusals import REFUSALS, explain
 from caretrace.protocol.transaction import BODY, METHODS, Transaction, decode_transaction, encode_envelope
 from caretrace.protocol.versions import RELEASED
-from node.ledger.contracts.protocol import PROTOCOL, ProtocolEntry
+from node.ledger.contracts.protocol import PROTOCOL, ProtocolVersionEntry
 from node.ledger.contracts.rule import ContractError
 from node.ledger.execution import details_of_version_0, transition
 from node.ledger.execution.includable import BlockInvalidError
@@ -44,7 +44,7 @@ def replay(chain: dict[str, Any], version: int | None = None) -> str:
     """
     ledger = SmallLedger(check_body(bytes.fromhex(chain["genesis"])))
     if version is not None:
-        ledger.state.values[PROTOCOL.key()] = encode(ProtocolEntry(version, 0))
+        ledger.state.values[PROTOCOL.key()] = encode(ProtocolVersionEntry(version, 0))
     for block in chain["blocks"]:
         execution = ledger.append(list(map(transaction, block["bodies"])), block["time_ms"])
         assert version is not None or list(map(said, execution.outcomes)) == block["said"]

@@ -23,12 +23,12 @@ from consensus.engine import (
     Effect,
     Event,
     MessageReceived,
-    Persist,
     PersistedState,
+    PersistVotes,
     Send,
     Signer,
     TimerFired,
-    WorkWaiting,
+    TransactionsPending,
 )
 from consensus.pbft.replica import PbftReplica
 from consensus.pbft.state import (
@@ -158,7 +158,7 @@ class Bench:
         return effects
 
     def work(self) -> list[Effect]:
-        return self.step(WorkWaiting(True))
+        return self.step(TransactionsPending(True))
 
     # What the others say.
 
@@ -335,7 +335,7 @@ class Bench:
 
     def log(self) -> tuple[bytes, ...]:
         """Return all records that were persisted so far."""
-        return tuple(record for effect in self.effects if isinstance(effect, Persist) for record in effect.records)
+        return tuple(record for effect in self.effects if isinstance(effect, PersistVotes) for record in effect.records)
 
     def _keep(self, effects: tuple[Effect, ...]) -> list[Effect]:
         self.effects += effects

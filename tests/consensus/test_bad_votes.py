@@ -7,8 +7,8 @@ from consensus.engine import (
     CheckBlock,
     DeliverBlock,
     Halt,
-    LaterEpoch,
     PeerFault,
+    PeerInLaterEpoch,
     ReportEquivocation,
 )
 from consensus.pbft.state import MESSAGE, PreparedBlock, ViewChange
@@ -138,7 +138,7 @@ def test_votes_of_a_later_epoch_only_show_that_there_may_be_one() -> None:
     effects = bench.receive(2, replace(bench.vote(2, VoteType.PREPARE, header), epoch=1))
     effects += bench.receive(0, bench.proposal(replace(header, epoch=1)))
 
-    assert effects == [LaterEpoch("m2"), LaterEpoch("m0")]
+    assert effects == [PeerInLaterEpoch("m2"), PeerInLaterEpoch("m0")]
 
 
 def test_a_proposal_whose_header_does_not_fit_this_chain_is_never_checked() -> None:

@@ -3,7 +3,7 @@ from collections.abc import Callable
 import pytest
 
 from caretrace.protocol.block import VoteType
-from consensus.engine import Broadcast, CancelTimer, CatchUp, Persist, SetTimer, WorkWaiting
+from consensus.engine import Broadcast, CancelTimer, CatchUp, PersistVotes, SetTimer, TransactionsPending
 from consensus.pbft.state import RECORD, Status, ViewChange, ViewRecord
 from consensus.votes import StatusResponders
 from tests.consensus.replica_bench import Bench, of_kind, said, views_asked_for
@@ -30,7 +30,7 @@ def test_a_replica_asks_whether_the_others_live_before_it_leaves_a_view() -> Non
     assert [status.ask for status in said(half, Status)] == [StatusResponders.EVERYBODY]
     assert views_asked_for(half) == []
     assert views_asked_for(whole) == [1]
-    (persist,) = of_kind(whole, Persist)
+    (persist,) = of_kind(whole, PersistVotes)
     record = RECORD.decode(persist.records[-1])
     assert isinstance(record, ViewRecord)
     assert (record.view, record.entered) == (1, False)
@@ -104,7 +104,7 @@ def test_a_commit_gives_new_patience_and_work_done_stops_the_timer() -> None:
     effects = bench.wait(400)
 
     assert said(effects, Status) == []
-    bench.step(WorkWaiting(False))
+    bench.step(TransactionsPending(False))
     assert of_kind(bench.effects, CancelTimer)[-1] == CancelTimer("block")
 
 

@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from caretrace.protocol.block import Header, ValidatorSet, VoteType
 from caretrace.protocol.codec import encode
-from consensus.engine import Effect, Halt, LaterEpoch, MessageReceived, PeerFault, PersistedState, Send
+from consensus.engine import Effect, Halt, MessageReceived, PeerFault, PeerInLaterEpoch, PersistedState, Send
 from consensus.pbft.replica import PbftReplica
 from consensus.pbft.state import (
     MESSAGE,
@@ -106,7 +106,7 @@ def test_messages_of_an_earlier_epoch_say_nothing_and_break_nothing() -> None:
     told = [old.status(2), old.vote(3, VoteType.COMMIT, one.header), old.change(2, 1), old.proposal(one.header)]
     effects = [received(one, 2, message) for message in told]
 
-    assert [of_kind(each, PeerFault) + of_kind(each, LaterEpoch) for each in effects] == [[]] * 4
+    assert [of_kind(each, PeerFault) + of_kind(each, PeerInLaterEpoch) for each in effects] == [[]] * 4
     assert one.replica.view == 0
 
 
@@ -116,7 +116,7 @@ def test_one_who_is_no_validator_here_may_speak_of_other_epochs_only() -> None:
 
     ahead, now = (bench.step(MessageReceived("newcomer", encode(status))) for status in stranger)
 
-    assert ahead == [LaterEpoch("newcomer")]
+    assert ahead == [PeerInLaterEpoch("newcomer")]
     assert [type(effect) for effect in now] == [PeerFault]
 
 

@@ -1,7 +1,7 @@
 import pytest
 
 from caretrace.protocol.block import VoteType
-from consensus.engine import BlockExecuted, Broadcast, Effect, Persist, Send, TransactionsCensored
+from consensus.engine import BlockExecuted, Broadcast, Effect, PersistVotes, Send, TransactionsCensored
 from consensus.pbft.state import MESSAGE, Complaint
 from tests.consensus.replica_bench import RESULT, Bench, of_kind, said, views_asked_for, votes_of
 
@@ -20,7 +20,7 @@ def test_a_replica_whose_host_finds_the_primary_negligent_says_so_and_stays_boun
     assert complaints(effects) == [Complaint(0, 0, 1)]
     assert len(of_kind(effects, Broadcast)) == 1
     assert views_asked_for(effects) == []
-    assert of_kind(effects, Persist) == []
+    assert of_kind(effects, PersistVotes) == []
     assert len(votes_of(bench.prepare_it(bench.header()), VoteType.COMMIT)) == 1
 
 

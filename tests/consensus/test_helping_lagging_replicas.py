@@ -5,10 +5,10 @@ from consensus.engine import (
     CatchUp,
     CheckBlock,
     DeliverBlock,
-    LaterEpoch,
     MessageReceived,
     PeerConnected,
     PeerFault,
+    PeerInLaterEpoch,
     Send,
 )
 from consensus.pbft.state import NewView, Status, ViewChange
@@ -165,7 +165,7 @@ def test_a_status_that_does_not_hold_names_its_sender() -> None:
     faults = [of_kind(bench.receive(2, status), PeerFault) for status in statuses]
 
     assert [len(found) for found in faults] == [1] * len(statuses)
-    assert bench.receive(2, replace(bench.status(2), epoch=3)) == [LaterEpoch("m2")]
+    assert bench.receive(2, replace(bench.status(2), epoch=3)) == [PeerInLaterEpoch("m2")]
 
 
 def test_a_status_without_the_certificate_of_its_height_names_its_sender() -> None:

@@ -9,8 +9,8 @@ from consensus.engine import (
     CheckBlock,
     DraftBlock,
     PeerFault,
-    Persist,
     PersistedState,
+    PersistVotes,
     ViewEntered,
 )
 from consensus.pbft.state import NewView, PreparedBlock
@@ -30,7 +30,7 @@ def test_the_new_primary_opens_the_view_with_a_quorum_and_asks_for_a_draft() -> 
     assert of_kind(second, ViewEntered) == [ViewEntered(1, "m1")]
     assert of_kind(second, DraftBlock) == [DraftBlock(1, 1)]
     opening = next(effect for effect in of_kind(second, Broadcast) if effect.data[1] == 4)
-    assert opening.after == of_kind(second, Persist)[-1].token
+    assert opening.after == of_kind(second, PersistVotes)[-1].token
 
 
 def test_a_backup_votes_for_nothing_but_what_the_new_view_requires() -> None:

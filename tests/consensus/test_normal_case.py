@@ -7,11 +7,11 @@ from consensus.engine import (
     Broadcast,
     CatchUp,
     CheckBlock,
+    CompactVoteLog,
     DeliverBlock,
     DraftBlock,
     ExecuteBlock,
-    Persist,
-    Truncate,
+    PersistVotes,
 )
 from consensus.pbft.state import RECORD, PreparedRecord
 from consensus.votes import Proposal, Vote, VoteRecord
@@ -26,7 +26,7 @@ def test_the_primary_asks_for_a_draft_and_proposes_it_once_it_is_persisted() -> 
     effects = bench.draft(header)
 
     assert of_kind(bench.effects, DraftBlock) == [DraftBlock(0, 1)]
-    (persist,) = of_kind(effects, Persist)
+    (persist,) = of_kind(effects, PersistVotes)
     (broadcast,) = of_kind(effects, Broadcast)
     assert broadcast.after == persist.token
     assert persist.bodies_of == header.digest()
@@ -54,7 +54,7 @@ def test_a_backup_prepares_only_what_its_host_has_checked() -> None:
     assert (check.header, check.certified, check.holders) == (header, False, ("m0",))
     assert said(before, Vote) == []
     assert votes_of(after, VoteType.PREPARE) == [bench.vote(1, VoteType.PREPARE, header)]
-    assert of_kind(after, Broadcast)[0].after == of_kind(after, Persist)[0].token
+    assert of_kind(after, Broadcast)[0].after == of_kind(after, PersistVotes)[0].token
 
 
 def test_an_answer_about_another_block_counts_for_nothing() -> None:
@@ -97,7 +97,7 @@ def test_certificate_and_bodies_are_kept_before_the_commit_is_said() -> None:
 
     effects = bench.prepare_it(header)
 
-    persist = of_kind(effects, Persist)[-1]
+    persist = of_kind(effects, PersistVotes)[-1]
     kept, promise = [RECORD.decode(record) for record in persist.records]
     assert isinstance(kept, PreparedRecord)
     assert isinstance(promise, VoteRecord)
@@ -114,7 +114,7 @@ def test_a_quorum_of_commits_delivers_with_a_certificate_that_anyone_can_check()
     effects = bench.commit_it(header)
 
     (deliver,) = of_kind(effects, DeliverBlock)
-    (truncate,) = of_kind(effects, Truncate)
+    (truncate,) = of_kind(effects, CompactVoteLog)
     certificate = deliver.certificate
     assert (certificate.height, certificate.digest, certificate.result) == (1, header.digest(), RESULT)
     assert bench.state.members.is_certificate(certificate, VoteType.COMMIT)
@@ -128,7 +128,7 @@ def test_a_block_costs_two_persists_and_four_signature_checks() -> None:
 
     effects = bench.commit_it(bench.header())
 
-    assert len(of_kind(effects, Persist)) == 2
+    assert len(of_kind(effects, PersistVotes)) == 2
     assert len(bench.signer.checked) == 4
     assert len(set(bench.signer.checked)) == 4
 

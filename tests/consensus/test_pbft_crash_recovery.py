@@ -6,15 +6,15 @@ from consensus.engine import (
     Broadcast,
     CaughtUp,
     CheckBlock,
+    CompactVoteLog,
     DeliverBlock,
     DraftBlock,
     Halt,
     PeerConnected,
-    Persist,
     PersistedState,
+    PersistVotes,
     ReportEquivocation,
     SetTimer,
-    Truncate,
 )
 from consensus.pbft.state import RECORD, HelloResponse, Status, ViewChange, ViewRecord
 from consensus.votes import Hello, Proposal, Vote, VoteRecord
@@ -35,7 +35,7 @@ def test_after_a_restart_votes_are_said_again_byte_for_byte() -> None:
     bench.restart()
 
     assert said(bench.effects, Vote) == before
-    assert of_kind(bench.effects, Persist) == []
+    assert of_kind(bench.effects, PersistVotes) == []
 
 
 def test_after_a_restart_no_vote_contradicts_what_was_said_before() -> None:
@@ -99,7 +99,7 @@ def test_what_truncate_names_is_enough_to_stay_bound_to_the_view() -> None:
     changes = [bench.change(signer, 1) for signer in (0, 1, 2)]
     bench.receive(1, bench.new_view(1, 1, changes))
     effects = bench.commit_it(bench.header(view=1), 1)
-    (deliver,), (truncate,) = of_kind(effects, DeliverBlock), of_kind(effects, Truncate)
+    (deliver,), (truncate,) = of_kind(effects, DeliverBlock), of_kind(effects, CompactVoteLog)
 
     restart_above(bench, deliver, truncate.records)
 
@@ -112,7 +112,7 @@ def test_what_truncate_names_is_enough_to_stay_bound_to_the_view() -> None:
 def test_spent_records_before_those_that_are_needed_do_no_harm() -> None:
     bench = Bench(position=3)
     effects = bench.commit_it(bench.header())
-    (deliver,), (truncate,) = of_kind(effects, DeliverBlock), of_kind(effects, Truncate)
+    (deliver,), (truncate,) = of_kind(effects, DeliverBlock), of_kind(effects, CompactVoteLog)
 
     restart_above(bench, deliver, (*bench.log(), *truncate.records))
 
@@ -160,7 +160,7 @@ def test_below_the_block_that_its_log_knows_of_a_replica_votes_not_and_from_ther
 
 def test_a_lost_or_unreadable_log_makes_an_observer_that_still_follows() -> None:
     for on_disk in (
-        PersistedState(Bench().genesis, None, RESULT, (), log_whole=False),
+        PersistedState(Bench().genesis, None, RESULT, (), is_log_intact=False),
         PersistedState(Bench().genesis, None, RESULT, (b"no record",)),
     ):
         bench = Bench(started=False)
@@ -177,7 +177,7 @@ def test_a_lost_or_unreadable_log_makes_an_observer_that_still_follows() -> None
 
         assert len(of_kind(effects, Halt)) == 1
         assert said(bench.effects, Vote) == []
-        assert of_kind(bench.effects, Persist) == []
+        assert of_kind(bench.effects, PersistVotes) == []
         assert len(of_kind(bench.effects, DeliverBlock)) == 1
 
 

@@ -11,7 +11,7 @@ from consensus.engine import (
     DraftBlock,
     Effect,
     PeerFault,
-    Persist,
+    PersistVotes,
     Send,
     ShuttingDown,
     ViewEntered,
@@ -35,7 +35,7 @@ def test_who_loses_patience_asks_first_and_disturbs_nobody() -> None:
     assert candidacies(effects, binding=False) == [1]
     assert candidacies(effects, binding=True) == []
     assert bench.replica.view == 0
-    assert of_kind(effects, Persist) == []
+    assert of_kind(effects, PersistVotes) == []
 
 
 def test_nobody_asks_while_there_is_nothing_to_wait_for() -> None:
@@ -66,7 +66,7 @@ def test_with_a_majority_behind_it_a_replica_stands_and_its_promise_is_synced_be
 
     effects = bench.receive(2, VoteGranted(0, 1, False))
 
-    (persist,) = of_kind(effects, Persist)
+    (persist,) = of_kind(effects, PersistVotes)
     assert RECORD.decode(persist.records[0]) == TermRecord(0, 1, False)
     assert [effect.after for effect in of_kind(effects, Broadcast)] == [persist.token]
     assert candidacies(effects, binding=True) == [1]
@@ -105,7 +105,7 @@ def test_a_candidate_is_supported_once_our_promise_is_synced_and_no_lower_term_i
     effects = bench.receive(2, RequestVote(0, 2, True, 0, None))
     late = bench.step(BlockChecked(header.digest(), None))
 
-    (persist,), (send,) = of_kind(effects, Persist), of_kind(effects, Send)
+    (persist,), (send,) = of_kind(effects, PersistVotes), of_kind(effects, Send)
     assert RECORD.decode(persist.records[0]) == TermRecord(0, 2, False)
     assert (send.peer, send.after) == ("m2", persist.token)
     assert supports(effects, binding=True) == [2]

@@ -8,14 +8,14 @@ from consensus.engine import (
     Broadcast,
     CatchUp,
     CheckBlock,
+    CompactVoteLog,
     DeliverBlock,
     DraftBlock,
     Halt,
     PeerFault,
-    Persist,
     PersistedState,
+    PersistVotes,
     ReportEquivocation,
-    Truncate,
 )
 from consensus.raft.state import RECORD, TermRecord
 from consensus.votes import Proposal, VoteRecord
@@ -31,7 +31,7 @@ def test_the_leader_of_term_0_proposes_without_an_election_once_its_block_is_per
     effects = bench.draft(header)
 
     assert of_kind(bench.effects, DraftBlock) == [DraftBlock(0, 1)]
-    (persist,), (broadcast,) = of_kind(effects, Persist), of_kind(effects, Broadcast)
+    (persist,), (broadcast,) = of_kind(effects, PersistVotes), of_kind(effects, Broadcast)
     assert (broadcast.after, persist.bodies_of) == (persist.token, header.digest())
     assert [proposal.header for proposal in told(effects, Proposal)] == [header]
 
@@ -48,7 +48,7 @@ def test_a_follower_acknowledges_what_it_has_checked_executed_and_persisted_and_
     assert (check.certified, check.holders) == (False, ("m0",))
     assert commits([*proposed, *checked]) == []
     assert commits(executed) == [bench.vote(1, VoteType.COMMIT, header)]
-    (persist,) = of_kind(executed, Persist)
+    (persist,) = of_kind(executed, PersistVotes)
     assert of_kind(executed, Broadcast)[0].after == persist.token
     assert persist.bodies_of == header.digest()
     record = RECORD.decode(persist.records[0])
@@ -70,7 +70,7 @@ def test_a_majority_of_commits_decides_and_their_certificate_holds_for_any_verif
     (deliver,) = of_kind(decided, DeliverBlock)
     assert deliver.certificate.signers == (1, 2)
     verify_certificate(deliver.certificate, VoteType.COMMIT, CHAIN_ID, bench.validators)
-    (truncate,) = of_kind(decided, Truncate)
+    (truncate,) = of_kind(decided, CompactVoteLog)
     assert [RECORD.decode(record) for record in truncate.records] == [TermRecord(0, 0, True)]
 
 

@@ -7,10 +7,10 @@ from consensus.engine import (
     CheckBlock,
     ConfirmRead,
     Halt,
-    LaterEpoch,
     MessageReceived,
-    Persist,
+    PeerInLaterEpoch,
     PersistedState,
+    PersistVotes,
     ReadConfirmed,
     Send,
 )
@@ -93,7 +93,7 @@ def test_an_observer_far_behind_has_its_host_ask_for_blocks() -> None:
 
     effects = bench.receive(2, far) + bench.receive(2, far)
 
-    assert effects == [LaterEpoch("m2")]
+    assert effects == [PeerInLaterEpoch("m2")]
 
 
 def test_an_observer_tells_no_leader_that_its_term_is_over() -> None:
@@ -133,7 +133,9 @@ def test_a_term_that_others_have_reached_meanwhile_binds_before_the_first_vote()
 
     effects = bench.receive(2, HelloResponse(START, None, 5))
 
-    assert [RECORD.decode(persist.records[0]) for persist in of_kind(effects, Persist)] == [TermRecord(0, 5, False)]
+    assert [RECORD.decode(persist.records[0]) for persist in of_kind(effects, PersistVotes)] == [
+        TermRecord(0, 5, False)
+    ]
     assert bench.replica.may_vote
 
 
@@ -144,14 +146,14 @@ def test_a_vote_of_ours_that_our_log_lacks_ends_our_voting_for_good() -> None:
     effects = bench.receive(2, HelloResponse(START, forgotten, 0))
 
     assert len(of_kind(effects, Halt)) == 1
-    assert [RECORD.decode(persist.records[0]) for persist in of_kind(effects, Persist)] == [HaltRecord()]
+    assert [RECORD.decode(persist.records[0]) for persist in of_kind(effects, PersistVotes)] == [HaltRecord()]
     again = RaftBench(started=False)
     assert of_kind(again.boot(PersistedState(again.genesis, None, RESULT, bench.log())), Halt)
 
 
 def test_without_its_vote_log_a_replica_only_follows() -> None:
     bench = RaftBench(started=False)
-    bench.boot(PersistedState(bench.genesis, None, RESULT, (), log_whole=False))
+    bench.boot(PersistedState(bench.genesis, None, RESULT, (), is_log_intact=False))
     bench.answer()
     header = bench.header()
 
@@ -159,7 +161,7 @@ def test_without_its_vote_log_a_replica_only_follows() -> None:
     effects += bench.receive(2, bench.vote(2, VoteType.COMMIT, header))
 
     assert not bench.replica.may_vote
-    assert commits(effects) == of_kind(effects, Persist) == []
+    assert commits(effects) == of_kind(effects, PersistVotes) == []
     assert bench.raft.head.height == 1
 
 
@@ -239,7 +241,7 @@ def test_one_who_speaks_as_of_a_later_epoch_is_asked_for_blocks_and_one_of_an_ea
 
     later = bench.step(MessageReceived("m2", encode(ReadIndexRequest(1, NUMBER))))
 
-    assert later == [LaterEpoch("m2")]
+    assert later == [PeerInLaterEpoch("m2")]
 
 
 def test_a_read_is_confirmed_by_the_highest_of_a_majority_and_by_answers_to_its_own_number_only() -> None:

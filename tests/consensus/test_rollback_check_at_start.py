@@ -7,8 +7,8 @@ from consensus.engine import (
     DeliverBlock,
     Halt,
     PeerConnected,
-    Persist,
     PersistedState,
+    PersistVotes,
     Send,
     ViewEntered,
 )
@@ -78,7 +78,7 @@ def test_a_vote_of_its_key_that_its_log_lacks_halts_a_replica_for_good() -> None
 
     (halt,) = of_kind(effects, Halt)
     assert "new node key" in halt.reason
-    assert len(of_kind(effects, Persist)) == 1
+    assert len(of_kind(effects, PersistVotes)) == 1
     assert said(voted, Vote) == []
     assert not bench.replica.may_vote
     assert bench.state.halted

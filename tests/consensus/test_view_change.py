@@ -8,7 +8,7 @@ from consensus.engine import (
     CheckBlock,
     DeliverBlock,
     PeerFault,
-    Persist,
+    PersistVotes,
     ReportEquivocation,
     ViewEntered,
 )
@@ -155,7 +155,7 @@ def test_a_certificate_of_our_own_head_opens_the_view_that_it_is_of() -> None:
     effects = bench.receive(2, bench.status(2, view=2, head=later))
 
     assert (bench.replica.view, bench.state.entered) == (2, True)
-    assert len(of_kind(effects, Persist)) == 1
+    assert len(of_kind(effects, PersistVotes)) == 1
 
 
 def test_an_equivocation_of_another_view_or_by_a_backup_costs_no_view() -> None:

@@ -11,7 +11,7 @@ from caretrace.protocol.consent import Revoke
 from caretrace.protocol.receipt import Proven
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.custodian import PeerRefusal
-from node.hospital.records.read_messages import KEY_ANSWER, KEY_SERVICE, KeyRequest
+from node.hospital.records.read_messages import KEY_ANSWER, KEY_SERVICE, RecordKeyRequest
 from tests.support.consent_attack_setup import admitted
 from tests.support.hostile_network import HONEST, HOSTILE, PARAMETERS, network_with_guests
 from tests.support.hostile_validator import HostileValidator, hostile_validator, in_time
@@ -53,7 +53,7 @@ def test_a_primary_that_holds_back_a_revocation_and_orders_its_own_read_gets_no_
         if not censor.is_taken(made):
             return None
         permitted = committed(network, "north", id_of(read))
-        request = KeyRequest(derived_id(permitted.transaction.id), permitted.header.height)
+        request = RecordKeyRequest(derived_id(permitted.transaction.id), permitted.header.height)
         answer = censor.member.ask("north", KEY_SERVICE.name, encode(request))
         still_waits = network.status("north")["mempool"]
         censor.member.tell(censor.proposal(censor.block(revocation, view=view)), *HONEST)

@@ -79,7 +79,7 @@ def test_a_grant_that_an_operator_wrote_into_the_ledgers_files_is_found_and_nobo
     until(lambda: has_healed(network, member))
 
     (why,) = [kept["why"] for kept in network.status(member)["quarantine"]]
-    assert why == "database.corrupt: state: not what the head's certificate covers"
+    assert why == "database.corrupt: state: does not match the certified state root"
     assert outcome_of(network, member, ward.request(nosy)) == "consent.denied"
 
 

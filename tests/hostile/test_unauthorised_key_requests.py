@@ -16,8 +16,8 @@ from node.hospital.records.read_messages import (
     CONTENT_SERVICE,
     KEY_ANSWER,
     KEY_SERVICE,
-    ContentRequest,
-    KeyRequest,
+    CiphertextRequest,
+    RecordKeyRequest,
     ReleasedKey,
 )
 from tests.support.consent_attack_setup import admitted
@@ -74,12 +74,12 @@ def revocation(bad: HostileValidator, permit: Permit) -> bytes:
 
 
 def asked_for_content(member: HostileMember, permit: Permit, offset: int = 0) -> CiphertextChunk | PeerRefusal:
-    request = ContentRequest(permit.access, permit.height, offset)
+    request = CiphertextRequest(permit.access, permit.height, offset)
     return CONTENT_ANSWER.decode(member.ask(CUSTODIAN, CONTENT_SERVICE.name, encode(request)))
 
 
 def asked_for_key(member: HostileMember, permit: Permit) -> ReleasedKey | PeerRefusal:
-    request = KeyRequest(permit.access, permit.height)
+    request = RecordKeyRequest(permit.access, permit.height)
     return KEY_ANSWER.decode(member.ask(CUSTODIAN, KEY_SERVICE.name, encode(request)))
 
 
@@ -166,7 +166,7 @@ def test_a_key_is_not_given_when_the_revocation_overtakes_the_serving(bad: Hosti
 
 
 def test_a_member_that_holds_no_record_gives_none(bad: HostileValidator, permit: Permit) -> None:
-    request = encode(KeyRequest(permit.access, permit.height))
+    request = encode(RecordKeyRequest(permit.access, permit.height))
 
     answer = KEY_ANSWER.decode(bad.member.ask("west", KEY_SERVICE.name, request))
 

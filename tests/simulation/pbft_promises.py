@@ -118,7 +118,7 @@ class PbftPromises:
 
     def _note_answer(self, host: Host, received: MessageReceived) -> None:
         message, state = read_message(received.data), state_of(host)
-        is_answer = isinstance(message, HelloResponse) and message.start == state.start_number
+        is_answer = isinstance(message, HelloResponse) and message.start == state.hello_nonce
         if is_answer and received.peer in state.members.positions:
             self._answers[host.name].add(received.peer)
 

@@ -64,7 +64,7 @@ class RaftPromises:
         self._demand(bounded, f"{host.name} holds too much of others")
         if len(self._answers[host.name]) < count - 1:
             message: Message = MESSAGE.decode(event.data)
-            if isinstance(message, HelloResponse) and message.start == state.start_number:
+            if isinstance(message, HelloResponse) and message.start == state.hello_nonce:
                 self._answers[host.name].add(event.peer)
 
     def on_send(self, host: Host, data: bytes) -> None:

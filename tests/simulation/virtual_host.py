@@ -13,20 +13,20 @@ from consensus.engine import (
     Broadcast,
     CancelTimer,
     CatchUp,
+    CompactVoteLog,
     DeliverBlock,
     Effect,
     Engine,
     Event,
-    LaterEpoch,
     MessageReceived,
     PeerConnected,
-    Persist,
+    PeerInLaterEpoch,
     PersistedState,
+    PersistVotes,
     Send,
     SetTimer,
     TimerFired,
-    Truncate,
-    WorkWaiting,
+    TransactionsPending,
 )
 from tests.simulation.virtual_blocks import BlockDesk, commit_block
 from tests.simulation.virtual_disk import Disk, StoredBlock, Write
@@ -124,7 +124,7 @@ class Host(Process):
         waiting = bool(self.pool)
         if waiting != self._work_told:
             self._work_told = waiting
-            self.step(WorkWaiting(waiting))
+            self.step(TransactionsPending(waiting))
 
     def receive(self, sender: str, letter: Letter) -> None:
         """A letter arrives."""
@@ -241,15 +241,15 @@ class Host(Process):
                 self.later(delay_us, self._fire, name, at_ms)
             case CancelTimer(name):
                 self.timers.pop(name, None)
-            case Persist():
+            case PersistVotes():
                 self._persist(effect)
-            case Truncate(records):
+            case CompactVoteLog(records):
                 self._truncate(records)
             case DeliverBlock():
                 self._deliver(effect)
             case CatchUp(height, holders):
                 self.fetcher.catch_up(height, holders)
-            case LaterEpoch(peer):
+            case PeerInLaterEpoch(peer):
                 self.fetcher.ask_for_epoch(peer)
             case _:
                 self.desk.perform(effect)
@@ -266,7 +266,7 @@ class Host(Process):
             assert transactions is not None, "a block is delivered with its bodies held"
             self.commit(commit_block(self.disk.head, effect.header, transactions, effect.certificate))
 
-    def _persist(self, effect: Persist) -> None:
+    def _persist(self, effect: PersistVotes) -> None:
         # The spent log goes together with the next promise: no sync of its own.
         self._write_truncation()
         bodies: tuple[tuple[bytes, tuple[bytes, ...]], ...] = ()

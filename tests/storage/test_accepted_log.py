@@ -34,7 +34,7 @@ def test_calls_come_back_in_their_order_and_once_each(path):
 
     again = PendingTransactionLog(path)
 
-    assert list(again.calls.items()) == list(calls(3, 1, 2).items())
+    assert list(again.envelopes.items()) == list(calls(3, 1, 2).items())
     assert again.skipped_bytes == 0
     assert path.stat().st_mode & 0o777 == 0o600
 
@@ -62,7 +62,7 @@ def test_a_file_that_is_cut_anywhere_keeps_its_whole_calls_and_takes_new_ones(pa
         PendingTransactionLog(path).add(calls(3), sync=False)
 
         again = PendingTransactionLog(path)
-        assert again.calls == (calls(1, 3) if size >= len(whole) // 2 else calls(3))
+        assert again.envelopes == (calls(1, 3) if size >= len(whole) // 2 else calls(3))
         assert again.skipped_bytes == 0
 
 
@@ -75,7 +75,7 @@ def test_a_changed_byte_costs_only_the_call_that_it_is_in(path):
         path.write_bytes(whole[:at] + bytes([whole[at] ^ 0x81]) + whole[at + 1 :])
 
         again = PendingTransactionLog(path)
-        assert (again.calls, again.skipped_bytes) == (calls(1, 3), size)
+        assert (again.envelopes, again.skipped_bytes) == (calls(1, 3), size)
 
 
 def test_a_call_that_was_given_up_does_not_come_back(path):
@@ -85,7 +85,7 @@ def test_a_call_that_was_given_up_does_not_come_back(path):
     log.withdraw(calls(1, 7))
     log.tidy()
 
-    assert PendingTransactionLog(path).calls == calls(2)
+    assert PendingTransactionLog(path).envelopes == calls(2)
 
 
 def test_the_file_stays_small_while_one_call_waits_and_is_empty_when_none_does(path, monkeypatch):
@@ -98,7 +98,7 @@ def test_the_file_stays_small_while_one_call_waits_and_is_empty_when_none_does(p
         log.forget(calls(number))
         log.tidy()
         sizes.append(path.stat().st_size)
-    kept = PendingTransactionLog(path).calls
+    kept = PendingTransactionLog(path).envelopes
     log.forget(calls(0))
     log.tidy()
 
@@ -121,4 +121,4 @@ def test_a_full_disk_is_reported_and_the_call_is_stored_once_there_is_room(path,
             log.add(calls(2), sync=True)
     log.add(calls(2), sync=True)
 
-    assert PendingTransactionLog(path).calls == calls(1, 2)
+    assert PendingTransactionLog(path).envelopes == calls(1, 2)

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from caretrace.protocol.codec import typed_id
-from storage.blocks import LedgerIndexes, trail_entries_without_heads
+from storage.blocks import LedgerIndexes, trail_index_with_empty_values
 from storage.database import Database, DatabaseCorruptError
 
 
@@ -34,7 +34,7 @@ def stage(
 ) -> None:
     batch = database.batch()
     ids = ids or [bytes(32)] * max((index + 1 for _, index in trail), default=0)
-    indexes.stage(batch, height, ids, seen or {}, expired, trail_entries_without_heads(trail, len(ids)))
+    indexes.stage(batch, height, ids, seen or {}, expired, trail_index_with_empty_values(trail, len(ids)))
     database.write(batch)
     indexes.apply(seen or {}, expired)
 

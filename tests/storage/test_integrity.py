@@ -30,7 +30,7 @@ from storage.database import (
     Database,
     DatabaseLostError,
 )
-from storage.integrity import IntegrityFinding, LedgerIntegrityReport, verify, verify_folder
+from storage.integrity import IntegrityFinding, LedgerIntegrityReport, verify_folder, verify_ledger
 from storage.ledger import Ledger
 from tests.support.chain import (
     GENESIS_STATE,
@@ -146,7 +146,7 @@ def test_a_ledger_in_use_is_verified_at_one_moment_of_it(tmp_path: Path) -> None
     def go_on(_height: int, _of: int) -> None:
         extend(GENESIS, ledger, block_count=1)
 
-    report = verify(ledger.database, GENESIS, GENESIS_STATE, execute_here, go_on, trail_of=trail_of)
+    report = verify_ledger(ledger.database, GENESIS, GENESIS_STATE, execute_here, go_on, trail_of=trail_of)
 
     assert report == LedgerIntegrityReport(0, 3, 3, None)
     assert ledger.head.height == 6

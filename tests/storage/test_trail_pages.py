@@ -19,7 +19,7 @@ from node.ledger.execution.transition import execute_block, trail_index_entries
 from storage.blocks import trail_key
 from storage.database import HistoryIncompleteError
 from storage.files import replace_ledger
-from storage.integrity import verify
+from storage.integrity import verify_ledger
 from storage.ledger import TrailProofBuilder
 from storage.snapshot import prune_lowest_block
 from tests.support.json_views import audit
@@ -60,7 +60,7 @@ def damage(story, ledger):
         return execute_block(header, transactions, parent, story.genesis)
 
     state = genesis_state(story.genesis)
-    return verify(
+    return verify_ledger(
         ledger.database, story.genesis, state, execute, lambda *_: None, trail_of=trail_index_entries
     ).first_bad
 

@@ -12,7 +12,7 @@ import trio.testing
 
 from caretrace.protocol.versions import OWN_VERSION, PROTOCOL_HEADER
 from node.hospital.services import NodeServices
-from node.runtime.last_hour import LastHourRecorder
+from node.runtime.last_hour import LastHourMetricsRecorder
 from node.servers.api.app import create_app
 from node.servers.api.server import listen_unix, serve
 from tests.support.fastapi_cache import remember_parameters
@@ -83,7 +83,7 @@ def services_of(node: MemberNode, chain: LiveChain, **other: Any) -> NodeService
         "trade": node.trade,
         "copies": node.copies,
         "capture": node.capture,
-        "last_hour": LastHourRecorder(chain.wall_ms).last_hour,
+        "last_hour": LastHourMetricsRecorder(chain.wall_ms).last_hour,
         "why_not_ready": list,
         "is_connected": lambda: True,
         "metrics": lambda: b"caretrace_height 1\n",

@@ -56,7 +56,7 @@ class ConvertingTown:
         entries = [
             IngestEntry(DeliveredContent(content=each, **unread), IMPORT, converts=converts) for each in contents
         ]
-        made = await IngestService(self.north.filing).ingest(entries, IngestOptions(goes_on=True))
+        made = await IngestService(self.north.filing).ingest(entries, IngestOptions(continues_on_error=True))
         await self.settle()
         return made
 

@@ -46,7 +46,7 @@ class Town:
     def start(self, *, registers: bool = False, **settings: Any) -> None:
         """Start north again from its files, with some settings of its source. Reads seldom ask the EHR again."""
         old = self.north
-        gone = [old.wholes, old.deposits.registrations, *old.source.followers]
+        gone = [old.wholes, old.deposits.registrations, *old.source.workers]
         self.chain.followers[:] = [each for each in self.chain.followers if each not in gone]
         self.north = north = MemberNode(old.name, old.folder, self.chain, old.custodian)
         north.registrar.is_on = registers
@@ -55,7 +55,7 @@ class Town:
         context, filing = (replace(each, wall_ms=self._wall_ms) for each in (north.context, north.filing))
         with patch.object(north, "context", context), patch.object(MemberNode, "filing", filing):
             north.source = north.new_source(config, sleep=self.pauses.append)
-        self.chain.followers += north.source.followers
+        self.chain.followers += north.source.workers
         north.peers.nodes = self.south.peers.nodes = {old.name: north, "south": self.south}
         self.south.gaps.on_connected(old.name)
 
@@ -86,9 +86,9 @@ class Town:
 
     async def settle(self) -> None:
         """Let the followers work until they have only retries left."""
-        for each in self.source.followers:
+        for each in self.source.workers:
             await each.step()
-        while busy := [each for each in self.source.followers if each._fresh]:
+        while busy := [each for each in self.source.workers if each._fresh]:
             await busy[0].step(retries=False)
 
     async def refresh(self) -> None:

@@ -10,8 +10,8 @@ import trio
 from caretrace.keys.encryption import Release, decrypt_stream, open_data_key
 from caretrace.protocol.access import AccessServed
 from caretrace.protocol.record import HoldRecord
-from node.hospital.member.custodian import WithheldError
-from node.hospital.records.erasure import ErasureWorker, RetentionPolicy
+from node.hospital.member.custodian import ReleaseRefusedError
+from node.hospital.records.erasure import RecordErasureWorker, RetentionPolicy
 from node.hospital.records.read_messages import ReleasedKey
 from node.hospital.records.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
@@ -77,16 +77,16 @@ class Hospitals:
         return [each.id for each in outcomes if each.code == "ok" and isinstance(each.events[0], AccessServed)]
 
 
-def erasures_of(chain: LiveChain, node: MemberNode, retain_years: int = 0) -> ErasureWorker:
+def erasures_of(chain: LiveChain, node: MemberNode, retain_years: int = 0) -> RecordErasureWorker:
     retention = RetentionPolicy("legal-obligation", retain_years)
-    erasures = ErasureWorker(node.context, node.vault, node.data_keys, retention, node.copies)
+    erasures = RecordErasureWorker(node.context, node.vault, node.data_keys, retention, node.copies)
     node.copies.on_kept.append(erasures.track_copy)
     chain.followers.append(erasures)
     return erasures
 
 
 @asynccontextmanager
-async def erasing(chain: LiveChain, node: MemberNode, retain_years: int = 0) -> AsyncIterator[ErasureWorker]:
+async def erasing(chain: LiveChain, node: MemberNode, retain_years: int = 0) -> AsyncIterator[RecordErasureWorker]:
     """Let a member carry out erasures and give up copies, as after a start of its node."""
     erasures = erasures_of(chain, node, retain_years)
     async with trio.open_nursery() as nursery:
@@ -106,7 +106,7 @@ async def blob_of(node: MemberNode, access: bytes) -> bytes:
 
 
 async def refusal_of(node: MemberNode, access: bytes) -> str:
-    with pytest.raises(WithheldError) as withheld:
+    with pytest.raises(ReleaseRefusedError) as withheld:
         await node.reader.fetch_key(access)
     return withheld.value.code
 
@@ -131,6 +131,6 @@ def hold(hospitals: Hospitals, node: MemberNode, **criteria: object) -> None:
 
 async def whole(hospitals: Hospitals, node: MemberNode, *, anew: bool = False) -> int:
     """Have a copy fetched until all of it is there; returns its length."""
-    while (fetched := await node.copies.fetch(hospitals.record, anew=anew)).come_bytes < fetched.size_bytes:
+    while (fetched := await node.copies.fetch(hospitals.record, anew=anew)).received_bytes < fetched.size_bytes:
         pass
     return fetched.size_bytes

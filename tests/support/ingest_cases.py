@@ -20,7 +20,7 @@ from caretrace.protocol.consent import Exclude
 from caretrace.protocol.record import RequestErasure
 from node.hospital.records.held_records import load_part_links, read_record_details
 from node.hospital.records.label_tags import label_tags
-from node.hospital.records.uploads import is_withdrawal
+from node.hospital.records.uploads import is_entered_in_error_version
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
 from node.ledger.contracts.record_state import load_versions
 from tests.support.api_server import operating, services_of
@@ -149,7 +149,7 @@ class Play:
         details = read_record_details(entry, keys.locate(record, entry.pointer, entry.commitment))
         key = keys.find_label_key(entry.patient)
         together = {*versions, *load_part_links(keys, entry.patient).together(state, record)}
-        is_withdrawn = len(versions) > 1 and is_withdrawal(keys, record, versions[-2])
+        is_withdrawn = len(versions) > 1 and is_entered_in_error_version(keys, record, versions[-2])
         return {
             "state": "erased" if self.node.known.is_erased(record) else "withdrawn" if is_withdrawn else "current",
             "labels": {label for label, tag in label_tags(key).items() if tag in entry.tags} if key else set(),

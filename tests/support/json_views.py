@@ -28,7 +28,7 @@ class Accesses(access.AccessHistory):
 
 
 check_consent = _in_json(access.check_consent)
-check_for_study = _in_json(access.check_for_study)
+check_for_study = _in_json(access.check_study_may_read)
 show_access = _in_json(access.show_access)
 list_consents = _in_json(consent.list_consents)
 list_requests = _in_json(consent.list_consent_requests)

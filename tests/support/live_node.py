@@ -25,11 +25,11 @@ from node.config import Config, MailSettings
 from node.home import Home
 from node.hospital.access_log.checkpoints import AccessLog, CheckpointWorker
 from node.hospital.access_log.notices import ChartNoticeLogger
-from node.hospital.access_log.patient_queries import PatientLogService, StaffNamePolicy
-from node.hospital.ehr.gaps import GapExchange
+from node.hospital.access_log.patient_queries import PatientLogService, StaffNameDisclosurePolicy
+from node.hospital.ehr.gaps import ChartCoverageExchange
 from node.hospital.ehr.wiring import EhrConnector
 from node.hospital.mail.mailer import Mailer, MailStore
-from node.hospital.mail.messages import MailServer
+from node.hospital.mail.messages import SmtpMailSender
 from node.hospital.member import threads
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import Custodian, Peers, PeerUnreachableError
@@ -53,7 +53,7 @@ from node.hospital.records.chart_holds import ChartHolds
 from node.hospital.records.classification import ClassificationReviewer
 from node.hospital.records.copies import RecordCopyService
 from node.hospital.records.disclosures import DisclosureService
-from node.hospital.records.fact_store import RecordFactStore
+from node.hospital.records.fact_store import DeduplicationFactStore
 from node.hospital.records.fetcher import RecordFetcher
 from node.hospital.records.guardian_limits import GuardianLimits
 from node.hospital.records.held_records import HeldRecords, PartLinkService
@@ -63,7 +63,7 @@ from node.hospital.records.key_release import KeyReleaseService
 from node.hospital.records.label_keys import LabelKeyStore
 from node.hospital.records.labels import LabelService
 from node.hospital.records.new_ids import copy_metadata_to_new_ids
-from node.hospital.records.record_search import ListingLogger, RecordSearchService
+from node.hospital.records.record_search import ChartListingLogger, RecordSearchService
 from node.hospital.records.release_policy import ReleasePolicyFactory
 from node.hospital.records.uploads import UploadService
 from node.hospital.research.loinc_map import LoincMap
@@ -72,7 +72,7 @@ from node.hospital.research.study_records import StudyRecordReader
 from node.hospital.research.wiring import ResearchComponents
 from node.hospital.services import CommitNotifier
 from node.hospital.supply_chain.epcis.capture import CaptureService
-from node.hospital.supply_chain.wiring import SupplyChain
+from node.hospital.supply_chain.wiring import SupplyChainComponents
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.folder import BlobFolder, PrivateFolder
 from node.hospital.vault.tombstones import TombstoneFile
@@ -270,7 +270,7 @@ class MemberNode:
         self.wholes = PartLinkService(self.context, self.data_keys)
         chain.followers.append(self.wholes)
         self.copies = RecordCopyService(self.context, self.gatekeeper, self.vault, self.data_keys, self.wholes)
-        self.known = RecordFactStore(name, kept, self.data_keys, self.held, self.deposits)
+        self.known = DeduplicationFactStore(name, kept, self.data_keys, self.held, self.deposits)
         self._make_patient_services()
 
     def _make_patient_services(self) -> None:
@@ -280,16 +280,16 @@ class MemberNode:
         self.misfiled = ClassificationReviewer(self.custodian, kept, self.held, self.data_keys, clock)
         self.disclosures = DisclosureService(self.context, self.gatekeeper, chain.foreseen)
         self.reader = RecordFetcher(self.context, self.gatekeeper, self.disclosures)
-        self.listings = ListingLogger(self.context)
+        self.listings = ChartListingLogger(self.context)
         self.linked = LinkedChartFinder(context)
-        self.gaps, self.turns = GapExchange(context, self.data_keys), PatientLocks()
+        self.gaps, self.turns = ChartCoverageExchange(context, self.data_keys), PatientLocks()
         self.matching = StudyMatcher(self.context, chain.genesis.parameters)
         records = StudyRecordReader(context, self.held, self.clearance, names, LoincMap(None))
         for_studies = (records, self.matching, self.data_keys)
         self.study_data = ResearchComponents(context, self.gatekeeper, self.reader, *for_studies, chain.foreseen)
         self.catalogue = RecordSearchService(self.context, self.held, self.clearance)
         self.patient_logs = PatientLogService(
-            self.context, self.own_log, StaffNamePolicy(), self.patient_numbers, self.clearance.other_files
+            self.context, self.own_log, StaffNameDisclosurePolicy(), self.patient_numbers, self.clearance.relation_store
         )
         self.key_boxes = KeyBackupService(self.context, WrappedKeyBackupStore(folder / "key_boxes.db", self.store))
         data = PatientDataStores(
@@ -320,11 +320,11 @@ class MemberNode:
             notes,
             has_care_relationship,
             self.registrar,
-            self.clearance.other_files.restricting_charts,
+            self.clearance.relation_store.restricting_charts,
             self.notices.log_discovery,
         )
         self.namesakes = UnclaimedChartMatchWorker(
-            context, self.clearance.other_files, self.patient_search, self.notices.log_possible_match
+            context, self.clearance.relation_store, self.patient_search, self.notices.log_possible_match
         )
         self.namesakes.send_notice = lambda *about: self.messages.notify_of_possible_match(*about)  # noqa: PLW0108
         return names, notes
@@ -364,13 +364,19 @@ class MemberNode:
 
     @property
     def filing(self) -> IngestComponents:
-        own = {
-            name: getattr(self, name)
-            for name in ("deposits", "known", "held", "misfiled", "closures", "wholes", "turns")
-        }
-        chain = self._chain
-        shared = {"ledger": chain.kept, "commits": chain.commits, "wall_ms": chain.wall_ms}
-        return IngestComponents(**own, **shared, patient_numbers=self.patient_numbers)
+        return IngestComponents(
+            ledger=self._chain.kept,
+            commits=self._chain.commits,
+            uploads=self.deposits,
+            fact_store=self.known,
+            held=self.held,
+            classification_reviewer=self.misfiled,
+            holds=self.closures,
+            part_links=self.wholes,
+            mrn_index=self.patient_numbers,
+            patient_locks=self.turns,
+            wall_ms=self._chain.wall_ms,
+        )
 
     def new_source(self, config: Config, **more: Callable[[float], object]) -> EhrConnector:
         people = (self.patient_search, self.registrar, self.forgetting, self.namesakes)
@@ -384,13 +390,13 @@ class MemberNode:
 
     def new_mailer(self, settings: MailSettings, metrics: Metrics) -> Mailer:
         home = Home(self.folder)
-        store, server = MailStore(home.mail_file, self.custodian, self.store), MailServer(home, settings)
+        store, server = MailStore(home.mail_file, self.custodian, self.store), SmtpMailSender(home, settings)
         return Mailer(self.context, store, server, self.staff, metrics, self.guardian_limits)
 
     @cached_property
-    def trade(self) -> SupplyChain:
+    def trade(self) -> SupplyChainComponents:
         """The member's trade, begun by whoever asks for it first."""
-        house = SupplyChain(self.context, self.folder / "trade")
+        house = SupplyChainComponents(self.context, self.folder / "trade")
         self._chain.followers += house.followers
         self._chain.closing.callback(house.close)
         return house

@@ -6,7 +6,13 @@ from caretrace.client.http import Json
 from caretrace.keys.keyfile import public_key
 from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.study import ResearchRule, SetResearchRule
-from testnet.population import BenchSigner, make_person, make_signed_envelope, make_sponsored_envelope, post_and_wait
+from testnet.population import (
+    BenchSigner,
+    make_bench_signer,
+    make_signed_envelope,
+    make_sponsored_envelope,
+    post_and_wait,
+)
 from tests.support.running_network import RunningNetwork
 
 BATCH = 250
@@ -17,7 +23,7 @@ def crowd(network: RunningNetwork, member: str, count: int, rule: ResearchRule) 
     node, chain_id = network.node(member, 60), network.genesis.chain_id
     service_key = bytes.fromhex(node.get("/v1/status", Json)["service_key"])
     arguments = RegisterPatient(public_key("sealing", os.urandom(32)))
-    people = [make_person(member) for _ in range(count)]
+    people = [make_bench_signer(member) for _ in range(count)]
     for start in range(0, count, BATCH):
         some = people[start : start + BATCH]
         method = "identity.register_patient"

@@ -19,7 +19,7 @@ from node.hospital.services import NodeServices
 from node.hospital.sso.schemas import TOKEN
 from node.metrics import Metrics
 from node.servers.api.app import create_app
-from node.servers.token_socket.routes import create_token_socket
+from node.servers.token_socket.routes import create_token_socket_app
 from testnet.openid_provider import ROLES, OpenIdProvider
 from tests.support.api_server import asking, served
 
@@ -50,7 +50,7 @@ async def letting_logins_in(
     config = Config(
         name="south", listen=("/ip4/127.0.0.1/tcp/1",), gateway=gateway_settings(provider, folder, **settings)
     )
-    app, owed = create_token_socket(
+    app, owed = create_token_socket_app(
         Home(folder), config, services, metrics or Metrics(), create_app(services), lambda _: None
     )
     async with (

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from node.hospital.vault.rows import BLOB, KEY_BYTES, SCHEMA, row_kind, row_tag
+from node.hospital.vault.rows import BLOB, KEY_BYTES, SCHEMA, row_kind, row_lookup_tag
 from node.hospital.vault.store import CustodyStore
 from node.hospital.vault.store_files import StoreFiles, StorePaths, is_store_unused
 from node.hospital.vault.vault import CHECKSUM_BYTES, PIECE_BYTES, STORED_PIECE_BYTES, Vault, _checksum, blob_row_name
@@ -55,7 +55,7 @@ def file_of(vault: Path, blob: bytes) -> Path:
 
 
 def slot_of(place: StorePaths, name: str) -> int:
-    tag = row_tag(place.key_file.read_bytes()[:KEY_BYTES], name)
+    tag = row_lookup_tag(place.key_file.read_bytes()[:KEY_BYTES], name)
     with closing(sqlite3.connect(place.database)) as database:
         return database.execute("SELECT slot FROM items WHERE tag = ?", (tag,)).fetchone()[0]
 
@@ -106,7 +106,7 @@ def pages_of(place: StorePaths, part: str) -> list[int]:
 
 def flip_in_index(place: StorePaths, name: str, byte: int = 17) -> None:
     """Change a bit of a row's entry in the index of a closed store. The slot follows the 18 bytes of the tag."""
-    tag, data = row_tag(place.key_file.read_bytes()[:KEY_BYTES], name), place.database.read_bytes()
+    tag, data = row_lookup_tag(place.key_file.read_bytes()[:KEY_BYTES], name), place.database.read_bytes()
     for page in pages_of(place, "by_tag"):
         if (found := data.find(tag, page * PAGE_BYTES, (page + 1) * PAGE_BYTES)) >= 0:
             flip(place.database, found + byte)

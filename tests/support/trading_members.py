@@ -87,21 +87,21 @@ class Traders:
         return settled
 
     async def commission(self, serials: list[str], lot: str = LOT) -> Submission:
-        return await self.settled(self.houses["north"].desk.commission(GTIN, lot, self.expiry_s, serials))
+        return await self.settled(self.houses["north"].shipping.commission(GTIN, lot, self.expiry_s, serials))
 
     async def ship(self, sender: str, receiver: str, packs: list[Pack], containers: list[str]) -> bytes:
         """Ship, and wait until the receiver has been told."""
         agreed = ShippingAgreement(("PO-1",), "12 EUR", self.chain.time_s + 3 * DAY_S)
-        shipped = await self.settled(self.houses[sender].desk.ship(packs, containers, receiver, agreed))
+        shipped = await self.settled(self.houses[sender].shipping.ship(packs, containers, receiver, agreed))
         assert shipped.holding is not None
         shipment = shipped.holding
-        await until(lambda: self.houses[receiver].book.terms_of(shipment) is not None)
+        await until(lambda: self.houses[receiver].stock_store.terms_of(shipment) is not None)
         return shipment
 
     async def deliver(self, sender: str, receiver: str, packs: list[Pack], containers: list[str]) -> Submission:
         """Ship and receive."""
         shipment = await self.ship(sender, receiver, packs, containers)
-        return await self.settled(self.houses[receiver].desk.receive(shipment, accept=True))
+        return await self.settled(self.houses[receiver].shipping.receive(shipment, accept=True))
 
     def close(self) -> None:
         for house in self.houses.values():

@@ -46,7 +46,7 @@ class Site:
         source = EhrSettings(fhir=self.ehr.base, fresh_seconds=3600, searches=(ALLERGY, DIAGNOSIS))
         usual = {"patient_number_system": self.system, "national_identifier_system": NATIONAL, "source": source}
         node.source = node.new_source(Config(name=self.name, listen=(), **usual | settings), sleep=lambda _: None)
-        region.chain.followers += node.source.followers
+        region.chain.followers += node.source.workers
         self._gateway: Hospital | None = None
 
     async def gateway(self) -> Hospital:
@@ -171,7 +171,7 @@ class Region:
 
     async def settle(self) -> None:
         """Let the workers run until they have only retries left."""
-        workers = [each for node in self.nodes.values() for each in node.source.followers]
+        workers = [each for node in self.nodes.values() for each in node.source.workers]
         for each in workers:
             await each.step()
         while busy := [each for each in workers if each._fresh]:

@@ -22,7 +22,13 @@ from caretrace.protocol.epochs import Epochs, load_epochs
 from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.receipt import Proven, ReceiptError, verify_receipt
 from caretrace.protocol.transaction import decode_transaction, encode_body, encode_envelope, sign_body
-from testnet.population import BenchSigner, add_records, enrol, grant_to, make_signed_envelope
+from testnet.population import (
+    BenchSigner,
+    add_records,
+    make_signed_envelope,
+    register_member_population,
+    typical_grant_to,
+)
 from tests.support.history_checker import Acknowledged, read_chain, violations
 from tests.support.running_network import RunningNetwork, until
 
@@ -89,7 +95,7 @@ class Client:
         return self._revoke if len(self._standing) > CONSENTS_MAX else self.draw.choice(calls)
 
     def _grant(self) -> None:
-        call = grant_to(self.practitioner.key)
+        call = typical_grant_to(self.practitioner.key)
         node, proven = self._settle("ok", self.patient, "consent.grant", call)
         (event,) = (event for event in proven.outcome.events if isinstance(event, ConsentGranted))
         self._standing.append(event.consent)
@@ -122,7 +128,7 @@ class Client:
             chain_id = bytes(32)
         else:
             signer = self.practitioner
-        arguments = grant_to(self.practitioner.key)
+        arguments = typical_grant_to(self.practitioner.key)
         not_after_s, nonce = int(time.time()) + lifetime_s, secrets.token_bytes(16)
         keys = [self.patient.key]
         body = encode_body(chain_id, nonce, not_after_s, self.patient.member, keys, "consent.grant", arguments)
@@ -223,7 +229,9 @@ class Workload:
             node = network.node(self._names[number % len(nodes)])
             status = node.get("/v1/status", Json)
             service_key = bytes.fromhex(status["service_key"])
-            (patient,), staff = enrol(network.genesis.chain_id, node, service_key, status["name"], 1)
+            (patient,), staff = register_member_population(
+                network.genesis.chain_id, node, service_key, status["name"], 1
+            )
             (record,) = add_records(node, [patient])
             turned = nodes[number % len(nodes) :] + nodes[: number % len(nodes)]
             draw = random.Random(f"{seed}/{number}")

@@ -11,20 +11,26 @@ from caretrace.protocol.consent import Grant
 from caretrace.protocol.transaction import Transaction, decode_transaction
 from testnet.bench import NodeUsage, _check_counters, _of_window, _quantiles
 from testnet.machine import describe_machine, filesystem_of, measure_signature_rate
-from testnet.population import BenchPopulation, base_grants, make_person, make_signed_envelope, workload
+from testnet.population import (
+    BenchPopulation,
+    generate_signed_workload,
+    make_bench_signer,
+    make_signed_envelope,
+    sign_initial_grants,
+)
 from tests.support.program import answer_of, caretrace
 
 CHAIN_ID = bytes(range(32))
 
 
 def population(patients: int, practitioners: int = 3) -> BenchPopulation:
-    people = tuple(make_person(f"member-{number % 4}") for number in range(patients + practitioners))
+    people = tuple(make_bench_signer(f"member-{number % 4}") for number in range(patients + practitioners))
     records = tuple(bytes([number]) * 32 for number in range(patients))
     return BenchPopulation(CHAIN_ID, people[:patients], people[patients:], records)
 
 
 def calls(people: BenchPopulation, offset: int, step: int, count: int) -> list[Transaction]:
-    return [decode_transaction(envelope) for envelope in islice(workload(people, offset, step), count)]
+    return [decode_transaction(envelope) for envelope in islice(generate_signed_workload(people, offset, step), count)]
 
 
 def test_every_call_of_the_load_is_well_signed_and_paid_by_its_signers_member() -> None:
@@ -44,7 +50,7 @@ def test_half_of_the_load_are_grants_and_half_requests_that_an_earlier_grant_per
     people = population(5)
     granted = {
         (grant.body.signers[0], grant.arguments.provision.practitioners[0])
-        for grant in map(decode_transaction, base_grants(people))
+        for grant in map(decode_transaction, sign_initial_grants(people))
     }
 
     grants, requests = calls(people, 0, 1, 20)[::2], calls(people, 0, 1, 20)[1::2]
@@ -66,7 +72,7 @@ def test_workers_share_the_patients_out_between_them() -> None:
 
 
 def test_no_two_calls_are_the_same_transaction() -> None:
-    person = make_person("north")
+    person = make_bench_signer("north")
     call = RequestAccess(bytes(32), "TREAT")
 
     ids = {decode_transaction(make_signed_envelope(CHAIN_ID, person, "access.request", call)).id for _ in range(50)}

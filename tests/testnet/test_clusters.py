@@ -28,7 +28,7 @@ from testnet.cluster import (
     start_node,
     stop_node,
     tail_node_log,
-    wait_for,
+    wait_for_nodes,
     why_not_started,
 )
 from tests.support.operated_nodes import operated
@@ -138,13 +138,13 @@ def test_a_killed_node_is_gone_when_the_kill_returns(tmp_path: Path) -> None:
 def test_waiting_ends_when_all_are_ready_and_tells_the_last_words_of_who_has_ended(tmp_path: Path) -> None:
     north, south = place_in(tmp_path), place_in(tmp_path, "south")
     with hold(north, "willing") as process:
-        wait_for((north,), lambda _: "", 5)
+        wait_for_nodes((north,), lambda _: "", 5)
         south.log_file.write_text("".join(f"line {number}\n" for number in range(20)))
 
         with pytest.raises(ClusterError, match="not ready in 0 s:\nnorth: no quorum"):
-            wait_for((north,), lambda _: "no quorum", 0.1)
+            wait_for_nodes((north,), lambda _: "no quorum", 0.1)
         with pytest.raises(ClusterError) as ended:
-            wait_for((north, south), lambda _: "", 5)
+            wait_for_nodes((north, south), lambda _: "", 5)
         process.kill()
 
     assert "south has ended" in str(ended.value)
@@ -175,7 +175,7 @@ def test_the_log_of_the_previous_run_does_not_end_the_wait_for_a_node_without_a_
     monkeypatch.setattr(ClusterNode, "pid", 1)
 
     with pytest.raises(ClusterError, match="not ready in 0 s"):
-        wait_for((place,), why_not_started, 0)
+        wait_for_nodes((place,), why_not_started, 0)
 
 
 def test_a_node_that_cannot_become_ready_is_not_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -184,7 +184,7 @@ def test_a_node_that_cannot_become_ready_is_not_waited_for(tmp_path: Path, monke
     reasons = iter(["it is 9 blocks behind and catches up", MountGuard(tmp_path / "vault", tmp_path).problem])
 
     with pytest.raises(ClusterError, match=r"cannot become ready: .* is not mounted"):
-        wait_for((place,), lambda _: next(reasons), 600)
+        wait_for_nodes((place,), lambda _: next(reasons), 600)
 
 
 def test_of_a_node_that_a_full_disk_has_ended_the_disk_is_named(
@@ -194,7 +194,7 @@ def test_of_a_node_that_a_full_disk_has_ended_the_disk_is_named(
     monkeypatch.setattr(testnet.cluster, "_FULL_BYTES", 1 << 62)
 
     with pytest.raises(ClusterError, match=f"the disk of {place.home} is full"):
-        wait_for((place,), lambda _: "", 5)
+        wait_for_nodes((place,), lambda _: "", 5)
 
 
 def test_a_node_is_known_and_can_be_stopped_from_the_moment_it_is_started(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from caretrace.answers.access import AccessLine
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, convert_response
 from caretrace.client.lookup import call_operation, find_did, resolve_id_prefix
-from caretrace.client.reading import confirm_record_received, require_creating_transaction
+from caretrace.client.reading import confirm_record_received, require_creating_transaction_id
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.writing import await_commit
@@ -27,7 +27,7 @@ from cli.command import CommandGroup, CommandResult
 from cli.layout import format_field_name, format_fields, format_purpose, format_refusal, format_table, short_id
 from cli.local_time import format_time_cell, hospital_zone, zone_title
 from cli.lookup import format_entry_actor, format_hospital_contacts
-from cli.options import normalise_case, reading_command, scoped_to_member, signing_command
+from cli.options import normalise_case, scoped_to_member, with_read_only_session, with_signing_session
 from cli.session import home_of_node
 from cli.summary import Summary, format_count
 from cli.times import SINCE, UP_TO
@@ -36,13 +36,13 @@ from cli.times import SINCE, UP_TO
 @click.group(
     cls=CommandGroup,
     elsewhere={
-        "ask": "cli.commands.access.ask:ask_patient",
-        "cases": "cli.commands.access.emergency:cases",
-        "emergency": "cli.commands.access.emergency:emergency",
-        "review": "cli.commands.access.emergency:review",
-        "second": "cli.commands.access.emergency:second",
-        "show": "cli.commands.access.emergency:show",
-        "vouch": "cli.commands.access.emergency:vouch",
+        "ask": "cli.commands.access.ask:request_consent",
+        "cases": "cli.commands.access.emergency:list_emergencies",
+        "emergency": "cli.commands.access.emergency:open_break_glass_access",
+        "review": "cli.commands.access.emergency:review_emergency",
+        "second": "cli.commands.access.emergency:cosign_emergency",
+        "show": "cli.commands.access.emergency:show_emergency_or_permit",
+        "vouch": "cli.commands.access.emergency:vouch_for_emergency",
     },
 )
 def access() -> None:
@@ -52,7 +52,7 @@ def access() -> None:
 @access.command("confirm", example="caretrace access confirm a-mfrgg --as ben --node south")
 @click.argument("access_id", metavar="ACCESS")
 @click.option("--as", "who", metavar="NAME", help="Who signs.  [the only key in the wallet]")
-@signing_command
+@with_signing_session
 def confirm_received(session: Session, access_id: str, who: str | None) -> CommandResult:
     """Confirm on the ledger that a record was received, if record get could not do it."""
     found, key = resolve_id_prefix(session, IdKind.ACCESS, access_id), session.only_key(who)
@@ -82,7 +82,7 @@ _PAGE_LENGTH = 1000
 @click.option("--from", "from_s", type=SINCE, help="From this block time on; 7d is a week ago.")
 @click.option("--until", "until_s", type=UP_TO, help="Up to this block time; a day includes its end.")
 @click.option("--all", "is_whole", is_flag=True, help="Show a line for each request, also for repeated ones.")
-@reading_command
+@with_read_only_session
 @scoped_to_member
 def list_accesses(
     session: Session,
@@ -196,8 +196,8 @@ def _format_access_state(each: AccessLine) -> str:
     example="caretrace access login a-mfrgg --node south\ncaretrace access login b-mfrgg --home /var/lib/caretrace",
 )
 @click.argument("thing", metavar="CASE|ACCESS", type=normalise_case)
-@reading_command
-def login(session: Session, thing: str) -> CommandResult:
+@with_read_only_session
+def show_sso_login_of_access(session: Session, thing: str) -> CommandResult:
     """Show who was logged in for a read or an emergency, where the hospital keeps the practitioner's key.
 
     Only the practitioner's own hospital can do this, at its node. With --json the output has the proof:
@@ -213,7 +213,9 @@ def login(session: Session, thing: str) -> CommandResult:
         if kind is IdKind.CASE
         else call_operation(session, PERMIT, OnePermit(found))
     )
-    committed = await_commit(session, require_creating_transaction(known.transaction or None, found), time.monotonic())
+    committed = await_commit(
+        session, require_creating_transaction_id(known.transaction or None, found), time.monotonic()
+    )
     transaction = committed.proven.transaction
     on_the_ledger: bytes | None = getattr(transaction.arguments, "login", None)
     if on_the_ledger is None:

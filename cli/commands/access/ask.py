@@ -13,7 +13,7 @@ from caretrace.protocol.consent import (
 )
 from caretrace.protocol.ids import IdKind
 from cli.command import CliCommand, CommandResult
-from cli.options import writing_command
+from cli.options import with_transaction_session
 from cli.times import END
 from cli.writing import submit_payload
 
@@ -35,8 +35,8 @@ from cli.writing import submit_payload
     help="Your reason. Only the patient, the patient's hospital and you can read it.",
 )
 @click.option("--as", "who", metavar="NAME", help="The practitioner who asks.  [the only key in the wallet]")
-@writing_command
-def ask_patient(
+@with_transaction_session
+def request_consent(
     session: Session,
     patient_name: str,
     code: str,
@@ -56,7 +56,7 @@ def ask_patient(
         words,
         "--words",
         patient=parse_did(patient),
-        speaker=key.did,
+        author=key.did,
         people=(patient, encode_did(key.did)),
         members=(session.present_name(session.member_of(patient)),),
     )

@@ -26,7 +26,13 @@ from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, from_hex
 from caretrace.client.lookup import call_operation, fetch_person, find_did, iter_list_entries, resolve_id_prefix
 from caretrace.client.receipts import Receipt
-from caretrace.client.sending import make_body, read_partly_signed, require_protocol, send, write_partly_signed
+from caretrace.client.sending import (
+    encode_transaction_body,
+    read_partly_signed,
+    require_protocol,
+    send,
+    write_partly_signed,
+)
 from caretrace.client.session import Session
 from caretrace.client.times import format_rfc3339, rfc3339
 from caretrace.client.wallet import Key
@@ -57,7 +63,14 @@ from caretrace.protocol.transaction import Transaction, sign_body
 from cli.command import CliCommand, CommandResult
 from cli.layout import format_fields, format_table, short_id
 from cli.lookup import format_actor, format_entry_actor
-from cli.options import FILE, normalise_case, reading_command, scoped_to_member, signing_command, writing_command
+from cli.options import (
+    FILE,
+    normalise_case,
+    scoped_to_member,
+    with_read_only_session,
+    with_signing_session,
+    with_transaction_session,
+)
 from cli.summary import StatusMark, Summary, format_count, format_list, format_local_time
 from cli.writing import (
     await_commit_result,
@@ -103,8 +116,8 @@ from cli.writing import (
 @click.option("--second", "second_name", metavar="WHO", help="The second signer: a practitioner of another member.")
 @click.option("--for-second", "draft_file", metavar="FILE", type=FILE, help="File for the second signer.")
 @click.option("--as", "who", metavar="NAME", help="Who signs.  [the only key in the wallet]")
-@writing_command
-def emergency(
+@with_transaction_session
+def open_break_glass_access(
     session: Session,
     patient_name: str,
     reason: str,
@@ -149,22 +162,22 @@ def _ask_what_happened() -> str:
     return said
 
 
-def _with_linked_charts(session: Session, told: CommandResult) -> CommandResult:
+def _with_linked_charts(session: Session, result: CommandResult) -> CommandResult:
     """Add the patient's linked charts to the output, because they may list an allergy."""
-    if "case" not in told.fields:
-        return told  # The user did not wait for the commit.
+    if "case" not in result.fields:
+        return result  # The user did not wait for the commit.
     try:
-        found = fetch_linked_charts(session, told.fields["case"])
+        found = fetch_linked_charts(session, result.fields["case"])
     except CareTraceError as error:
         # The emergency is open, so an error here must not look as if it had failed.
-        return replace(told, text=f"{told.text}\n\nUnknown whether the patient has other charts: {error.message}")
+        return replace(result, text=f"{result.text}\n\nUnknown whether the patient has other charts: {error.message}")
     lines = [f"{each.patient} at {each.member}" for each in found.linked]
-    text = told.text
+    text = result.text
     if lines:
         text += f"\n\n{_OTHER_CHARTS}\n" + "\n".join(lines)
     if found.unanswered:
         text += f"\n\nUnknown whether the patient has other charts: {', '.join(found.unanswered)} did not answer."
-    return replace(told, fields=told.fields | msgspec.to_builtins(found), text=text)
+    return replace(result, fields=result.fields | msgspec.to_builtins(found), text=text)
 
 
 _OTHER_CHARTS = (
@@ -177,8 +190,8 @@ _ALREADY_OPEN = "you already have this open emergency, so nothing was sent; to o
 @click.command("review", cls=CliCommand, example="caretrace access review b-mfrgg --verdict justified --node north")
 @click.argument("case_id", metavar="CASE")
 @click.option("--verdict", required=True, type=click.Choice(["justified", "unjustified"]), help="Result of the review.")
-@writing_command
-def review(session: Session, case_id: str, verdict: Any) -> CommandResult:
+@with_transaction_session
+def review_emergency(session: Session, case_id: str, verdict: Any) -> CommandResult:
     """Review a break-glass access, as the privacy officer of the node's member.
 
     The patient's sponsor or a custodian judges it, never the member whose practitioner opened it. An emergency that was
@@ -194,15 +207,15 @@ def review(session: Session, case_id: str, verdict: Any) -> CommandResult:
         return {"case": IdKind.CASE.id(event.case), "verdict": event.verdict, "reviewer": event.reviewer}
 
     arguments = ReviewCase(IdKind.CASE.parse(found), verdict)
-    told = submit_payload(session, None, "access.review", arguments, made, sponsored=True)
-    if "case" not in told.fields or session.status.protocol.version < 3:
-        return told
+    result = submit_payload(session, None, "access.review", arguments, made, sponsored=True)
+    if "case" not in result.fields or session.status.protocol.version < 3:
+        return result
     try:
         note = _consequences(call_operation(session, EMERGENCY, OneEmergency(found))[0])
     except CareTraceError as error:
         # The verdict is on the ledger, so an error here must not look as if it had failed.
         note = f"The verdict counts, but its consequences cannot be shown: {error.message}"
-    return replace(told, note=note)
+    return replace(result, note=note)
 
 
 def _consequences(case: Emergency) -> str:
@@ -238,9 +251,9 @@ def _consequences(case: Emergency) -> str:
 @click.option(
     "--limit", metavar="N", type=click.IntRange(1, 1000), default=100, show_default=True, help="Maximum rows."
 )
-@reading_command
+@with_read_only_session
 @scoped_to_member
-def cases(
+def list_emergencies(
     session: Session,
     patient_name: str | None,
     practitioner_name: str | None,
@@ -258,7 +271,7 @@ def cases(
         open=is_open,
     )
     found = list(islice(iter_list_entries(session, EMERGENCIES, question, Emergency), limit))
-    rows = [_case_row(session, each) for each, _ in found]
+    rows = [_emergency_row(session, each) for each, _ in found]
     columns = ["CASE", "STATUS", "PATIENT", "BY", "MEMBER", "REASON", "OPENED", "UNTIL", "REVIEW BY", "REVIEWED BY"]
     text = format_table(columns, rows, "no emergencies", minor=("UNTIL", "REASON", "MEMBER"))
     waiting = sum(each.status == "open" for each, _ in found)
@@ -266,7 +279,7 @@ def cases(
     return CommandResult({"cases": [fields for _, fields in found]}, text).listing(rows, sentence)
 
 
-def _case_row(session: Session, case: Emergency) -> list[object]:
+def _emergency_row(session: Session, case: Emergency) -> list[object]:
     return [
         case.case,
         "open, overdue" if case.overdue else case.status,
@@ -288,16 +301,16 @@ def _case_row(session: Session, case: Emergency) -> list[object]:
 )
 @click.argument("thing", metavar="CASE|ACCESS", type=normalise_case)
 @click.option("--as", "who", metavar="NAME", help="Whose key decrypts the justification.  [the node's member]")
-@signing_command
+@with_signing_session
 @scoped_to_member
-def show(session: Session, thing: str, who: str | None) -> CommandResult:
+def show_emergency_or_permit(session: Session, thing: str, who: str | None) -> CommandResult:
     """Show an emergency with its justification, or the outcome of one permit (a-...).
 
     The justification is decrypted with the keys of the node's member, or with those of the patient (--as).
     """
     if thing.startswith(IdKind.ACCESS.letter):
         if who:
-            raise usage_error("a permit has no text to decrypt", "leave --as out")
+            raise usage_error("only an emergency has a justification to decrypt, not a permit", "leave --as out")
         permit, fields = call_operation(session, PERMIT, OnePermit(resolve_id_prefix(session, IdKind.ACCESS, thing)))
         reader = format_actor(session.wallet, permit.requester, permit.actor_name, permit.actor_role)
         text = _facts(session, fields | {"requester": reader})
@@ -309,7 +322,7 @@ def show(session: Session, thing: str, who: str | None) -> CommandResult:
     consequences = _consequences(case) if case.status == "open" and not who else ""
     opener = format_actor(session.wallet, case.practitioner, case.actor_name, case.actor_role)
     text, notes = _facts(session, fields | {"practitioner": opener}), "\n".join(filter(None, (note, consequences)))
-    return CommandResult(fields, text, notes).with_summary(lambda: _case_summary(session, case, opener))
+    return CommandResult(fields, text, notes).with_summary(lambda: _emergency_summary(session, case, opener))
 
 
 def _permit_summary(session: Session, permit: AccessPermit, reader: str) -> Summary:
@@ -327,7 +340,7 @@ def _permit_summary(session: Session, permit: AccessPermit, reader: str) -> Summ
     return Summary(sentence, [short_id(permit.access), f"block {permit.height:,}"], format_fields(about.items()), None)
 
 
-def _case_summary(session: Session, case: Emergency, opener: str) -> Summary:
+def _emergency_summary(session: Session, case: Emergency, opener: str) -> Summary:
     due = (
         f"{'overdue since' if case.overdue else 'due by'} {format_local_time(case.review_by)}, "
         f"from {format_list(case.reviewers, 'or')}"
@@ -390,11 +403,11 @@ def _draft_for_second(session: Session, key: Key, second_name: str, arguments: V
     other = fetch_person(session, did)
     payer = session.member_of(encode_did(key.did))
     if other.member == payer:
-        detail = f"{second_name} belongs to {payer} too"
+        detail = f"the cosigner {second_name} belongs to {payer} too"
         hint = "name a physician, nurse, midwife or paramedic of another member"
         raise CareTraceError("emergency.second_not_independent", detail, field="second", hint=hint)
     signers = [key.signing_key, from_hex(other.signing_key)]
-    body = make_body(session, payer, signers, "access.emergency", arguments, _SECOND_LIFETIME_S)
+    body = encode_transaction_body(session, payer, signers, "access.emergency", arguments, _SECOND_LIFETIME_S)
     signature = sign_body(body, session.open(key)["signing"])
     write_partly_signed(file, body, signature)
     fields = {"status": "unsigned", "file": str(file), "second": did, "member": other.member}
@@ -406,35 +419,35 @@ def _draft_for_second(session: Session, key: Key, second_name: str, arguments: V
 @click.argument("file", metavar="FILE", type=FILE)
 @click.option("--as", "who", metavar="NAME", help="Who signs.  [the only key in the wallet]")
 @click.option("--yes", is_flag=True, help="Do not ask; you have read what you sign.")
-@writing_command
-def second(session: Session, file: Path, who: str | None, yes: bool) -> CommandResult:
+@with_transaction_session
+def cosign_emergency(session: Session, file: Path, who: str | None, yes: bool) -> CommandResult:
     """Sign a colleague's emergency as a practitioner of another hospital, and send it.
 
     The command shows who wants to read whose records, and asks. The patient's trail shows your name too.
     """
     key = session.only_key(who)
-    call, first = read_partly_signed(session, file, OpenEmergency, "an emergency")
-    if call.body.signers[1] != key.signing_key:
+    transaction, first = read_partly_signed(session, file, OpenEmergency, "an emergency")
+    if transaction.body.signers[1] != key.signing_key:
         raise CareTraceError(
             "second.not_yours", f"{file} must be signed with another key than {key.name}'s", exit_code=Exit.REFUSED
         )
     if not yes:
-        _ask_second(session, call)
-    body = call.body_bytes
+        _ask_second(session, transaction)
+    body = transaction.body_bytes
     signatures = [first, sign_body(body, session.open(key)["signing"])]
     started = time.monotonic()
     send(session, body, signatures)
-    return await_commit_result(session, call.id.hex(), started, _opened_fields)
+    return await_commit_result(session, transaction.id.hex(), started, _opened_fields)
 
 
-def _ask_second(session: Session, call: Transaction) -> None:
-    arguments: OpenEmergency = call.arguments
+def _ask_second(session: Session, transaction: Transaction) -> None:
+    arguments: OpenEmergency = transaction.arguments
     # People who have replaced their key sign with another key than the one in their DID.
-    first = fetch_person(session, encode_did(call.body.signers[0]))
+    first = fetch_person(session, encode_did(transaction.body.signers[0]))
     told = {
         "patient": session.wallet.shown(encode_did(arguments.patient)),
         "practitioner": session.wallet.shown(first.did),
-        "member": call.body.payer,
+        "member": transaction.body.payer,
         "reason": f"{arguments.reason}, {EMERGENCY_REASONS.get(arguments.reason, 'unknown')}",
         "categories": arguments.categories or f"all but {NOT_IN_EMERGENCIES}",
     }
@@ -445,8 +458,8 @@ def _ask_second(session: Session, call: Transaction) -> None:
 @click.argument("number", metavar="NUMBER", nargs=-1, required=True)
 @click.option("--as", "who", metavar="NAME", help="Who agrees.  [the only key in the wallet]")
 @click.option("--yes", is_flag=True, help="Do not ask; you know whose emergency this is.")
-@writing_command
-def vouch(session: Session, number: tuple[str, ...], who: str | None, yes: bool) -> CommandResult:
+@with_transaction_session
+def vouch_for_emergency(session: Session, number: tuple[str, ...], who: str | None, yes: bool) -> CommandResult:
     """Agree to the emergency of a colleague at another hospital, who reads you the NUMBER of their refusal.
 
     The command shows who wants to read whose records, and asks. Your colleague can then open one emergency within 15

@@ -38,12 +38,12 @@ from caretrace.protocol.codes import CATEGORIES, PURPOSES
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import EXPORT_ACTION, name_export
 from caretrace.protocol.transaction import METHODS
-from cli.access_log import AccessHistory, access_report_result, format_access_report, show_repeated_reads
+from cli.access_log import AccessReportFetcher, build_access_report_output, format_access_report, show_permit_reuse
 from cli.command import CommandGroup, CommandResult
 from cli.layout import format_code, format_refusal, format_table, format_timestamp, short_id
 from cli.local_time import Zone, format_time_cell, hospital_zone, with_local_times, zone_title
 from cli.lookup import format_actor
-from cli.options import normalise_case, reading_command, scoped_to_member
+from cli.options import normalise_case, scoped_to_member, with_read_only_session
 from cli.summary import StatusMark, Summary, format_count, format_local_time
 from cli.times import SINCE, UP_TO
 from cli.trail_formats import (
@@ -54,11 +54,11 @@ from cli.trail_formats import (
     AnnotatedTrailEntry,
     as_csv,
     as_spreadsheet,
+    build_trail_output,
     format_option,
     parse_trail_entry,
     period_options,
     select_output_format,
-    trail_result,
 )
 from node.formats.fhir.audit_event import audit_event_bundle
 
@@ -116,9 +116,9 @@ _without = click.option("--without", type=_Kinds(), default=frozenset(), help=f"
 @click.group(
     cls=CommandGroup,
     elsewhere={
-        "import": "cli.commands.audit.log_import:import_log",
-        "source": "cli.commands.audit.source:propose_source",
-        "verify-log": "cli.commands.audit.verify_log:verify_log",
+        "import": "cli.commands.audit.log_import:import_ehr_audit_log",
+        "source": "cli.commands.audit.source:suggest_log_source_settings",
+        "verify-log": "cli.commands.audit.verify_log:verify_access_log",
     },
 )
 def audit() -> None:
@@ -138,9 +138,9 @@ def audit() -> None:
 @click.option("--unfold", is_flag=True, help="Show every access event, also of service clients and ward lists.")
 @click.option("--repeats", is_flag=True, help="Show instead how often permits were used again, from this member's log.")
 @click.option("--prove", is_flag=True, help="Verify each entry, and prove that none is missing. Includes linked DIDs.")
-@reading_command
+@with_read_only_session
 @scoped_to_member
-def patient(
+def show_patient_trail(
     session: Session,
     who: str,
     form: str,
@@ -170,14 +170,14 @@ def patient(
         )
     query, did = period_query(**bounds), find_did(session, who)
     if repeats:
-        return show_repeated_reads(session, did, query, form)
-    history = AccessHistory(session, did, may_prompt=looks)
+        return show_permit_reuse(session, did, query, form)
+    history = AccessReportFetcher(session, did, may_prompt=looks)
     if looks and not prove:
-        return access_report_result(session, history.fetch(query), form, is_unfolded=unfold)
+        return build_access_report_output(session, history.fetch(query), form, is_unfolded=unfold)
     if prove:
         shown = _proved_trail(session, did, query, form, without)
     else:
-        shown = _trail_answer(session, PATIENT_TRAIL.path(did=did), query, form, without, OF_PATIENT)
+        shown = _trail_output(session, PATIENT_TRAIL.path(did=did), query, form, without, OF_PATIENT)
     if form in ("table", "json") and session.status.protocol.version >= 3:
         shown = _with_successions(session, shown, did)
     if not looks and (form not in ("table", "json") or _KINDS["reads"] <= without):
@@ -206,7 +206,7 @@ def _with_successions(session: Session, shown: CommandResult, did: str) -> Comma
 def _with_access_history(
     session: Session,
     shown: CommandResult,
-    history: AccessHistory,
+    history: AccessReportFetcher,
     query: Query,
     form: str,
     *,
@@ -227,7 +227,7 @@ def _with_access_history(
     if not looks:
         text = f"{shown.text}\n\n{format_access_report(session, found, is_unfolded=unfold)}"
         return replace(shown, fields=shown.fields | found.fields, text=text)
-    listed = access_report_result(session, found, form, is_unfolded=unfold)
+    listed = build_access_report_output(session, found, form, is_unfolded=unfold)
     proved = shown.text.rpartition("\n\n")[2] if form == "table" else shown.note
     fields = {name: value for name, value in shown.fields.items() if name != "entries"} | listed.fields
     return replace(listed, fields=fields, note=f"{listed.note}\n{proved}".strip(), exit_code=shown.exit_code)
@@ -238,12 +238,14 @@ def _with_access_history(
 @period_options
 @format_option
 @_without
-@reading_command
+@with_read_only_session
 @scoped_to_member
-def record(session: Session, record_id: str, form: str, without: frozenset[str], **bounds: int | None) -> CommandResult:
+def show_record_trail(
+    session: Session, record_id: str, form: str, without: frozenset[str], **bounds: int | None
+) -> CommandResult:
     """Show what happened to one record, oldest first."""
     path = RECORD_TRAIL.path(record=resolve_id_prefix(session, IdKind.RECORD, record_id))
-    return _trail_answer(session, path, period_query(**bounds), form, without, OF_PATIENT)
+    return _trail_output(session, path, period_query(**bounds), form, without, OF_PATIENT)
 
 
 @audit.command(
@@ -255,15 +257,17 @@ def record(session: Session, record_id: str, form: str, without: frozenset[str],
 @period_options
 @format_option
 @_without
-@reading_command
+@with_read_only_session
 @scoped_to_member
-def practitioner(session: Session, who: str, form: str, without: frozenset[str], **bounds: int | None) -> CommandResult:
+def show_practitioner_trail(
+    session: Session, who: str, form: str, without: frozenset[str], **bounds: int | None
+) -> CommandResult:
     """Show what a practitioner requested, read and was refused, oldest first."""
     path = PRACTITIONER_TRAIL.path(did=find_did(session, who))
-    return _trail_answer(session, path, period_query(**bounds), form, without, OF_PRACTITIONER)
+    return _trail_output(session, path, period_query(**bounds), form, without, OF_PRACTITIONER)
 
 
-def _trail_answer(
+def _trail_output(
     session: Session, path: str, query: Query, form: str, without: frozenset[str], columns: tuple[str, ...]
 ) -> CommandResult:
     found = fetch_whole_trail(session, path, **query)
@@ -273,7 +277,7 @@ def _trail_answer(
     if not found.withheld:
         del fields["withheld"]
     note = "Some records may be hidden from you. Their entries, and some others, are left out."
-    answer = trail_result(session, fields, form, columns)
+    answer = build_trail_output(session, fields, form, columns)
     if form == "table":
         answer = answer.listing(
             found.entries,
@@ -292,7 +296,7 @@ def _trail_answer(
 @click.argument("name", metavar="[MEMBER]", type=normalise_case, required=False)
 @period_options
 @format_option
-@reading_command
+@with_read_only_session
 @scoped_to_member
 def audit_member(session: Session, name: str | None, form: str, **bounds: int | None) -> CommandResult:
     """Show a member's privacy officer what needs attention.
@@ -315,7 +319,7 @@ def audit_member(session: Session, name: str | None, form: str, **bounds: int | 
         ]
     fields = {"member": member, "height": found.height, "time": found.time}
     openings = [line for line, _ in lines if _is_opening(line)]
-    return _findings_answer(session, fields, entries, openings, form, "nothing needs attention")
+    return _findings_output(session, fields, entries, openings, form, "nothing needs attention")
 
 
 def _open_emergencies(session: Session, member: str) -> Iterator[Json]:
@@ -341,8 +345,8 @@ def _open_emergencies(session: Session, member: str) -> Iterator[Json]:
         }
 
 
-def _is_opening(line: AnnotatedTrailEntry) -> bool:
-    return (line.action, line.outcome) == ("emergency", "ok")
+def _is_opening(entry: AnnotatedTrailEntry) -> bool:
+    return (entry.action, entry.outcome) == ("emergency", "ok")
 
 
 class _EmergencyCount(msgspec.Struct):
@@ -359,27 +363,27 @@ class _EmergencyCount(msgspec.Struct):
 def _by_person(openings: Iterable[AnnotatedTrailEntry]) -> list[_EmergencyCount]:
     """Count emergencies by the person who opened them, the highest number first."""
     found: dict[str, _EmergencyCount] = {}
-    for line in openings:
+    for entry in openings:
         who = _EmergencyCount(
-            line.actor, line.actor_name or None, line.actor_role or None, line.member, line.hospital or None
+            entry.actor, entry.actor_name or None, entry.actor_role or None, entry.member, entry.hospital or None
         )
-        found.setdefault(line.actor, who).count += 1
+        found.setdefault(entry.actor, who).count += 1
     return sorted(found.values(), key=lambda each: -each.count)
 
 
-def _member_finding(line: AnnotatedTrailEntry, names: set[str], now: str) -> str | None:
-    if line.outcome != "ok":
+def _member_finding(entry: AnnotatedTrailEntry, names: set[str], now: str) -> str | None:
+    if entry.outcome != "ok":
         return "refused"
-    if line.action not in ("read", "hold-record"):
+    if entry.action not in ("read", "hold-record"):
         return None
-    if line.action == "read" and not line.served:
-        return "not-served" if line.until and line.until < now else None
-    if line.member not in names:
+    if entry.action == "read" and not entry.served:
+        return "not-served" if entry.until and entry.until < now else None
+    if entry.member not in names:
         return "read-here"
-    if line.custodian not in names:
+    if entry.custodian not in names:
         return "read-elsewhere"
     # Patients who read their own records are none of the hospital's people.
-    return "read-own" if line.action == "read" and line.actor != line.patient else None
+    return "read-own" if entry.action == "read" and entry.actor != entry.patient else None
 
 
 @audit.command(
@@ -390,7 +394,7 @@ def _member_finding(line: AnnotatedTrailEntry, names: set[str], now: str) -> str
 @period_options
 @click.option("--all", "is_whole", is_flag=True, help="Also list the entries without a finding.")
 @format_option
-@reading_command
+@with_read_only_session
 def audit_network(session: Session, form: str, *, is_whole: bool, **bounds: int | None) -> CommandResult:
     """Show an auditor all activity in the network in a period, and what looks wrong.
 
@@ -415,23 +419,23 @@ def audit_network(session: Session, form: str, *, is_whole: bool, **bounds: int 
     done = [(action, code, count) for (action, code), count in sorted(counts.items())]
     fields |= {"kinds": [{"action": action, "code": code, "count": count} for action, code, count in done]}
     empty = "no irregularities" if counts else "no activity in this period"
-    return _findings_answer(session, fields, entries, openings, form, empty, done)
+    return _findings_output(session, fields, entries, openings, form, empty, done)
 
 
-def _irregularity(line: AnnotatedTrailEntry, now: str) -> str | None:
+def _irregularity(entry: AnnotatedTrailEntry, now: str) -> str | None:
     """Return what is wrong with an entry, judged at the ledger's time ``now``."""
-    if line.outcome != "ok":
+    if entry.outcome != "ok":
         return None
-    if line.action == "read" and line.until and line.until < now:
-        return "not-served" if not line.served else None if line.received else "not-received"
-    if line.action == "emergency" and line.review_by and line.review_by < (line.reviewed or now):
+    if entry.action == "read" and entry.until and entry.until < now:
+        return "not-served" if not entry.served else None if entry.received else "not-received"
+    if entry.action == "emergency" and entry.review_by and entry.review_by < (entry.reviewed or now):
         return "overdue"
-    if line.verdict == "unjustified":
+    if entry.verdict == "unjustified":
         return "unjustified"
-    return "equivocation" if line.equivocator else None
+    return "equivocation" if entry.equivocator else None
 
 
-def _findings_answer(
+def _findings_output(
     session: Session,
     about: Json,
     entries: list[Json],
@@ -443,7 +447,7 @@ def _findings_answer(
     """Return the findings; the table format shows counts above them. ``done`` counts actions by outcome."""
     counts, people = Counter(filter(None, (each["finding"] for each in entries))), _by_person(openings)
     fields = about | {"counts": counts, "emergencies_opened": msgspec.to_builtins(people), "entries": entries}
-    told = trail_result(session, fields, form, OF_FINDINGS, empty=empty)
+    told = build_trail_output(session, fields, form, OF_FINDINGS, empty=empty)
     if form != "table":
         return told
     rows = [
@@ -528,9 +532,9 @@ class _Disclosure(msgspec.Struct, kw_only=True):
     "--authorised", "is_authorised", is_flag=True, help="Leave out disclosures with a consent that meets 164.508(c)."
 )
 @format_option
-@reading_command
+@with_read_only_session
 @scoped_to_member
-def disclosures(
+def list_disclosures(
     session: Session,
     who: str,
     from_s: int | None,
@@ -612,62 +616,62 @@ def _trail_since(session: Session, did: str, from_s: int) -> TrailPage:
     return fetch_whole_trail(session, path, **period_query(from_s, None))  # The node has removed the blocks before it.
 
 
-def _as_disclosed(line: AnnotatedTrailEntry) -> AnnotatedTrailEntry | None:
+def _as_disclosed(entry: AnnotatedTrailEntry) -> AnnotatedTrailEntry | None:
     """Return an entry if it disclosed data. A copy at another member is for treatment, as the consent says.
 
     An export counts too. The ledger does not say which custodians gave something, so it is listed for each.
     """
-    if line.action not in ("hold-record", EXPORT_ACTION) or line.outcome != "ok":
-        return line if line.action == "read" and line.served else None
-    purpose = line.purpose if line.action == EXPORT_ACTION else "TREAT"
+    if entry.action not in ("hold-record", EXPORT_ACTION) or entry.outcome != "ok":
+        return entry if entry.action == "read" and entry.served else None
+    purpose = entry.purpose if entry.action == EXPORT_ACTION else "TREAT"
     return msgspec.structs.replace(
-        line, served=True, served_time=line.time, served_transaction=line.transaction, purpose=purpose
+        entry, served=True, served_time=entry.time, served_transaction=entry.transaction, purpose=purpose
     )
 
 
-def _as_read(line: AnnotatedTrailEntry) -> Json:
-    return {**msgspec.to_builtins(line), "action": "read"}
+def _as_read(entry: AnnotatedTrailEntry) -> Json:
+    return {**msgspec.to_builtins(entry), "action": "read"}
 
 
-def _exemption(line: AnnotatedTrailEntry, unjustified: set[str], *, is_authorised: bool) -> str | None:
+def _exemption(entry: AnnotatedTrailEntry, unjustified: set[str], *, is_authorised: bool) -> str | None:
     """Return the rule that exempts a read, if there is one."""
-    if line.actor == line.patient or line.for_:
+    if entry.actor == entry.patient or entry.for_:
         return "individual"
-    if line.member == line.custodian:
+    if entry.member == entry.custodian:
         return "same-member"
-    if line.case in unjustified:
+    if entry.case in unjustified:
         return None
-    if line.action == "hold-record":
+    if entry.action == "hold-record":
         # A copy for possible later treatments has served none yet, so it is listed to be safe.
         return "authorised" if is_authorised else None
-    if line.purpose in _CARE:
+    if entry.purpose in _CARE:
         return "care"
-    if line.purpose == "HDIRECT":
+    if entry.purpose == "HDIRECT":
         return "directory"
-    return "authorised" if is_authorised and line.consent else None
+    return "authorised" if is_authorised and entry.consent else None
 
 
 def _disclosure(
-    session: Session, line: AnnotatedTrailEntry, addresses: Mapping[str, str], excluded: Omittable[str | None]
+    session: Session, entry: AnnotatedTrailEntry, addresses: Mapping[str, str], excluded: Omittable[str | None]
 ) -> _Disclosure:
-    category = CATEGORIES.get(str(line.category))
-    what = category.display if category else line.category
-    if line.action == EXPORT_ACTION:
-        what = f"records without name or numbers for the study {short_id(line.study)}, if its criteria were met"
-    who = format_actor(session.wallet, line.actor, line.actor_name, line.actor_role)
+    category = CATEGORIES.get(str(entry.category))
+    what = category.display if category else entry.category
+    if entry.action == EXPORT_ACTION:
+        what = f"records without name or numbers for the study {short_id(entry.study)}, if its criteria were met"
+    who = format_actor(session.wallet, entry.actor, entry.actor_name, entry.actor_role)
     return _Disclosure(
-        date=line.served_time or "",
-        recipient=", ".join(dict.fromkeys([who, line.hospital or line.member])),
-        address=addresses[line.member],
-        what=f"{what}, a copy to keep" if line.action == "hold-record" else what,
-        purpose=PURPOSES.get(line.purpose or "", line.purpose),
-        last=line.served_time or "",
-        transaction=line.served_transaction or "",
-        requester=line.actor,
-        member=line.member,
-        custodian=line.custodian,
-        record=line.record,
-        purpose_code=line.purpose,
+        date=entry.served_time or "",
+        recipient=", ".join(dict.fromkeys([who, entry.hospital or entry.member])),
+        address=addresses[entry.member],
+        what=f"{what}, a copy to keep" if entry.action == "hold-record" else what,
+        purpose=PURPOSES.get(entry.purpose or "", entry.purpose),
+        last=entry.served_time or "",
+        transaction=entry.served_transaction or "",
+        requester=entry.actor,
+        member=entry.member,
+        custodian=entry.custodian,
+        record=entry.record,
+        purpose_code=entry.purpose,
         excluded=excluded,
     )
 
@@ -749,7 +753,9 @@ def _proved_trail(session: Session, did: str, query: Query, form: str, without: 
     if trail.unchecked:
         said.append(f"Not checked, because the signed outcomes do not always have them: {', '.join(trail.unchecked)}.")
     columns = OF_PATIENT if len(trails) == 1 else (*OF_PATIENT[:1], "PATIENT", *OF_PATIENT[1:])
-    shown = replace(trail_result(session, fields, form, columns), exit_code=Exit.OK if is_proved else Exit.UNVERIFIED)
+    shown = replace(
+        build_trail_output(session, fields, form, columns), exit_code=Exit.OK if is_proved else Exit.UNVERIFIED
+    )
     words = "\n".join(said)
     if form != "table":
         return replace(shown, note=words)

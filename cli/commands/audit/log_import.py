@@ -27,12 +27,12 @@ from cli.import_files import (
 )
 from cli.layout import format_fields, format_table
 from cli.local_time import format_time_cell, zone_title
-from cli.options import reading_command
+from cli.options import with_read_only_session
 from cli.progress import Progress
 from cli.session import home_of_node, load_usable_config
 from cli.summary import StatusMark, format_count
 from node.config import Config, LogSourceSettings
-from node.hospital.access_log.days import hospital_zone_name, zone_of
+from node.hospital.access_log.days import hospital_time_zone_name, time_zone_by_name
 from node.hospital.access_log.entries import Access, ImportedFile
 from node.hospital.access_log.formats import NOT_UTF8, AuditFileReader
 from node.hospital.access_log.ingest import (
@@ -103,8 +103,8 @@ class _EntrySender:
 @click.argument("file", type=click.Path(path_type=Path))
 @click.option("--source", metavar="NAME", help="The system that wrote it, as named in config.toml.  [the only one]")
 @click.option("--dry-run", is_flag=True, help="Show the first entries and how many are new, but store nothing.")
-@reading_command
-def import_log(session: Session, file: Path, source: str | None, dry_run: bool) -> CommandResult:
+@with_read_only_session
+def import_ehr_audit_log(session: Session, file: Path, source: str | None, dry_run: bool) -> CommandResult:
     """Import an audit log of the hospital's EHR into the access log.
 
     The file may have FHIR AuditEvents (JSON, NDJSON or XML), ATNA messages, or a table (CSV or xlsx), and may be packed
@@ -125,7 +125,7 @@ def import_log(session: Session, file: Path, source: str | None, dry_run: bool) 
         parts.append(format_entry_preview(sender.first, config.log_sources, "the file has no entries"))
         parts.append(f"{known}\nNothing was stored: this was a dry run.")
     parts.append(format_refused_events(report))
-    notes += [f"{count} of the events have {doubt}" for doubt, count in report.doubts.items()]
+    notes += [f"{count} of the events have {warning}" for warning, count in report.doubts.items()]
     if unplaced := sum(report.unplaced.values()):
         notes.append(f"no patient will see {unplaced} of the events: {UNPLACED}. Let the source name the patient.")
     exit_code = Exit.USAGE if failed else Exit.ERROR if report.refused else Exit.OK
@@ -207,7 +207,7 @@ def _counts(report: Report, *, dry_run: bool) -> Iterator[tuple[str, str]]:
 
 def format_entry_preview(accesses: Sequence[Access], sources: Mapping[str, LogSourceSettings], empty: str) -> str:
     """Format access log entries as they would be stored, in the time zone of the log sources."""
-    zone = zone_of(hospital_zone_name(sources))
+    zone = time_zone_by_name(hospital_time_zone_name(sources))
 
     def cells(access: Access) -> list[str]:
         line = access.line

@@ -18,12 +18,12 @@ from caretrace.client.session import Session
 from cli.command import CliCommand, CommandResult
 from cli.commands.audit.log_import import format_entry_preview, format_refused_events
 from cli.import_files import files_in, parse_column_options, read_file_or_sheets, unreadable_file_error
-from cli.options import reading_command
+from cli.options import with_read_only_session
 from cli.session import home_of_node
 from cli.summary import format_count
 from node.config import LogColumn, LogSourceSettings, parse_config
 from node.home import load_config
-from node.hospital.access_log.days import hospital_zone_name
+from node.hospital.access_log.days import hospital_time_zone_name
 from node.hospital.access_log.entries import Access
 from node.hospital.access_log.formats import LOG_TITLES, AuditFileReader, read_table_fields
 from node.hospital.access_log.ingest import AuditEventIngester, Report, TableHeaderError, UnreadableInputError
@@ -45,8 +45,8 @@ _LINES_SHOWN = 5
 @click.option("--zone", help="The time zone of local times, such as Europe/Berlin.  [that of your other sources]")
 @click.option("--date-order", type=click.Choice(["dmy", "mdy", "ymd"]), help="How to read 01/02/2026.")
 @click.option("--write", is_flag=True, help="Add the settings to config.toml, unless an event was refused.")
-@reading_command
-def propose_source(
+@with_read_only_session
+def suggest_log_source_settings(
     session: Session,
     name: str,
     file: Path,
@@ -67,7 +67,7 @@ def propose_source(
         raise usage_error(f"config.toml has the source {name!r} already", "change it there, or choose another name")
     source = LogSourceSettings(
         system=system or config.patient_number_system,
-        zone=zone or hospital_zone_name(config.log_sources),
+        zone=zone or hospital_time_zone_name(config.log_sources),
         date_order=date_order or "",
     )
     before = home.config_file.read_bytes()

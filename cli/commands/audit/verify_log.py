@@ -9,15 +9,15 @@ from caretrace.client.session import Session
 from caretrace.operations.access_log import VERIFY_LOG
 from cli.command import CliCommand, CommandResult
 from cli.layout import format_fields, format_table
-from cli.options import reading_command
+from cli.options import with_read_only_session
 from cli.summary import StatusMark, format_count
 
 _CHECKPOINTS_SINCE = 3
 
 
 @click.command("verify-log", cls=CliCommand, example="caretrace audit verify-log --node north")
-@reading_command
-def verify_log(session: Session) -> CommandResult:
+@with_read_only_session
+def verify_access_log(session: Session) -> CommandResult:
     """Verify this hospital's whole access log against its checkpoints on the ledger.
 
     Exit code 6 if an entry was changed, added or removed after its checkpoint. The node keeps accepting entries

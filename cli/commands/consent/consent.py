@@ -20,7 +20,13 @@ from caretrace.answers import consent as answers
 from caretrace.client.consents import prepare_end_of_exclusion, prepare_exclusion, prepare_grant, prepare_revocation
 from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.http import Hex, Json, convert_response, response_field
-from caretrace.client.lookup import call_operation, find_did, find_signer, find_signer_and_patient, resolve_id_prefix
+from caretrace.client.lookup import (
+    call_operation,
+    find_did,
+    find_signer_and_patient,
+    find_signing_key_for_patient,
+    resolve_id_prefix,
+)
 from caretrace.client.provisions import (
     ConsentOptions,
     build_provision,
@@ -33,7 +39,7 @@ from caretrace.client.receipts import Receipt
 from caretrace.client.resending import (
     is_about_patient,
     outbox_entry_fields,
-    refresh_recent_entries,
+    refresh_recent_outbox_entries,
     unfinished_outbox_entries,
 )
 from caretrace.client.session import Session
@@ -85,11 +91,11 @@ from cli.options import (
     FILE,
     SinglePatientOption,
     normalise_case,
-    reading_command,
-    revoking_command,
     scoped_to_member,
-    signing_command,
-    writing_command,
+    with_read_only_session,
+    with_revocation_session,
+    with_signing_session,
+    with_transaction_session,
 )
 from cli.provisions import consent_options, usage_limit_options
 from cli.summary import StatusMark, Summary, format_count, format_local_time
@@ -116,7 +122,7 @@ _ONLY_IF_SET = ("with_names", "paused_for", "withheld", "delegate_excluded")
 @click.group(
     cls=CommandGroup,
     elsewhere={
-        "follow": "cli.commands.consent.follow:follow",
+        "follow": "cli.commands.consent.follow:resume_for_moved_practitioner",
         "research": "cli.commands.consent.research:research",
     },
 )
@@ -136,8 +142,8 @@ def consent() -> None:
 @consent_options
 @usage_limit_options
 @click.option("--with-names", is_flag=True, help="Agree that a study which asks for it gets records with your name.")
-@writing_command
-def grant(
+@with_transaction_session
+def grant_consent(
     session: Session,
     who: str | None,
     signer: str | None,
@@ -166,8 +172,8 @@ def grant(
 # If an exclusion covered reading only, members could still keep copies of the excluded records.
 @partial(consent_options, actions_default=())
 @click.option("--emergency", is_flag=True, help="Also exclude access in emergencies.")
-@revoking_command
-def exclude(
+@with_revocation_session
+def add_exclusion(
     session: Session, who: str | None, signer: str | None, emergency: bool, stated: ConsentOptions
 ) -> CommandResult:
     """Forbid access to some records, whatever consents permit."""
@@ -181,8 +187,8 @@ def exclude(
 @click.argument("consent_id", metavar="CONSENT", type=normalise_case)
 @_signer
 @_as_hospital
-@revoking_command
-def revoke(session: Session, consent_id: str, signer: str | None, as_hospital: bool) -> CommandResult:
+@with_revocation_session
+def revoke_consent(session: Session, consent_id: str, signer: str | None, as_hospital: bool) -> CommandResult:
     """End a consent; unused permits from it end too.
 
     If other consents let the same people read, the command names them.
@@ -196,7 +202,7 @@ def revoke(session: Session, consent_id: str, signer: str | None, as_hospital: b
 @click.argument("exclusion_id", metavar="EXCLUSION", type=normalise_case)
 @_signer
 @_as_hospital
-@writing_command
+@with_transaction_session
 def end_exclusion(session: Session, exclusion_id: str, signer: str | None, as_hospital: bool) -> CommandResult:
     """End an exclusion, so that the patient's consents apply again.
 
@@ -220,15 +226,17 @@ def _end_as_hospital(session: Session, kind: IdKind, typed: str, signer: str | N
     )
 
 
-def _end(session: Session, call: PreparedTransaction[str], kind: Literal["consent", "exclusion"]) -> CommandResult:
-    assert call.key is not None, "a person signs"
-    ended = submit_prepared(session, call, lambda found: {kind: found})
-    return with_overlapping_consents(session, ended, kind, f"--as {shlex.quote(call.key.name)}")
+def _end(
+    session: Session, transaction: PreparedTransaction[str], kind: Literal["consent", "exclusion"]
+) -> CommandResult:
+    assert transaction.key is not None, "a person signs"
+    ended = submit_prepared(session, transaction, lambda found: {kind: found})
+    return with_overlapping_consents(session, ended, kind, f"--as {shlex.quote(transaction.key.name)}")
 
 
 @consent.command("list", example="caretrace consent list --patient pia --node north")
 @click.option("--patient", "who", metavar="PATIENT", required=True, help="Name or DID.")
-@reading_command
+@with_read_only_session
 @scoped_to_member
 def list_consents(session: Session, who: str) -> CommandResult:
     """List a patient's consents and exclusions, the newest first, and what is signed but not in force.
@@ -236,7 +244,7 @@ def list_consents(session: Session, who: str) -> CommandResult:
     Of the clauses under LIMITS that begin with "only", "not", "but" or "and", the last one that matches decides.
     """
     patient = find_did(session, who)
-    refresh_recent_entries(session)
+    refresh_recent_outbox_entries(session)
     page, fields = call_operation(session, operations.CONSENTS, OfPatient(patient))
     # Over the years, many people have read whose consents have ended.
     standing = [each for each in page.consents if each.status in ("active", "pending")]
@@ -271,9 +279,9 @@ def list_consents(session: Session, who: str) -> CommandResult:
 @click.option(
     "--format", "form", type=click.Choice(["text", "fhir"]), default="text", help="fhir: as an HL7 FHIR R4 Consent."
 )
-@reading_command
+@with_read_only_session
 @scoped_to_member
-def show(session: Session, consent_id: str, form: str) -> CommandResult:
+def show_consent(session: Session, consent_id: str, form: str) -> CommandResult:
     """Show a consent or an exclusion with all its provisions."""
     found = resolve_id_prefix(session, consent_or_exclusion(consent_id), consent_id)
     if form == "fhir":
@@ -321,8 +329,8 @@ def show(session: Session, consent_id: str, form: str) -> CommandResult:
     metavar="NAME",
     help="Who asks; only the patient sees the reason.",
 )
-@signing_command
-def check(
+@with_signing_session
+def check_read_permission(
     session: Session, requester: str, record: str, code: str | None, study_id: str | None, who: str | None
 ) -> CommandResult:
     """Show whether somebody could read a record now, without a request.
@@ -360,7 +368,7 @@ def check(
         )
 
     return CommandResult(
-        fields, format_fields(text.items()), note or format_holder_warning(decided.may_refuse or [])
+        fields, format_fields(text.items()), note or format_holders_may_refuse_warning(decided.may_refuse or [])
     ).with_summary(summary)
 
 
@@ -372,7 +380,7 @@ def _advice(decided: answers.ReadCheck) -> str:
     return "to permit it, grant a consent that covers it: caretrace consent grant"
 
 
-def format_holder_warning(members: object) -> str:
+def format_holders_may_refuse_warning(members: object) -> str:
     """Format a warning that record holders may refuse what this node would permit; empty if none are named."""
     names = [str(name) for name in members] if isinstance(members, list) else []
     if not names:
@@ -402,8 +410,8 @@ def team() -> None:
 @_team_patient
 @click.option("--with", "joining", metavar="WHO", multiple=True, required=True, help="A practitioner in the team.")
 @_signer
-@writing_command
-def form_team(session: Session, who: str | None, joining: tuple[str, ...], signer: str | None) -> CommandResult:
+@with_transaction_session
+def create_care_team(session: Session, who: str | None, joining: tuple[str, ...], signer: str | None) -> CommandResult:
     """Form a care team. It can read nothing until a consent names it."""
     return _change_team(session, None, joining, (), who, signer)
 
@@ -416,7 +424,7 @@ def form_team(session: Session, who: str | None, joining: tuple[str, ...], signe
 @click.option("--leaving", metavar="WHO", multiple=True, help="A practitioner who leaves.")
 @_team_patient
 @_signer
-@revoking_command
+@with_revocation_session
 def change_team(
     session: Session,
     team_id: str,
@@ -463,7 +471,7 @@ def _change_team(
 
 @team.command("list", example="caretrace consent team list --patient pia --node north")
 @click.option("--patient", "who", metavar="PATIENT", required=True, help="Name or DID.")
-@reading_command
+@with_read_only_session
 @scoped_to_member
 def list_teams(session: Session, who: str) -> CommandResult:
     """List a patient's care teams and their members."""
@@ -475,7 +483,7 @@ def list_teams(session: Session, who: str) -> CommandResult:
 
 @team.command("show", example="caretrace consent team show t-mfrgg --node north")
 @click.argument("team_id", metavar="TEAM")
-@reading_command
+@with_read_only_session
 @scoped_to_member
 def show_team(session: Session, team_id: str) -> CommandResult:
     """Show the members of a care team."""
@@ -519,9 +527,9 @@ _REQUEST_COLUMNS = [
 @click.option("--practitioner", "practitioner_name", metavar="WHO", help="Those that this practitioner has made.")
 @click.option("--open", "is_open", is_flag=True, help="Only those that can be answered.")
 @click.option("--as", "who", metavar="NAME", help="Whose key decrypts the reasons.  [the node's member]")
-@signing_command
+@with_signing_session
 @scoped_to_member
-def requests(
+def list_consent_requests(
     session: Session, patient_name: str | None, practitioner_name: str | None, is_open: bool, who: str | None
 ) -> CommandResult:
     """List consent requests with their purpose and status, the newest first."""
@@ -593,7 +601,7 @@ def _request_reason(session: Session, request: answers.ConsentRequest, who: str)
 @click.option("--category", "categories", metavar="CODE", multiple=True, help="Grant only these.  [as requested]")
 @click.option("--until", "until_s", type=END, help="Grant it until then.  [as requested]")
 @click.option("--as", "who", metavar="NAME", help="The patient, or a delegate who may grant.  [the patient]")
-@writing_command
+@with_transaction_session
 def answer_request(
     session: Session,
     request_id: str,
@@ -609,7 +617,7 @@ def answer_request(
     """
     request = resolve_id_prefix(session, IdKind.REQUEST, request_id)
     asked, _ = call_operation(session, operations.REQUEST, operations.OneRequest(request))
-    key = session.key(who) if who else find_signer(session, asked.patient)
+    key = session.key(who) if who else find_signing_key_for_patient(session, asked.patient)
     grant, until = None, None
     if is_granted:
         named = None if encode_did(key.did) == asked.patient else parse_did(asked.patient)
@@ -624,13 +632,13 @@ def answer_request(
     )
 
 
-def _requested_provision(asked: answers.ConsentRequest, categories: tuple[str, ...], until_s: int) -> Provision:
+def _requested_provision(request: answers.ConsentRequest, categories: tuple[str, ...], until_s: int) -> Provision:
     return Provision(
         effect="permit",
         period=Period(None, until_s),
-        practitioners=(parse_did(asked.practitioner),),
+        practitioners=(parse_did(request.practitioner),),
         actions=("read",),
-        purposes=(asked.purpose,),
+        purposes=(request.purpose,),
         categories=categories,
     )
 
@@ -763,7 +771,7 @@ def _parse_reference(session: Session, text: str) -> tuple[str, str]:
 )
 @click.argument("file", metavar="FILE", type=FILE)
 @_fhir_document_options
-@writing_command
+@with_transaction_session
 def import_consent(
     session: Session,
     file: Path,
@@ -802,13 +810,15 @@ _ONLY_EXCLUDED = (
 )
 
 
-def _submit_rule(session: Session, key: Key, call: Grant | Exclude, more: dict[str, object]) -> CommandResult:
+def _submit_rule(session: Session, key: Key, payload: Grant | Exclude, more: dict[str, object]) -> CommandResult:
     def made(committed: Receipt) -> dict[str, object]:
-        if isinstance(call, Grant):
+        if isinstance(payload, Grant):
             return {"consent": IdKind.CONSENT.id(committed.event(ConsentGranted).consent)} | more
         return {"exclusion": IdKind.EXCLUSION.id(committed.event(ExclusionSet).exclusion)} | more
 
-    return submit_payload(session, key, "consent.grant" if isinstance(call, Grant) else "consent.exclude", call, made)
+    return submit_payload(
+        session, key, "consent.grant" if isinstance(payload, Grant) else "consent.exclude", payload, made
+    )
 
 
 # --- Trying a draft on past reads -------------------------------------------------------------------------------------
@@ -831,9 +841,9 @@ _DECISIONS = {"permit": "would permit", "deny": "would refuse", "none": "says no
 @usage_limit_options
 @click.option("--fhir", "file", metavar="FILE", type=FILE, help="Try this FHIR R4 Consent instead.")
 @_fhir_document_options
-@reading_command
+@with_read_only_session
 @scoped_to_member
-def try_draft(
+def simulate_draft_consent(
     session: Session,
     who: str | None,
     is_exclusion: bool,
@@ -895,7 +905,7 @@ def _evaluate_draft(session: Session, patient: str, draft: Grant | Exclude) -> C
     sentence = (
         f"The draft would permit {permitted} of {format_count(len(readings), 'earlier request')}, and refuse {refused}."
     )
-    return CommandResult(fields | summary, text, format_holder_warning(elsewhere)).with_sentence(
+    return CommandResult(fields | summary, text, format_holders_may_refuse_warning(elsewhere)).with_sentence(
         sentence, body=format_table(["TIME", "WHO", "ASKED FOR", "THE DRAFT"], rows, ""), mark=None
     )
 

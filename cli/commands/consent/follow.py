@@ -12,7 +12,7 @@ from caretrace.protocol.people import (
 from cli.command import CliCommand, CommandResult
 from cli.commands.patient.patient import patient_option, signer_option
 from cli.layout import format_table
-from cli.options import writing_command
+from cli.options import with_transaction_session
 from cli.writing import submit_payload
 
 
@@ -24,8 +24,10 @@ from cli.writing import submit_payload
 @click.argument("practitioner", required=False)
 @patient_option
 @signer_option
-@writing_command
-def follow(session: Session, practitioner: str | None, who: str | None, signer: str | None) -> CommandResult:
+@with_transaction_session
+def resume_for_moved_practitioner(
+    session: Session, practitioner: str | None, who: str | None, signer: str | None
+) -> CommandResult:
     """Resume consents for a practitioner who changed hospital. Without a name, list such practitioners.
 
     When a practitioner changes hospital, the consents, care teams and delegations that name them are suspended until

@@ -45,10 +45,10 @@ from cli.layout import format_fields, format_table, printable
 from cli.options import (
     SinglePatientOption,
     normalise_case,
-    revoking_command,
     scoped_to_member,
-    signing_command,
-    writing_command,
+    with_revocation_session,
+    with_signing_session,
+    with_transaction_session,
 )
 from cli.summary import format_list
 from cli.times import END
@@ -76,7 +76,7 @@ def research() -> None:
 @click.option("--researcher", "researchers", metavar="WHO", multiple=True, help="Only studies of this researcher.")
 @click.option("--study", "studies", metavar="STUDY", multiple=True, help="Only this study.")
 @click.option("--until", "until_s", type=END, help="Only studies that end by this time.")
-@writing_command
+@with_transaction_session
 def set_rule(
     session: Session,
     patient: str | None,
@@ -178,7 +178,7 @@ def _followed(committed: Receipt) -> dict[str, object]:
 @research.command("end", example="caretrace consent research end --patient pia --node north")
 @patient_option
 @signer_option
-@revoking_command
+@with_revocation_session
 def end_rule(session: Session, patient: str | None, who: str | None) -> CommandResult:
     """End your research rule, and leave all open studies.
 
@@ -209,7 +209,7 @@ def end_rule(session: Session, patient: str | None, who: str | None) -> CommandR
 @click.option(
     "--patient", "--as", "who", cls=SinglePatientOption, metavar="PATIENT", required=True, help="Name or DID."
 )
-@signing_command
+@with_signing_session
 @scoped_to_member
 def show_rule(session: Session, who: str) -> CommandResult:
     """Show a patient's research rule, and the open studies that it has led to: what they are about, and whom to ask."""

@@ -53,7 +53,7 @@ from cli.command import CliCommand, CommandGroup, CommandResult
 from cli.commands.members.members import describe_pending_changes
 from cli.commands.members.options import officer_key_options, parse_officers, vote_force_option
 from cli.commands.members.transactions import (
-    MemberSigner,
+    MemberSigningOptions,
     format_new_member_role,
     member_signer_options,
     proposal_result_fields,
@@ -64,7 +64,7 @@ from cli.founding.spoken_words import card_fingerprint_words
 from cli.home import load_card
 from cli.layout import format_table, is_brief, short_id, shorten_ids_and_times
 from cli.lookup import find_equivocation_evidence
-from cli.options import FILE, allow_fewer, normalise_case, reading_command
+from cli.options import FILE, allow_fewer, normalise_case, with_read_only_session
 from cli.preflight import find_removal_risks, warn_or_refuse_on_risks
 from cli.prompts import print_status
 from cli.summary import format_count
@@ -79,8 +79,8 @@ _PROPOSAL_COLUMNS = ("PROPOSAL", "CHANGE", "BY", "STATUS", "FOR", "AGAINST", "NE
 @click.option(
     "--limit", metavar="N", type=click.IntRange(1, 1000), default=100, show_default=True, help="Maximum rows."
 )
-@reading_command
-def proposals(session: Session, only_open: bool, limit: int) -> CommandResult:
+@with_read_only_session
+def list_proposals(session: Session, only_open: bool, limit: int) -> CommandResult:
     """List proposals and their votes, the newest first."""
     listed = iter_list_entries(session, PROPOSALS, NoQuestion(), Proposal)
     found = list(islice(((each, fields) for each, fields in listed if not only_open or _is_open(each)), limit))
@@ -147,22 +147,22 @@ def _format_right_change(session: Session, change: ProposedChange) -> str:
     return f"{change.kind} {change.name}"
 
 
-def with_vote_tally(session: Session, done: CommandResult, call: Value) -> CommandResult:
+def with_vote_tally(session: Session, result: CommandResult, payload: Value) -> CommandResult:
     """Add a terminal summary: what the member has proposed or voted on, and the current tally."""
-    act = f"votes {'for' if call.approve else 'against'}" if isinstance(call, VoteOn) else "proposes"
+    act = f"votes {'for' if payload.approve else 'against'}" if isinstance(payload, VoteOn) else "proposes"
 
     def sentence() -> str:
-        found, _ = call_operation(session, PROPOSAL, OneProposal(done.fields["proposal"]))
+        found, _ = call_operation(session, PROPOSAL, OneProposal(result.fields["proposal"]))
         tally = (
             f"has {found.approvals} of the {found.quorum} votes that it needs"
             if _is_open(found)
             else f"is {found.status}"
         )
         return shorten_ids_and_times(
-            f"{done.fields['member']} {act}: {_format_change(session, found.change)}. The proposal {tally}."
+            f"{result.fields['member']} {act}: {_format_change(session, found.change)}. The proposal {tally}."
         )
 
-    return with_summary_sentence(done, sentence)
+    return with_summary_sentence(result, sentence)
 
 
 def _proposal_row(session: Session, proposal: Proposal) -> list[object]:
@@ -206,8 +206,8 @@ def propose() -> None:
 @click.option("--role", type=click.Choice(["observer", "validator"]), help="Role to offer to the new member.")
 @click.option("--treats", metavar="yes|no", type=bool, help="Whether it treats patients.  [yes for a validator]")
 @member_signer_options
-def admit(
-    session: Session, card_file: Path, role: Role | None, treats: bool | None, signer: MemberSigner
+def propose_admission(
+    session: Session, card_file: Path, role: Role | None, treats: bool | None, signer: MemberSigningOptions
 ) -> CommandResult:
     """Propose to admit a hospital with its card, from `members invite` or from its `init`.
 
@@ -251,11 +251,11 @@ def _card_in(proposal: Proposal) -> Admit | None:
 @allow_fewer
 @vote_force_option
 @_proposing
-def change_role(
+def propose_role_change(
     session: Session,
     name: str,
     role: Any,
-    signer: MemberSigner,
+    signer: MemberSigningOptions,
     evidence: str | None,
     allow_fewer: bool,
     force: bool,
@@ -276,8 +276,8 @@ def change_role(
 @allow_fewer
 @vote_force_option
 @_proposing
-def remove(
-    session: Session, name: str, signer: MemberSigner, evidence: str | None, allow_fewer: bool, force: bool
+def propose_removal(
+    session: Session, name: str, signer: MemberSigningOptions, evidence: str | None, allow_fewer: bool, force: bool
 ) -> CommandResult:
     """Propose to remove a member permanently.
 
@@ -294,8 +294,8 @@ def remove(
 @allow_fewer
 @vote_force_option
 @member_signer_options
-def succeed(
-    session: Session, name: str, successor: str, signer: MemberSigner, allow_fewer: bool, force: bool
+def propose_successor(
+    session: Session, name: str, successor: str, signer: MemberSigningOptions, allow_fewer: bool, force: bool
 ) -> CommandResult:
     """Propose that SUCCESSOR takes over the patients, staff, records and goods of NAME, which leaves permanently.
 
@@ -315,14 +315,14 @@ def succeed(
 @click.option("--lost", is_flag=True, help="Its keys are lost. The new ones sign after seven days, unless it objects.")
 @click.option("--stolen", is_flag=True, help="Its keys are stolen. The new ones sign at once.")
 @member_signer_options
-def reappoint(
+def propose_new_officers(
     session: Session,
     name: str,
     keys: tuple[str, ...],
     needed: int | None,
     lost: bool,
     stolen: bool,
-    signer: MemberSigner,
+    signer: MemberSigningOptions,
 ) -> CommandResult:
     """Propose new officers for a member that cannot sign any more.
 
@@ -343,7 +343,7 @@ def reappoint(
 @click.option("--end", "ends", is_flag=True, help="End the practitioner's appointment.")
 @_proposing
 def propose_appointment(
-    session: Session, member: str, who: str, office: Any, ends: bool, signer: MemberSigner, evidence: str | None
+    session: Session, member: str, who: str, office: Any, ends: bool, signer: MemberSigningOptions, evidence: str | None
 ) -> CommandResult:
     """Propose to appoint a practitioner enrolled by MEMBER to an office, or to end the appointment.
 
@@ -359,8 +359,8 @@ def propose_appointment(
 @click.argument("prefix", metavar="DIGITS")
 @click.option("--end", "ends", is_flag=True, help="End the member's right to this prefix.")
 @_proposing
-def assign_prefix(
-    session: Session, name: str, prefix: str, ends: bool, signer: MemberSigner, evidence: str | None
+def propose_gs1_prefix(
+    session: Session, name: str, prefix: str, ends: bool, signer: MemberSigningOptions, evidence: str | None
 ) -> CommandResult:
     """Propose that MEMBER manufactures the products with a GS1 company prefix.
 
@@ -375,7 +375,9 @@ def assign_prefix(
 @click.argument("name", metavar="MEMBER", type=normalise_case)
 @click.option("--end", "ends", is_flag=True, help="End the member's oversight.")
 @_proposing
-def set_regulator(session: Session, name: str, ends: bool, signer: MemberSigner, evidence: str | None) -> CommandResult:
+def propose_regulator(
+    session: Session, name: str, ends: bool, signer: MemberSigningOptions, evidence: str | None
+) -> CommandResult:
     """Propose that MEMBER oversees products: it may recall any lot, and sees who has it."""
     return _propose(session, signer, SetRegulator(name, not ends), evidence)
 
@@ -388,7 +390,9 @@ def set_regulator(session: Session, name: str, ends: bool, signer: MemberSigner,
 @click.argument("name", metavar="MEMBER", type=normalise_case)
 @click.option("--end", "ends", is_flag=True, help="Propose that it treats no patients, like a manufacturer.")
 @_proposing
-def set_treating(session: Session, name: str, ends: bool, signer: MemberSigner, evidence: str | None) -> CommandResult:
+def propose_treating_member(
+    session: Session, name: str, ends: bool, signer: MemberSigningOptions, evidence: str | None
+) -> CommandResult:
     """Propose that MEMBER treats patients: its clinicians may open emergencies, and agree to those of others.
 
     With --end, nobody there can do either. Emergencies that are open go on.
@@ -399,7 +403,7 @@ def set_treating(session: Session, name: str, ends: bool, signer: MemberSigner, 
 @propose.command("treatment-ground", example="caretrace members propose treatment-ground --key north-organisation.key")
 @click.option("--end", "ends", is_flag=True, help="Propose to switch the rule off. That ends all treatments.")
 @member_signer_options
-def set_treatment_ground(session: Session, ends: bool, signer: MemberSigner) -> CommandResult:
+def propose_treatment_based_access(session: Session, ends: bool, signer: MemberSigningOptions) -> CommandResult:
     """Propose that clinicians may read without a consent while their hospital has declared a treatment.
 
     The patients' exclusions always win. Tell patients before you vote for it.
@@ -422,7 +426,9 @@ def set_treatment_ground(session: Session, ends: bool, signer: MemberSigner) -> 
 )
 @click.option("--cancel", "cancels", is_flag=True, help="Propose to cancel the upgrade that was accepted.")
 @member_signer_options
-def upgrade(session: Session, version: int, at_s: int | None, cancels: bool, signer: MemberSigner) -> CommandResult:
+def propose_protocol_upgrade(
+    session: Session, version: int, at_s: int | None, cancels: bool, signer: MemberSigningOptions
+) -> CommandResult:
     """Propose that the network moves to the next protocol version.
 
     Every member needs a release that supports it before that time. The command names those that do not have one.
@@ -477,7 +483,7 @@ def _pointing_to(error: CareTraceError, proposal: str) -> CareTraceError:
 
 
 def _propose(
-    session: Session, signer: MemberSigner, change: Change, evidence: str | None = None, *, force: bool = False
+    session: Session, signer: MemberSigningOptions, change: Change, evidence: str | None = None, *, force: bool = False
 ) -> CommandResult:
     against = (
         None
@@ -496,9 +502,11 @@ def _propose(
         raise
 
 
-def _decide(session: Session, signer: MemberSigner, call: Value) -> CommandResult:
+def _decide(session: Session, signer: MemberSigningOptions, payload: Value) -> CommandResult:
     return with_vote_tally(
-        session, submit_member_transaction(session, signer, signer.member(session), call, proposal_result_fields), call
+        session,
+        submit_member_transaction(session, signer, signer.member(session), payload, proposal_result_fields),
+        payload,
     )
 
 
@@ -534,7 +542,9 @@ def _resolve_evidence(session: Session, name: str, which: str) -> bytes:
 @click.option("--reject", is_flag=True, help="Vote against it.")
 @vote_force_option
 @member_signer_options
-def vote(session: Session, proposal: str, reject: bool, signer: MemberSigner, force: bool) -> CommandResult:
+def vote_on_proposal(
+    session: Session, proposal: str, reject: bool, signer: MemberSigningOptions, force: bool
+) -> CommandResult:
     """Vote on a proposal. You cannot change your vote.
 
     The change takes effect with the vote that completes the quorum. The command refuses to approve a change after which
@@ -601,17 +611,21 @@ def check_quorum_after_change(status: Status, kind: str, name: str, role: str | 
         raise CareTraceError("network.would_stop", detail, exit_code=Exit.REFUSED, hint=hint, facts={"silent": silent})
 
 
-def check_before_vote(session: Session, call: Value, *, force: bool) -> None:
+def check_before_vote(session: Session, payload: Value, *, force: bool) -> None:
     """Run the pre-flight check of a proposal or an approval. Other transactions pass.
 
     Raises:
         CareTraceError: too few validators would be reachable, or a removal would make records unreadable.
     """
-    if isinstance(call, VoteOn) and call.approve:
-        change = call_operation(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(call.proposal)))[0].change
+    if isinstance(payload, VoteOn) and payload.approve:
+        change = call_operation(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(payload.proposal)))[0].change
         kind, name, role = change.kind, change.name, change.role or None
-    elif isinstance(call, ProposalCall):
-        kind, name, role = call.change.kind, getattr(call.change, "name", None), getattr(call.change, "role", None)
+    elif isinstance(payload, ProposalCall):
+        kind, name, role = (
+            payload.change.kind,
+            getattr(payload.change, "name", None),
+            getattr(payload.change, "role", None),
+        )
     else:
         return
     status = fetch_current_status(session)

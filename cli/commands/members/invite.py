@@ -37,7 +37,7 @@ from cli.home import (
     require_member_name,
 )
 from cli.layout import format_fields
-from cli.options import FILE, normalise_case, signing_command
+from cli.options import FILE, normalise_case, with_signing_session
 from cli.service import find_stored_passphrase
 from cli.session import home_of_node
 from cli.summary import Summary
@@ -52,8 +52,8 @@ from node.proxy import configured_proxy
 )
 @click.argument("name", metavar="INVITATION|NAME", type=normalise_case)
 @click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [NAME.card.json, or NAME.invite]")
-@signing_command
-def invite(session: Session, name: str, out: Path | None) -> CommandResult:
+@with_signing_session
+def invite_hospital(session: Session, name: str, out: Path | None) -> CommandResult:
     """Give a hospital an invite, with the network's identity and the members' addresses.
 
     With the INVITATION that its join --wait has printed, the command connects to the hospital and fetches its card. You
@@ -77,9 +77,14 @@ def invite(session: Session, name: str, out: Path | None) -> CommandResult:
     return done.followed_by("\n\nSend it to the hospital, and tell them chain_id and service_key by telephone.")
 
 
-def format_invite_fingerprint(found: VerifiedInvite) -> str:
+def format_invite_fingerprint(verified_invite: VerifiedInvite) -> str:
     """Format the chain id and service key, which the two hospitals compare by telephone."""
-    return format_fields([("chain_id", found.genesis.chain_id.hex()), ("service_key", found.invite.service_key.hex())])
+    return format_fields(
+        [
+            ("chain_id", verified_invite.genesis.chain_id.hex()),
+            ("service_key", verified_invite.invite.service_key.hex()),
+        ]
+    )
 
 
 def _invite_online(session: Session, invitation: Invitation, out: Path | None) -> CommandResult:
@@ -129,13 +134,13 @@ def _invite_for(session: Session, keys: KeyFile, name: str) -> Invite:
     return made
 
 
-def invite_fields(found: VerifiedInvite) -> dict[str, object]:
+def invite_fields(verified_invite: VerifiedInvite) -> dict[str, object]:
     """Return an invite's content as output fields."""
-    stated = found.invite
+    stated = verified_invite.invite
     return {
         "name": stated.name,
-        "network": found.genesis.body.name,
-        "chain_id": found.genesis.chain_id.hex(),
+        "network": verified_invite.genesis.body.name,
+        "chain_id": verified_invite.genesis.chain_id.hex(),
         "inviter": stated.inviter,
         "service_key": stated.service_key.hex(),
         "made": rfc3339(stated.time_s * 1000),

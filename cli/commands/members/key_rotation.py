@@ -26,17 +26,17 @@ from caretrace.protocol.members import (
 from caretrace.protocol.receipt import STATE_RECEIPT_BYTES_MAX, ReceiptError, verify_state_receipt
 from cli.command import CliCommand, CommandResult, read_input
 from cli.commands.members.transactions import (
-    MemberSigner,
+    MemberSigningOptions,
     key_option,
     officers_of,
     organisation_passphrase_option,
     out_option,
     submit_member_transaction,
 )
-from cli.home import format_home_option, install_appointed_keys, load_genesis, run_as_home_owner, running_pid
+from cli.home import format_home_option, install_rotated_node_keys, load_genesis, run_as_home_owner, running_pid
 from cli.layout import format_fields
 from cli.lifecycle import format_restart_command
-from cli.options import FILE, FOLDER, INPUT, signing_command
+from cli.options import FILE, FOLDER, INPUT, with_signing_session
 from cli.passphrases import CliPassphraseSource
 from cli.preflight import find_rekey_risks, force_option, is_node_answering, warn_or_refuse_on_risks
 from cli.service import find_stored_passphrase
@@ -90,8 +90,8 @@ class _Member(msgspec.Struct, array_like=True):
 )
 @click.option("--epochs", metavar="FILE", type=INPUT, help="The chain of epochs, for that proof.")
 @force_option
-@signing_command
-def rekey(
+@with_signing_session
+def rotate_node_keys(
     session: Session,
     kinds: tuple[str, ...],
     folder_of: Path | None,
@@ -118,7 +118,7 @@ def rekey(
     """
     home = Home(folder_of) if folder_of else home_of_node(session)
     name = load_config(home, os.environ).name
-    signer = MemberSigner.from_options(key_file, out, organisation_passphrase_file)
+    signer = MemberSigningOptions.from_options(key_file, out, organisation_passphrase_file)
     proven = _proven(home, name, appointed, epochs) if appointed else None
     is_interrupted = home.next_key_file.exists()
     if not is_interrupted and not proven:
@@ -143,7 +143,7 @@ def rekey(
         raise
     if changed and out:
         return told
-    install_appointed_keys(home, fresh)
+    install_rotated_node_keys(home, fresh)
     return _describe_new_keys(home, name, fresh, told)
 
 
@@ -205,7 +205,7 @@ def _proven(home: Home, name: str, receipt: Path, epochs: Path | None) -> _Prove
 
 
 def _await_ready(
-    session: Session, name: str, fresh: KeyFile, signer: MemberSigner, proven: _ProvenKeys | None
+    session: Session, name: str, fresh: KeyFile, signer: MemberSigningOptions, proven: _ProvenKeys | None
 ) -> dict[str, bytes]:
     """Wait until the node can send the replacement; returns the keys that the ledger does not have yet.
 
@@ -227,7 +227,7 @@ def _await_ready(
 
 
 def _have_appointed(
-    session: Session, name: str, fresh: KeyFile, signer: MemberSigner, changed: dict[str, bytes]
+    session: Session, name: str, fresh: KeyFile, signer: MemberSigningOptions, changed: dict[str, bytes]
 ) -> CommandResult:
     """Have the ledger appoint these keys, or write the transaction for the officers.
 

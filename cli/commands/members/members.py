@@ -23,7 +23,7 @@ from cli.commands.members.transactions import (
 )
 from cli.home import format_home_option, listen_addresses_for, run_as_home_owner, running_pid, update_card_addresses
 from cli.layout import format_fields, format_table
-from cli.options import normalise_case, reading_command
+from cli.options import normalise_case, with_read_only_session
 from cli.preflight import find_address_change_risks, force_option, warn_or_refuse_on_risks
 from cli.session import home_of_node
 from cli.settings_file import with_settings
@@ -38,15 +38,15 @@ _REMOVED = "removed: its keys are no longer valid, and the records that it holds
 @click.group(
     cls=CommandGroup,
     elsewhere={
-        "invite": "cli.commands.members.invite:invite",
+        "invite": "cli.commands.members.invite:invite_hospital",
         "officers": "cli.commands.members.officers:officers",
-        "proposals": "cli.commands.members.governance:proposals",
+        "proposals": "cli.commands.members.governance:list_proposals",
         "propose": "cli.commands.members.governance:propose",
         "recover": "cli.commands.members.recover:recover",
-        "rekey": "cli.commands.members.key_rotation:rekey",
-        "send": "cli.commands.members.officers:send",
-        "sign": "cli.commands.members.officers:sign",
-        "vote": "cli.commands.members.governance:vote",
+        "rekey": "cli.commands.members.key_rotation:rotate_node_keys",
+        "send": "cli.commands.members.officers:submit_multisig_file",
+        "sign": "cli.commands.members.officers:sign_multisig_file",
+        "vote": "cli.commands.members.governance:vote_on_proposal",
     },
 )
 def members() -> None:
@@ -54,7 +54,7 @@ def members() -> None:
 
 
 @members.command("list", example="caretrace members list --node north")
-@reading_command
+@with_read_only_session
 def list_members(session: Session) -> CommandResult:
     """List the current members, which of them vote on blocks, which treat patients, and who signs for each."""
     fields = session.members()
@@ -105,8 +105,8 @@ def _treats(member: Member) -> object:
 
 @members.command("show", example="caretrace members show north")
 @click.argument("name", metavar="NAME", type=normalise_case)
-@reading_command
-def show(session: Session, name: str) -> CommandResult:
+@with_read_only_session
+def show_member(session: Session, name: str) -> CommandResult:
     """Show a current or removed member: roles, keys, addresses.
 
     Without a successor, the records of a removed member cannot be served, and its practitioners cannot read. Its
@@ -146,8 +146,8 @@ def show(session: Session, name: str) -> CommandResult:
 @click.option("--host", help="Address or name by which others find the node now.  [as before]")
 @click.option("--port", type=click.IntRange(1, 65535), help="TCP port by which others find it.  [as before]")
 @force_option
-@reading_command
-def move(session: Session, host: str | None, port: int | None, force: bool) -> CommandResult:
+@with_read_only_session
+def announce_new_address(session: Session, host: str | None, port: int | None, force: bool) -> CommandResult:
     """Announce your node's new address to all members.
 
     It is written into the node's settings. The node signs it and sends it to the other members, and they pass it on

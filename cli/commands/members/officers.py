@@ -26,7 +26,7 @@ from cli.commands.members.governance import check_before_vote, with_vote_tally
 from cli.commands.members.key_rotation import await_quorum_and_sync, key_rotation_fields
 from cli.commands.members.options import officer_key_options, parse_officers, vote_force_option
 from cli.commands.members.transactions import (
-    MemberSigner,
+    MemberSigningOptions,
     MultisigFile,
     describe_multisig_file,
     load_multisig_file,
@@ -38,7 +38,7 @@ from cli.commands.members.transactions import (
     submit_signed_transaction,
 )
 from cli.layout import format_for_stderr
-from cli.options import FILE, passphrase_option, writing_command
+from cli.options import FILE, passphrase_option, with_transaction_session
 from cli.passphrases import CliPassphraseSource
 from cli.preflight import find_rekey_risks, warn_or_refuse_on_risks
 from cli.writing import await_commit_result, with_summary_sentence
@@ -56,7 +56,9 @@ def officers() -> None:
 )
 @officer_key_options
 @member_signer_options
-def set_officers(session: Session, keys: tuple[str, ...], needed: int | None, signer: MemberSigner) -> CommandResult:
+def set_officers(
+    session: Session, keys: tuple[str, ...], needed: int | None, signer: MemberSigningOptions
+) -> CommandResult:
     """Choose one to three officers who sign for your member instead of the current ones, at most once in 24 hours.
 
     Each KEY is a public key from `caretrace key officer`, or a key file. The current officers sign, and so does each
@@ -70,7 +72,7 @@ def set_officers(session: Session, keys: tuple[str, ...], needed: int | None, si
 
 @officers.command("object", example="caretrace members officers object --key north-organisation.key")
 @member_signer_options
-def object_to(session: Session, signer: MemberSigner) -> CommandResult:
+def veto_officer_replacement(session: Session, signer: MemberSigningOptions) -> CommandResult:
     """Keep your current officers, after the other members have appointed new ones for lost keys.
 
     This works for seven days after their vote.
@@ -97,7 +99,7 @@ def _officers_fields(committed: Receipt) -> dict[str, Any]:
 @click.option("--key", "key_file", metavar="FILE", type=FILE, help="Your key. Without it, nothing is signed.")
 @click.option("--yes", is_flag=True, help="Do not ask; you have read what you sign.")
 @passphrase_option
-def sign(path: Path, key_file: Path | None, yes: bool, passphrases: CliPassphraseSource) -> CommandResult:
+def sign_multisig_file(path: Path, key_file: Path | None, yes: bool, passphrases: CliPassphraseSource) -> CommandResult:
     """Show the transaction in a file written by --out, and add your signature. This works offline."""
     file = load_multisig_file([path])
     if key_file is None:
@@ -128,8 +130,8 @@ def _confirm_signing(file: MultisigFile) -> None:
 )
 @click.argument("paths", metavar="FILE...", nargs=-1, required=True, type=FILE)
 @vote_force_option
-@writing_command
-def send(session: Session, paths: tuple[Path, ...], force: bool) -> CommandResult:
+@with_transaction_session
+def submit_multisig_file(session: Session, paths: tuple[Path, ...], force: bool) -> CommandResult:
     """Submit a transaction that enough officers have signed, in one file or in copies, to any member's node."""
     file = load_multisig_file(paths)
     call, complete = file.call.arguments, file.complete()

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import NodeClient, from_hex
-from caretrace.client.locator import Locator
+from caretrace.client.locator import NodeAndWalletLocator
 from caretrace.client.lookup import call_operation, fetch_current_status, fetch_member
 from caretrace.client.session import Session
 from caretrace.client.wallet import load_organisation_key
@@ -45,17 +45,17 @@ from cli.founding.draft import describe_fault_tolerance
 from cli.home import (
     MemberCard,
     format_home_option,
-    load_appointed_keys,
     load_card,
     load_genesis,
-    record_appointed_keys,
+    load_rotated_public_keys,
     run_as_home_owner,
     running_pid,
+    save_rotated_public_keys,
 )
 from cli.layout import format_for_stderr, format_table, is_brief
-from cli.options import FILE, FOLDER, allow_fewer, normalise_case, passphrase_option, reading_command
+from cli.options import FILE, FOLDER, allow_fewer, normalise_case, passphrase_option, with_read_only_session
 from cli.passphrases import CliPassphraseSource
-from cli.session import home_of
+from cli.session import resolve_home
 from cli.status_phrases import StatusPhrase
 from cli.summary import format_count
 from node.home import Home
@@ -194,7 +194,7 @@ def _join_copies(files: Sequence[QuorumRecoveryFile]) -> QuorumRecoveryFile:
     first, *others = files
     for other in others:
         if other.statement != first.statement:
-            detail = f"these are two recoveries, {first.statement[:16]}.. and {other.statement[:16]}.."
+            detail = f"the files are for two recoveries, {first.statement[:16]}.. and {other.statement[:16]}.."
             raise CareTraceError("recovery.differs", detail, hint="let all sign copies of one file")
         for signer, signature in zip(other.link.signers, other.link.signatures, strict=True):
             first = first.with_signature(signer, signature)
@@ -204,7 +204,7 @@ def _join_copies(files: Sequence[QuorumRecoveryFile]) -> QuorumRecoveryFile:
 def _fetch_status(home: Home) -> Status | None:
     """Ask a home's node for its state; None if it does not answer."""
     try:
-        node: NodeClient = Locator(None, home.path, None, None).connect(5.0, None)
+        node: NodeClient = NodeAndWalletLocator(None, home.path, None, None).connect(5.0, None)
         return node.get(STATUS.path(), Status)
     except CareTraceError:
         return None
@@ -233,9 +233,9 @@ def _await_node(home: Home, is_heeded: Callable[[Status], bool]) -> Status | Non
     os.kill(pid, signal.SIGHUP)
     deadline = time.monotonic() + _APPLY_TIMEOUT_S
     while time.monotonic() < deadline:
-        standing = _fetch_status(home)
-        if standing is not None and is_heeded(standing):
-            return standing
+        node_status = _fetch_status(home)
+        if node_status is not None and is_heeded(node_status):
+            return node_status
         time.sleep(_POLL_INTERVAL_S)
     detail = f"the node in {home.path} has not applied the recovery in {_APPLY_TIMEOUT_S:g} s"
     raise CareTraceError(
@@ -243,29 +243,30 @@ def _await_node(home: Home, is_heeded: Callable[[Status], bool]) -> Status | Non
     )
 
 
-def format_reopening_warnings(standing: Status, named: Reopening) -> str:
+def format_quorum_recovery_warnings(node_status: Status, reopening: Reopening) -> str:
     """Return warnings if the network still has a quorum, or this node could not vote; else empty."""
-    found = [format_non_voting_warning(standing, named)]
-    if standing.quorum.have >= standing.quorum.need:
+    found = [format_non_voting_warning(node_status, reopening)]
+    if node_status.quorum.have >= node_status.quorum.need:
         found.append(
-            f"THE NETWORK STILL HAS A QUORUM: {standing.quorum.have} validators vote, and {standing.quorum.need} are "
+            f"THE NETWORK STILL HAS A QUORUM: {node_status.quorum.have} validators vote, "
+            f"and {node_status.quorum.need} are "
             "enough. Each signature takes one of these votes away. To change the members, vote: members propose."
         )
     return "\n".join(filter(None, found))
 
 
-def format_non_voting_warning(standing: Status, named: Reopening) -> str:
+def format_non_voting_warning(node_status: Status, reopening: Reopening) -> str:
     """Warn if a node would count as a validator without being able to vote; empty otherwise."""
-    if not _lacks_vote(standing, named):
+    if not _lacks_vote(node_status, reopening):
         return ""
-    name, epoch = standing.member, named.validators.epoch
+    name, epoch = node_status.member, reopening.validators.epoch
     return (
         f"{name} HAS NO VOTE in epoch {epoch} either: its node is non-voting until members rekey gives it new keys. "
         f"If the others are too few without it, draft with --without {name}."
     )
 
 
-def _answer_of(file: QuorumRecoveryFile, place: Path, after: str) -> CommandResult:
+def _recovery_output(file: QuorumRecoveryFile, place: Path, after: str) -> CommandResult:
     """Describe the reopening, its file, and the next step."""
     state = f"needs {format_count(file.missing, 'more signature')}" if file.missing else "has enough signatures"
     text = f"{file.describe()}\n\nThe file is {place}; {after}"
@@ -310,7 +311,7 @@ def recover() -> None:
 )
 @click.option("--yes", is_flag=True, help="Do not ask; you have read what you sign.")
 @passphrase_option
-def sign(
+def sign_quorum_recovery(
     reopening_file: Path,
     key_file: Path,
     home: Path | None,
@@ -325,7 +326,7 @@ def sign(
     The command shows what the reopening changes, and asks for the network's name. Your node continues to follow, and
     votes again in the next epoch.
     """
-    place = home_of(home)
+    place = resolve_home(home)
     file = _load_reopening(reopening_file, _load_genesis(genesis_file, place))
     key = load_organisation_key(key_file)
     position = next((n for n, each in enumerate(file.ended) if each.organisation_key == key.did), None)
@@ -344,8 +345,8 @@ def sign(
         )
         hint = "two completed recoveries fork the ledger; if every copy of the first is destroyed, use --instead"
         raise CareTraceError("recovery.signed_another", detail, exit_code=Exit.REFUSED, hint=hint)
-    standing = _fetch_status(place)
-    if standing is not None and (warning := format_reopening_warnings(standing, file.reopening)):
+    node_status = _fetch_status(place)
+    if node_status is not None and (warning := format_quorum_recovery_warnings(node_status, file.reopening)):
         click.echo(format_for_stderr(warning), err=True)
     if not yes:
         _confirm(file)
@@ -359,7 +360,7 @@ def sign(
     write_private(reopening_file, signed.render(), replace=True)
     applying = "each operator now runs: caretrace" if is_brief() else "each operator:"
     after = "pass it on to the other organisations" if signed.missing else f"{applying} members recover apply"
-    answer = _answer_of(signed, reopening_file, after)
+    answer = _recovery_output(signed, reopening_file, after)
     told = f"\n\n{_IN_FLIGHT}\n{chr(10).join(in_flight)}" if in_flight else ""
     return answer.with_fields(in_flight=in_flight).followed_by(told)
 
@@ -370,7 +371,7 @@ def _confirm(file: QuorumRecoveryFile) -> None:
     click.echo(f"{format_for_stderr(file.describe())}\n", err=True)
     wanted = file.genesis.body.name
     if click.prompt(f"Type the network's name ({wanted}) to sign", err=True) != wanted:
-        raise CareTraceError("recovery.not_confirmed", "the name is different; nothing was signed")
+        raise CareTraceError("recovery.not_confirmed", "the typed name does not match; nothing was signed")
 
 
 def _stop_voting(home: Home, file: QuorumRecoveryFile, position: int) -> list[str]:
@@ -396,32 +397,32 @@ def _stop_voting(home: Home, file: QuorumRecoveryFile, position: int) -> list[st
         hint = f"caretrace start {format_home_option(home.path)}; it needs no connection"
         raise CareTraceError("recovery.node_not_running", f"{mine.name}'s node is not running", hint=hint)
     _check_node_status(before, file)
-    sealed = _bring_to_node(home, file, lambda standing: _holds(standing, file))
+    sealed = _bring_to_node(home, file, lambda node_status: _holds(node_status, file))
     if sealed is None or sealed.height > file.reopening.height:
         # The node has committed another block in the meantime. Nothing is signed yet, so it may vote again.
         home.reopening_file.unlink()
-        _await_node(home, lambda standing: not standing.recovery)
+        _await_node(home, lambda node_status: not node_status.recovery)
     if sealed is None:
         raise CareTraceError("recovery.node_not_running", f"{mine.name}'s node has stopped in the meantime")
     _check_node_status(sealed, file)
     return sealed.recovery.in_flight if sealed.recovery is not msgspec.UNSET else []
 
 
-def _holds(standing: Status, file: QuorumRecoveryFile) -> bool:
-    return standing.recovery is not msgspec.UNSET and standing.recovery.statement == file.statement
+def _holds(node_status: Status, file: QuorumRecoveryFile) -> bool:
+    return node_status.recovery is not msgspec.UNSET and node_status.recovery.statement == file.statement
 
 
-def _check_node_status(standing: Status, file: QuorumRecoveryFile) -> None:
+def _check_node_status(node_status: Status, file: QuorumRecoveryFile) -> None:
     named = file.reopening
-    if standing.chain_id != named.chain_id.hex():
+    if node_status.chain_id != named.chain_id.hex():
         raise CareTraceError(
             "network.other", "the node and the recovery belong to different networks", exit_code=Exit.UNVERIFIED
         )
-    if standing.epoch > named.epoch:
-        detail = f"epoch {named.epoch} has already ended: the node is in epoch {standing.epoch}"
+    if node_status.epoch > named.epoch:
+        detail = f"epoch {named.epoch} has already ended: the node is in epoch {node_status.epoch}"
         raise CareTraceError("recovery.epoch_over", detail, exit_code=Exit.REFUSED)
-    if standing.epoch == named.epoch and standing.height > named.height:
-        detail = f"it builds on block {named.height}, but the node has certified blocks up to {standing.height}"
+    if node_status.epoch == named.epoch and node_status.height > named.height:
+        detail = f"it builds on block {named.height}, but the node has certified blocks up to {node_status.height}"
         hint = "draft it again on this node: caretrace members recover draft"
         raise CareTraceError("recovery.stale_height", detail, exit_code=Exit.REFUSED, hint=hint)
 
@@ -434,28 +435,28 @@ def _check_node_status(standing: Status, file: QuorumRecoveryFile) -> None:
 @click.argument("files", metavar="FILE...", nargs=-1, required=True, type=FILE)
 @_home
 @_genesis
-def apply(files: tuple[Path, ...], home: Path | None, genesis_file: Path | None) -> CommandResult:
+def apply_quorum_recovery(files: tuple[Path, ...], home: Path | None, genesis_file: Path | None) -> CommandResult:
     """Combine the signed copies of a reopening, and start the next epoch on your node.
 
     Nodes with their old keys also receive it from each other. A new home (init --rejoin) needs this command and the
     genesis file, and then caretrace start.
     """
-    place = home_of(home)
+    place = resolve_home(home)
     genesis = _load_genesis(genesis_file, place)
     file = _join_copies([_load_reopening(path, genesis) for path in files])
     if file.missing:
         names = ", ".join(each for each in file.fields()["may_sign"])
         detail = f"{file.missing} more organisations must sign; signed: {', '.join(file.signed) or 'none'}"
         raise CareTraceError("recovery.too_few", detail, exit_code=Exit.REFUSED, hint=f"ask {names}")
-    standing = _fetch_status(place)
-    if standing is not None and not (_holds(standing, file) and standing.epoch > file.reopening.epoch):
-        _check_node_status(standing, file)
+    node_status = _fetch_status(place)
+    if node_status is not None and not (_holds(node_status, file) and node_status.epoch > file.reopening.epoch):
+        _check_node_status(node_status, file)
     _make_ready(place, file, genesis_file)
     now = _bring_to_node(place, file, lambda each: _holds(each, file) and not _is_waiting(each))
     if now is not None and now.recovery is not msgspec.UNSET and now.recovery.is_.startswith("refused"):
         raise CareTraceError("recovery.refused", now.recovery.is_, exit_code=Exit.REFUSED)
     after = f"the node is in epoch {now.epoch}" if now else f"now: caretrace start {format_home_option(place.path)}"
-    answer = _answer_of(file, place.reopening_file, after)
+    answer = _recovery_output(file, place.reopening_file, after)
     return answer.with_fields(home=str(place.path), epoch=now.epoch if now else None).with_sentence(
         f"The recovery is applied in {place.path}.",
         f"validators: {', '.join(each.name for each in file.reopening.validators.validators)}",
@@ -463,8 +464,8 @@ def apply(files: tuple[Path, ...], home: Path | None, genesis_file: Path | None)
     )
 
 
-def _is_waiting(standing: Status) -> bool:
-    return standing.recovery is not msgspec.UNSET and standing.recovery.is_ == "waits for signatures"
+def _is_waiting(node_status: Status) -> bool:
+    return node_status.recovery is not msgspec.UNSET and node_status.recovery.is_ == "waits for signatures"
 
 
 def _make_ready(home: Home, file: QuorumRecoveryFile, genesis_file: Path | None) -> None:
@@ -479,8 +480,8 @@ def _make_ready(home: Home, file: QuorumRecoveryFile, genesis_file: Path | None)
                 raise CareTraceError(
                     "member.keys_differ", detail, hint="use the home whose card is in the draft: --home"
                 )
-            if load_appointed_keys(home) != stated:
-                record_appointed_keys(home, stated)
+            if load_rotated_public_keys(home) != stated:
+                save_rotated_public_keys(home, stated)
     if genesis_file is not None and not home.genesis_file.exists():
         with run_as_home_owner(home.path):
             write_private(home.genesis_file, genesis_file.read_bytes(), replace=False)
@@ -534,8 +535,8 @@ def _load_signed_reopenings(path: Path) -> _SignedReopenings:
 )
 @allow_fewer
 @click.option("--out", metavar="FILE", type=FILE, default=_USUAL_FILE, show_default=True, help="Where to write it.")
-@reading_command
-def draft(
+@with_read_only_session
+def draft_quorum_recovery(
     session: Session,
     gone: tuple[str, ...],
     cards: tuple[Path, ...],
@@ -570,8 +571,8 @@ def draft(
         keys=tuple(_new_keys(new[name]) for name in sorted(new)),
         allow_fewer=allow_fewer,
     )
-    standing = fetch_current_status(session)
-    _check_reached(standing, named, kept)
+    node_status = fetch_current_status(session)
+    _check_reached(node_status, named, kept)
     least = genesis.parameters.validators_min
     if len(after.validators) < least and not allow_fewer:
         count = len(after.validators)
@@ -588,8 +589,8 @@ def draft(
     after_words = (
         f"{file.missing} of {', '.join(each.name for each in file.ended)} sign: caretrace members recover sign"
     )
-    answer = _answer_of(file, out, after_words)
-    if warning := format_reopening_warnings(standing, named):
+    answer = _recovery_output(file, out, after_words)
+    if warning := format_quorum_recovery_warnings(node_status, named):
         return answer.with_fields(warning=warning).followed_by(f"\n\n{warning}")
     return answer
 
@@ -620,19 +621,19 @@ def _check_card(session: Session, card: MemberCard, validator: Validator) -> Non
         raise CareTraceError("recovery.other_organisation", detail, hint=hint)
 
 
-def _check_reached(standing: Status, named: Reopening, kept: Sequence[str]) -> None:
-    reached = {standing.member, *(peer.name for peer in standing.peers if peer.connected)}
+def _check_reached(node_status: Status, named: Reopening, kept: Sequence[str]) -> None:
+    reached = {node_status.member, *(peer.name for peer in node_status.peers if peer.connected)}
     names, new = [each.name for each in named.validators.validators], {each.name for each in named.keys}
     away = [name for name in names if name not in reached and name not in new and name not in kept]
     if away:
-        detail = f"{standing.member} cannot reach {', '.join(away)}, which would have to vote"
+        detail = f"{node_status.member} cannot reach {', '.join(away)}, which would have to vote"
         hint = f"--without {away[0]}, or --new-keys with its new card, or --keep {away[0]} if it will come back"
         raise CareTraceError("recovery.not_reached", detail, hint=hint)
-    there = sum(name in reached or name in new for name in names) - _lacks_vote(standing, named)
+    there = sum(name in reached or name in new for name in names) - _lacks_vote(node_status, named)
     needed = named.validators.quorum
     if there < needed:
         detail = f"{needed} of {len(names)} validators must agree, but only {there} would be available"
-        hint = format_non_voting_warning(standing, named) or "leave out lost validators: --without NAME"
+        hint = format_non_voting_warning(node_status, named) or "leave out lost validators: --without NAME"
         raise CareTraceError("recovery.no_quorum", detail, hint=hint)
 
 

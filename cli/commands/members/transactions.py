@@ -17,7 +17,7 @@ from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Hex, from_hex
 from caretrace.client.lookup import call_operation, current_members, fetch_member
 from caretrace.client.receipts import Receipt
-from caretrace.client.sending import LIFETIME_S, make_body, send
+from caretrace.client.sending import LIFETIME_S, encode_transaction_body, send
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.wallet import Key, load_organisation_key
@@ -68,7 +68,7 @@ from caretrace.protocol.transaction import (
 from cli.command import CommandResult, read_text
 from cli.founding.spoken_words import card_fingerprint_words
 from cli.layout import format_fields
-from cli.options import FILE, writing_command
+from cli.options import FILE, with_transaction_session
 from cli.passphrases import CliPassphraseSource
 from cli.summary import format_count
 from cli.writing import ResultFields, await_commit_result
@@ -249,8 +249,8 @@ def _unsigned(body: bytes) -> Transaction:
     return decode_transaction(encode_envelope(body, [bytes(64)] * len(BODY.decode(body).signers)))
 
 
-def _meaning(call: Transaction) -> tuple[object, ...]:
-    body = call.body
+def _meaning(transaction: Transaction) -> tuple[object, ...]:
+    body = transaction.body
     return body.chain_id, body.not_after_s, body.payer, body.method, bytes(body.arguments)
 
 
@@ -277,10 +277,10 @@ def _key_lines(named: Value) -> str:
     return "".join(f"\n  {name.replace('_', ' ')} {key.hex()}" for name, key in fields if isinstance(key, bytes))
 
 
-def _format_proposal(call: ProposalCall) -> str:
+def _format_proposal(payload: ProposalCall) -> str:
     fewer = ", even if too few validators remain to tolerate a faulty one"
-    words = _format_change(call.change) + (fewer if getattr(call.change, "allow_fewer", False) else "")
-    return f"proposes: {words}" + (f"\nEvidence: {IdKind.EVIDENCE.id(call.evidence)}" if call.evidence else "")
+    words = _format_change(payload.change) + (fewer if getattr(payload.change, "allow_fewer", False) else "")
+    return f"proposes: {words}" + (f"\nEvidence: {IdKind.EVIDENCE.id(payload.evidence)}" if payload.evidence else "")
 
 
 def format_new_member_role(role: str, *, treats: bool) -> str:
@@ -353,7 +353,7 @@ def officers_of(member: Member) -> Officers:
 
 
 @dataclass(frozen=True)
-class MemberSigner:
+class MemberSigningOptions:
     """The user's choice of ``--key`` and ``--out``. ``passphrases`` open the key, if the session's are for others."""
 
     key: Key | None
@@ -361,7 +361,9 @@ class MemberSigner:
     passphrases: CliPassphraseSource | None = None
 
     @classmethod
-    def from_options(cls, key_file: Path | None, out: Path | None, passphrase_file: Path | None) -> "MemberSigner":
+    def from_options(
+        cls, key_file: Path | None, out: Path | None, passphrase_file: Path | None
+    ) -> "MemberSigningOptions":
         """Load the key that the options name."""
         passphrases = CliPassphraseSource(passphrase_file) if passphrase_file else None
         return cls(load_organisation_key(key_file) if key_file else None, out, passphrases)
@@ -409,15 +411,15 @@ def member_signer_options(function: Callable[..., Any]) -> Callable[..., Any]:
         organisation_passphrase_file: Path | None,
         **values: Any,
     ) -> Any:
-        signer = MemberSigner.from_options(key_file, out, organisation_passphrase_file)
+        signer = MemberSigningOptions.from_options(key_file, out, organisation_passphrase_file)
         signer.require_enough("", 1)
         return function(session, signer=signer, **values)
 
-    return key_option(out_option(organisation_passphrase_option(writing_command(with_signer))))
+    return key_option(out_option(organisation_passphrase_option(with_transaction_session(with_signer))))
 
 
 def submit_member_transaction(
-    session: Session, signer: MemberSigner, member: Member, call: Value, made: ResultFields
+    session: Session, signer: MemberSigningOptions, member: Member, payload: Value, result_fields: ResultFields
 ) -> CommandResult:
     """Sign a member's transaction with the key, if there is one. Then submit it, or write it to ``--out``.
 
@@ -425,12 +427,14 @@ def submit_member_transaction(
         CareTraceError: as for ``write``, or more officers must sign.
         ReceiptError: as for ``write``.
     """
-    groups = _groups(officers_of(member), call)
+    groups = _groups(officers_of(member), payload)
     signer.require_enough(member.name, len(groups[0]))
     lifetime_s = LASTING_S if signer.out else LIFETIME_S
-    first = BODY.decode(make_body(session, member.name, groups[0], DECLARED[type(call)].name, call, lifetime_s))
+    first = BODY.decode(
+        encode_transaction_body(session, member.name, groups[0], DECLARED[type(payload)].name, payload, lifetime_s)
+    )
     bodies = [encode(msgspec.structs.replace(first, signers=group)) for group in groups]
-    proposal = _proposal_transaction(session, call.proposal) if signer.out and isinstance(call, VoteOn) else None
+    proposal = _proposal_transaction(session, payload.proposal) if signer.out and isinstance(payload, VoteOn) else None
     file = MultisigFile({body: {} for body in bodies}, proposal)
     if signer.key:
         opened = (signer.passphrases or session.passphrases).open(signer.key.file, signer.key.name)
@@ -438,12 +442,16 @@ def submit_member_transaction(
     if signer.out:
         file.write(signer.out, is_new=True)
         return describe_multisig_file(file, signer.out)
-    return submit_signed_transaction(session, *next(iter(file.complete().items())), made)
+    return submit_signed_transaction(session, *next(iter(file.complete().items())), result_fields)
 
 
-def _groups(current: Officers, call: Value) -> list[tuple[bytes, ...]]:
+def _groups(current: Officers, payload: Value) -> list[tuple[bytes, ...]]:
     """Return each group of keys that could sign a transaction."""
-    new = tuple(key for key in call.officers.keys if key not in current.keys) if isinstance(call, SetOfficers) else ()
+    new = (
+        tuple(key for key in payload.officers.keys if key not in current.keys)
+        if isinstance(payload, SetOfficers)
+        else ()
+    )
     if current.needed + len(new) > SIGNERS_MAX:
         detail = f"{current.needed} current and {len(new)} new officers must sign, but at most {SIGNERS_MAX} can"
         raise CareTraceError(
@@ -477,12 +485,12 @@ def describe_multisig_file(file: MultisigFile, path: Path) -> CommandResult:
 
 
 def submit_signed_transaction(
-    session: Session, body: bytes, signatures: Sequence[bytes], made: ResultFields
+    session: Session, body: bytes, signatures: Sequence[bytes], result_fields: ResultFields
 ) -> CommandResult:
     """Send a transaction with all its signatures, and return the answer."""
     started = time.monotonic()
     send(session, body, signatures)
-    return await_commit_result(session, transaction_id(body).hex(), started, made)
+    return await_commit_result(session, transaction_id(body).hex(), started, result_fields)
 
 
 def proposal_result_fields(committed: Receipt) -> dict[str, Any]:

@@ -22,15 +22,15 @@ from caretrace.operations.officer import LISTED_MAX, Verdict
 from caretrace.operations.operation import A, Operation
 from cli.access_log import (
     access_event_id,
-    access_report_result,
+    build_access_report_output,
     fetch_access_report,
-    format_delivered_days,
+    format_log_source_coverage,
     parse_access_event,
 )
 from cli.command import CommandGroup, CommandResult
 from cli.layout import format_fields, format_mrn, format_table
 from cli.local_time import Zone, hospital_zone, local_time, with_local_times
-from cli.options import current_os_user_name, reading_command, scoped_to_member, with_options
+from cli.options import current_os_user_name, scoped_to_member, with_options, with_read_only_session
 from cli.summary import StatusMark, format_count
 from cli.times import SINCE, UP_TO
 from cli.trail_formats import as_csv, as_spreadsheet, select_output_format
@@ -139,11 +139,13 @@ def _ask(
     return call_operation(session, operation, operation.question(**given, **more, by=by or current_os_user_name()))
 
 
-@officer.command(example="caretrace officer find Weiss --node north\ncaretrace officer find B-2026-17 --node north")
+@officer.command(
+    "find", example="caretrace officer find Weiss --node north\ncaretrace officer find B-2026-17 --node north"
+)
 @click.argument("words", metavar="MRN|NAME|COMPLAINT", nargs=-1, required=True)
 @click.option("--born", default="", metavar="DATE", help="Only patients of this name who were born on this day.")
-@_options(_by, reading_command)
-def find(session: Session, words: Sequence[str], born: str, by: str) -> CommandResult:
+@_options(_by, with_read_only_session)
+def search_patients(session: Session, words: Sequence[str], born: str, by: str) -> CommandResult:
     """Find patients by MRN, name or complaint number. They need no key.
 
     The number that a patient's page shows for an access through CareTrace finds them too.
@@ -187,14 +189,16 @@ def _about(patient: answers.KnownPatient) -> str:
     return format_fields([("patient", patient.name), ("born", patient.birth_date), ("MRNs", numbers), *complaints])
 
 
-@officer.command(example="caretrace officer complaint B-2026-17 4712 --note 'suspects a neighbour' --node north")
+@officer.command(
+    "complaint", example="caretrace officer complaint B-2026-17 4712 --note 'suspects a neighbour' --node north"
+)
 @click.argument("number")
 @click.argument("patient")
 @click.option("--note", default="", help="What the complaint is about.")
 @click.option("--replace", "replaces", is_flag=True, help="The number was recorded for the wrong patient: move it.")
 @click.option("--answered/--open", default=None, help="Take it out of the inbox, or put it back.")
-@_options(_by, reading_command)
-def complaint(
+@_options(_by, with_read_only_session)
+def record_complaint(
     session: Session, number: str, patient: str, note: str, by: str, replaces: bool, answered: bool | None
 ) -> CommandResult:
     """Record a complaint NUMBER for a PATIENT, given by MRN or name. That number then finds the patient."""
@@ -213,9 +217,9 @@ def complaint(
     return CommandResult(fields, _about(noted)).with_heading(f"The complaint {number} is {state}.", StatusMark.GOOD)
 
 
-@officer.command(example="caretrace officer complaints --node north")
-@_options(_limit, _by, reading_command)
-def complaints(session: Session, **asked: Any) -> CommandResult:
+@officer.command("complaints", example="caretrace officer complaints --node north")
+@_options(_limit, _by, with_read_only_session)
+def list_open_complaints(session: Session, **asked: Any) -> CommandResult:
     """List the complaints that are not answered yet, the oldest first. An answer is due after four weeks."""
     found, fields = _ask(session, operations.COMPLAINTS, **asked)
     rows = [[each.number, _patient(each.patient), _day(each.due), each.note] for each in found.complaints]
@@ -225,15 +229,15 @@ def complaints(session: Session, **asked: Any) -> CommandResult:
     )
 
 
-@officer.command(example="caretrace officer patient B-2026-17 --for-patient --unfold --node north")
+@officer.command("patient", example="caretrace officer patient B-2026-17 --for-patient --unfold --node north")
 @click.argument("words", metavar="MRN|NAME|COMPLAINT", nargs=-1, required=True)
 @click.option("--line", default="", metavar="NUMBER", help="Only the access with this number on the patient's page.")
 @click.option("--unfold", is_flag=True, help="Show each access, also those of service clients and ward lists.")
 @click.option(
     "--for-patient", is_flag=True, help="To hand out: no complaints, and names of staff only as log_names says."
 )
-@_options(_from("the beginning"), _until, _form, _by, reading_command, scoped_to_member)
-def patient(
+@_options(_from("the beginning"), _until, _form, _by, with_read_only_session, scoped_to_member)
+def show_accesses_to_patient(
     session: Session,
     words: Sequence[str],
     form: str,
@@ -259,7 +263,7 @@ def patient(
         for each in flag_mistaken_entries(whole.entries)
         if access_event_id(parse_access_event(each)).startswith(line)
     ]
-    listed = access_report_result(session, whole, form, is_unfolded=unfold or bool(line))
+    listed = build_access_report_output(session, whole, form, is_unfolded=unfold or bool(line))
     if line:
         listed = replace(listed, note=f"{listed.note}\nThis lists only accesses with the number {line}.".strip())
     text = f"{_about(found)}\n\n{listed.text}" if form == "table" else listed.text
@@ -360,10 +364,10 @@ def _cut(shown: int, total: int) -> str:
     return f"This shows {shown} of {total}. Raise --limit, or choose a shorter period." if shown < total else ""
 
 
-@officer.command(example="caretrace officer person 'Nora Berg' --from 7d --node north")
+@officer.command("person", example="caretrace officer person 'Nora Berg' --from 7d --node north")
 @click.argument("people", metavar="WHO...", nargs=-1, required=True)
-@_options(_from("30 days ago"), _until, _limit, _form, _by, reading_command)
-def person(session: Session, people: Sequence[str], form: str, **asked: Any) -> CommandResult:
+@_options(_from("30 days ago"), _until, _limit, _form, _by, with_read_only_session)
+def show_accesses_by_staff(session: Session, people: Sequence[str], form: str, **asked: Any) -> CommandResult:
     """Show what somebody has accessed in the hospital's systems and read through CareTrace, and their searches.
 
     WHO is a name, an id in the log, or a DID. Accounts with the same name in other systems are included; ID@SOURCE
@@ -391,9 +395,11 @@ def person(session: Session, people: Sequence[str], form: str, **asked: Any) -> 
     )
 
 
-@officer.command(example="caretrace officer unusual --node north\ncaretrace officer unusual --from 1d --node north")
-@_options(_from("the last review; at first, 7 days ago"), _until, _limit, _form, _by, reading_command)
-def unusual(session: Session, form: str, **asked: Any) -> CommandResult:
+@officer.command(
+    "unusual", example="caretrace officer unusual --node north\ncaretrace officer unusual --from 1d --node north"
+)
+@_options(_from("the last review; at first, 7 days ago"), _until, _limit, _form, _by, with_read_only_session)
+def list_unusual_access(session: Session, form: str, **asked: Any) -> CommandResult:
     """List chart accesses in the hospital's own systems that no treatment explains, the most unusual first.
 
     A chart access (LOOK) is all that one person did with one patient's data on one day. It is listed for the same
@@ -430,13 +436,15 @@ def unusual(session: Session, form: str, **asked: Any) -> CommandResult:
     )
 
 
-@officer.command(example="caretrace officer cases --node north\ncaretrace officer cases c3fa9c01b2 --node north")
+@officer.command(
+    "cases", example="caretrace officer cases --node north\ncaretrace officer cases c3fa9c01b2 --node north"
+)
 @click.argument("case", default="", metavar="[CASE]")
 @click.option(
     "--looks", type=click.IntRange(1, LISTED_MAX), help="Maximum chart accesses per case.  [20; of one CASE, all]"
 )
-@_options(_from("the last review; at first, 7 days ago"), _until, _limit, _by, reading_command)
-def cases(session: Session, case: str, looks: int | None, **asked: Any) -> CommandResult:
+@_options(_from("the last review; at first, 7 days ago"), _until, _limit, _by, with_read_only_session)
+def list_privacy_cases(session: Session, case: str, looks: int | None, **asked: Any) -> CommandResult:
     """List suspicious accesses in the hospital's own systems as privacy cases, the most serious first.
 
     A case is one person's accesses to relatives, neighbours or far more patients than their peers, or the accesses to a
@@ -460,7 +468,7 @@ def cases(session: Session, case: str, looks: int | None, **asked: Any) -> Comma
         format_table(("LOOK", "TIME", *_VISIT[1:4], "STAYS", "WHY", "VERDICT"), of_case, ""),
         "\n".join(
             [
-                *map(format_delivered_days, found.coverage),
+                *map(format_log_source_coverage, found.coverage),
                 *_gaps(found.gaps),
                 "" if case else _cut(len(rows), found.total),
             ]
@@ -499,7 +507,8 @@ def _verdict(name: str, text: str) -> Callable[[Any], Any]:
 
 
 @officer.command(
-    example="caretrace officer review --unjustified 3fa9c01b2e 'her neighbour; no task' --by 'Ruth Meier' --node north"
+    "review",
+    example="caretrace officer review --unjustified 3fa9c01b2e 'her neighbour; no task' --by 'Ruth Meier' --node north",
 )
 @_verdict("justified", "The chart access was justified, and why.")
 @_verdict("unjustified", "The chart access was not justified, and why.")
@@ -507,8 +516,8 @@ def _verdict(name: str, text: str) -> Callable[[Any], Any]:
 @click.option("--note", default="", help="A note on the whole review. Name no patient: it cannot be removed.")
 @click.option("--list", "list_id", default="", metavar="ID", help="The list that you have reviewed.  [your newest]")
 @click.option("--keep-open", is_flag=True, help="Sign only these verdicts. The next list still has the others.")
-@_options(_by, reading_command)
-def review(
+@_options(_by, with_read_only_session)
+def sign_access_review(
     session: Session, note: str, list_id: str, keep_open: bool, by: str, **verdicts: Sequence[tuple[str, str]]
 ) -> CommandResult:
     """Sign that you have reviewed a list of cases or unusual accesses, with a verdict for each that you have examined.
@@ -554,9 +563,9 @@ def _review(review: answers.SignedReview) -> str:
     return "\n".join([format_fields([*about, *checked]), *_gaps(review.gaps or {}), verdicts]).strip()
 
 
-@officer.command(example="caretrace officer reviews --node north")
-@_options(_limit, _by, reading_command)
-def reviews(session: Session, **asked: Any) -> CommandResult:
+@officer.command("reviews", example="caretrace officer reviews --node north")
+@_options(_limit, _by, with_read_only_session)
+def verify_and_list_reviews(session: Session, **asked: Any) -> CommandResult:
     """Check all signed reviews, and show them, the newest first. Exit code 6 if one was changed, added or removed.
 
     From protocol version 3 on, the next checkpoint puts each review on the ledger. Before that, only its digest on your
@@ -576,15 +585,18 @@ def reviews(session: Session, **asked: Any) -> CommandResult:
 
 
 @officer.command(
+    "breach",
     example="caretrace officer breach 'Nora Berg' --from 90d --noticed 2h --node north\n"
-    "caretrace officer breach nberg@ehr --from 90d --noticed 2h --format excel --node north > affected.csv"
+    "caretrace officer breach nberg@ehr --from 90d --noticed 2h --format excel --node north > affected.csv",
 )
 @click.argument("people", metavar="WHO...", nargs=-1, required=True)
 @click.option(
     "--noticed", "noticed_s", type=SINCE, required=True, help="When the hospital learned of it; 2h is two hours ago."
 )
-@_options(_from(""), _until, _form, _by, reading_command)
-def breach(session: Session, people: Sequence[str], noticed_s: int, form: str, **asked: Any) -> CommandResult:
+@_options(_from(""), _until, _form, _by, with_read_only_session)
+def list_patients_in_breach(
+    session: Session, people: Sequence[str], noticed_s: int, form: str, **asked: Any
+) -> CommandResult:
     """List the patients whom some users or service clients accessed, for a breach notification within 72 hours.
 
     WHO is as for caretrace officer person. The formats csv and excel have one row for each patient, with the address.
@@ -600,10 +612,7 @@ def breach(session: Session, people: Sequence[str], noticed_s: int, form: str, *
     about = [
         *(("hospital", found.hospital), ("contact", found.contact), ("made", _time(found.time))),
         ("noticed", _time(found.noticed)),
-        (
-            "notice due",
-            f"{_time(found.deadline)}{': OVERDUE, so give the reasons for the delay' * found.is_overdue}",
-        ),
+        ("notice due", f"{_time(found.deadline)}{': OVERDUE, so give the reasons for the delay' * found.is_overdue}"),
         *(("account", _who(each)) for each in found.accounts),
         ("period", _scope(found.scope)),
         ("patients", f"{len(patients)}, of whom {sum(not each.name for each in patients)} have no known name"),
@@ -634,7 +643,7 @@ def breach(session: Session, people: Sequence[str], noticed_s: int, form: str, *
         f"{each.name} (from {_time(each.since)}, last delivery {_time(each.delivered)})" for each in found.sources
     )
     note = f"Covered: these accounts in {', '.join(['CareTrace', *sources])}. Other accesses are not listed."
-    note = "\n".join([note, *map(format_delivered_days, found.coverage)])
+    note = "\n".join([note, *map(format_log_source_coverage, found.coverage)])
     return _in_form(
         f"The breach affects {format_count(len(found.patients), 'patient')}.",
         fields,
@@ -646,9 +655,9 @@ def breach(session: Session, people: Sequence[str], noticed_s: int, form: str, *
     )
 
 
-@officer.command(example="caretrace officer deliveries --from 90d --node north")
-@_options(_from("30 days ago"), _until, _limit, _by, reading_command)
-def deliveries(session: Session, **asked: Any) -> CommandResult:
+@officer.command("deliveries", example="caretrace officer deliveries --from 90d --node north")
+@_options(_from("30 days ago"), _until, _limit, _by, with_read_only_session)
+def list_audit_log_imports(session: Session, **asked: Any) -> CommandResult:
     """List the files that were imported into the access log, and name the days that a source has not delivered."""
     found, fields = _ask(session, operations.DELIVERIES, **asked)
     rows = [
@@ -668,20 +677,23 @@ def deliveries(session: Session, **asked: Any) -> CommandResult:
         minor=("DAYS",),
     )
     return CommandResult(
-        fields, "\n".join([text, "", *map(format_delivered_days, found.coverage)]), _cut(len(rows), found.total)
+        fields, "\n".join([text, "", *map(format_log_source_coverage, found.coverage)]), _cut(len(rows), found.total)
     ).with_heading(f"The log has entries from {format_count(found.total, 'file')}.")
 
 
 @officer.command(
+    "mistake",
     example="caretrace officer mistake --delivery 3fa9c01b2e77 --reason 'The export mixed up users' --node north\n"
-    "caretrace officer mistake --patient 4712 --line 9c01b2e773fa --reason 'Shared login' --node north"
+    "caretrace officer mistake --patient 4712 --line 9c01b2e773fa --reason 'Shared login' --node north",
 )
 @click.option("--delivery", default="", metavar="ID", help="A file, as caretrace officer deliveries lists it.")
 @click.option("--patient", "whose", default="", metavar="MRN|NAME", help="The patient of --line.")
 @click.option("--line", default="", metavar="NUMBER", help="One entry, as caretrace officer patient --unfold lists it.")
 @click.option("--reason", required=True, help="Why it is mistaken. Each patient concerned reads this, so name nobody.")
-@_options(_by, reading_command)
-def mistake(session: Session, delivery: str, whose: str, line: str, reason: str, by: str) -> CommandResult:
+@_options(_by, with_read_only_session)
+def mark_log_entries_mistaken(
+    session: Session, delivery: str, whose: str, line: str, reason: str, by: str
+) -> CommandResult:
     """Mark an access log entry, or all entries of a delivery, as mistaken. A mark cannot be removed.
 
     Patients still see the entry, with the mark and its reason. The officer's lists of cases, people and breaches leave
@@ -701,9 +713,9 @@ def mistake(session: Session, delivery: str, whose: str, line: str, reason: str,
     )
 
 
-@officer.command(example="caretrace officer notes --from 7d --node north")
-@_options(_from("30 days ago"), _until, _limit, _by, reading_command)
-def notes(session: Session, **asked: Any) -> CommandResult:
+@officer.command("notes", example="caretrace officer notes --from 7d --node north")
+@_options(_from("30 days ago"), _until, _limit, _by, with_read_only_session)
+def list_officer_queries(session: Session, **asked: Any) -> CommandResult:
     """List the privacy officers' own queries, the newest first."""
     found, fields = _ask(session, operations.NOTES, **asked)
     rows = [
@@ -722,9 +734,9 @@ def notes(session: Session, **asked: Any) -> CommandResult:
     ).listing(rows, f"Found {format_count(len(rows), 'query', 'queries')} by officers.")
 
 
-@officer.command(example="caretrace officer signatures --from 7d --node north")
-@_options(_from("30 days ago"), _until, _limit, _by, reading_command)
-def signatures(session: Session, **asked: Any) -> CommandResult:
+@officer.command("signatures", example="caretrace officer signatures --from 7d --node north")
+@_options(_from("30 days ago"), _until, _limit, _by, with_read_only_session)
+def list_staff_signed_transactions(session: Session, **asked: Any) -> CommandResult:
     """List the transactions that staff signed with the hospital's key on the staff pages, the newest first."""
     found, fields = _ask(session, operations.SIGNATURES, **asked)
     rows = [

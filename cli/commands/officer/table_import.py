@@ -26,16 +26,16 @@ from cli.import_files import (
     unreadable_file_error,
 )
 from cli.layout import format_fields, format_table
-from cli.options import reading_command
+from cli.options import with_read_only_session
 from cli.progress import Progress
 from cli.session import home_of_node, load_usable_config
 from cli.summary import StatusMark, format_count
 from node.config import Config, LogSourceSettings
 from node.hospital.access_log.anomaly_rules import Employee, ListedPatient, normalise_user_id
-from node.hospital.access_log.days import hospital_zone_name
+from node.hospital.access_log.days import hospital_time_zone_name
 from node.hospital.access_log.formats import KINDS, AuditFileReader, TableFormat, TableRow, read_table_fields
 from node.hospital.access_log.ingest import (
-    EventError,
+    InvalidAuditEventError,
     TableHeaderError,
     UnreadableInputError,
 )
@@ -43,7 +43,9 @@ from node.hospital.access_log.ingest import (
 _ROWS_MAX = 2_000_000
 _BATCH_BYTES = 900_000
 """A node takes 1 MiB at once. Each batch rewrites the lists of its family names."""
-_ANOTHER = EventError("number", "the hospital knows it with another name or birth date; see caretrace patient name")
+_ANOTHER = InvalidAuditEventError(
+    "number", "the hospital knows it with another name or birth date; see caretrace patient name"
+)
 
 _Refusals = dict[tuple[str, str], list[Any]]
 """For each element and reason: the number of rows, and where the first one is."""
@@ -63,7 +65,7 @@ _Refusals = dict[tuple[str, str], list[Any]]
 @click.option("--date-order", type=click.Choice(["dmy", "mdy"]), help="How to read 01/02/2026.  [the source's]")
 @click.option("--replace", "replaces", is_flag=True, help="Remove all earlier staff, or all earlier encounters.")
 @click.option("--dry-run", is_flag=True, help="Read the file and show its columns, but store nothing.")
-@reading_command
+@with_read_only_session
 def import_table(
     session: Session, kind: str, file: Path, columns: Sequence[str], replaces: bool, dry_run: bool, **chosen: Any
 ) -> CommandResult:
@@ -74,7 +76,9 @@ def import_table(
     A row replaces an earlier one about the same person or encounter. Exit code 1 if a row was refused.
     """
     if replaces and kind == "patients":
-        raise usage_error("--replace is not for patients", "remove a patient with caretrace patient forget")
+        raise usage_error(
+            "--replace cannot replace the patient table", "remove a patient with caretrace patient forget"
+        )
     source, refusals = _source_of_table(load_usable_config(home_of_node(session)), **chosen), _Refusals()
     found, rows, guess = _read_table(files_in(file), KINDS[kind], columns, source, refusals)
     if replaces and not rows:
@@ -116,7 +120,7 @@ def _source_of_table(
         raise usage_error(f"config.toml has no source {source!r}", f"its sources: {', '.join(sources) or 'none'}")
     usual = sources[source] if source else next(iter(sources.values())) if len(sources) == 1 else LogSourceSettings()
     system = system or usual.system or config.patient_number_system
-    zone = usual.zone or hospital_zone_name(sources) or "UTC"
+    zone = usual.zone or hospital_time_zone_name(sources) or "UTC"
     return replace(usual, system=system, zone=zone, date_order=date_order or usual.date_order)
 
 
@@ -147,10 +151,10 @@ def _read_table(
         for line, values in read:
             where = ", ".join(filter(None, (name, part.sheet, line)))
             try:
-                if isinstance(values, EventError):
+                if isinstance(values, InvalidAuditEventError):
                     raise values
                 rows[where] = kind.read(values, source, today)
-            except EventError as error:
+            except InvalidAuditEventError as error:
                 _refuse(refusals, where, error)
             if len(rows) > _ROWS_MAX:
                 raise UnreadableInputError(f"it has more than {_ROWS_MAX} rows", "split the file")
@@ -164,7 +168,7 @@ def _read_table(
     return used, rows, "\n".join(filter(None, dict.fromkeys(notes)))
 
 
-def _refuse(refusals: _Refusals, where: str, error: EventError) -> None:
+def _refuse(refusals: _Refusals, where: str, error: InvalidAuditEventError) -> None:
     refusals.setdefault((error.element, error.reason), [0, where])[0] += 1
 
 

@@ -28,7 +28,7 @@ from cli.command import CliCommand, CommandResult
 from cli.commands.patient.names import move_mrns
 from cli.commands.patient.unclaimed import find_chart
 from cli.layout import format_fields, format_table, printable
-from cli.options import current_os_user_name, reading_command
+from cli.options import current_os_user_name, with_read_only_session
 from cli.summary import StatusMark, format_count
 
 _patient = click.argument("patient", metavar="MRN|DID")
@@ -43,8 +43,8 @@ _reason = click.option("--reason", required=True, help="Why. The hospital's node
 @click.option(
     "--to", "who", metavar="PATIENT", help="The right patient, if they have a key.  [a new chart without one]"
 )
-@reading_command
-def undo_claim(session: Session, number: str, reason: str, who: str | None) -> CommandResult:
+@with_read_only_session
+def undo_wrong_chart_claim(session: Session, number: str, reason: str, who: str | None) -> CommandResult:
     """Undo a claim by the wrong person: freeze the chart, and move its MRN and its records.
 
     The right patient's list then shows who has read them. Consents, exclusions and guardians stay with the frozen
@@ -53,12 +53,12 @@ def undo_claim(session: Session, number: str, reason: str, who: str | None) -> C
     undone, _ = call_operation(
         session, UNDO_CLAIM, WrongClaim(number, reason, find_did(session, who) if who else "", current_os_user_name())
     )
-    wish = partial(
+    request = partial(
         NumbersToMove, numbers=(undone.number,), patient=undone.patient, reason=reason, by=current_os_user_name()
     )
     # If the chart has another MRN too, its undecided records may be the wrong person's own.
     moved = move_mrns(
-        session, wish(all=not call_operation(session, MOVE_NUMBERS, wish(all=True, dry_run=True))[0].kept_numbers)
+        session, request(all=not call_operation(session, MOVE_NUMBERS, request(all=True, dry_run=True))[0].kept_numbers)
     )
     text = f"{format_fields([('frozen', undone.frozen), ('new chart', undone.patient)])}\n\n{moved.text}"
     done = replace(moved, fields=moved.fields | {"frozen": undone.frozen}, text=text)
@@ -70,8 +70,8 @@ def undo_claim(session: Session, number: str, reason: str, who: str | None) -> C
 @click.command("freeze", cls=CliCommand, example="caretrace patient freeze 4712 --reason 'claim in doubt' --node north")
 @_patient
 @_reason
-@reading_command
-def freeze(session: Session, patient: str, reason: str) -> CommandResult:
+@with_read_only_session
+def freeze_chart(session: Session, patient: str, reason: str) -> CommandResult:
     """Freeze a patient's chart at once: nobody reads its records, not its owner, and not in an emergency.
 
     Use it if the wrong person may have the chart. Clinicians are told that records are missing. A freeze by the
@@ -86,15 +86,15 @@ def freeze(session: Session, patient: str, reason: str) -> CommandResult:
 )
 @_patient
 @_reason
-@reading_command
-def unfreeze(session: Session, patient: str, reason: str) -> CommandResult:
+@with_read_only_session
+def unfreeze_chart(session: Session, patient: str, reason: str) -> CommandResult:
     """End this hospital's freeze of a chart. Records that belong to another patient stay closed."""
     return _change(session, patient, reason, is_frozen=False)
 
 
 def _change(session: Session, patient: str, reason: str, *, is_frozen: bool) -> CommandResult:
-    wish = FreezeChange(find_chart(session, patient).patient, reason, is_frozen, current_os_user_name())
-    found, _ = call_operation(session, CHANGE_FREEZE, wish)
+    request = FreezeChange(find_chart(session, patient).patient, reason, is_frozen, current_os_user_name())
+    found, _ = call_operation(session, CHANGE_FREEZE, request)
     if is_frozen:
         sentence = f"Froze the chart of {patient}."
     else:
@@ -103,8 +103,8 @@ def _change(session: Session, patient: str, reason: str, *, is_frozen: bool) -> 
 
 
 @click.command("freezes", cls=CliCommand, example="caretrace patient freezes --node north")
-@reading_command
-def freezes(session: Session) -> CommandResult:
+@with_read_only_session
+def list_frozen_charts(session: Session) -> CommandResult:
     """List the frozen charts, and the members that have not heard of a freeze yet."""
     return _freezes(call_operation(session, FREEZES, NoQuestion())[0], "no chart is frozen")
 
@@ -128,8 +128,8 @@ def _freezes(found: Freezes, if_none: str, change: str = "") -> CommandResult:
 @click.option("--separate", metavar="DID", help="Mark this chart as another person's. Nobody can undo it.")
 @click.option("--reason", help="How you know that. The hospital's node keeps it.")
 @click.option("--ask", "member", metavar="MEMBER", help="First ask this hospital, which learns who the patient is.")
-@reading_command
-def other_files(
+@with_read_only_session
+def list_possible_duplicate_charts(
     session: Session, patient: str, separate: str | None, reason: str | None, member: str | None
 ) -> CommandResult:
     """List the charts that may be the same person's. Their exclusions apply to this one.

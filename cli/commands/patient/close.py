@@ -22,7 +22,7 @@ from caretrace.protocol.record import RequestErasure
 from cli.command import CliCommand, CommandResult
 from cli.layout import format_fields, short_id
 from cli.lookup import grantees
-from cli.options import signing_command
+from cli.options import with_signing_session
 from cli.summary import format_count
 from cli.writing import confirm_cosigning
 
@@ -34,8 +34,8 @@ _AT_ONCE = 50
 @click.option("--as", "who", metavar="NAME", help="Who signs: the patient, or a guardian.  [the only key]")
 @click.option("--patient", metavar="PATIENT", help="The patient, if a guardian signs.  [the signer]")
 @click.option("--yes", is_flag=True, help="Do not ask. Nobody can undo an erasure.")
-@signing_command
-def close_file(session: Session, who: str | None, patient: str | None, yes: bool) -> CommandResult:
+@with_signing_session
+def close_chart_and_request_erasure(session: Session, who: str | None, patient: str | None, yes: bool) -> CommandResult:
     """Close a patient's whole file, and ask for the erasure of all its records.
 
     An exclusion keeps everybody out, also in emergencies, and hospitals copy nothing more from their own systems. A

@@ -25,7 +25,7 @@ from caretrace.client.record_lists import (
     gap_json_fields,
     has_transient_gap,
     list_records,
-    wait_for_ehrs,
+    wait_for_ehr_sync,
 )
 from caretrace.client.session import Session
 from caretrace.client.trail import TRANSACTIONS, VerifiedTrail, fetch_entry_receipt, fetch_whole_trail, verify_trail
@@ -38,11 +38,16 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.receipt import ReceiptError
 from caretrace.protocol.refusals import WITHHELD
 from caretrace.protocol.study import EXPORT_ACTION
-from cli.access_log import AccessHistory, access_report_result, fetch_repeated_reads, patient_auth_query
+from cli.access_log import (
+    AccessReportFetcher,
+    build_access_report_output,
+    build_listing_auth_query,
+    fetch_permit_reuse_report,
+)
 from cli.command import CliCommand, CommandResult
 from cli.encrypted_research import fetch_research_status, supports_encrypted_rules
 from cli.layout import format_fields, is_brief, plain_layout, printable
-from cli.options import signing_command
+from cli.options import with_signing_session
 from cli.progress import Progress
 from cli.record_files import add_file_extensions
 from cli.summary import StatusMark, format_count
@@ -99,10 +104,10 @@ class ChartExporter:
             (self._folder / "trail.proof").unlink(missing_ok=True)
         else:
             write_private(self._folder / "trail.proof", encode(found.proof), replace=True)
-        lines = found.lines
-        self._write_json("trail.json", lines)
-        write_private(self._folder / "trail.csv", (as_csv(lines, FIELDS) + "\n").encode(), replace=True)
-        write_private(self._folder / "trail-excel.csv", as_spreadsheet(lines, FIELDS), replace=True)
+        trail_entries = found.lines
+        self._write_json("trail.json", trail_entries)
+        write_private(self._folder / "trail.csv", (as_csv(trail_entries, FIELDS) + "\n").encode(), replace=True)
+        write_private(self._folder / "trail-excel.csv", as_spreadsheet(trail_entries, FIELDS), replace=True)
         return found
 
     def write_repeats(self) -> int:
@@ -113,25 +118,25 @@ class ChartExporter:
         Raises:
             CareTraceError: the node cannot show its log, or the log does not match its checkpoints.
         """
-        found = fetch_repeated_reads(self._session, self._patient, {})
+        found = fetch_permit_reuse_report(self._session, self._patient, {})
         pages = found.pages
-        if found.openings or pages[0].lost:
+        if found.reads or pages[0].lost:
             name = f"repeats/{pages[0].member}"
             (self._folder / "repeats").mkdir(mode=0o700, exist_ok=True)
             write_private(self._folder / f"{name}.proof", msgspec.json.encode(pages), replace=True)
             self._write_json(f"{name}.json", found.fields)
-        return len(found.openings)
+        return len(found.reads)
 
-    def write_access_history(self, lines: list[Json]) -> tuple[int, CareTraceError | None]:
-        """Write the access history, with the proofs of the hospitals' logs. ``lines`` is the verified trail.
+    def write_access_history(self, trail_entries: list[Json]) -> tuple[int, CareTraceError | None]:
+        """Write the access history, with the proofs of the hospitals' logs. ``trail_entries`` is the verified trail.
 
         Return the number of its entries, and why a log could not be checked. The list says which ones were.
 
         Raises:
             CareTraceError: the node cannot show the list.
         """
-        looks, failure = AccessHistory(self._session, self._patient, signer=self._key, may_prompt=True), None
-        found = looks.fetch({}, lines)
+        looks, failure = AccessReportFetcher(self._session, self._patient, signer=self._key, may_prompt=True), None
+        found = looks.fetch({}, trail_entries)
         try:
             looks.check(found, {})
         except CareTraceError as error:
@@ -144,7 +149,7 @@ class ChartExporter:
                 name = f"{quote(each.member, safe='')}-{quote(log, safe='')}.proof"
                 write_private(folder / name, msgspec.json.encode(found.proofs[each.member, log]), replace=True)
         with plain_layout():
-            text = click.unstyle(access_report_result(self._session, found, "table", is_unfolded=True).text)
+            text = click.unstyle(build_access_report_output(self._session, found, "table", is_unfolded=True).text)
         listed = found.fields
         for row in listed["looks"]:
             # As in the trail, the entry of a study's export names no patient. Released verifiers reject it otherwise.
@@ -161,11 +166,11 @@ class ChartExporter:
     def _lines(self) -> list[Json]:
         return fetch_whole_trail(self._session, PATIENT_TRAIL.path(did=self._patient)).entries
 
-    def write_consents(self, lines: list[Json]) -> None:
+    def write_consents(self, trail_entries: list[Json]) -> None:
         """Write every consent and exclusion that the trail names, as the ledger has it now."""
         made = [
             line.consent
-            for line in map(parse_trail_entry, lines)
+            for line in map(parse_trail_entry, trail_entries)
             if line.action in ("grant", "exclude") and line.consent
         ]
         ids, node = dict.fromkeys(made), self._session.node
@@ -181,8 +186,8 @@ class ChartExporter:
 
     def write_gaps(self) -> list[RecordGap]:
         """Have the hospitals sync the chart from their EHRs. Write and return the remaining gaps."""
-        gaps = wait_for_ehrs(
-            self._session, self._patient, **patient_auth_query(self._session, self._key, self._patient)
+        gaps = wait_for_ehr_sync(
+            self._session, self._patient, **build_listing_auth_query(self._session, self._key, self._patient)
         )
         (self._folder / _GAPS_FILE).unlink(missing_ok=True)
         if gaps:
@@ -216,7 +221,7 @@ class ChartExporter:
     def _shown(self) -> dict[str, Json]:
         """Return what the ledger says of each of the patient's records."""
         listed = list_records(
-            self._session, self._patient, **patient_auth_query(self._session, self._key, self._patient)
+            self._session, self._patient, **build_listing_auth_query(self._session, self._key, self._patient)
         )
         return {convert_response(each, Record).record: each for each in listed.records}
 
@@ -232,9 +237,9 @@ class ChartExporter:
             return False
         return bool(digest.hexdigest() == record["sha256"])
 
-    def write_receipts(self, lines: list[Json]) -> int:
+    def write_receipts(self, trail_entries: list[Json]) -> int:
         """Fetch and verify the receipt of every transaction that the trail names; return how many there are."""
-        named = dict.fromkeys(str(line[name]) for line in lines for name in TRANSACTIONS if line.get(name))
+        named = dict.fromkeys(str(line[name]) for line in trail_entries for name in TRANSACTIONS if line.get(name))
         with Progress("verified", "receipts") as progress:
             for count, transaction in enumerate(named, 1):
                 self._require_receipt(transaction)
@@ -283,8 +288,8 @@ _OFFLINE, _README = Path(__file__).parents[2] / "offline", "README.txt"
 @click.option(
     "--out", metavar="FOLDER|FILE.zip", type=click.Path(path_type=Path), required=True, help="Where to write it."
 )
-@signing_command
-def export_file(session: Session, who: str | None, patient: str | None, out: Path) -> CommandResult:
+@with_signing_session
+def export_chart(session: Session, who: str | None, patient: str | None, out: Path) -> CommandResult:
     """Export a patient's whole chart: records, consents, and the trail with the hospitals' signatures.
 
     Each record is read with the patient's key, which appears in the trail like any reading. A README explains the
@@ -301,16 +306,16 @@ def export_file(session: Session, who: str | None, patient: str | None, out: Pat
     folder.mkdir(mode=0o700, exist_ok=True)
     if (folder / _README).exists() and not (folder / "records.json").exists():
         raise usage_error(f"{folder / _README} exists, and is not part of an export", "--out with a new folder")
-    file = ChartExporter(session, key, did, folder)
-    gaps = file.write_gaps()
-    records = file.write_records()
+    exporter = ChartExporter(session, key, did, folder)
+    gaps = exporter.write_gaps()
+    records = exporter.write_records()
     # Before the trail, so that the trail has the permit of each repeated read.
-    repeats, failure = _write_repeats(file)
-    trail = file.write_trail()
-    looks, unchecked = _write_access_history(file, trail.lines)
-    file.write_consents(trail.lines)
-    file.write_research()
-    receipts = file.write_receipts(trail.lines)
+    repeats, failure = _write_repeats(exporter)
+    trail = exporter.write_trail()
+    looks, unchecked = _write_access_history(exporter, trail.lines)
+    exporter.write_consents(trail.lines)
+    exporter.write_research()
+    receipts = exporter.write_receipts(trail.lines)
     _write_offline(session, did, folder)
     missing = [record for record in records if not record["file"]]
     is_later = any(record["try_again"] for record in missing) or has_transient_gap(gaps)
@@ -331,11 +336,11 @@ def export_file(session: Session, who: str | None, patient: str | None, out: Pat
     notes = _notes_on_missing(len(missing), erased, is_later=is_later)
     failures = {"this hospital's repeated openings are missing": failure, "a hospital's log is not checked": unchecked}
     notes += [f"{what}: {error}" for what, error in failures.items() if error and error.code != WITHHELD]
-    notes += [_WITHHELD_MESSAGE] * file.is_withheld + [*map(printable, format_gap_warnings(gaps))]
+    notes += [_WITHHELD_MESSAGE] * exporter.is_withheld + [*map(printable, format_gap_warnings(gaps))]
     is_forged = any(error and error.code == LogMismatchError.code for error in failures.values())
     code = Exit.UNVERIFIED if is_forged else Exit.UNREACHABLE if is_later else Exit.OK
     shown = fields | {"trail_complete": "proved" if trail.is_complete else "not proved; verify_export.py says why"}
-    fields |= gap_json_fields(gaps, [], is_withheld=file.is_withheld)
+    fields |= gap_json_fields(gaps, [], is_withheld=exporter.is_withheld)
     return CommandResult(fields, format_fields(shown.items()), "\n".join(notes), exit_code=code).with_sentence(
         f"Wrote the patient's file to {out}.",
         format_count(len(records) - len(missing), "record"),
@@ -360,18 +365,20 @@ def _format_trail_status(trail: VerifiedTrail) -> str:
     return f"the trail ({format_count(len(trail.lines), 'line')}) {proof}"
 
 
-def _write_repeats(file: ChartExporter) -> tuple[int | None, CareTraceError | None]:
+def _write_repeats(exporter: ChartExporter) -> tuple[int | None, CareTraceError | None]:
     """Return the number of repeated reads, or why they are missing. The patient gets the rest in any case."""
     try:
-        return file.write_repeats(), None
+        return exporter.write_repeats(), None
     except CareTraceError as error:
         return None, error
 
 
-def _write_access_history(file: ChartExporter, lines: list[Json]) -> tuple[int | None, CareTraceError | None]:
+def _write_access_history(
+    exporter: ChartExporter, trail_entries: list[Json]
+) -> tuple[int | None, CareTraceError | None]:
     """Return the number of entries in the access history, and why it is missing or not checked."""
     try:
-        return file.write_access_history(lines)
+        return exporter.write_access_history(trail_entries)
     except CareTraceError as error:
         return None, error
 

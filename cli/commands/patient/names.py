@@ -45,7 +45,7 @@ from cli import prompts
 from cli.command import CliCommand, CommandResult, wants_json
 from cli.layout import format_fields, format_mrn, format_table, printable
 from cli.local_time import hospital_zone, local_time
-from cli.options import current_os_user_name, reading_command
+from cli.options import current_os_user_name, with_read_only_session
 from cli.progress import Progress
 from cli.summary import StatusMark, Summary, format_count
 from node.formats.fhir.elements import URI_SYSTEM
@@ -70,8 +70,8 @@ _DAY = click.DateTime(["%Y-%m-%d", "%d.%m.%Y"])
 @click.option("--patient", "who", metavar="PATIENT", help="Link the MRN to this patient: name or DID.")
 @click.option("--confirm", is_flag=True, help="It is the same person, although name or birth date differ.")
 @click.option("--replaces", default="", metavar="MRN", help="Remove this MRN, which was typed by mistake.")
-@reading_command
-def name(
+@with_read_only_session
+def store_demographics(
     session: Session,
     number: str,
     given: str,
@@ -123,16 +123,16 @@ def name(
 @click.argument("words", metavar="MRN|NAME", nargs=-1, required=True)
 @click.option("--born", default="", metavar="DATE", help="The birth date. A search by name requires it.")
 @click.option("--everywhere", is_flag=True, help="In an emergency: ask all hospitals.")
-@reading_command
-def find(session: Session, words: tuple[str, ...], born: str, everywhere: bool) -> CommandResult:
+@with_read_only_session
+def search_patients(session: Session, words: tuple[str, ...], born: str, everywhere: bool) -> CommandResult:
     """Find a patient of this hospital by MRN, or by name and birth date. The node logs each search.
 
     For --everywhere, a clinician must sign the request: --node https://NAME@HOST.
     """
     text = " ".join(words)
-    is_number = "|" in text or any(each.isdigit() for each in text)
+    is_mrn = "|" in text or any(each.isdigit() for each in text)
     search = NameSearch(
-        text if is_number else "", text if born or not is_number else "", born, everywhere, current_os_user_name()
+        text if is_mrn else "", text if born or not is_mrn else "", born, everywhere, current_os_user_name()
     )
     found, _ = call_operation(session, FIND_PATIENTS, search)
     columns = ["NAME", "BORN", "MRN", "DID", "EXACT", *["HOSPITAL"] * everywhere]
@@ -160,8 +160,8 @@ def find(session: Session, words: tuple[str, ...], born: str, everywhere: bool) 
 @click.option("--patient", "who", metavar="PATIENT", help="The patient, instead of an MRN: name or DID.")
 @click.option("--access-log", is_flag=True, help="Also remove their DID and MRNs from the local access log.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation of --access-log.")
-@reading_command
-def forget(session: Session, number: str, who: str | None, access_log: bool, yes: bool) -> CommandResult:
+@with_read_only_session
+def erase_demographics(session: Session, number: str, who: str | None, access_log: bool, yes: bool) -> CommandResult:
     """Remove a patient's name, birth date, address and e-mail address from this hospital's node.
 
     The search log loses the name too. Records and MRNs stay. The next import with the patient's name stores it
@@ -170,10 +170,10 @@ def forget(session: Session, number: str, who: str | None, access_log: bool, yes
     With --access-log, their entries in that log belong to nobody afterwards: neither the patient nor the privacy
     officer can list or prove them. Check first that the law lets you do this.
     """
-    wish = NameToForget(number, (who and find_did(session, who)) or "")
+    request = NameToForget(number, (who and find_did(session, who)) or "")
     if access_log:
-        return _forget_with_log(session, wish, is_confirmed=yes)
-    done, fields = call_operation(session, FORGET_NAME, wish)
+        return _forget_with_log(session, request, is_confirmed=yes)
+    done, fields = call_operation(session, FORGET_NAME, request)
     numbers = printable(", ".join(map(format_mrn, done.numbers)))
     removed = [f"name, birth date and address under {numbers}"] if numbers else []
     removed += ["the e-mail address"] if done.mail else []
@@ -191,17 +191,19 @@ def _tombstone_note(done: ForgottenName | ForgottenIds, fields: Json) -> str:
     return note + "; the node is still removing them from the search log" * (not done.searches_done)
 
 
-def _forget_with_log(session: Session, wish: NameToForget, *, is_confirmed: bool) -> CommandResult:
+def _forget_with_log(session: Session, request: NameToForget, *, is_confirmed: bool) -> CommandResult:
     question = "Remove this patient from the access log? Nobody can undo this"
     if not is_confirmed and not (sys.stdin.isatty() and prompts.confirm(question)):
         raise CareTraceError("log.not_confirmed", "not confirmed; nothing was changed", hint="in a script, add --yes")
     try:
-        done, fields = call_operation(session, FORGET_NAME, wish)
+        done, fields = call_operation(session, FORGET_NAME, request)
     except CareTraceError as error:
         if error.code != "patient.unknown":
             raise
         # The log also has patients of whom the node knows nothing else.
-        done = ForgottenName(patient=wish.patient or None, numbers=[wish.number] if wish.number else [], mail=False)
+        done = ForgottenName(
+            patient=request.patient or None, numbers=[request.number] if request.number else [], mail=False
+        )
         fields = {"patient": done.patient, "numbers": done.numbers}
     of_log = session.node.post(FORGET, {"patient": done.patient or "", "numbers": done.numbers}, Json)
     log = convert_response(of_log, ForgottenIds)
@@ -218,8 +220,10 @@ def _forget_with_log(session: Session, wish: NameToForget, *, is_confirmed: bool
 @click.option("--number", help="Only searches that showed the patient with this MRN.")
 @click.option("--from", "first", type=_DAY, metavar="DAY", help="First day, in local time.  [30 days before the last]")
 @click.option("--to", "last", type=_DAY, metavar="DAY", help="Last day, in local time.  [today]")
-@reading_command
-def searches(session: Session, number: str | None, first: datetime | None, last: datetime | None) -> CommandResult:
+@with_read_only_session
+def list_patient_searches(
+    session: Session, number: str | None, first: datetime | None, last: datetime | None
+) -> CommandResult:
     """List who has searched for which patients, the newest first. Other hospitals' searches here are included."""
     days = (each.date() if each else None for each in (first, last))
     found, _ = call_operation(session, SEARCHES, SearchesQuestion(number, *days))
@@ -278,14 +282,14 @@ def verify_patient_identity(
     Raises:
         CareTraceError: it is about somebody else, or nobody has confirmed the patient.
     """
-    if confirm and confirm not in {number.partition("|")[2] for number in bundle.numbers}:
+    if confirm and confirm not in {mrn.partition("|")[2] for mrn in bundle.numbers}:
         raise CareTraceError("patient.another", f"the file is about {bundle.person}, not about {confirm}")
     if not bundle.numbers:
         note = f"the file has no MRN, so it was not compared with {who}: {bundle.person}"
         return PatientMatchResult([note], is_unconfirmed=True)
     is_confirmed = confirm is not None
-    numbers = [each for each in bundle.numbers if not is_did(each.partition("|")[2])]
-    if not numbers:
+    mrns = [each for each in bundle.numbers if not is_did(each.partition("|")[2])]
+    if not mrns:
         # The ledger knows whose DID it is, so this hospital need not remember that.
         is_confirmed = is_confirmed or f"{URI_SYSTEM}|{patient}" in bundle.numbers
         is_confirmed = is_confirmed or (keep and _confirm_patient(who, bundle, f"it does not have the DID of {who}"))
@@ -294,40 +298,40 @@ def verify_patient_identity(
         if bundle.merged_ids and not is_confirmed:
             # Beside a known MRN, ids do not count. But a merge must not join two patients unnoticed.
             _compare_mrns(session, patient, bundle.merged_ids)
-        standing = _compare_mrns(session, patient, numbers, bundle.traits, is_confirmed=is_confirmed).standing
+        standing = _compare_mrns(session, patient, mrns, bundle.traits, is_confirmed=is_confirmed).standing
     except CareTraceError as error:
         if error.code == "patient.another":
-            command = f"caretrace patient move-number {quote(numbers[0])} --to {who} --reason TEXT --dry-run"
+            command = f"caretrace patient move-number {quote(mrns[0])} --to {who} --reason TEXT --dry-run"
             error.hint = f"check the file; if all earlier files with this MRN were about {who} too, run: {command}"
             error.hint += "; if several people share the MRN, set patient_identifier_systems"
         if error.code != "patient.unconfirmed":
             error.message = f"{error.message}: it is about {bundle.person}, not about {who}"
             raise
         is_confirmed = _confirm_patient(who, bundle, error.message, may_ask=keep)
-        standing = _compare_mrns(session, patient, numbers, is_confirmed=True).standing
+        standing = _compare_mrns(session, patient, mrns, is_confirmed=True).standing
     if not keep:
         return PatientMatchResult([], is_unconfirmed=standing != "known" and not is_confirmed)
     notes = []
     if standing != "known":
         notes.append(f"the file is about {bundle.person}; this hospital now knows {who} by that")
-        doubt = "" if standing == "first" else f"this hospital has other MRNs of {who}"
-        is_confirmed = is_confirmed or _confirm_patient(who, bundle, doubt)
+        warning = "" if standing == "first" else f"this hospital has other MRNs of {who}"
+        is_confirmed = is_confirmed or _confirm_patient(who, bundle, warning)
         if not is_confirmed:
             notes.append(
                 f"nobody has confirmed that this is {who}; add --confirm {_mrn_to_confirm(bundle)} to confirm it"
             )
-    ignored = _compare_mrns(session, patient, numbers, bundle.traits, is_confirmed=is_confirmed, keep=True).ignored
-    if ignored and all(each in ignored or each.startswith("|") for each in numbers):
+    ignored = _compare_mrns(session, patient, mrns, bundle.traits, is_confirmed=is_confirmed, keep=True).ignored
+    if ignored and all(each in ignored or each.startswith("|") for each in mrns):
         notes.append(
             f"no identifier in the file identifies a patient at this hospital: {printable(', '.join(ignored))}"
         )
-    return PatientMatchResult(notes, standing != "known" and not is_confirmed, numbers)
+    return PatientMatchResult(notes, standing != "known" and not is_confirmed, mrns)
 
 
 def _compare_mrns(
     session: Session,
     patient: str,
-    numbers: Sequence[str],
+    mrns: Sequence[str],
     traits: Sequence[Json] = (),
     *,
     is_confirmed: bool = False,
@@ -337,23 +341,23 @@ def _compare_mrns(
     flags = {"confirmed": "true" if is_confirmed else None, "keep": "true" if keep else None}
     body = {"people": traits, "same_person": is_confirmed, "by": current_os_user_name()}
     return session.node.post(
-        COMPARE_NUMBERS.path(), body, NumberComparison, patient=patient, number=list(numbers), **flags
+        COMPARE_NUMBERS.path(), body, NumberComparison, patient=patient, number=list(mrns), **flags
     )
 
 
-def _confirm_patient(who: str, bundle: StatedPatientIdentity, doubt: str, *, may_ask: bool = True) -> bool:
+def _confirm_patient(who: str, bundle: StatedPatientIdentity, warning: str, *, may_ask: bool = True) -> bool:
     """Ask at a terminal; return whether somebody has confirmed who the patient is.
 
-    Without a ``doubt``, a script needs no confirmation. With one, it has to name the MRN.
+    Without a ``warning``, a script needs no confirmation. With one, it has to name the MRN.
     """
     # A program that reads the output would never see the question.
     is_seen = may_ask and sys.stdin.isatty() and sys.stderr.isatty() and not wants_json()
-    but = f", but {doubt}" if doubt else ""
+    but = f", but {warning}" if warning else ""
     if is_seen and prompts.confirm(f"The file is about {bundle.person}{but}. Is this {who}?"):
         return True
-    if not doubt and not is_seen:
+    if not warning and not is_seen:
         return False
-    reason = f"you did not confirm that this is {who}" if is_seen else doubt
+    reason = f"you did not confirm that this is {who}" if is_seen else warning
     hint = f"if it is the same person, add --confirm {_mrn_to_confirm(bundle)}"
     raise CareTraceError("patient.unconfirmed", f"the file is about {bundle.person}; {reason}", hint=hint)
 
@@ -378,8 +382,8 @@ def _mrn_to_confirm(bundle: StatedPatientIdentity) -> str:
 @click.option("--record", "records", metavar="RECORD", multiple=True, help="Move this undecided record too.")
 @click.option("--all", "is_all", is_flag=True, help="Move all undecided records too, and renumbered or merged MRNs.")
 @click.option("--dry-run", is_flag=True, help="Show what would move; change nothing.")
-@reading_command
-def move_number(
+@with_read_only_session
+def reassign_mrn(
     session: Session,
     numbers: tuple[str, ...],
     who: str,
@@ -397,7 +401,7 @@ def move_number(
 
     Write SYSTEM|MRN if the MRN is not the hospital's own, or if several identifier systems have it.
     """
-    wish = NumbersToMove(
+    request = NumbersToMove(
         numbers=numbers,
         patient=find_did(session, who),
         reason=reason,
@@ -407,21 +411,24 @@ def move_number(
         all=is_all,
         dry_run=dry_run,
     )
-    return move_mrns(session, wish)
+    return move_mrns(session, request)
 
 
-def move_mrns(session: Session, wish: NumbersToMove) -> CommandResult:
+def move_mrns(session: Session, request: NumbersToMove) -> CommandResult:
     """Repeat a request of ``POST /v1/patient-numbers/moves`` until no record is left, and say what has moved."""
     with Progress("moved", "records") as progress:
-        done, _ = call_operation(session, MOVE_NUMBERS, wish)
-        while done.left and not wish.dry_run:
+        done, _ = call_operation(session, MOVE_NUMBERS, request)
+        while done.left and not request.dry_run:
             progress.tell(len(done.moved), len(done.moved) + len(done.left))
-            page, _ = call_operation(session, MOVE_NUMBERS, wish)
+            page, _ = call_operation(session, MOVE_NUMBERS, request)
             done = msgspec.structs.replace(page, numbers=done.numbers, moved=done.moved + page.moved)
     rows = [[each.from_, f"moved to {each.to}"] for each in done.moved]
     rows += [[each, "would move"] for each in done.left] + [[each, "undecided"] for each in done.undecided]
     rows += [[each.record, f"not moved: {each.why}"] for each in done.refused]
-    said = {"would move" if wish.dry_run else "moved": done.numbers, "stay with the other patient": done.kept_numbers}
+    said = {
+        "would move" if request.dry_run else "moved": done.numbers,
+        "stay with the other patient": done.kept_numbers,
+    }
     text = format_fields(
         (f"MRNs that {name}", printable(" ".join(map(format_mrn, each))) or None) for name, each in said.items()
     )
@@ -433,14 +440,14 @@ def move_mrns(session: Session, wish: NumbersToMove) -> CommandResult:
             f"the exclusions of {', '.join(others)} apply to this patient too; if that is another person, "
             f"run caretrace patient other-files {done.patient} --separate DID --reason TEXT"
         )
-    verb, count = ("Would move", len(done.left)) if wish.dry_run else ("Moved", len(done.moved))
+    verb, count = ("Would move", len(done.left)) if request.dry_run else ("Moved", len(done.moved))
     sentence = f"{verb} {format_count(len(done.numbers), 'MRN')} and {format_count(count, 'record')}."
     return CommandResult(
-        msgspec.to_builtins(done) | {"dry_run": wish.dry_run},
+        msgspec.to_builtins(done) | {"dry_run": request.dry_run},
         f"{text}\n\n{format_table(['RECORD', 'NOW'], rows, 'no records to move')}".lstrip(),
         "\n".join(notes),
         Exit.ERROR if done.refused else Exit.OK,
-    ).with_heading(sentence, StatusMark.WARNING if notes else None if wish.dry_run else StatusMark.GOOD)
+    ).with_heading(sentence, StatusMark.WARNING if notes else None if request.dry_run else StatusMark.GOOD)
 
 
 def _possible_matches(session: Session, patient: str) -> list[str]:
@@ -457,8 +464,8 @@ def _possible_matches(session: Session, patient: str) -> list[str]:
     "show-number", cls=CliCommand, example="caretrace patient show-number 'urn:oid:2.999.1|4711' --node north"
 )
 @click.argument("number", metavar="MRN")
-@reading_command
-def show_number(session: Session, number: str) -> CommandResult:
+@with_read_only_session
+def show_mrn_history(session: Session, number: str) -> CommandResult:
     """Show whose MRN this is, and who has moved it and why.
 
     Write SYSTEM|MRN if the MRN is not the hospital's own, or if several identifier systems have it.

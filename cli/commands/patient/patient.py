@@ -16,7 +16,7 @@ from caretrace.client.http import from_hex
 from caretrace.client.lookup import call_operation, current_members, fetch_person, find_did, find_signer_and_patient
 from caretrace.client.people import decrypt_patient_links, prepare_registration
 from caretrace.client.receipts import Receipt
-from caretrace.client.sending import make_body, read_partly_signed, send
+from caretrace.client.sending import encode_transaction_body, read_partly_signed, send
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.keys.did import encode_did, parse_did
@@ -53,11 +53,11 @@ from cli.lookup import wallet_with_display_names, with_consents_left_by_delegate
 from cli.options import (
     FILE,
     normalise_case,
-    reading_command,
-    revoking_command,
     scoped_to_member,
-    signing_command,
-    writing_command,
+    with_read_only_session,
+    with_revocation_session,
+    with_signing_session,
+    with_transaction_session,
 )
 from cli.summary import Summary, format_count
 from cli.times import END
@@ -93,26 +93,26 @@ _SECTIONS = {
 @click.group(
     cls=CommandGroup,
     elsewhere={
-        "checks": "cli.commands.patient.unclaimed:checks",
-        "claim": "cli.commands.patient.unclaimed:claim",
-        "close": "cli.commands.patient.close:close_file",
-        "confirm-claim": "cli.commands.patient.unclaimed:confirm_claim",
-        "export": "cli.commands.patient.export:export_file",
-        "find": "cli.commands.patient.names:find",
-        "forget": "cli.commands.patient.names:forget",
-        "freeze": "cli.commands.patient.chart_holds:freeze",
-        "freezes": "cli.commands.patient.chart_holds:freezes",
-        "move-number": "cli.commands.patient.names:move_number",
-        "name": "cli.commands.patient.names:name",
-        "object": "cli.commands.patient.unclaimed:object_to_file",
-        "objections": "cli.commands.patient.unclaimed:objections",
-        "other-files": "cli.commands.patient.chart_holds:other_files",
+        "checks": "cli.commands.patient.unclaimed:list_identity_checks",
+        "claim": "cli.commands.patient.unclaimed:claim_chart",
+        "close": "cli.commands.patient.close:close_chart_and_request_erasure",
+        "confirm-claim": "cli.commands.patient.unclaimed:cosign_chart_claim",
+        "export": "cli.commands.patient.export:export_chart",
+        "find": "cli.commands.patient.names:search_patients",
+        "forget": "cli.commands.patient.names:erase_demographics",
+        "freeze": "cli.commands.patient.chart_holds:freeze_chart",
+        "freezes": "cli.commands.patient.chart_holds:list_frozen_charts",
+        "move-number": "cli.commands.patient.names:reassign_mrn",
+        "name": "cli.commands.patient.names:store_demographics",
+        "object": "cli.commands.patient.unclaimed:record_registration_opt_out",
+        "objections": "cli.commands.patient.unclaimed:list_registration_opt_outs",
+        "other-files": "cli.commands.patient.chart_holds:list_possible_duplicate_charts",
         "recover": "cli.commands.patient.recover:recover",
-        "searches": "cli.commands.patient.names:searches",
-        "show-number": "cli.commands.patient.names:show_number",
-        "undo-claim": "cli.commands.patient.chart_holds:undo_claim",
-        "unfreeze": "cli.commands.patient.chart_holds:unfreeze",
-        "worklist": "cli.commands.patient.worklist:worklist",
+        "searches": "cli.commands.patient.names:list_patient_searches",
+        "show-number": "cli.commands.patient.names:show_mrn_history",
+        "undo-claim": "cli.commands.patient.chart_holds:undo_wrong_chart_claim",
+        "unfreeze": "cli.commands.patient.chart_holds:unfreeze_chart",
+        "worklist": "cli.commands.patient.worklist:list_or_resolve_identity_tasks",
     },
     sections=_SECTIONS,
 )
@@ -123,8 +123,8 @@ def patient() -> None:
 @patient.command("register", example="caretrace patient register --as pia --node north")
 @click.option("--as", "who", metavar="NAME", help="The patient's name in the wallet.  [the only key in it]")
 @click.option("--without-key", "number", metavar="MRN", help="Register the patient with this MRN.")
-@writing_command
-def register(session: Session, who: str | None, number: str | None) -> CommandResult:
+@with_transaction_session
+def register_patient(session: Session, who: str | None, number: str | None) -> CommandResult:
     """Register a patient; the node's member sponsors them.
 
     The patient and the node's member both sign.
@@ -141,16 +141,16 @@ def register(session: Session, who: str | None, number: str | None) -> CommandRe
 
 @patient.command("show", example="caretrace patient show pia --node north")
 @click.argument("who", metavar="PATIENT")
-@reading_command
+@with_read_only_session
 @scoped_to_member
 def show_patient(session: Session, who: str) -> CommandResult:
     """Show what the ledger says of a patient."""
     return show_person(session, who)
 
 
-def show_person(session: Session, who: str, *, is_choosing: bool = False) -> CommandResult:
+def show_person(session: Session, who: str, *, with_name: bool = False) -> CommandResult:
     """Show the ledger's data about a person, by name or DID."""
-    person, fields = call_operation(session, PERSON, PersonQuestion(find_did(session, who), choosing=is_choosing))
+    person, fields = call_operation(session, PERSON, PersonQuestion(find_did(session, who), choosing=with_name))
     shown = CommandResult(
         fields, format_fields(fields.items()), format_unrecoverable_key_warning(person.recovery or None)
     )
@@ -195,7 +195,7 @@ signer_option = click.option(
 @click.option(
     "--late-results", is_flag=True, help=f"Let the hospital that you leave add records for {_LATE_RESULTS_DAYS} days."
 )
-@writing_command
+@with_transaction_session
 def choose_hospital(session: Session, who: str | None, signer: str | None, late_results: bool) -> CommandResult:
     """Make the node's member the patient's hospital. Records, consents and exclusions stay.
 
@@ -274,8 +274,8 @@ def _has_encrypted_rule(session: Session, patient: str) -> bool:
 )
 @click.option("--until", "until_s", type=END, required=True, help="Until when.")
 @click.option("--as", "who", metavar="NAME", help="The patient.  [the only key]")
-@writing_command
-def delegate(
+@with_transaction_session
+def appoint_delegate(
     session: Session, delegate_name: str, scopes: tuple[str, ...], until_s: int, who: str | None
 ) -> CommandResult:
     """Let somebody act for a patient: a parent for a child, a daughter for her father.
@@ -305,7 +305,7 @@ def _delegated(committed: Receipt) -> dict[str, Any]:
 @click.option("--patient", "patient_name", metavar="PATIENT", required=True, help="The patient.")
 @click.option("--to", "delegate_name", metavar="WHO", required=True, help="Who acts.")
 @click.option("--as", "who", metavar="NAME", required=True, help="Who signs: the patient, or the delegate.")
-@revoking_command
+@with_revocation_session
 def end_delegation(session: Session, patient_name: str, delegate_name: str, who: str) -> CommandResult:
     """End a delegation at once, and list the consents that the delegate has granted, because they stay in force."""
     patient, delegate, key = find_did(session, patient_name), find_did(session, delegate_name), session.key(who)
@@ -323,9 +323,9 @@ def end_delegation(session: Session, patient_name: str, delegate_name: str, who:
 
 @patient.command("delegates", example="caretrace patient delegates pia --node north")
 @click.argument("who", metavar="PATIENT")
-@reading_command
+@with_read_only_session
 @scoped_to_member
-def delegates(session: Session, who: str) -> CommandResult:
+def list_delegates(session: Session, who: str) -> CommandResult:
     """List who may act for a patient now."""
     did = find_did(session, who)
     found = fetch_person(session, did).delegates or []
@@ -339,9 +339,9 @@ def delegates(session: Session, who: str) -> CommandResult:
 
 @patient.command("represented-by", example="caretrace patient represented-by dora --node east")
 @click.argument("who", metavar="WHO")
-@reading_command
+@with_read_only_session
 @scoped_to_member
-def represented_by(session: Session, who: str) -> CommandResult:
+def list_represented_patients(session: Session, who: str) -> CommandResult:
     """List the patients for whom somebody may act now, and how many requests are waiting for an answer."""
     did = find_did(session, who)
     page, fields = call_operation(session, REPRESENTED, OfPerson(did))
@@ -381,7 +381,7 @@ _guardian = click.option("--guardian", metavar="WHO", required=True, help="The g
 @click.option("--second", metavar="MEMBER", type=normalise_case, help="The hospital that has also seen the decision.")
 @click.option("--for-second", "file", metavar="FILE", type=FILE, help="Where to write what it signs.")
 @unclaimed.identity_check_options(required=False)
-@writing_command
+@with_transaction_session
 def appoint_guardian(
     session: Session,
     patient_name: str,
@@ -408,7 +408,7 @@ def appoint_guardian(
     if (seen is None, checked_by is None) != (second is not None,) * 2:
         detail = "give either --second and --for-second, or --seen and --checked-by for a patient without a key"
         raise usage_error(detail, "caretrace patient appoint-guardian --help")
-    signers = [] if second is None else unclaimed.attesting_keys(session, second)
+    signers = [] if second is None else unclaimed.fetch_attesting_hospital_keys(session, second)
     # The ledger refuses these too, but only after the second hospital has compared the appointment with the decision.
     if until_s < time.time():
         raise CareTraceError(
@@ -425,7 +425,7 @@ def appoint_guardian(
         question = "" if yes else f"May {guardian} act for this patient"
         unclaimed.record_identity_check(session, child, delegate, seen, checked_by or "", question)
         return submit_payload(session, None, "identity.appoint_guardian", arguments, _appointed, sponsored=True)
-    body = make_body(session, second, signers, "identity.appoint_guardian", arguments, LIFETIME_S_MAX)
+    body = encode_transaction_body(session, second, signers, "identity.appoint_guardian", arguments, LIFETIME_S_MAX)
     unclaimed.write_attested_draft(session, body, file)
     fields = {"status": "unsigned", "file": str(file), "guardian": encode_did(delegate), "member": second}
     confirm = f"caretrace patient confirm-guardian {shlex.quote(file.name)}"
@@ -435,26 +435,26 @@ def appoint_guardian(
 @patient.command("confirm-guardian", example="caretrace patient confirm-guardian guardian.json --yes --node south")
 @click.argument("file", metavar="FILE", type=FILE)
 @click.option("--yes", is_flag=True, help="Do not ask; you have compared the appointment with the court's decision.")
-@writing_command
-def confirm_guardian(session: Session, file: Path, yes: bool) -> CommandResult:
+@with_transaction_session
+def cosign_guardian_appointment(session: Session, file: Path, yes: bool) -> CommandResult:
     """Attest a guardian as the second hospital, and send the appointment.
 
     The command shows who may do what for whom, and asks. Compare it with the court's decision.
     """
-    call, first = read_partly_signed(session, file, AppointGuardian, "a guardian's appointment")
-    if call.body.payer != session.status.member:
-        detail = f"{file} is for {call.body.payer}, and this node belongs to {session.status.member}"
+    transaction, first = read_partly_signed(session, file, AppointGuardian, "a guardian's appointment")
+    if transaction.body.payer != session.status.member:
+        detail = f"{file} is for {transaction.body.payer}, and this node belongs to {session.status.member}"
         raise CareTraceError("second.not_yours", detail, exit_code=Exit.REFUSED)
     if not yes:
-        _ask_court(session, call)
-    second = session.node.post_msgpack(SPONSOR.path(), [call.body_bytes, [first]], MemberSignature).signature
+        _ask_court(session, transaction)
+    second = session.node.post_msgpack(SPONSOR.path(), [transaction.body_bytes, [first]], MemberSignature).signature
     started = time.monotonic()
-    send(session, call.body_bytes, [first, from_hex(second)])
-    return await_commit_result(session, call.id.hex(), started, _appointed)
+    send(session, transaction.body_bytes, [first, from_hex(second)])
+    return await_commit_result(session, transaction.id.hex(), started, _appointed)
 
 
-def _ask_court(session: Session, call: Transaction) -> None:
-    said: AppointGuardian = call.arguments
+def _ask_court(session: Session, transaction: Transaction) -> None:
+    said: AppointGuardian = transaction.arguments
     names = session.wallet.names_by_did
     patient, guardian = encode_did(said.patient), encode_did(said.delegate)
     told = {
@@ -481,7 +481,7 @@ def _appointed(committed: Receipt) -> dict[str, Any]:
 )
 @click.option("--patient", "patient_name", metavar="PATIENT", required=True, help="The patient.")
 @_guardian
-@writing_command
+@with_transaction_session
 def end_guardianship(session: Session, patient_name: str, guardian: str) -> CommandResult:
     """End a guardian's rights, for the node's member. Each of the two hospitals that attested the guardian can do this.
 
@@ -513,8 +513,8 @@ _linking_patient = click.option("--as", "who", metavar="NAME", required=True, he
 @patient.command("link", example="caretrace patient link --as pia --with pia@south --node north")
 @_linking_patient
 @_other_keys
-@writing_command
-def link(session: Session, who: str, other: str) -> CommandResult:
+@with_transaction_session
+def link_patient_dids(session: Session, who: str, other: str) -> CommandResult:
     """Tell your hospital and your delegates that other keys are yours too, so that they find your whole chart.
 
     Both keys sign. The exclusions of each chart then apply to the other, and the hospitals that hold its records learn
@@ -556,8 +556,8 @@ def _link_readers(session: Session, patient: bytes) -> list[bytes]:
 @click.option(
     "--as", "who", metavar="NAME", help="Whose key decrypts the links: the patient's, or a delegate's.  [the patient]"
 )
-@signing_command
-def links(session: Session, patient: str, who: str | None) -> CommandResult:
+@with_signing_session
+def list_linked_dids(session: Session, patient: str, who: str | None) -> CommandResult:
     """List a patient's other keys, as far as your key can decrypt the links."""
     did = find_did(session, patient)
     found = decrypt_patient_links(session, did, who or patient)
@@ -574,8 +574,8 @@ def links(session: Session, patient: str, who: str | None) -> CommandResult:
 @patient.command("unlink", example="caretrace patient unlink --as pia --with pia@south --node north")
 @_linking_patient
 @_other_keys
-@revoking_command
-def unlink(session: Session, who: str, other: str) -> CommandResult:
+@with_revocation_session
+def unlink_patient_dids(session: Session, who: str, other: str) -> CommandResult:
     """End a link: your hospital then treats the two DIDs as different people. It may remember what it has seen."""
     key, second = session.key(who), encode_did(session.wallet.did(other))
     standing = [

@@ -36,11 +36,11 @@ from cli.layout import format_fields, format_table
 from cli.lookup import wallet_with_display_names
 from cli.options import (
     normalise_case,
-    reading_command,
-    revoking_command,
     scoped_to_member,
-    signing_command,
-    writing_command,
+    with_read_only_session,
+    with_revocation_session,
+    with_signing_session,
+    with_transaction_session,
 )
 from cli.summary import StatusMark, format_list
 from cli.writing import ResultFields, confirm_cosigning, submit_payload
@@ -72,8 +72,8 @@ def recover() -> None:
 )
 @click.option("--nobody", is_flag=True, help="Withdraw your earlier choice.")
 @click.option("--as", "who", metavar="NAME", help="The patient.  [the only key]")
-@writing_command
-def choose_helpers(
+@with_transaction_session
+def choose_key_recovery_helpers(
     session: Session, parties: tuple[str, ...], desk: str | None, nobody: bool, who: str | None
 ) -> CommandResult:
     """Choose who can replace your key if you lose it: two people from different members, or a desk and one person.
@@ -100,7 +100,7 @@ def choose_helpers(
 
 @recover.command("show", example="caretrace patient recover show pia --node north")
 @click.argument("patient", metavar="PATIENT")
-@reading_command
+@with_read_only_session
 @scoped_to_member
 def show_recovery(session: Session, patient: str) -> CommandResult:
     """Show whom a patient has chosen, and pending recoveries."""
@@ -145,7 +145,7 @@ def format_unrecoverable_key_warning(recovery: Recovery | None) -> str:
 @click.argument("patient", metavar="PATIENT")
 @_new_key
 @_party
-@writing_command
+@with_transaction_session
 def start_recovery(session: Session, patient: str, new_key: str, who: str) -> CommandResult:
     """Start a recovery: name the new key of a patient who lost theirs. First make sure that the patient is asking."""
     key, did, named = session.key(who), find_did(session, patient), find_did(session, new_key)
@@ -184,7 +184,7 @@ def _second_step(session: Session, key: Key, patient: str, new_key: str) -> str:
 @click.argument("patient", metavar="PATIENT")
 @_new_key
 @_party
-@writing_command
+@with_transaction_session
 def confirm_recovery(session: Session, patient: str, new_key: str, who: str) -> CommandResult:
     """Confirm a recovery as the second person, from another member. The patient then has seven days to object."""
     arguments = ConfirmRecovery(parse_did(find_did(session, patient)), parse_did(find_did(session, new_key)))
@@ -197,7 +197,7 @@ def confirm_recovery(session: Session, patient: str, new_key: str, who: str) -> 
 @click.argument("patient", metavar="MRN|DID")
 @_new_key
 @identity_check_options(required=True)
-@writing_command
+@with_transaction_session
 def attest_at_desk(
     session: Session, patient: str, new_key: str, seen: IdentityEvidence, checked_by: str, yes: bool
 ) -> CommandResult:
@@ -233,7 +233,7 @@ def attest_at_desk(
 
 @recover.command("object", example="caretrace patient recover object --as pia --node north")
 @click.option("--as", "who", metavar="NAME", help="The patient, whose key is not lost.  [the only key]")
-@revoking_command
+@with_revocation_session
 def object_to_recovery(session: Session, who: str | None) -> CommandResult:
     """Stop a recovery, as the patient whose key is not lost. A desk that has started it can start no other."""
     return submit_payload(
@@ -244,7 +244,7 @@ def object_to_recovery(session: Session, who: str | None) -> CommandResult:
 @recover.command("finish", example="caretrace patient recover finish did:key:z6Mk... --as pia-new --node north")
 @click.argument("patient", metavar="PATIENT")
 @click.option("--as", "who", metavar="NAME", required=True, help="The new key in this wallet.")
-@signing_command
+@with_signing_session
 def finish_recovery(session: Session, patient: str, who: str) -> CommandResult:
     """Finish a recovery with the new key, after the seven days; the node's member signs too.
 

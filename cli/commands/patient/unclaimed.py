@@ -14,7 +14,7 @@ from caretrace.answers.patient_names import FileRegistration, PatientFile
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
 from caretrace.client.http import Json, convert_response, from_hex
 from caretrace.client.lookup import call_operation, fetch_member, fetch_person, find_did
-from caretrace.client.sending import make_body, read_partly_signed, send, write_partly_signed
+from caretrace.client.sending import encode_transaction_body, read_partly_signed, send, write_partly_signed
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, is_did, parse_did
@@ -37,7 +37,7 @@ from caretrace.protocol.transaction import LIFETIME_S_MAX, sign_body
 from cli.command import CliCommand, CommandResult
 from cli.commands.key import bind_key_to_patient
 from cli.layout import format_fields, format_mrn, format_table, printable
-from cli.options import FILE, current_os_user_name, normalise_case, reading_command, signing_command
+from cli.options import FILE, current_os_user_name, normalise_case, with_read_only_session, with_signing_session
 from cli.summary import Summary, format_count
 from cli.writing import await_commit_result, awaiting_cosigner_result, confirm_cosigning, submit_payload
 
@@ -50,11 +50,11 @@ _STILL_OBJECTED = (
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-def register_without_key(session: Session, number: str) -> CommandResult:
+def register_without_key(session: Session, mrn: str) -> CommandResult:
     """Have the node register the patient with this MRN, unless they already have a chart."""
-    fields = session.node.post(REGISTER_FILE.path(), {"numbers": [number]}, Json)
+    fields = session.node.post(REGISTER_FILE.path(), {"numbers": [mrn]}, Json)
     found = convert_response(fields, FileRegistration)
-    sentence = f"The patient with MRN {number} has a chart{' without a key' * found.unclaimed}."
+    sentence = f"The patient with MRN {mrn} has a chart{' without a key' * found.unclaimed}."
     done = CommandResult(fields, format_fields(fields.items()), "" if found.new else "this patient had a chart already")
     return done.with_summary(lambda: Summary(sentence, [found.patient]))
 
@@ -65,8 +65,8 @@ def register_without_key(session: Session, number: str) -> CommandResult:
 @click.command("object", cls=CliCommand, example="caretrace patient object 4712 --node north")
 @click.argument("number", metavar="[SYSTEM|]MRN")
 @click.option("--withdraw", is_flag=True, help="The patient no longer objects.")
-@reading_command
-def object_to_file(session: Session, number: str, withdraw: bool) -> CommandResult:
+@with_read_only_session
+def record_registration_opt_out(session: Session, number: str, withdraw: bool) -> CommandResult:
     """Record that a patient objects to a chart without a key. The node then does not register them.
 
     If it has done so already, no emergency finds the chart by name, and this hospital releases none of its records.
@@ -90,8 +90,8 @@ def object_to_file(session: Session, number: str, withdraw: bool) -> CommandResu
 
 
 @click.command("objections", cls=CliCommand, example="caretrace patient objections --node north")
-@reading_command
-def objections(session: Session) -> CommandResult:
+@with_read_only_session
+def list_registration_opt_outs(session: Session) -> CommandResult:
     """List the MRNs of the patients who object to a chart without a key."""
     found, fields = call_operation(session, OBJECTIONS, NoQuestion())
     rows = [[format_mrn(each.number), each.time, each.by] for each in found.objections]
@@ -114,39 +114,39 @@ def identity_check_options(*, required: bool) -> Callable[[F], F]:
     return lambda command: options[0](options[1](options[2](command)))
 
 
-def find_chart(session: Session, typed: str) -> PatientFile:
+def find_chart(session: Session, did_or_mrn: str) -> PatientFile:
     """Return the chart of a patient who is given by DID or MRN."""
-    if not is_did(typed):
-        found = call_operation(session, FIND_PATIENTS, NameSearch(typed, by=current_os_user_name()))[0].patients
+    if not is_did(did_or_mrn):
+        found = call_operation(session, FIND_PATIENTS, NameSearch(did_or_mrn, by=current_os_user_name()))[0].patients
         dids = [each.patient for each in found if each.patient]
         if len(dids) != 1:
-            detail = f"{len(dids) or 'no'} registered patients have the MRN {typed}"
+            detail = f"{len(dids) or 'no'} registered patients have the MRN {did_or_mrn}"
             raise CareTraceError("patient.unknown", detail, exit_code=Exit.NOT_FOUND, hint="caretrace patient find")
-        typed = dids[0]
-    return call_operation(session, PATIENT_FILE, OfPatient(find_did(session, typed)))[0]
+        did_or_mrn = dids[0]
+    return call_operation(session, PATIENT_FILE, OfPatient(find_did(session, did_or_mrn)))[0]
 
 
 def record_identity_check(
-    session: Session, file: PatientFile, key: bytes, seen: IdentityEvidence, checked_by: str, question: str
+    session: Session, chart: PatientFile, key: bytes, evidence: IdentityEvidence, checked_by: str, question: str
 ) -> None:
     """Show whose chart it is, ask the ``question`` unless it is empty, and have the node store the check."""
-    if question and file.unclaimed:
-        told = {"name": file.name, "born": file.birth_date, "MRN": file.number, "chart": file.patient}
+    if question and chart.unclaimed:
+        told = {"name": chart.name, "born": chart.birth_date, "MRN": chart.number, "chart": chart.patient}
         confirm_cosigning(told, f"{_ONLY_GUARD}. {question}")
-    call_operation(session, NOTE_CHECK, CheckedIdentity(file.patient, encode_did(key), seen, checked_by))
+    call_operation(session, NOTE_CHECK, CheckedIdentity(chart.patient, encode_did(key), evidence, checked_by))
 
 
-def refuse_if_cosigner_needed(file: PatientFile) -> None:
+def refuse_if_cosigner_needed(chart: PatientFile) -> None:
     """Refuse, before any prompt, if handing over this chart requires a second hospital."""
-    if file.second_member_needed:
+    if chart.second_member_needed:
         code, detail = "identity.second_member_needed", "another hospital has this patient's chart, or records of them"
         raise CareTraceError(code, detail, exit_code=Exit.REFUSED, hint=hint_for(code))
 
 
 @click.command("checks", cls=CliCommand, example="caretrace patient checks 4712 --node north")
 @click.argument("patient", metavar="MRN|DID")
-@reading_command
-def checks(session: Session, patient: str) -> CommandResult:
+@with_read_only_session
+def list_identity_checks(session: Session, patient: str) -> CommandResult:
     """List this hospital's identity checks of the people who claimed a chart, or became its guardian."""
     found, fields = call_operation(session, PATIENT_FILE, OfPatient(find_chart(session, patient).patient))
     rows = [[each.time, each.by, each.evidence, each.key] for each in found.checks]
@@ -171,8 +171,8 @@ _IS_PATIENT = "Is the person in front of you this patient"
 @identity_check_options(required=True)
 @click.option("--second", metavar="MEMBER", type=normalise_case, help="The other hospital, if two must sign.")
 @click.option("--for-second", "draft", metavar="FILE", type=FILE, help="Where to write what it signs.")
-@signing_command
-def claim(
+@with_signing_session
+def claim_chart(
     session: Session,
     patient: str,
     who: str,
@@ -190,27 +190,29 @@ def claim(
     it again. If another hospital has records of the patient, two sign: the patient goes on with patient confirm-claim.
     """
     require_second_signer_options(second, draft)
-    key, file = session.key(who), find_chart(session, patient)
-    call = FinishRecovery(parse_did(file.patient), key.file.public["sealing"])
+    key, chart = session.key(who), find_chart(session, patient)
+    call = FinishRecovery(parse_did(chart.patient), key.file.public["sealing"])
 
     def check() -> None:
-        record_identity_check(session, file, key.signing_key, seen, checked_by, "" if yes else _IS_PATIENT)
+        record_identity_check(session, chart, key.signing_key, seen, checked_by, "" if yes else _IS_PATIENT)
 
     def finish() -> Json:
-        refuse_if_cosigner_needed(file)
+        refuse_if_cosigner_needed(chart)
         check()
         return submit_payload(session, key, "identity.finish_recovery", call, lambda _: {}, sponsored=True).fields
 
     _require_unused(session, key, call.patient)
     if second is None or draft is None:
         done = bind_key_to_patient(session, key, call.patient, finish)
-        return replace(done, note=f"{done.note}\n{_STILL_OBJECTED}".strip()) if file.objected else done
-    signers = [key.signing_key, *attesting_keys(session, second)]
+        return replace(done, note=f"{done.note}\n{_STILL_OBJECTED}".strip()) if chart.objected else done
+    signers = [key.signing_key, *fetch_attesting_hospital_keys(session, second)]
     check()
     write_attested_draft(
-        session, make_body(session, second, signers, "identity.finish_recovery", call, LIFETIME_S_MAX), draft
+        session,
+        encode_transaction_body(session, second, signers, "identity.finish_recovery", call, LIFETIME_S_MAX),
+        draft,
     )
-    fields = {"status": "unsigned", "file": str(draft), "patient": file.patient, "member": second}
+    fields = {"status": "unsigned", "file": str(draft), "patient": chart.patient, "member": second}
     confirm = f"caretrace patient confirm-claim {shlex.quote(draft.name)}"
     return awaiting_cosigner_result(fields, f"{draft} waits for {second}, for a day", confirm)
 
@@ -223,8 +225,8 @@ def claim(
 @click.argument("draft", metavar="FILE", type=FILE)
 @_new_key
 @identity_check_options(required=True)
-@signing_command
-def confirm_claim(
+@with_signing_session
+def cosign_chart_claim(
     session: Session, draft: Path, who: str, seen: IdentityEvidence, checked_by: str, yes: bool
 ) -> CommandResult:
     """Sign the claim of a chart as the second hospital, and send it. The patient brings FILE and their new key.
@@ -233,7 +235,7 @@ def confirm_claim(
     """
     key, (call, first) = (
         session.key(who),
-        read_partly_signed(session, draft, FinishRecovery, "the claim of a chart", place=1),
+        read_partly_signed(session, draft, FinishRecovery, "the claim of a chart", signer_index=1),
     )
     did = call.arguments.patient
     if call.body.payer != session.status.member:
@@ -243,8 +245,8 @@ def confirm_claim(
         raise CareTraceError("second.not_yours", f"{draft} is for another key than {who}", exit_code=Exit.REFUSED)
 
     def finish() -> Json:
-        file = find_chart(session, encode_did(did))
-        record_identity_check(session, file, key.signing_key, seen, checked_by, "" if yes else _IS_PATIENT)
+        chart = find_chart(session, encode_did(did))
+        record_identity_check(session, chart, key.signing_key, seen, checked_by, "" if yes else _IS_PATIENT)
         signatures = [sign_body(call.body_bytes, session.open(key)["signing"]), first]
         last = session.node.post_msgpack(SPONSOR.path(), [call.body_bytes, signatures], MemberSignature).signature
         started = time.monotonic()
@@ -277,11 +279,13 @@ def require_second_signer_options(second: str | None, draft: Path | None) -> Non
         raise usage_error("--second and --for-second require each other", "--second MEMBER --for-second FILE")
 
 
-def attesting_keys(session: Session, second: str) -> list[bytes]:
+def fetch_attesting_hospital_keys(session: Session, second_hospital: str) -> list[bytes]:
     """Return the service keys of this node's member, and of the one that signs after it."""
-    if second == session.status.member:
-        raise CareTraceError("guardian.members", f"{second} is the hospital that signs first", hint="--second MEMBER")
-    other = fetch_member(session, second).service_key
+    if second_hospital == session.status.member:
+        raise CareTraceError(
+            "guardian.members", f"{second_hospital} is the hospital that signs first", hint="--second MEMBER"
+        )
+    other = fetch_member(session, second_hospital).service_key
     return [from_hex(session.status.service_key), from_hex(other)]
 
 

@@ -11,7 +11,7 @@ from caretrace.operations.operation import NoQuestion
 from caretrace.operations.worklist import DECIDE_TASK, WORKLIST, Decision, TaskDecision
 from cli.command import CliCommand, CommandResult
 from cli.layout import format_table, printable
-from cli.options import current_os_user_name, reading_command
+from cli.options import current_os_user_name, with_read_only_session
 from cli.summary import format_count
 
 _QUESTIONS = {
@@ -30,8 +30,10 @@ _TRAITS = ("hospital", "MRN", "name", "born", "sex", "address")
 @click.option("--same", metavar="TASK", help="Decide that both entries are the same person.")
 @click.option("--different", metavar="TASK", help="Decide that they are different people.")
 @click.option("--done", metavar="TASK", help="Close a task that asks only for a check.")
-@reading_command
-def worklist(session: Session, same: str | None, different: str | None, done: str | None) -> CommandResult:
+@with_read_only_session
+def list_or_resolve_identity_tasks(
+    session: Session, same: str | None, different: str | None, done: str | None
+) -> CommandResult:
     """List the questions of identity that wait for the desk, or decide one.
 
     Until a question is decided, clinicians see that the chart may be incomplete.

@@ -19,11 +19,16 @@ from caretrace.protocol import gs1
 from cli.command import CliCommand, CommandResult
 from cli.import_files import TableInput, files_in, parse_column_options, read_file_or_sheets, unreadable_file_error
 from cli.layout import format_fields, format_table
-from cli.options import reading_command
+from cli.options import with_read_only_session
 from cli.summary import format_count
 from node.config import LogSourceSettings
 from node.hospital.access_log.formats import AuditFileReader, read_table_fields
-from node.hospital.access_log.ingest import EventError, TableHeaderError, UnreadableInputError, sanitise_text
+from node.hospital.access_log.ingest import (
+    InvalidAuditEventError,
+    TableHeaderError,
+    UnreadableInputError,
+    sanitise_text,
+)
 
 PRODUCTS_MAX = 200_000
 _REFUSALS_SHOWN_MAX = 20
@@ -52,32 +57,36 @@ def parse_product_row(values: Mapping[str, str]) -> Product:
     """Return the product of a row.
 
     Raises:
-        EventError: its GTIN or its name is missing, or a spreadsheet has damaged a value.
+        InvalidAuditEventError: its GTIN or its name is missing, or a spreadsheet has damaged a value.
     """
     gtin, name = _gtin(values["gtin"]), sanitise_text(values["name"], NAME_CHARS_MAX)
     if not name:
-        raise EventError("name", "it is missing")
+        raise InvalidAuditEventError("name", "it is missing")
     strength, unit = (sanitise_text(values.get(field, ""), NAME_CHARS_MAX) for field in ("strength", "unit"))
     if _DATE.fullmatch(strength):
-        raise EventError("strength", "the spreadsheet has made a date of it; format the column as text", strength)
+        raise InvalidAuditEventError(
+            "strength", "the spreadsheet has made a date of it; format the column as text", strength
+        )
     if _NUMBER.fullmatch(strength):
         # A workbook stores 5 % as 0.05, and a column "Unit" often has "box".
         if not _UNIT.fullmatch(unit.lower()):
-            raise EventError("strength", "it has no unit; write it as text, such as 500 mg", strength)
+            raise InvalidAuditEventError("strength", "it has no unit; write it as text, such as 500 mg", strength)
         strength = sanitise_text(f"{strength} {unit}", NAME_CHARS_MAX)
     return Product(gtin=gtin, name=name, strength=strength or None)
 
 
 def _gtin(text: str) -> str:
     if "e+" in text.lower():
-        raise EventError("gtin", "the spreadsheet has rounded it; format the column as text, and enter it again", text)
+        raise InvalidAuditEventError(
+            "gtin", "the spreadsheet has rounded it; format the column as text, and enter it again", text
+        )
     digits = _GTIN_SIGNS.sub("", text)
     if not (digits.isascii() and digits.isdigit() and 8 <= len(digits) <= 14):
-        raise EventError("gtin", "it is not a number of 8 to 14 digits" if text else "it is missing", text)
+        raise InvalidAuditEventError("gtin", "it is not a number of 8 to 14 digits" if text else "it is missing", text)
     try:
         return gs1.gtin(digits.zfill(14))  # Zeros in front, which spreadsheets drop, do not change the check digit.
     except gs1.Gs1Error:
-        raise EventError("gtin", "the check digit is wrong", text) from None
+        raise InvalidAuditEventError("gtin", "the check digit is wrong", text) from None
 
 
 class RejectedRow(NamedTuple):
@@ -123,16 +132,16 @@ class ProductTableReader:
         for line, values in rows:
             where = ", ".join(filter(None, (name, part.sheet, line)))
             try:
-                if isinstance(values, EventError):
+                if isinstance(values, InvalidAuditEventError):
                     raise values
                 product = parse_product_row(values)
                 earlier_line, earlier = first.setdefault(product.gtin, (line, product))
                 if earlier != product:
                     disputed.add(product.gtin)
                     why = f"{earlier_line} has it with another name or strength; neither is stored"
-                    raise EventError("gtin", why, values["gtin"])
+                    raise InvalidAuditEventError("gtin", why, values["gtin"])
                 self.products[product.gtin] = product
-            except EventError as error:
+            except InvalidAuditEventError as error:
                 self.refusals.append(RejectedRow(where, error.element, error.value, error.reason))
             if len(self.products) + len(self.refusals) > PRODUCTS_MAX:
                 raise UnreadableInputError(f"it has more than {PRODUCTS_MAX} rows", "split the file")
@@ -154,7 +163,7 @@ class ProductTableReader:
 @click.option("--column", "columns", multiple=True, metavar="FIELD=TITLE", help="Name a column that is not recognised.")
 @click.option("--replace", "replaces", is_flag=True, help="Remove the products that the table does not have.")
 @click.option("--dry-run", is_flag=True, help="Show what would change, but store nothing.")
-@reading_command
+@with_read_only_session
 def import_products(
     session: Session, file: Path, columns: Sequence[str], replaces: bool, dry_run: bool
 ) -> CommandResult:
@@ -194,8 +203,8 @@ def import_products(
 
 
 @click.command("names", cls=CliCommand, example="caretrace product names --node pharmacy")
-@reading_command
-def names(session: Session) -> CommandResult:
+@with_read_only_session
+def list_product_catalog(session: Session) -> CommandResult:
     """List the names and strengths that product import has stored."""
     catalog, fields = call_operation(session, CATALOG, NoQuestion())
     rows = [[each.gtin, each.name, each.strength] for each in catalog.products]

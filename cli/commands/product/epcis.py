@@ -13,7 +13,7 @@ from caretrace.client.session import Session
 from caretrace.operations import product as operations
 from cli.command import CliCommand, CommandResult
 from cli.layout import format_table, printable
-from cli.options import FILE, reading_command, writing_command
+from cli.options import FILE, with_read_only_session, with_transaction_session
 from cli.progress import Progress
 from cli.summary import format_count
 
@@ -27,8 +27,8 @@ def _event_fields(event: CaptureResult) -> Json:
 
 @click.command("capture", cls=CliCommand, example="caretrace product capture shipments.json --node maker")
 @click.argument("file", metavar="FILE", type=FILE)
-@writing_command
-def capture(session: Session, file: Path) -> CommandResult:
+@with_transaction_session
+def capture_epcis_document(session: Session, file: Path) -> CommandResult:
     """Load an EPCIS document, in JSON or XML, and apply this member's events to the ledger.
 
     An event that contradicts the ledger is refused with the reason, and the others are captured. You can load a file
@@ -85,8 +85,8 @@ def _await_capture(session: Session, capture_id: str) -> CaptureJob:
     "events", cls=CliCommand, example="caretrace product events --where EQ_bizStep=shipping --where perPage=100"
 )
 @click.option("--where", "conditions", metavar="NAME=VALUE", multiple=True, help="An EPCIS query parameter.")
-@reading_command
-def events(session: Session, conditions: tuple[str, ...]) -> CommandResult:
+@with_read_only_session
+def list_epcis_events(session: Session, conditions: tuple[str, ...]) -> CommandResult:
     """List captured events, the newest first. --json writes an EPCIS document.
 
     docs/spec/gs1.md lists the parameters. For the next page, repeat them and add the token at the end of this page.

@@ -32,7 +32,7 @@ from cli.commands.product.packs import (
 )
 from cli.commands.product.queries import fetch_pack_verdict
 from cli.layout import format_table, is_terminal
-from cli.options import normalise_case, reading_command, writing_command
+from cli.options import normalise_case, with_read_only_session, with_transaction_session
 from cli.summary import StatusMark, format_count
 from cli.times import END, EXPIRY
 from cli.writing import await_commit_result, with_summary_sentence
@@ -49,8 +49,8 @@ _sscc = click.option("--sscc", type=parse_sscc, metavar="SSCC", required=True, h
 @click.option("--lot", metavar="LOT", required=True, help="The lot number.")
 @click.option("--expiry", "expiry_s", type=EXPIRY, required=True, help="The expiry date.")
 @serials_or_quantity_options
-@writing_command
-def commission(
+@with_transaction_session
+def commission_packs(
     session: Session, gtin: str, lot: str, expiry_s: int, numbers: list[str], quantity: int | None
 ) -> CommandResult:
     """Register up to 40,000 new packs, in the order in which they will be packed.
@@ -58,8 +58,8 @@ def commission(
     For goods without serial numbers, give --quantity. Only the member with the product's company prefix may do this:
     see members propose prefix.
     """
-    wish = build_pack_selection(gtin, lot, numbers, quantity) | {"expiry_s": expiry_s}
-    return _run_operation(session, "commission", wish, packs=quantity or len(numbers))
+    request = build_pack_selection(gtin, lot, numbers, quantity) | {"expiry_s": expiry_s}
+    return _run_operation(session, "commission", request, packs=quantity or len(numbers))
 
 
 @click.command(
@@ -70,8 +70,8 @@ def commission(
 )
 @_sscc
 @goods_options
-@writing_command
-def pack(session: Session, sscc: str, goods: dict[str, Any]) -> CommandResult:
+@with_transaction_session
+def pack_container(session: Session, sscc: str, goods: dict[str, Any]) -> CommandResult:
     """Pack packs and containers into a container. From then on it moves as one.
 
     If this member has a closed container with this label, they are added to it.
@@ -87,8 +87,8 @@ def pack(session: Session, sscc: str, goods: dict[str, Any]) -> CommandResult:
 )
 @_sscc
 @goods_options
-@writing_command
-def unpack(session: Session, sscc: str, goods: dict[str, Any]) -> CommandResult:
+@with_transaction_session
+def unpack_container(session: Session, sscc: str, goods: dict[str, Any]) -> CommandResult:
     """Open a container, or take only some packs or containers out of it.
 
     If you name packs or containers, the rest stays in the closed container under the same label.
@@ -110,8 +110,8 @@ def unpack(session: Session, sscc: str, goods: dict[str, Any]) -> CommandResult:
 @click.option("--document", "documents", metavar="NUMBER", multiple=True, help="An order or despatch number.")
 @click.option("--price", metavar="TEXT", default="", help="The price. Only the receiver's node learns it.")
 @goods_options
-@writing_command
-def ship(
+@with_transaction_session
+def ship_goods(
     session: Session, to: str, until_s: int, documents: tuple[str, ...], price: str, goods: dict[str, Any]
 ) -> CommandResult:
     """Ship packs and containers to another member.
@@ -119,16 +119,16 @@ def ship(
     Goods that it does not accept in time are yours again. Other members see that goods move, but not from whom to whom.
     Recalled, expired and quarantined packs can only go to their manufacturer or to a regulator.
     """
-    wish = goods | {"to": to, "until_s": until_s, "documents": list(documents), "price": price}
-    return _run_operation(session, "ship", wish, "shipment")
+    request = goods | {"to": to, "until_s": until_s, "documents": list(documents), "price": price}
+    return _run_operation(session, "ship", request, "shipment")
 
 
 @click.command("receive", cls=CliCommand, example="caretrace product receive h-mfrgg --node wholesaler")
 @click.argument("shipment", metavar="SHIPMENT")
 @click.option("--refuse", is_flag=True, help="Send the shipment back.")
 @goods_options
-@writing_command
-def receive(session: Session, shipment: str, refuse: bool, goods: dict[str, Any]) -> CommandResult:
+@with_transaction_session
+def receive_shipment(session: Session, shipment: str, refuse: bool, goods: dict[str, Any]) -> CommandResult:
     """Accept a shipment to this member. product shipments lists them.
 
     If only a part of it has arrived, name these packs and containers. The rest stays on its way, and --refuse sends it
@@ -145,8 +145,8 @@ def receive(session: Session, shipment: str, refuse: bool, goods: dict[str, Any]
 )
 @click.argument("shipment", metavar="SHIPMENT")
 @goods_options
-@writing_command
-def cancel(session: Session, shipment: str, goods: dict[str, Any]) -> CommandResult:
+@with_transaction_session
+def cancel_shipment(session: Session, shipment: str, goods: dict[str, Any]) -> CommandResult:
     """Cancel a shipment of this member that never left, or only the packs and containers that did not.
 
     This works until the receiver has accepted the goods.
@@ -161,8 +161,8 @@ def cancel(session: Session, shipment: str, goods: dict[str, Any]) -> CommandRes
 
 @click.command("lost", cls=CliCommand, example="caretrace product lost h-mfrgg --node wholesaler")
 @click.argument("shipment", metavar="SHIPMENT")
-@writing_command
-def lost(session: Session, shipment: str) -> CommandResult:
+@with_transaction_session
+def report_shipment_lost(session: Session, shipment: str) -> CommandResult:
     """Report a shipment as lost or stolen, as its sender or its receiver.
 
     All its packs that are still on their way go into quarantine. For single packs, use product quarantine --reason
@@ -187,8 +187,8 @@ def _if_any(goods: dict[str, Any]) -> dict[str, Any]:
 @click.option(
     "--patient", "who", metavar="PATIENT", required=True, help="The patient's name or DID. It stays on this node."
 )
-@writing_command
-def dispense(session: Session, pack: PackIdentifier, who: str) -> CommandResult:
+@with_transaction_session
+def dispense_to_patient(session: Session, pack: PackIdentifier, who: str) -> CommandResult:
     """Dispense a pack to a patient.
 
     It is refused if the pack is recalled, expired, in quarantine, or was dispensed before. For goods without serial
@@ -206,16 +206,16 @@ def dispense(session: Session, pack: PackIdentifier, who: str) -> CommandResult:
 @gtin
 @lot
 @serials_or_quantity_options
-@writing_command
-def issue(
+@with_transaction_session
+def issue_to_ward(
     session: Session, ward: str, gtin: str, lot: str | None, numbers: list[str], quantity: int | None
 ) -> CommandResult:
     """Dispense up to 500 packs to a ward of this hospital.
 
     If one of them may not be dispensed, none is.
     """
-    wish = build_pack_selection(gtin, lot, numbers, quantity) | {"ward": ward}
-    return _run_operation(session, "issue", wish, packs=quantity or len(numbers))
+    request = build_pack_selection(gtin, lot, numbers, quantity) | {"ward": ward}
+    return _run_operation(session, "issue", request, packs=quantity or len(numbers))
 
 
 @click.command(
@@ -223,8 +223,8 @@ def issue(
 )
 @single_device_options
 @click.option("--patient", "who", metavar="PATIENT", help="Without a serial number: the patient who had it.")
-@writing_command
-def take_back(session: Session, pack: PackIdentifier, who: str | None) -> CommandResult:
+@with_transaction_session
+def accept_returned_pack(session: Session, pack: PackIdentifier, who: str | None) -> CommandResult:
     """Take back a pack that was dispensed here. It stays in quarantine until its manufacturer clears it.
 
     If it has no serial number, or was implanted with --serial-unknown, name its lot and the patient.
@@ -245,8 +245,8 @@ def take_back(session: Session, pack: PackIdentifier, who: str | None) -> Comman
 @serials_or_quantity_options
 @click.option("--patient", "who", metavar="PATIENT", help="Without serial numbers: the patient who got them.")
 @click.option("--ward", metavar="NAME", help="Without serial numbers: the ward that got them.")
-@writing_command
-def undo(
+@with_transaction_session
+def undo_dispense_or_decommission(
     session: Session,
     gtin: str,
     lot: str | None,
@@ -262,11 +262,11 @@ def undo(
     """
     if (who and ward) or (numbers and (who or ward)):
         raise usage_error("name the packs in one way", "serial numbers, or --quantity with either --patient or --ward")
-    wish = build_pack_selection(gtin, lot, numbers, quantity) | {
+    request = build_pack_selection(gtin, lot, numbers, quantity) | {
         "patient": who and find_did(session, who),
         "ward": ward,
     }
-    return _run_operation(session, "undo", wish)
+    return _run_operation(session, "undo", request)
 
 
 @click.command(
@@ -275,8 +275,8 @@ def undo(
     example="caretrace product uncommission --gtin 00614141123452 --serial 0042 --node maker",
 )
 @single_device_options
-@writing_command
-def uncommission(session: Session, pack: PackIdentifier) -> CommandResult:
+@with_transaction_session
+def undo_commission(session: Session, pack: PackIdentifier) -> CommandResult:
     """Undo a mistaken commission. Name one of its packs, and all of them are removed.
 
     It is refused if any of them was shipped or used, or is in a closed container. The serial numbers can then be
@@ -293,7 +293,7 @@ def uncommission(session: Session, pack: PackIdentifier) -> CommandResult:
 @single_device_options
 @click.option("--new-lot", metavar="LOT", required=True, help="The lot number that is printed on the packs.")
 @click.option("--new-expiry", "new_expiry_s", type=EXPIRY, help="The expiry date of that lot, if it differs.")
-@writing_command
+@with_transaction_session
 def correct_lot(session: Session, pack: PackIdentifier, new_lot: str, new_expiry_s: int | None) -> CommandResult:
     """Correct the lot number of a commission, as its manufacturer. Name one of its packs, and all are corrected.
 
@@ -319,8 +319,8 @@ def correct_lot(session: Session, pack: PackIdentifier, new_lot: str, new_expiry
     required=True,
     help="A lot that it was made from.",
 )
-@writing_command
-def derive(session: Session, gtin: str, lot: str, sources: tuple[tuple[str, str], ...]) -> CommandResult:
+@with_transaction_session
+def declare_source_lots(session: Session, gtin: str, lot: str, sources: tuple[tuple[str, str], ...]) -> CommandResult:
     """State which lots a lot was made from, so that their recalls reach it.
 
     All members can read this, and it cannot be undone.
@@ -333,8 +333,8 @@ def derive(session: Session, gtin: str, lot: str, sources: tuple[tuple[str, str]
     "scan", cls=CliCommand, example="caretrace product scan --gtin 00614141123452 --serial 0042 --node pharmacy"
 )
 @single_pack_options
-@writing_command
-def scan(session: Session, pack: PackIdentifier) -> CommandResult:
+@with_transaction_session
+def record_pack_scan(session: Session, pack: PackIdentifier) -> CommandResult:
     """Report on the ledger that this member has a pack in hand, and check the pack.
 
     If another member reports the same pack, one of the two is a copy, and the pack goes into quarantine. If this member
@@ -365,8 +365,8 @@ def scan(session: Session, pack: PackIdentifier) -> CommandResult:
     show_default=True,
     help="What happens to them.",
 )
-@writing_command
-def decommission(
+@with_transaction_session
+def decommission_packs(
     session: Session, gtin: str, lot: str | None, numbers: list[str], quantity: int | None, ending: str
 ) -> CommandResult:
     """Take packs out of use permanently."""
@@ -390,8 +390,8 @@ def decommission(
     show_default=True,
     help="What is wrong with them.",
 )
-@writing_command
-def quarantine(
+@with_transaction_session
+def quarantine_packs(
     session: Session, gtin: str, lot: str | None, numbers: list[str], quantity: int | None, reason: str
 ) -> CommandResult:
     """Put packs into quarantine.
@@ -406,8 +406,8 @@ def quarantine(
 @click.command("resolve", cls=CliCommand, example="caretrace product resolve q-mfrgg --finding cleared --node maker")
 @click.argument("quarantine_id", metavar="QUARANTINE")
 @click.option("--finding", type=click.Choice(get_args(Finding)), required=True, help="The decision.")
-@writing_command
-def resolve(session: Session, quarantine_id: str, finding: str) -> CommandResult:
+@with_transaction_session
+def resolve_quarantine(session: Session, quarantine_id: str, finding: str) -> CommandResult:
     """Decide about packs in quarantine, as their manufacturer or a regulator."""
     return _run_operation(
         session,
@@ -431,8 +431,10 @@ def resolve(session: Session, quarantine_id: str, finding: str) -> CommandResult
     metavar="REASON",
     help=f"Pharmacies and patients see it: {', '.join(get_args(RecallReason))}. Requires protocol version 6.",
 )
-@writing_command
-def recall(session: Session, gtin: str, lot: str, numbers: list[str], level: int, reason: str | None) -> CommandResult:
+@with_transaction_session
+def recall_lot_or_packs(
+    session: Session, gtin: str, lot: str, numbers: list[str], level: int, reason: str | None
+) -> CommandResult:
     """Recall a lot, or only the packs that you name, as its manufacturer or a regulator.
 
     From then on nobody can dispense them. Members that have some report it: see product lot.
@@ -452,8 +454,8 @@ def recall(session: Session, gtin: str, lot: str, numbers: list[str], level: int
     "--patient", "who", metavar="PATIENT", required=True, help="The patient's name or DID. It stays on this node."
 )
 @click.option("--serial-unknown", is_flag=True, help="The device has a serial number, but nobody knows it.")
-@writing_command
-def implant(session: Session, pack: PackIdentifier, who: str, serial_unknown: bool) -> CommandResult:
+@with_transaction_session
+def record_implant(session: Session, pack: PackIdentifier, who: str, serial_unknown: bool) -> CommandResult:
     """Record which patient has a device, so that a recall finds the patient.
 
     The patient has to permit it first: consent grant --to MEMBER --action share --purpose PATSFTY.
@@ -461,16 +463,16 @@ def implant(session: Session, pack: PackIdentifier, who: str, serial_unknown: bo
     lot, and each recall in it lists the patient. When the device is taken out, use product return.
     """
     if serial_unknown and pack.serial is not None:
-        raise usage_error("the device's serial number is known", "the same command without --serial-unknown")
-    wish = pack._asdict() | {"patient": find_did(session, who), "serial_unknown": serial_unknown or None}
-    return _run_operation(session, "implant", wish)
+        raise usage_error("--serial-unknown conflicts with the given serial number", "leave --serial-unknown out")
+    request = pack._asdict() | {"patient": find_did(session, who), "serial_unknown": serial_unknown or None}
+    return _run_operation(session, "implant", request)
 
 
 @click.command("implants", cls=CliCommand, example="caretrace product implants --recalled --node hospital")
 @click.option("--patient", "who", metavar="PATIENT", help="Only this patient's implants: name or DID.")
 @click.option("--recalled", is_flag=True, help="Only recalled implants.")
-@reading_command
-def implants(session: Session, who: str | None, recalled: bool) -> CommandResult:
+@with_read_only_session
+def list_implants(session: Session, who: str | None, recalled: bool) -> CommandResult:
     """List the implants that this member follows, and which of them are recalled.
 
     A device is possibly recalled if some of its lot are, and its serial number is unknown or not confirmed.
@@ -478,7 +480,7 @@ def implants(session: Session, who: str | None, recalled: bool) -> CommandResult
     """
     patient = None if who is None else find_did(session, who)
     question = operations.ImplantsQuestion(patient=patient, recalled=recalled)
-    return _implants_answer(session, *call_operation(session, operations.IMPLANTS, question))
+    return _implants_output(session, *call_operation(session, operations.IMPLANTS, question))
 
 
 @click.command("follow", cls=CliCommand, example="caretrace product follow --patient pia --from hospital --node clinic")
@@ -497,17 +499,17 @@ def implants(session: Session, who: str | None, recalled: bool) -> CommandResult
     required=True,
     help="The hospital that implanted the devices.",
 )
-@reading_command
-def follow(session: Session, who: str, hospital: str) -> CommandResult:
+@with_read_only_session
+def track_transferred_implants(session: Session, who: str, hospital: str) -> CommandResult:
     """Follow the implants of a patient who comes from another hospital, so that recalls are seen here too.
 
     The patient has to permit it first: consent grant --to MEMBER --action share --purpose PATSFTY.
     """
     source = operations.ImplantSource(find_did(session, who), hospital)
-    return _implants_answer(session, *call_operation(session, operations.FOLLOW_IMPLANTS, source))
+    return _implants_output(session, *call_operation(session, operations.FOLLOW_IMPLANTS, source))
 
 
-def _implants_answer(session: Session, found: answers.ImplantList, fields: Json) -> CommandResult:
+def _implants_output(session: Session, found: answers.ImplantList, fields: Json) -> CommandResult:
     rows = [
         [
             session.wallet.shown(each.patient) if each.patient else None,
@@ -536,7 +538,7 @@ _NO_NOTES = (
 
 
 def _run_operation(
-    session: Session, name: str, wish: Mapping[str, Any], holding: str = "holding", **told: object
+    session: Session, name: str, request: Mapping[str, Any], holding: str = "holding", **told: object
 ) -> CommandResult:
     """Ask the node to run a supply chain operation, wait until the ledger has decided, and return the result.
 
@@ -548,7 +550,7 @@ def _run_operation(
         ReceiptError: the node's proof is invalid.
     """
     started = time.monotonic()
-    given = {key: value for key, value in wish.items() if value is not None}
+    given = {key: value for key, value in request.items() if value is not None}
     calls = submit_goods_operation(session, name, given)
     if not calls:
         return CommandResult(
@@ -591,8 +593,8 @@ _OPERATION_SENTENCES = {
 """The ledger's transactions hide packs and partners, so these sentences come from the request."""
 
 
-def _operation_sentence(session: Session, name: str, wish: Json) -> str:
-    return _OPERATION_SENTENCES[name].format_map(session.wallet.named(wish) | {"goods": _goods(name, **wish)})
+def _operation_sentence(session: Session, name: str, request: Json) -> str:
+    return _OPERATION_SENTENCES[name].format_map(session.wallet.named(request) | {"goods": _goods(name, **request)})
 
 
 def _goods(

@@ -191,21 +191,21 @@ def serial_list_options(function: Function) -> Function:
     ) -> Any:
         listed = PackList([], []) if file is None else read_pack_list(file, values, hidden_rows)
         if dry_run:
-            return preview_packs([*serials, *listed.serials], listed.doubts, values)
-        for doubt in listed.doubts:
-            click.echo(printable(doubt), err=True)
+            return preview_packs([*serials, *listed.serials], listed.warnings, values)
+        for warning in listed.warnings:
+            click.echo(printable(warning), err=True)
         return function(*positional, numbers=[*serials, *listed.serials], **values)
 
     return with_options(update_wrapper(with_numbers, function), *_SERIALS)
 
 
-def build_pack_selection(gtin: str | None, lot: str | None, numbers: list[str], quantity: int | None) -> dict[str, Any]:
+def build_pack_selection(gtin: str | None, lot: str | None, serials: list[str], quantity: int | None) -> dict[str, Any]:
     """Return packs of one product as fields of a request to the node."""
-    if not numbers and quantity is None:
+    if not serials and quantity is None:
         raise usage_error(
             "name the packs by their serial numbers or a quantity", "--serials FILE, --serial SERIAL, or --quantity N"
         )
-    return {"gtin": gtin, "lot": lot} | ({"serials": numbers} if numbers else {"quantity": quantity})
+    return {"gtin": gtin, "lot": lot} | ({"serials": serials} if serials else {"quantity": quantity})
 
 
 def goods_options(function: Function) -> Function:
@@ -272,7 +272,7 @@ class PackList(NamedTuple):
     """Serial numbers in the order of the list, and warnings about what may be a mistake."""
 
     serials: list[str]
-    doubts: list[str]
+    warnings: list[str]
 
 
 def read_pack_list(path: Path, named: Mapping[str, Any], hidden_rows: str | None = None) -> PackList:
@@ -292,11 +292,11 @@ def read_pack_list(path: Path, named: Mapping[str, Any], hidden_rows: str | None
 
     joined, first = PackList([], []), dict[str, Path]()
     for file in files_in(path):
-        serials, doubts = _read_file(file, named, hidden_rows)
+        serials, warnings = _read_file(file, named, hidden_rows)
         if twice := [serial for serial in serials if first.setdefault(serial, file) != file]:
-            doubts.append(f"{file.name}: {twice[0]} is also in {first[twice[0]].name}")
+            warnings.append(f"{file.name}: {twice[0]} is also in {first[twice[0]].name}")
         joined.serials.extend(serials)
-        joined.doubts.extend(doubts)
+        joined.warnings.extend(warnings)
     return joined
 
 
@@ -361,7 +361,7 @@ def _read_file(file: Path, named: Mapping[str, Any], hidden_rows: str | None) ->
     return PackList([text for _, (text,) in rows], [*unread, *_list_warnings(file, rows, is_table=table is not None)])
 
 
-def preview_packs(serials: Sequence[str], doubts: Sequence[str], named: Mapping[str, Any]) -> CommandResult:
+def preview_packs(serials: Sequence[str], warnings: Sequence[str], named: Mapping[str, Any]) -> CommandResult:
     """Show which packs a command would apply to, instead of running it.
 
     Raises:
@@ -382,7 +382,7 @@ def preview_packs(serials: Sequence[str], doubts: Sequence[str], named: Mapping[
         "lot": named.get("lot"),
         "expiry": None if expiry_s is None else gs1.expiry_day(expiry_s).isoformat(),
         "containers": list(named.get("containers", ())),
-        "doubts": list(doubts),
+        "doubts": list(warnings),
     }
     shown = format_fields((name, value) for name, value in fields.items() if value not in (None, []))
     return CommandResult({"dry_run": True} | fields, f"{shown}\n\nnothing was changed: this was a dry run")

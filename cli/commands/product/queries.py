@@ -28,7 +28,7 @@ from cli.commands.product.packs import (
     single_pack_options,
 )
 from cli.layout import format_code, format_field_name, format_fields, format_table, is_brief, short_id
-from cli.options import FILE, reading_command
+from cli.options import FILE, with_read_only_session
 from cli.summary import StatusMark, Summary, format_count, format_local_time
 
 _SERIALS_MAX = 3
@@ -50,8 +50,10 @@ _STEPS = ("time", "action", "from", "to", "member", "sscc", "documents", "height
 @click.option(
     "--number-only", is_flag=True, help="Check only the serial number, for a pack that is not at this member."
 )
-@reading_command
-def verify(session: Session, pack: PackIdentifier, out: Path | None, *, number_only: bool) -> CommandResult:
+@with_read_only_session
+def verify_pack_authenticity(
+    session: Session, pack: PackIdentifier, out: Path | None, *, number_only: bool
+) -> CommandResult:
     """Check whether a pack is genuine, and say what to do with it.
 
     The verdict is genuine, not-here, cannot-say, scan-again, unknown, wrong-lot, wrong-expiry, expired, recalled,
@@ -77,8 +79,8 @@ def verify(session: Session, pack: PackIdentifier, out: Path | None, *, number_o
     "trace", cls=CliCommand, example="caretrace product trace --gtin 00614141123452 --serial 0042 --node pharmacy"
 )
 @single_pack_options
-@reading_command
-def trace(session: Session, pack: PackIdentifier) -> CommandResult:
+@with_read_only_session
+def show_pack_history(session: Session, pack: PackIdentifier) -> CommandResult:
     """Show the history of a pack that this member holds or has dispensed."""
     found, fields = call_operation(session, operations.TRACE, operations.OnePack(pack.gtin, pack.serial or ""))
     steps = [
@@ -94,8 +96,8 @@ def trace(session: Session, pack: PackIdentifier) -> CommandResult:
 
 
 @click.command("stock", cls=CliCommand, example="caretrace product stock --node pharmacy")
-@reading_command
-def stock(session: Session) -> CommandResult:
+@with_read_only_session
+def list_stock(session: Session) -> CommandResult:
     """List the packs that this member holds, by lot, and its closed containers."""
     found, fields = call_operation(session, operations.STOCK, NoQuestion())
     # Nodes of earlier releases only say whether the whole lot is recalled.
@@ -117,8 +119,8 @@ def stock(session: Session) -> CommandResult:
 
 
 @click.command("shipments", cls=CliCommand, example="caretrace product shipments --node wholesaler")
-@reading_command
-def shipments(session: Session) -> CommandResult:
+@with_read_only_session
+def list_shipments(session: Session) -> CommandResult:
     """List shipments to and from this member, the newest first."""
     found, fields = call_operation(session, operations.SHIPMENTS, NoQuestion())
     rows = [
@@ -142,7 +144,7 @@ def _format_shipment_status(status: str) -> str:
 @click.command("lot", cls=CliCommand, example="caretrace product lot --gtin 00614141123452 --lot A-17 --node maker")
 @gtin
 @click.option("--lot", metavar="LOT", required=True, help="The lot number.")
-@reading_command
+@with_read_only_session
 def show_lot(session: Session, gtin: str, lot: str) -> CommandResult:
     """Show the manufacturer and expiry of a lot, and whether it is recalled.
 
@@ -212,8 +214,8 @@ def _lot_summary(session: Session, lot: answers.LotStatus) -> Summary:
 
 @click.command("case", cls=CliCommand, example="caretrace product case q-mfrgg --node maker")
 @click.argument("quarantine_id", metavar="QUARANTINE")
-@reading_command
-def show_case(session: Session, quarantine_id: str) -> CommandResult:
+@with_read_only_session
+def show_quarantine(session: Session, quarantine_id: str) -> CommandResult:
     """Show why packs are in quarantine, by when their manufacturer has to decide, and what it decided."""
     question = operations.OneQuarantine(resolve_id_prefix(session, IdKind.QUARANTINE, quarantine_id))
     found, fields = call_operation(session, operations.QUARANTINE, question)
@@ -237,8 +239,8 @@ def show_case(session: Session, quarantine_id: str) -> CommandResult:
 
 @click.command("cases", cls=CliCommand, example="caretrace product cases --overdue --node maker")
 @click.option("--overdue", is_flag=True, help="Only packs whose manufacturer is late.")
-@reading_command
-def show_cases(session: Session, overdue: bool) -> CommandResult:
+@with_read_only_session
+def list_open_quarantines(session: Session, overdue: bool) -> CommandResult:
     """List packs in quarantine whose manufacturer has not decided yet, the most urgent first."""
     found, fields = call_operation(session, operations.QUARANTINES, operations.QuarantinesQuestion(overdue))
     rows = [
@@ -264,8 +266,8 @@ def _first_serials(case: answers.QuarantinedPacks) -> str:
 
 
 @click.command("rights", cls=CliCommand, example="caretrace product rights --node maker")
-@reading_command
-def rights(session: Session) -> CommandResult:
+@with_read_only_session
+def list_prefixes_and_regulators(session: Session) -> CommandResult:
     """Show which member makes products under which company prefix, and which members are regulators."""
     found, fields = call_operation(session, operations.RIGHTS, NoQuestion())
     rows = [[each.prefix, each.member] for each in found.prefixes]
@@ -334,15 +336,15 @@ def fetch_pack_verdict(
     fields["proven"] = proven is not None
     if proven is None:
         word = "no: no node can prove that a pack does not exist. Ask the node of another member too"
-        return _verdict_answer(told, fields, word, "", Exit.UNVERIFIED), None
-    doubt, moment = stale_proof_warning(proven.time_ms, session.genesis), rfc3339(proven.time_ms)
-    fields |= {"height": proven.height, "time": moment, "current": not doubt}
-    is_sound = proven.verdict == told.verdict == "genuine" and not doubt
+        return _verdict_output(told, fields, word, "", Exit.UNVERIFIED), None
+    warning, moment = stale_proof_warning(proven.time_ms, session.genesis), rfc3339(proven.time_ms)
+    fields |= {"height": proven.height, "time": moment, "current": not warning}
+    is_sound = proven.verdict == told.verdict == "genuine" and not warning
     word = f"yes: the ledger said so at {moment}, after block {proven.height}"
     if told.verdict != proven.verdict == "genuine":
         word = f"only the number: the ledger had it at {moment}, after block {proven.height}"
     failure = Exit.USAGE if told.verdict == "scan-again" else Exit.UNVERIFIED
-    return _verdict_answer(told, fields, word, doubt, Exit.OK if is_sound else failure), proof
+    return _verdict_output(told, fields, word, warning, Exit.OK if is_sound else failure), proof
 
 
 def _fetch_lot_verdict(session: Session, pack: PackIdentifier, *, in_hand: bool) -> tuple[CommandResult, bytes | None]:
@@ -366,29 +368,29 @@ def _fetch_lot_verdict(session: Session, pack: PackIdentifier, *, in_hand: bool)
         min(lot.expiry_s, _LAST_S),
     ):
         raise _unproven("the node's proof has another manufacturer or expiry than its response")
-    doubt, time = stale_proof_warning(header.time_ms, session.genesis), rfc3339(header.time_ms)
-    fields |= {"proven": True, "height": header.height, "time": time, "current": not doubt}
+    warning, time = stale_proof_warning(header.time_ms, session.genesis), rfc3339(header.time_ms)
+    fields |= {"proven": True, "height": header.height, "time": time, "current": not warning}
     word = f"only the lot, as it was at {time}, after block {header.height}. No single pack was checked"
     failure = Exit.USAGE if told.verdict in ("scan-again", "serial-needed") else Exit.UNVERIFIED
-    exit_code = Exit.OK if told.verdict == "genuine" and not doubt else failure
-    return _verdict_answer(told, fields, word, doubt, exit_code), proof
+    exit_code = Exit.OK if told.verdict == "genuine" and not warning else failure
+    return _verdict_output(told, fields, word, warning, exit_code), proof
 
 
-def _verdict_answer(
-    told: answers.PackVerdict | answers.LotVerdict, fields: Json, proven: str, doubt: str, exit_code: Exit
+def _verdict_output(
+    verdict: answers.PackVerdict | answers.LotVerdict, fields: Json, proven: str, warning: str, exit_code: Exit
 ) -> CommandResult:
-    to_do = _TO_DO.get(told.answer or "") or _TO_DO.get(told.verdict)
-    if isinstance(told, answers.PackVerdict) and told.reason == "decommissioned":
+    to_do = _TO_DO.get(verdict.answer or "") or _TO_DO.get(verdict.verdict)
+    if isinstance(verdict, answers.PackVerdict) and verdict.reason == "decommissioned":
         to_do = _TAKEN_OUT
     rest = {name: value for name, value in fields.items() if name not in _NOT_SHOWN | {"verdict"}}
-    text = format_fields([("verdict", told.verdict), ("what to do", to_do), *rest.items(), ("proven", proven)])
+    text = format_fields([("verdict", verdict.verdict), ("what to do", to_do), *rest.items(), ("proven", proven)])
     advice = f" {to_do[0].upper()}{to_do[1:].rstrip('.')}." if to_do else ""
     summary = Summary(
-        f"Verdict: {told.verdict}.{advice}",
+        f"Verdict: {verdict.verdict}.{advice}",
         body=format_fields([*((name, value) for name, value in rest.items() if name != "answer"), ("proven", proven)]),
-        mark=StatusMark.GOOD if told.verdict == "genuine" else StatusMark.BAD,
+        mark=StatusMark.GOOD if verdict.verdict == "genuine" else StatusMark.BAD,
     )
-    return CommandResult(fields, text, doubt, exit_code).with_summary(lambda: summary)
+    return CommandResult(fields, text, warning, exit_code).with_summary(lambda: summary)
 
 
 def check_verdict_against_proof(pack: PackIdentifier, told: answers.PackVerdict, proven: ProvenPack | None) -> None:
@@ -469,8 +471,8 @@ _NOT_ON_LEDGER = {
 @click.option(
     "--address", "addresses", metavar="MEMBER=TEXT", multiple=True, help="A member's business name and address."
 )
-@reading_command
-def statement(
+@with_read_only_session
+def write_dscsa_statement(
     session: Session, pack: PackIdentifier, addresses: tuple[str, ...], **product: str | None
 ) -> CommandResult:
     """Write the DSCSA transaction information, history and statement of a pack that this member has.

@@ -32,7 +32,7 @@ from node.formats.analysis.identity_keys import (
     DeduplicationKeys,
     add_display_names,
     compare_versions,
-    identity_keys_of_content,
+    deduplication_keys_of_content,
     inherit_classifications,
     medication_name_of,
     title_of,
@@ -371,7 +371,7 @@ class ClassifiedResource:
 
     type: str
     title: str
-    filed: Classification
+    classification: Classification
     content: bytes
     source: str | None = None
     name: str = ""
@@ -387,22 +387,22 @@ class ClassifiedResource:
     @property
     def category(self) -> str:
         """The main category: the strictest."""
-        return self.filed.categories[0]
+        return self.classification.categories[0]
 
     @property
     def date(self) -> str | None:
         """The earliest day that the resource is about."""
-        return self.filed.first_day or None
+        return self.classification.first_day or None
 
     @property
     def labels(self) -> tuple[str, ...]:
         """Its security labels, also those that are not sensitivities."""
-        return (*self.filed.labels, *self.left_out)
+        return (*self.classification.labels, *self.left_out)
 
     @property
     def left_out(self) -> tuple[str, ...]:
         """Its security labels that are not sensitivities."""
-        return tuple(map(printable, self.filed.labels_left_out))
+        return tuple(map(printable, self.classification.labels_left_out))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -420,10 +420,10 @@ class PatientBundle(StatedPatientIdentity):
     notes: tuple[str, ...] = ()
 
 
-def read_patient_bundles(folder: Path, pass_over: Callable[[str], None]) -> list[PatientBundle]:
+def read_patient_bundles(folder: Path, on_skipped: Callable[[str], None]) -> list[PatientBundle]:
     """Read every Bundle in a folder, in the order of the file names.
 
-    Other JSON files are skipped; ``pass_over`` gets their names and the reasons.
+    Other JSON files are skipped; ``on_skipped`` gets their names and the reasons.
 
     Raises:
         BundleError: it is not a folder, or has no Bundle with a Patient.
@@ -437,7 +437,7 @@ def read_patient_bundles(folder: Path, pass_over: Callable[[str], None]) -> list
                 raise BundleError(f"{path} is not a file")
             bundles.append(read_patient_bundle(path))
         except BundleError as error:
-            pass_over(error.message)
+            on_skipped(error.message)
     if not bundles:
         raise BundleError(f"{folder} does not contain a FHIR R4 Bundle with a Patient")
     return bundles
@@ -462,15 +462,15 @@ def read_patient_bundle(path: Path) -> PatientBundle:
         for each in records
     ]
     resources = _classified(path, records, names, read.labels)
-    if any(len(each.filed.labels) > TAGS_MAX for each in resources):
+    if any(len(each.classification.labels) > TAGS_MAX for each in resources):
         raise BundleError(f"{path} labels a resource with more than {TAGS_MAX} sensitivities")
     physicians = [each.resource for each in read.entries if each.kind == "Practitioner"]
     return PatientBundle(
         path=path,
         petname=_petname(person) or _letters(path.stem) or "patient",
         physician=_petname(physicians[0]) if physicians else None,
-        resources=tuple(each for each in resources if not each.filed.is_withdrawn),
-        withdrawn=tuple(each for each in resources if each.filed.is_withdrawn),
+        resources=tuple(each for each in resources if not each.classification.is_withdrawn),
+        withdrawn=tuple(each for each in resources if each.classification.is_withdrawn),
         notes=tuple(read.notes),
         person=_described(person, names),
         numbers=(
@@ -507,7 +507,7 @@ def _with_parts(path: Path, records: list[RawResource]) -> list[RawResource]:
         done = inline_binaries_and_medications([each.in_bundle for each in records])
     except FhirError as error:
         raise BundleError(f"{path}: {error}") from None
-    kept = ((place, each) for place, each in enumerate(records) if place not in done.wholes)
+    kept = ((place, each) for place, each in enumerate(records) if place not in done.parents)
     return [replace(each, content=done.contents.get(place, each.content)) for place, each in kept]
 
 
@@ -545,9 +545,9 @@ def _patient_of_file(
     people = sorted((each.resource for each in patients), key=lambda each: each.get("active") is False)
     ids = frozenset(each.id for each in patients if each.id).union(*map(merged_ids, people))
     urls = frozenset(each.url for each in patients if isinstance(each.url, str))
-    numbers = frozenset[tuple[str, str]]().union(*map(identifier_pairs_of, people), *map(merged_identifiers, people))
+    mrns = frozenset[tuple[str, str]]().union(*map(identifier_pairs_of, people), *map(merged_identifiers, people))
     others = {name: kind for name, kind in _kinds_of(entries).items() if kind != "Patient"}
-    return people, PatientReferenceMatcher(ids, urls, numbers, others)
+    return people, PatientReferenceMatcher(ids, urls, mrns, others)
 
 
 def _named_by_records(
@@ -561,10 +561,10 @@ def _named_by_records(
         for reference in references
         if "Patient/" in format_reference(reference)
     }
-    if not named and (numbers := [each for resource in resources for each in subject_identifier_sets(resource)]):
-        if same := frozenset.intersection(*numbers):
+    if not named and (mrns := [each for resource in resources for each in subject_identifier_sets(resource)]):
+        if same := frozenset.intersection(*mrns):
             return PatientReferenceMatcher(identifiers=same, entries=_kinds_of(entries))
-        raise BundleError(f"{path} contains {len({*numbers})} patients; an import must be about one patient", _MANY)
+        raise BundleError(f"{path} contains {len({*mrns})} patients; an import must be about one patient", _MANY)
     if len(named) != 1:
         raise BundleError(f"{path} contains {len(named)} patients; an import must be about one patient", _MANY)
     (url,) = named
@@ -580,7 +580,7 @@ def _classified(
     for each in records:
         resource = each.resource
         try:
-            filed = classify_resource(
+            classification = classify_resource(
                 resource,
                 None if each.kind == _HL7_MESSAGE else names,
                 datetime.now(UTC).year + 1,
@@ -592,13 +592,13 @@ def _classified(
         # The text comes from outside, and is shown on a terminal.
         title = "HL7 v2 message" if each.kind == _HL7_MESSAGE else " ".join(printable(_title(resource)).split())
         url = each.url if isinstance(each.url, str) else ""
-        facts = identity_keys_of_content(each.content, resource, url=url)
+        facts = deduplication_keys_of_content(each.content, resource, url=url)
         name = facts.address.name or min(facts.numbers, default="")
         found.append(
             ClassifiedResource(
                 type=each.kind,
                 title=title,
-                filed=filed,
+                classification=classification,
                 content=each.content,
                 source=printable(url or name) or None,
                 name=name,
@@ -615,7 +615,10 @@ def _classified(
             hint="nothing was added; export this patient's records alone",
         )
     newest = _newest(found)
-    return [replace(each, filed=filed) for each, filed in zip(newest, inherit_classifications(newest), strict=True)]
+    return [
+        replace(each, classification=classification)
+        for each, classification in zip(newest, inherit_classifications(newest), strict=True)
+    ]
 
 
 def _packed(facts: DeduplicationKeys) -> bytes:
@@ -631,10 +634,10 @@ def _described(person: dict[str, Any], names: PatientReferenceMatcher) -> str:
     name = next((each for each in _one_or_many(person.get("name")) if isinstance(each, dict)), {})
     words = [*map(str, _one_or_many(name.get("given"))), str(name.get("family", "")) or str(name.get("text", ""))]
     born = f"born {person['birthDate']}" if person.get("birthDate") else ""
-    numbers = (" or " if is_brief() else " ").join(
+    mrns = (" or " if is_brief() else " ").join(
         sorted({value for _, value in names.identifiers} | names.ids)[:_NUMBERS_SHOWN]
     )
-    parts = (" ".join(word for word in words if word), born, f"number {numbers}" if numbers else "")
+    parts = (" ".join(word for word in words if word), born, f"number {mrns}" if mrns else "")
     return printable(", ".join(part for part in parts if part)) or "somebody without a name or number"
 
 
@@ -660,9 +663,11 @@ def _newest(resources: Sequence[ClassifiedResource]) -> list[ClassifiedResource]
         order = compare_versions(before.facts, facts) if before else ""
         if before and order:
             older, newer = (before, resource) if order == "newer" else (resource, before)
-            stated = (label for label in older.filed.labels if label not in older.filed.guessed_labels)
-            labels = tuple(dict.fromkeys((*newer.filed.labels, *stated)))
-            kept[name] = replace(newer, filed=replace(newer.filed, labels=labels))
+            stated = (
+                label for label in older.classification.labels if label not in older.classification.guessed_labels
+            )
+            labels = tuple(dict.fromkeys((*newer.classification.labels, *stated)))
+            kept[name] = replace(newer, classification=replace(newer.classification, labels=labels))
         else:
             kept[place if before else name] = resource
     return list(kept.values())

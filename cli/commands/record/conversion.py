@@ -15,33 +15,33 @@ from cli.progress import Progress
 from cli.summary import format_count
 
 
-def await_conversions(session: Session, records: Iterable[str], *, again: bool = False) -> list[RecordConversion]:
+def await_conversions(session: Session, records: Iterable[str], *, reconvert: bool = False) -> list[RecordConversion]:
     """Have committed originals converted, one after the other."""
     originals, done = [*dict.fromkeys(records)], list[RecordConversion]()
     with Progress("converted", "records") as progress:
         for each in originals:
-            done.append(call_operation(session, CONVERT, Converting(each, again))[0])
+            done.append(call_operation(session, CONVERT, Converting(each, reconvert))[0])
             progress.tell(len(done), len(originals))
     return done
 
 
-def conversion_fields(done: Sequence[RecordConversion]) -> Json:
+def conversion_fields(conversions: Sequence[RecordConversion]) -> Json:
     """Return ``derived`` and ``gaps``, each entry with its original; nothing if there was no original."""
-    derived = [msgspec.to_builtins(one) | {"original": each.record} for each in done for one in each.derived]
-    gaps = [msgspec.to_builtins(one) | {"original": each.record} for each in done for one in each.gaps]
-    return {"derived": derived, "gaps": gaps} if done else {}
+    derived = [msgspec.to_builtins(one) | {"original": each.record} for each in conversions for one in each.derived]
+    gaps = [msgspec.to_builtins(one) | {"original": each.record} for each in conversions for one in each.gaps]
+    return {"derived": derived, "gaps": gaps} if conversions else {}
 
 
-def conversion_notes(done: Sequence[RecordConversion]) -> list[str]:
+def conversion_notes(conversions: Sequence[RecordConversion]) -> list[str]:
     """Count the derived records, and list what only the originals have."""
     count, types = (
-        len({one.record for each in done for one in each.derived}),
+        len({one.record for each in conversions for one in each.derived}),
         defaultdict[tuple[str, str], list[str]](list),
     )
-    for each in done:
+    for each in conversions:
         for gap in each.gaps:
             types[each.record, gap.why].append(gap.type.replace("*", "any type"))
     gaps = [
         printable(f"only in {short_id(record)} ({', '.join(some)}): {why}") for (record, why), some in types.items()
     ]
-    return [f"converted to {format_count(count, 'FHIR record')}", *gaps] if done else []
+    return [f"converted to {format_count(count, 'FHIR record')}", *gaps] if conversions else []

@@ -50,7 +50,7 @@ from cli.command import CliCommand, CommandResult, wants_json
 from cli.commands.record.record import fetch_record_metadata
 from cli.layout import format_fields, format_table, plain_layout, short_id
 from cli.lookup import format_actor, format_hospital_contacts
-from cli.options import FILE, reading_command, signing_command, writing_command
+from cli.options import FILE, with_read_only_session, with_signing_session, with_transaction_session
 from cli.prompts import confirm
 from cli.summary import StatusMark, format_count
 from cli.times import END
@@ -66,8 +66,8 @@ from cli.writing import submit_payload
 @click.option(
     "--with-originals", is_flag=True, help="Also erase the documents and messages that it was converted from."
 )
-@signing_command
-def erase(
+@with_signing_session
+def erase_record(
     session: Session, record_id: str, only: bool, who: str | None, yes: bool, forget: bool, with_originals: bool
 ) -> CommandResult:
     """Erase a record permanently: every hospital that has its key destroys the key, and signs that it did.
@@ -162,8 +162,8 @@ def _fetch_erasure(session: Session, record: str) -> Erasure:
 )
 @click.argument("record_id", metavar="RECORD")
 @click.option("--out", metavar="FILE", type=FILE, help="Write the certificate, which receipt verify checks offline.")
-@reading_command
-def erasure(session: Session, record_id: str, out: Path | None) -> CommandResult:
+@with_read_only_session
+def show_erasure_progress(session: Session, record_id: str, out: Path | None) -> CommandResult:
     """Show the progress of an erasure: each hospital's answer, missing answers, and who had read the record.
 
     It is complete once every hospital with the key has destroyed it, or named the law that requires it to keep the
@@ -181,8 +181,8 @@ def erasure(session: Session, record_id: str, out: Path | None) -> CommandResult
 
 
 @click.command("erasures", cls=CliCommand, example="caretrace record erasures --node north")
-@reading_command
-def erasures(session: Session) -> CommandResult:
+@with_read_only_session
+def list_pending_erasures(session: Session) -> CommandResult:
     """List the records that the node's member still has to erase.
 
     The node erases them itself, unless a law delays it.
@@ -211,8 +211,8 @@ def erasures(session: Session) -> CommandResult:
     help="; ".join(f"{name}: {words}" for name, words in RETENTION_BASES.items()) + ".",
 )
 @click.option("--until", "until_s", type=END, required=True, help="Until when.")
-@writing_command
-def retain(session: Session, record_id: str, basis: str, until_s: int) -> CommandResult:
+@with_transaction_session
+def declare_legal_retention(session: Session, record_id: str, basis: str, until_s: int) -> CommandResult:
     """State the law that requires the node's member to keep a record even if the patient wants it erased.
 
     The patient sees this on the ledger. After the patient has asked for the erasure, only the patient and their

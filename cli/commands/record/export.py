@@ -11,16 +11,22 @@ from caretrace.client.lookup import call_operation, fetch_person, find_did, reso
 from caretrace.client.many_reads import BatchRecordReader, RecordToRead, Result
 from caretrace.client.matched_charts import list_matched_charts, not_permitted_gap
 from caretrace.client.provisions import parse_category, parse_purpose
-from caretrace.client.record_lists import RecordListing, gap_json_fields, has_transient_gap, list_records, wait_for_ehrs
+from caretrace.client.record_lists import (
+    RecordListing,
+    gap_json_fields,
+    has_transient_gap,
+    list_records,
+    wait_for_ehr_sync,
+)
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did
 from caretrace.operations.emergency import EMERGENCIES, EmergenciesQuestion
 from caretrace.protocol.ids import IdKind
-from cli.access_log import patient_auth_query
+from cli.access_log import build_listing_auth_query
 from cli.command import CliCommand, CommandResult
 from cli.layout import format_table, printable
-from cli.options import FOLDER, signing_command
+from cli.options import FOLDER, with_signing_session
 from cli.progress import Progress
 from cli.record_files import MissingRecord, RecordFile, add_file_extensions
 from cli.summary import StatusMark, Summary, format_count
@@ -38,7 +44,7 @@ from cli.summary import StatusMark, Summary, format_count
 @click.option("--case", "case_id", metavar="CASE", help="In this emergency, which you have opened.")
 @click.option("--as", "reader", metavar="NAME", help="Who reads.  [the only key in the wallet]")
 @click.option("--out", metavar="FOLDER", type=FOLDER, required=True, help="Where to write them.")
-@signing_command
+@with_signing_session
 def export_records(
     session: Session,
     who: str,
@@ -88,8 +94,8 @@ def export_records(
 
 def _list_charts(session: Session, key: Key, patient: str) -> dict[str, RecordListing]:
     def list_chart(chart: str) -> RecordListing:
-        query = patient_auth_query(session, key, chart)
-        wait_for_ehrs(session, chart, **query)
+        query = build_listing_auth_query(session, key, chart)
+        wait_for_ehr_sync(session, chart, **query)
         return list_records(session, chart, **query)
 
     # On its socket, the node cannot tell a patient or a delegate from its operator.
@@ -131,8 +137,8 @@ def _export_result(results: dict[str, RecordFile | MissingRecord], listed: Recor
         for record, read in results.items()
     ]
     text = format_table(["RECORD", "FILE", "BYTES", "OUTCOME"], rows, "no records")
-    lacks = gap_json_fields(listed.gaps, listed.ehr_copies, is_withheld=listed.is_withheld)
-    fields = {"out": str(out), "records": came, "missing": len(missing)} | lacks
+    gaps = gap_json_fields(listed.gaps, listed.ehr_copies, is_withheld=listed.is_withheld)
+    fields = {"out": str(out), "records": came, "missing": len(missing)} | gaps
     is_later = any(each.try_again for each in missing.values()) or has_transient_gap(listed.gaps)
     done = CommandResult(
         fields, text, notes, exit_code=Exit.UNREACHABLE if is_later else Exit.REFUSED if missing else Exit.OK

@@ -19,12 +19,15 @@ def reingest_options(command: Function) -> Function:
     return click.option("--again", metavar="RECORD", multiple=True, help=again)(basis(decided_by_option(command)))
 
 
-def build_reingest_query(session: Session, again: Sequence[str], basis: str | None) -> dict[str, object]:
+def build_reingest_query(session: Session, erased_record_ids: Sequence[str], basis: str | None) -> dict[str, object]:
     """Return the query for the options of ``reingest_options``.
 
     Raises:
         CareTraceError: only one of them is given.
     """
-    if bool(again) != bool(basis):
+    if bool(erased_record_ids) != bool(basis):
         raise usage_error("--again and --basis require each other")
-    return {"again": tuple(resolve_id_prefix(session, IdKind.RECORD, each) for each in again), "basis": basis}
+    return {
+        "again": tuple(resolve_id_prefix(session, IdKind.RECORD, each) for each in erased_record_ids),
+        "basis": basis,
+    }

@@ -21,7 +21,12 @@ from caretrace.client.errors import usage_error
 from caretrace.client.http import Json, convert_response, from_hex
 from caretrace.client.lookup import call_operation, fetch_member, find_did, find_dids, resolve_id_prefix
 from caretrace.client.provisions import parse_category, parse_sensitivity
-from caretrace.client.records import new_record_from_receipt, retry_with_new_record_id, upload, upload_new_record
+from caretrace.client.records import (
+    new_record_from_receipt,
+    retry_with_new_record_id,
+    upload_new_record,
+    upload_record_content,
+)
 from caretrace.client.sending import encrypt_text_for_readers
 from caretrace.client.session import Session
 from caretrace.client.wallet import Wallet
@@ -57,10 +62,10 @@ from cli.options import (
     FILE,
     INPUT,
     decided_by_option,
-    reading_command,
     scoped_to_member,
-    signing_command,
-    writing_command,
+    with_read_only_session,
+    with_signing_session,
+    with_transaction_session,
 )
 from cli.summary import StatusMark, Summary, format_count, format_list, format_local_time, format_size
 from cli.times import CLINICAL_DATE
@@ -80,13 +85,13 @@ _SECTIONS = {
 @click.group(
     cls=CommandGroup,
     elsewhere={
-        "erase": "cli.commands.record.erasure:erase",
-        "erasure": "cli.commands.record.erasure:erasure",
-        "erasures": "cli.commands.record.erasure:erasures",
+        "erase": "cli.commands.record.erasure:erase_record",
+        "erasure": "cli.commands.record.erasure:show_erasure_progress",
+        "erasures": "cli.commands.record.erasure:list_pending_erasures",
         "export": "cli.commands.record.export:export_records",
         "import": "cli.commands.record.record_import:import_bundle",
-        "retain": "cli.commands.record.erasure:retain",
-        "review": "cli.commands.record.review:review",
+        "retain": "cli.commands.record.erasure:declare_legal_retention",
+        "review": "cli.commands.record.review:review_ingest_mistakes",
     },
     sections=_SECTIONS,
 )
@@ -113,8 +118,8 @@ def record() -> None:
 @click.option("--date", "days", metavar="YYYY-MM-DD", type=CLINICAL_DATE, help="The clinical day, month or year.")
 @click.option("--dry-run", is_flag=True, help="Show how the file would be classified; store nothing.")
 @reingest_options
-@writing_command
-def add(
+@with_transaction_session
+def add_record(
     session: Session,
     path: Path,
     who: str,
@@ -187,7 +192,7 @@ def _with_conversion(session: Session, added: CommandResult, made: FiledRecord, 
 )
 @click.option("--patient", "who", metavar="PATIENT", required=True, help="Name or DID.")
 @click.option("--linked", is_flag=True, help="Also those of other DIDs that the patient has told this hospital of.")
-@reading_command
+@with_read_only_session
 def list_records(session: Session, who: str, linked: bool) -> CommandResult:
     """List a patient's records, the newest first. If a name has keys for several hospitals, list the records of all.
 
@@ -249,8 +254,8 @@ def _format_status(shown: Record) -> str:
 
 @record.command("show", example="caretrace record show r-mfrgg --node north")
 @click.argument("record_id", metavar="RECORD")
-@reading_command
-def show(session: Session, record_id: str) -> CommandResult:
+@with_read_only_session
+def show_record_metadata(session: Session, record_id: str) -> CommandResult:
     """Show what the ledger says of a record. It never has the content."""
 
     def shown(record: str) -> CommandResult:
@@ -309,8 +314,8 @@ def fetch_record_metadata(session: Session, record: str) -> Record:
 @click.option("--access", metavar="ACCESS", help="Read again with an earlier permit that is still valid.")
 @click.option("--as", "who", metavar="NAME", help="Who reads.  [the only key in the wallet]")
 @click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [standard output]")
-@signing_command
-def get(
+@with_signing_session
+def read_record_content(
     session: Session,
     record_id: str,
     code: str | None,
@@ -433,8 +438,8 @@ def _reading_fields(reading: "Reading", out: Path | None, of_view: Json) -> Json
     help="A sensitivity that was guessed wrongly, or genetics. Without FILE the content stays the same.",
 )
 @decided_by_option
-@writing_command
-def amend(
+@with_transaction_session
+def amend_record(
     session: Session,
     record_id: str,
     path: Path | None,
@@ -467,7 +472,7 @@ def amend(
             "by": by,
         }
         with path.open("rb") as file:
-            deposited = upload(session, file, query)
+            deposited = upload_record_content(session, file, query)
     if not deposited.transaction:
         return CommandResult(
             {"record": record, "amends": None}, f"{record} does not have these labels, and will not get them"
@@ -489,8 +494,8 @@ def _topic(code: str) -> str:
 
 @record.command("hold", example="caretrace record hold r-mfrgg --node south")
 @click.argument("record_id", metavar="RECORD")
-@writing_command
-def hold(session: Session, record_id: str) -> CommandResult:
+@with_transaction_session
+def store_record_copy(session: Session, record_id: str) -> CommandResult:
     """Store a copy of a record at the node's member, so that people can read it while its custodian is offline.
 
     The patient must permit it (consent grant --to MEMBER --action share). The ledger then lists the member as a holder
@@ -515,8 +520,8 @@ def hold(session: Session, record_id: str) -> CommandResult:
 @click.argument("record_id", metavar="RECORD")
 @click.option("--from", "member", metavar="MEMBER", required=True, help="The hospital that has the copy.")
 @click.option("--as", "who", metavar="NAME", help="The patient, or a delegate.  [the only key in the wallet]")
-@signing_command
-def take_back(session: Session, record_id: str, member: str, who: str | None) -> CommandResult:
+@with_signing_session
+def revoke_record_copy(session: Session, record_id: str, member: str, who: str | None) -> CommandResult:
     """Take back a hospital's copy of a record, in all versions. The record stays at its custodian.
 
     The hospital serves the copy to nobody from now on. Its node destroys the copy and signs that it did, also if it is
@@ -553,8 +558,8 @@ def take_back(session: Session, record_id: str, member: str, who: str | None) ->
 @record.command("release", example="caretrace record release r-mfrgg --as cara --node north")
 @click.argument("record_id", metavar="RECORD")
 @click.option("--as", "who", metavar="NAME", help="Who signs: a clinician of the hospital.  [the only key]")
-@signing_command
-def release(session: Session, record_id: str, who: str | None) -> CommandResult:
+@with_signing_session
+def release_to_patient(session: Session, record_id: str, who: str | None) -> CommandResult:
     """Let a patient read a record labelled TBOO, which a clinician has to explain first.
 
     Without a release the patient can read it 72 hours after it was registered. Clinicians can always read it as usual.
@@ -581,7 +586,7 @@ _CORRECTION_COLUMNS = ["RECORD", "STATUS", "CATEGORY", "PATIENT", "CUSTODIAN", "
 @click.argument("record_id", metavar="RECORD")
 @click.option("--reason", required=True, metavar="TEXT", help="What is wrong; only you and the hospital can read it.")
 @click.option("--as", "who", metavar="NAME", help="The patient, or a delegate who may read.  [the only key]")
-@writing_command
+@with_transaction_session
 def request_correction(session: Session, record_id: str, reason: str, who: str | None) -> CommandResult:
     """Ask the hospital that keeps a record to correct it.
 
@@ -602,7 +607,7 @@ def request_correction(session: Session, record_id: str, reason: str, who: str |
 )
 @click.argument("record_id", metavar="RECORD")
 @click.option("--reason", required=True, metavar="TEXT", help="Why; only the patient and your hospital can read it.")
-@writing_command
+@with_transaction_session
 def refuse_correction(session: Session, record_id: str, reason: str) -> CommandResult:
     """Refuse to correct a record, for the member of the node, and tell the patient why.
 
@@ -623,7 +628,7 @@ def _encrypt_reason(
     """Encrypt a reason to the custodian of a record and to these people."""
     patient, members = parse_did(about.patient), (session.present_name(about.custodian),)
     return encrypt_text_for_readers(
-        session, text, "--reason", patient=patient, speaker=speaker, people=people, members=members
+        session, text, "--reason", patient=patient, author=speaker, people=people, members=members
     )
 
 
@@ -640,9 +645,9 @@ def _organisation(session: Session, member: str) -> bytes:
     "--patient", "who", metavar="PATIENT", help="Those that a patient asked for.  [those at the node's member]"
 )
 @click.option("--open", "is_open", is_flag=True, help="Only those that have no answer yet.")
-@reading_command
+@with_read_only_session
 @scoped_to_member
-def corrections(session: Session, who: str | None, is_open: bool) -> CommandResult:
+def list_correction_requests(session: Session, who: str | None, is_open: bool) -> CommandResult:
     """List the corrections that patients have asked for, and the answers."""
     question = CorrectionsQuestion(patient=find_did(session, who) if who else None, open=is_open)
     page, fields = call_operation(session, CORRECTIONS, question)
@@ -662,8 +667,8 @@ def _correction_row(session: Session, each: Correction) -> list[object]:
 @record.command("correction", example="caretrace record correction r-mfrgg --as pia --node north")
 @click.argument("record_id", metavar="RECORD")
 @click.option("--as", "who", metavar="NAME", help="Whose key decrypts the reasons.  [the node's member]")
-@signing_command
-def correction(session: Session, record_id: str, who: str | None) -> CommandResult:
+@with_signing_session
+def show_correction_request(session: Session, record_id: str, who: str | None) -> CommandResult:
     """Show what a patient wants corrected in a record, and what the hospital answered."""
     asked, fields = call_operation(session, CORRECTION, OneRecord(resolve_id_prefix(session, IdKind.RECORD, record_id)))
     if who:

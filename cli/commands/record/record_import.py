@@ -29,7 +29,7 @@ from cli.commands.record.bundle_reader import ClassifiedResource, PatientBundle,
 from cli.commands.record.conversion import await_conversions, conversion_fields, conversion_notes
 from cli.commands.record.options import build_reingest_query, reingest_options
 from cli.layout import format_table, is_brief, printable
-from cli.options import writing_command
+from cli.options import with_transaction_session
 from cli.progress import Progress
 from cli.summary import StatusMark, Summary, format_count
 from node.formats.analysis.classification import (
@@ -105,7 +105,7 @@ class _Row(NamedTuple):
             "moved_from": made.moved_from or None,
             "inherited": made.inherited or [],
             **_filed_fields(self.resource),
-            "guesses": (*self.resource.filed.guesses, *{NOT_COMPARED}.intersection(made.guesses)),
+            "guesses": (*self.resource.classification.guesses, *{NOT_COMPARED}.intersection(made.guesses)),
         }
 
 
@@ -129,7 +129,7 @@ class _Sending(NamedTuple):
 @click.option("--system", metavar="NAME", help="The system or program that made the file.  [import]")
 @click.option("--answer", "answers", metavar="ENTRY=RECORD", multiple=True, help="Answer a question: 7=r-… or 7=new.")
 @reingest_options
-@writing_command
+@with_transaction_session
 def import_bundle(
     session: Session,
     path: Path,
@@ -177,7 +177,7 @@ def import_bundle(
     fields["unconfirmed_person"] = bundle.person if compared.is_unconfirmed else None
     notes += _notes(bundle, left_out, is_planned=dry_run and is_brief())
     if dry_run:
-        plan = format_classification_table([(resource.title, resource.filed) for resource in bundle.resources])
+        plan = format_classification_table([(resource.title, resource.classification) for resource in bundle.resources])
         sentence = (
             f"Nothing is stored. An import would classify {format_count(len(records), 'entry', 'entries')} like this."
         )
@@ -190,7 +190,7 @@ def _report(session: Session, rows: Sequence[_Row], fields: Json, notes: list[st
     originals = (row.made.record for row in rows if row.made.converts and row.made.record and session.waits)
     converted = await_conversions(session, originals)
     fields, notes = fields | conversion_fields(converted), notes + conversion_notes(converted)
-    shown = [[row.made.record, row.resource.filed.categories, " ".join(row.now).strip()] for row in rows]
+    shown = [[row.made.record, row.resource.classification.categories, " ".join(row.now).strip()] for row in rows]
     questions = [row for row in rows if row.made.answer == "ask"]
     notes += [f"{row.name}: {NOT_COMPARED}" for row in rows if NOT_COMPARED in row.made.guesses]
     notes += _open_points(rows, _import_command())
@@ -279,7 +279,7 @@ def _batches(resources: Sequence[ClassifiedResource], count_max: Callable[[], in
 
 def _stated(resource: ClassifiedResource, records: dict[str, str], answer: str | None) -> dict[str, Any]:
     """Describe a resource as the node's ingest route requires. ``records`` are those of earlier entries."""
-    filed = resource.filed
+    filed = resource.classification
     stated = {"content": resource.content, "category": ",".join(filed.categories), "sensitivity": filed.labels}
     stated |= {"date": filed.days or "", "guessed": filed.guessed_labels, "url": resource.url}
     links = {name: records[name] for name in resource.facts.references if name in records}
@@ -343,7 +343,7 @@ def _open_points(rows: Sequence[_Row], command: str) -> list[str]:
 def _filed_fields(resource: ClassifiedResource) -> Json:
     about: Json = {"type": resource.type, "title": resource.title, "source": resource.source}
     about |= {"lacks_medicine": True} if resource.lacks_medicine else {}
-    return about | classification_fields(resource.filed)
+    return about | classification_fields(resource.classification)
 
 
 def _notes(bundle: PatientBundle, left_out: Sequence[str], *, is_planned: bool) -> list[str]:
@@ -354,16 +354,18 @@ def _notes(bundle: PatientBundle, left_out: Sequence[str], *, is_planned: bool) 
         titles = ", ".join(resource.title for resource in bundle.withdrawn)
         notes.append(f"entered in error, so not added as new records: {titles}")
     for resource in bundle.resources:
-        notes += missing_attachment_notes(resource.title, resource.filed)
+        notes += missing_attachment_notes(resource.title, resource.classification)
         if resource.lacks_medicine:
             name = resource.source or resource.type
             notes.append(
                 f"{name}: the file does not name the medicine; export its Medication too, unless it came before"
             )
         notes += [
-            f"{resource.title}: {printable(each)}" for each in resource.filed.guesses if is_unread_content_warning(each)
+            f"{resource.title}: {printable(each)}"
+            for each in resource.classification.guesses
+            if is_unread_content_warning(each)
         ]
-    if not is_planned and (guessed := sum(bool(resource.filed.guesses) for resource in bundle.resources)):
+    if not is_planned and (guessed := sum(bool(resource.classification.guesses) for resource in bundle.resources)):
         notes.append(f"{guessed} of {len(bundle.resources)} records were classified by a guess; --dry-run shows it")
     if any(resource.type == "Consent" for resource in bundle.resources):
         notes.append("a Consent in the Bundle is kept as a record, and is not enforced; see: caretrace consent import")
@@ -420,26 +422,32 @@ def classify_file(path: Path, stated: ClassificationHints) -> Classification:
     return classify_resource(resource, None, datetime.now(UTC).year + 1, stated)
 
 
-def classification_fields(filed: Classification) -> dict[str, Any]:
+def classification_fields(classification: Classification) -> dict[str, Any]:
     """Return a classification as output fields."""
     return {
-        "category": filed.categories[0],
-        "categories": filed.categories,
-        "first_day": filed.first_day or None,
-        "last_day": filed.last_day or None,
-        "sensitivities": filed.labels,
-        "missing": filed.missing,
-        "guesses": filed.guesses,
+        "category": classification.categories[0],
+        "categories": classification.categories,
+        "first_day": classification.first_day or None,
+        "last_day": classification.last_day or None,
+        "sensitivities": classification.labels,
+        "missing": classification.missing,
+        "guesses": classification.guesses,
     }
 
 
-def missing_attachment_notes(name: str, filed: Classification) -> list[str]:
+def missing_attachment_notes(name: str, classification: Classification) -> list[str]:
     """List the documents that did not come with a record."""
-    why = ("the file has " + each if each == NO_CONTENT else "the file only links to " + each for each in filed.missing)
+    why = (
+        "the file has " + each if each == NO_CONTENT else "the file only links to " + each
+        for each in classification.missing
+    )
     return [f"{name}: the document itself is missing, {printable(each)}" for each in why]
 
 
 def format_classification_table(records: Sequence[tuple[str, Classification]]) -> str:
     """Format how records would be classified, as a table."""
-    rows = [[name, filed.categories, filed.days, filed.labels, "; ".join(filed.guesses)] for name, filed in records]
+    rows = [
+        [name, classification.categories, classification.days, classification.labels, "; ".join(classification.guesses)]
+        for name, classification in records
+    ]
     return format_table(["WHAT", "CATEGORIES", "DAYS", "SENSITIVITY", "GUESSED"], rows, "no clinical resources")

@@ -32,7 +32,7 @@ from caretrace.protocol.ids import IdKind
 from cli.command import CliCommand, CommandResult
 from cli.commands.record.conversion import await_conversions, conversion_fields, conversion_notes
 from cli.layout import format_table
-from cli.options import decided_by_option, writing_command
+from cli.options import decided_by_option, with_transaction_session
 from cli.progress import Progress
 from cli.summary import StatusMark, format_count
 
@@ -95,8 +95,8 @@ def _mixup_advice(mixup: MixedUpRecord) -> str:
 @click.option("--split", metavar="RECORD", multiple=True, help="With --correct: split its versions into records.")
 @click.option("--convert", is_flag=True, help="Derive FHIR records from all C-CDA documents and HL7 v2 messages.")
 @decided_by_option
-@writing_command
-def review(
+@with_transaction_session
+def review_ingest_mistakes(
     session: Session,
     correct: bool,
     unstated: tuple[str, ...],
@@ -144,7 +144,7 @@ def review(
         correct and any(each.sure and not each.corrected for each in mixups)
     )
     notes = _review_notes(found, unreadable, correct, is_mixed_up=any(each.sure for each in mixups))
-    converted = await_conversions(session, originals, again=True) if convert else []
+    converted = await_conversions(session, originals, reconvert=True) if convert else []
     fields, notes = fields | conversion_fields(converted), "\n".join((notes, *conversion_notes(converted))).strip()
     text, count = _review_text(found, mixups), len(found) + len(mixups)
     return CommandResult(fields, text, notes, Exit.ERROR if failed else Exit.OK).with_sentence(

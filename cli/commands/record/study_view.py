@@ -12,7 +12,7 @@ from caretrace.answers.access import StudyView
 from caretrace.client.errors import CareTraceError, Exit, hint_for
 from caretrace.client.fetching import retry_on_transient_errors
 from caretrace.client.http import Json, from_hex
-from caretrace.client.reading import ContentDigest, StudyRead, Writable, decrypt_to
+from caretrace.client.reading import ContentDigest, StudyReadResult, Writable, decrypt_to
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
@@ -23,9 +23,9 @@ from caretrace.operations.access import STUDY_VIEW
 from caretrace.protocol.access import AccessPermitted, AccessServed
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import EXPORT_SINCE, Ticket
-from cli.encrypted_research import fetch_study_ticket_for_read, proven_service_key, reporting_decryption_errors
+from cli.encrypted_research import fetch_proven_service_key, fetch_study_ticket_for_read, reporting_decryption_errors
 from node.hospital.research.deidentify import RECORD_BYTES_MAX, Deidentifier, parse_source_resource, values_at_paths
-from node.hospital.research.encrypted_extracts import RecordExtract, decrypt_signed_study_message
+from node.hospital.research.encrypted_extracts import DeidentifiedRecord, decrypt_signed_study_message
 
 _BUILT_HERE = (
     "warning: the custodian runs CareTrace 0.5.0 or older, and sent the whole record. This command has removed names, "
@@ -56,7 +56,7 @@ class StudyExtractReader:
         commitment: bytes,
         fetch_with_key: Callable[[], tuple[Receipt, bytes]],
         ciphertext: IO[bytes],
-    ) -> StudyRead:
+    ) -> StudyReadResult:
         """Write the view of a record. ``fetch_with_key`` reads as for any other purpose.
 
         Raises:
@@ -70,13 +70,13 @@ class StudyExtractReader:
                 raise
             served, view = _fetch_view(session, session.open(self.key), permitted, commitment)
             self.fields = {"view": True, "checked_by": "custodian"}
-            return StudyRead(served, _write(view, self.out))
+            return StudyReadResult(served, _write(view, self.out))
         # From this version on, a custodian releases the key only if the study and the patient have both chosen names.
         if session.status.protocol.version >= EXPORT_SINCE:
             self.fields, self.warning = {"view": False, "checked_by": "ledger"}, _WITH_NAMES
-            return StudyRead(served, decrypt_to(session.feedback, ciphertext, data_key, commitment, self.out))
+            return StudyReadResult(served, decrypt_to(session.feedback, ciphertext, data_key, commitment, self.out))
         self.fields, self.warning = {"view": True, "checked_by": "ledger"}, _BUILT_HERE
-        return StudyRead(served, _write(_build_view(ciphertext, data_key, permitted, commitment), self.out))
+        return StudyReadResult(served, _write(_build_view(ciphertext, data_key, permitted, commitment), self.out))
 
 
 def _write(view: bytes, out: Path | Writable) -> ContentDigest:
@@ -97,18 +97,20 @@ def _fetch_view(
     except CareTraceError as error:
         if error.code != "http.no_such_path":
             raise
-        detail = f"the custodian gives studies only views, which the node of {session.status.member} cannot fetch"
+        detail = f"the custodian serves only de-identified views, which {session.status.member}'s node cannot fetch"
         raise CareTraceError("study.view_only", detail, hint=hint_for("study.view_only")) from None
     served = await_commit(session, from_hex(handed.served).hex(), time.monotonic())
     event = served.event(AccessServed)
-    signers = (proven_service_key(session, each) for each in dict.fromkeys((event.custodian, permitted.custodian)))
+    signers = (
+        fetch_proven_service_key(session, each) for each in dict.fromkeys((event.custodian, permitted.custodian))
+    )
     with reporting_decryption_errors():
         sealed = from_hex(handed.sealed)
         view = decrypt_signed_study_message(
-            secrets["sealing"], signers, session.genesis.chain_id, permitted.access, sealed, RecordExtract
+            secrets["sealing"], signers, session.genesis.chain_id, permitted.access, sealed, DeidentifiedRecord
         )
     if (event.access, view.commitment) != (permitted.access, commitment):
-        raise CareTraceError("node.bad_answer", "the custodian served another access", exit_code=Exit.UNVERIFIED)
+        raise CareTraceError("node.bad_answer", "the response is for another permit", exit_code=Exit.UNVERIFIED)
     return served, view.content
 
 

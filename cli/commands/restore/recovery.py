@@ -101,41 +101,47 @@ def ask_key_passphrase(files: Sequence[Path], name: str, source: CliPassphraseSo
 
 
 def recover_restored_node(
-    home: Home, begun: RestoreProgress, own: bytes | None, key: Path, of_key: bytes | None, *, force: bool
+    home: Home,
+    progress: RestoreProgress,
+    node_passphrase: bytes | None,
+    key: Path,
+    key_passphrase: bytes | None,
+    *,
+    force: bool,
 ) -> RecoveryResult:
     """Run the node until it has new keys and has checked its records, and stop it again.
 
-    ``own`` is the passphrase of the node's keys, and ``of_key`` that of the organisation's ``key``.
+    ``node_passphrase`` unlocks the node's keys, and ``key_passphrase`` the organisation's ``key``.
 
     Raises:
         CareTraceError: a step has failed. The same command continues with that step.
     """
-    if load_key_file(home.key_file).public["node"].hex() == begun.node_key:
+    if load_key_file(home.key_file).public["node"].hex() == progress.node_key:
         config = load_config(home, os.environ)
         # Ask before the copy starts, because it would take the original's connections.
-        if address := find_running_node_with_same_key(config, bytes.fromhex(begun.node_key)):
+        if address := find_running_node_with_same_key(config, bytes.fromhex(progress.node_key)):
             warn_or_refuse_on_risks([rekey_while_running_risk(config.name, f"it answers at {address}")], force=force)
         _say("The node fetches the ledger from the other members.")
-        with _running(home, own, must_be_alone=not force):
+        with _running(home, node_passphrase, must_be_alone=not force):
             _say("The organisation appoints new keys.")
-            secrets = {"--node-passphrase-file": own, "--organisation-passphrase-file": of_key}
+            secrets = {"--node-passphrase-file": node_passphrase, "--organisation-passphrase-file": key_passphrase}
             _run(home, ("members", "rekey", "--key", str(key.resolve()), *["--force"] * force), secrets)
     _say("The node checks its records, and fetches those that other members have.")
-    with _running(home, own) as node:
+    with _running(home, node_passphrase) as node:
         report = _run(home, ("vault", "verify", "--fetch"), {})
         time.sleep(_SETTLE_S)
         status, tasks = node.get(STATUS.path(), Status), _lost_mrns(node)
     checked = convert_response(report, VaultReport)
     lost = {each.record: each.why for each in checked.damaged} | tasks
-    for duty in status.duties or ():
-        if duty.kind in {*LOSSES, "closed_in_doubt"} - {"records_missing", "mrns_lost"}:
-            lost[duty.what] = duty.do
+    for alert in status.duties or ():
+        if alert.kind in {*LOSSES, "closed_in_doubt"} - {"records_missing", "mrns_lost"}:
+            lost[alert.what] = alert.do
     _progress_file(home).unlink()
     with suppress(FileNotFoundError):
         shutil.rmtree(_wallet_folder(home))
-    if begun.owner:
-        chown_home(home, begun.owner)
-    return RecoveryResult(checked.restored, begun.missing | lost)
+    if progress.owner:
+        chown_home(home, progress.owner)
+    return RecoveryResult(checked.restored, progress.missing | lost)
 
 
 def _lost_mrns(node: NodeClient) -> dict[str, str]:
@@ -154,11 +160,11 @@ def _say(words: str) -> None:
 
 @contextmanager
 def _started(
-    home: Home, words: Sequence[str], secrets: dict[str, bytes | None], output: int, errors: int
+    home: Home, arguments: Sequence[str], secrets: dict[str, bytes | None], output: int, errors: int
 ) -> Iterator["subprocess.Popen[bytes]"]:
     """Run a command for a home. Passphrases go through pipes, so that neither a disk nor ``ps`` sees them."""
     with ExitStack() as stack:
-        command, pipes = [*_COMMAND, *words, "--home", str(home.path), "--json"], []
+        command, pipes = [*_COMMAND, *arguments, "--home", str(home.path), "--json"], []
         environment = os.environ | {"CARETRACE_WALLET": str(_wallet_folder(home))}
         for option, secret in secrets.items():
             if secret is not None:
@@ -176,9 +182,9 @@ def _started(
         yield process
 
 
-def _run(home: Home, words: Sequence[str], secrets: dict[str, bytes | None]) -> Json:
+def _run(home: Home, arguments: Sequence[str], secrets: dict[str, bytes | None]) -> Json:
     """Return the JSON output of a command, or raise its error."""
-    with _started(home, words, secrets, subprocess.PIPE, subprocess.DEVNULL) as process:
+    with _started(home, arguments, secrets, subprocess.PIPE, subprocess.DEVNULL) as process:
         output, _ = process.communicate()
     try:
         answer = msgspec.json.decode(output, type=Json)
@@ -186,7 +192,7 @@ def _run(home: Home, words: Sequence[str], secrets: dict[str, bytes | None]) -> 
         answer = {"error": {"message": f"it has ended with exit code {process.returncode}"}}
     if "error" in answer:
         error = response_field(answer, "error", dict[str, str])
-        detail = f"{' '.join(words[:2])}: {error['message']}"
+        detail = f"{' '.join(arguments[:2])}: {error['message']}"
         hint = "; ".join(filter(None, (error.get("hint"), "then run this command again: it continues here")))
         code = Exit(process.returncode) if process.returncode in set(Exit) - {Exit.OK} else Exit.ERROR
         raise CareTraceError(error.get("code", "system.error"), detail, hint=hint, exit_code=code)

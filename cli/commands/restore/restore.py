@@ -20,7 +20,7 @@ from cli.passphrases import CliPassphraseSource
 from cli.preflight import force_option
 from cli.progress import Progress
 from cli.service import find_stored_passphrase
-from cli.session import home_of
+from cli.session import resolve_home
 from node.home import Home, load_config
 from node.hospital.backup.backups import RestoredHome, restore_file
 from node.hospital.backup.backups import restore_home as restore_set
@@ -29,6 +29,7 @@ from node.hospital.backup.sets import BackupFolder, restore_marker_file, time_of
 
 
 @click.command(
+    "restore",
     cls=CliCommand,
     example="caretrace restore /backup/north --key north-backup.key --home /var/lib/caretrace\n"
     "caretrace restore /backup/north --key north-backup.key --organisation-key north-organisation.key",
@@ -51,7 +52,7 @@ from node.hospital.backup.sets import BackupFolder, restore_marker_file, time_of
 @click.option("--node-passphrase-file", "own", metavar="FILE", type=FILE, help="File with the node's passphrase.")
 @force_option
 @passphrase_option
-def restore(
+def restore_from_backup(
     folder: Path,
     key_file: Path,
     name: str | None,
@@ -72,7 +73,7 @@ def restore(
 
     If the command is interrupted, run it again. If something is lost, it shows what, with exit code 6.
     """
-    place, backups = home_of(home), BackupFolder(folder)
+    place, backups = resolve_home(home), BackupFolder(folder)
     if cold and file:
         raise usage_error("choose --file or --organisation-key")
     if (of_cold or own) and not cold:

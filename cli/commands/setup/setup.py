@@ -12,7 +12,7 @@ from caretrace.client.http import Json
 from caretrace.keys.certificates import CertificateError
 from caretrace.operations.node import STATUS
 from cli.command import CliCommand, CommandResult
-from cli.commands.doctor import DoctorFinding, diagnose_node
+from cli.commands.doctor import DiagnosticFinding, diagnose_node
 from cli.commands.setup.steps import (
     SetupWizard,
     configure_atna_sender,
@@ -97,12 +97,12 @@ def _answers(function: Function) -> Function:
     return with_options(function, *(click.option(name, metavar=kind, help=text) for name, kind, text in options))
 
 
-@click.command(cls=CliCommand, example="caretrace setup\ncaretrace setup address --certificate renewed.pfx")
+@click.command("setup", cls=CliCommand, example="caretrace setup\ncaretrace setup address --certificate renewed.pfx")
 @click.argument("part", metavar="[address|login|ehr|hl7|audit]", type=click.Choice(list(_PARTS)), required=False)
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
 @force_option
 @_answers
-def setup(part: str | None, home: Path | None, force: bool, **options: str | None) -> CommandResult:
+def run_setup_wizard(part: str | None, home: Path | None, force: bool, **options: str | None) -> CommandResult:
     """Set up the gateway's address, the logins and the EHR; with hl7, an HL7 v2 feed; with audit, a log source.
 
     The command asks, tests the answers, and saves each part that works. Name one part to change only that. Enter keeps
@@ -114,7 +114,7 @@ def setup(part: str | None, home: Path | None, force: bool, **options: str | Non
     for other in sorted(_PARTS.keys() - parts):
         foreign = (each for each in _OPTIONS[other] if each not in own)
         if given := [name for name, _, _ in foreign if options[name[2:].replace("-", "_")] is not None]:
-            raise usage_error(f"{given[0]} belongs to another part", f"caretrace setup {other}")
+            raise usage_error(f"{given[0]} belongs to another setup step", f"caretrace setup {other}")
     run = SetupWizard(*home_and_service(home), options)
     in_force = load_config_in_force(run.home)
     try:
@@ -190,11 +190,11 @@ def _apply(run: SetupWizard, restarts: list[str], *, force: bool) -> CommandResu
     return CommandResult(fields, summary.text(), exit_code=Exit.OK if is_well else Exit.UNHEALTHY)
 
 
-def _start_gateway(run: SetupWizard) -> list[DoctorFinding]:
+def _start_gateway(run: SetupWizard) -> list[DiagnosticFinding]:
     try:
         restart_gateway(run.gateway)
     except CareTraceError as error:
-        return [DoctorFinding("gateway", "bad", error.message, error.hint or "")]
+        return [DiagnosticFinding("gateway", "bad", error.message, error.hint or "")]
     if not run.gateway.service:
         print_status(
             f"Both run in the background. To stop them: caretrace stop --all {format_home_option(run.home.path)}"

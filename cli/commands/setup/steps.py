@@ -229,14 +229,14 @@ def configure_sso(setup: SetupWizard) -> str:
         return setup.preview_config(changes).gateway
 
     print_status("Log in once, as a physician.")
-    report = login_checks.check_pages_login(
+    report = login_checks.check_browser_login(
         setup.home, setup.preview_config(changes).gateway, secret, prompt_browser_login, complete
     )
     if secret and report.is_client_refused:
         other = "client_secret_basic" if old.client_auth == "client_secret_post" else "client_secret_post"
         print_status(f"The provider has refused the client. Log in once more, to try {other}.")
         changes |= _in("gateway", client_auth=other)
-        report = login_checks.check_pages_login(
+        report = login_checks.check_browser_login(
             setup.home, setup.preview_config(changes).gateway, secret, prompt_browser_login, complete
         )
     _report(report.checks)
@@ -438,7 +438,7 @@ def configure_atna_sender(setup: SetupWizard) -> str:
     )
     listen = setup.option("--atna") or gateway.get("--atna") or f"{_ALL_ADDRESSES}:{_ATNA_PORT}"
     if not file:
-        raise usage_error("ATNA requires the senders' authority")
+        raise usage_error("ATNA requires the senders' certificate authority")
     _require_free(setup, "--atna", listen)
     gateway.set("--atna-clients", setup.keep_authority("atna-clients.pem", str(Path(file).expanduser())))
     gateway.set("--atna", listen)

@@ -37,7 +37,7 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import EXPORT_PAGE, EXPORT_SINCE, PLAIN_PLAN, CohortPulled, PullCohort
 from cli.command import CommandResult
 from cli.commands.study.tables import NOTICE, StudyExportFolder
-from cli.encrypted_research import proven_service_key, reporting_decryption_errors
+from cli.encrypted_research import fetch_proven_service_key, reporting_decryption_errors
 from cli.layout import format_fields, printable, short_id
 from cli.progress import Progress
 from cli.summary import StatusMark, format_count
@@ -73,7 +73,7 @@ class _ExportClient:
     def __init__(self, session: Session, secrets: Mapping[str, bytes], study: str) -> None:
         self._session, self._study = session, study
         self._sealing = secrets["sealing"]
-        self._key_of = cache(partial(proven_service_key, session))
+        self._key_of = cache(partial(fetch_proven_service_key, session))
 
     def hospitals(self, *, is_new: bool) -> list[str]:
         """Return the hospitals that may have participants. For a new export, the node checks that enough take part."""

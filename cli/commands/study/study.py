@@ -80,11 +80,11 @@ from cli.layout import format_fields, format_table, short_id
 from cli.options import (
     FILE,
     SinglePatientOption,
-    reading_command,
-    revoking_command,
     scoped_to_member,
-    signing_command,
-    writing_command,
+    with_read_only_session,
+    with_revocation_session,
+    with_signing_session,
+    with_transaction_session,
 )
 from cli.summary import StatusMark, Summary, format_count, format_local_time
 from cli.times import END, MOMENT
@@ -158,8 +158,8 @@ def study() -> None:
 @click.option(
     "--with-names", is_flag=True, help="Read stored records of those patients who agree to that for this study."
 )
-@writing_command
-def register(
+@with_transaction_session
+def register_study(
     session: Session,
     who: str | None,
     permission: str,
@@ -237,8 +237,8 @@ def _criteria(typed: Sequence[str], categories: Sequence[str]) -> tuple[tuple[st
 @click.option("--title", metavar="TEXT", help="The study's name.")
 @click.option("--summary", metavar="TEXT", help="What it wants to find out, in words that patients understand.")
 @click.option("--contact", metavar="TEXT", help="Whom participants ask.  [the hospital's contact]")
-@reading_command
-def describe(session: Session, study_id: str, **given: str | None) -> CommandResult:
+@with_read_only_session
+def set_study_description(session: Session, study_id: str, **given: str | None) -> CommandResult:
     """Tell participants what a study is about and whom to ask. Use the node of the member that leads it.
 
     The member signs the texts and sends them to all nodes; they are not on the ledger. Each has at most 200 characters.
@@ -262,8 +262,8 @@ def describe(session: Session, study_id: str, **given: str | None) -> CommandRes
 @click.option("--protocol", metavar="FILE", type=FILE, required=True, help="The protocol that the board has approved.")
 @click.option("--with-names", is_flag=True, help="Also approve that the study reads stored records, with names.")
 @signer_option
-@writing_command
-def approve(session: Session, study_id: str, protocol: Path, with_names: bool, who: str | None) -> CommandResult:
+@with_transaction_session
+def approve_study(session: Session, study_id: str, protocol: Path, with_names: bool, who: str | None) -> CommandResult:
     """Approve a study's newest version, as an ethics board.
 
     The approval covers the study's plan: its criteria, dates and names. `study show` has it. The ledger then enrols all
@@ -296,8 +296,8 @@ def approve(session: Session, study_id: str, protocol: Path, with_names: bool, w
 @study.command("stop", example="caretrace study stop s-mfrgg --as board --node east")
 @click.argument("study_id", metavar="STUDY")
 @signer_option
-@revoking_command
-def stop(session: Session, study_id: str, who: str | None) -> CommandResult:
+@with_revocation_session
+def stop_study(session: Session, study_id: str, who: str | None) -> CommandResult:
     """Stop a study permanently, as an ethics board or its researcher. This also ends its permits."""
     found = IdKind.STUDY.parse(resolve_id_prefix(session, IdKind.STUDY, study_id))
     return submit_payload(
@@ -313,8 +313,8 @@ def stop(session: Session, study_id: str, who: str | None) -> CommandResult:
 @click.argument("study_id", metavar="STUDY")
 @patient_option
 @signer_option
-@revoking_command
-def withdraw(session: Session, study_id: str, patient: str | None, who: str | None) -> CommandResult:
+@with_revocation_session
+def withdraw_from_study(session: Session, study_id: str, patient: str | None, who: str | None) -> CommandResult:
     """Withdraw from all versions of a study, as a patient.
 
     If your rule is encrypted and the study has not read your records, the ledger does not show which study you leave.
@@ -370,18 +370,18 @@ def exclude_dependant_from_studies(session: Session, key: Key, ward: bytes, *stu
 def _encrypted_withdrawal(session: Session, key: Key, study_id: str) -> tuple[str, WithdrawSealed] | None:
     """Return the study and the payload; None if the withdrawal must name the study, or has nothing to hide."""
     session.require_node()
-    file, filed = fetch_choices_and_study(session, key.did, study_id)
-    if file.rule is None or filed.is_named:
+    profile, filed = fetch_choices_and_study(session, key.did, study_id)
+    if profile.rule is None or filed.is_named:
         return None
     # A new key decrypts nothing here. A second withdrawal does no harm, but waiting for the hospital would.
-    choices = file.decrypt_choices([session.open(key)["sealing"]], session.genesis.chain_id)
+    choices = profile.decrypt_choices([session.open(key)["sealing"]], session.genesis.chain_id)
     earlier = choices.withdrawn if choices else {}
     if filed.study in earlier:
         code = "study.already_withdrawn"
         raise CareTraceError(
             code, f"{key.name} has already withdrawn from this study", field="study", hint=hint_for(code)
         )
-    if len(file.rule.choices) > WITHDRAWALS_MAX:
+    if len(profile.rule.choices) > WITHDRAWALS_MAX:
         click.echo(
             f"note: only {WITHDRAWALS_MAX} withdrawals can be encrypted. The ledger will show the study", err=True
         )
@@ -393,7 +393,7 @@ def _encrypted_withdrawal(session: Session, key: Key, study_id: str) -> tuple[st
 @click.option(
     "--limit", metavar="N", type=click.IntRange(1, 1000), default=100, show_default=True, help="Maximum rows."
 )
-@reading_command
+@with_read_only_session
 def list_studies(session: Session, limit: int) -> CommandResult:
     """List studies, the newest first."""
     found = list(islice(all_studies(session), limit))
@@ -415,8 +415,8 @@ def list_studies(session: Session, limit: int) -> CommandResult:
 
 @study.command("show", example="caretrace study show s-mfrgg --node north")
 @click.argument("study_id", metavar="STUDY")
-@reading_command
-def show(session: Session, study_id: str) -> CommandResult:
+@with_read_only_session
+def show_study(session: Session, study_id: str) -> CommandResult:
     """Show the newest version of a study."""
     found, fields = call_operation(session, STUDY, OneStudy(resolve_id_prefix(session, IdKind.STUDY, study_id)))
     shown = CommandResult(fields, format_fields(fields.items()), _ESTIMATED if found.participants_estimated else "")
@@ -469,9 +469,9 @@ def _summary(session: Session, found: Study) -> Summary:
     metavar="PATIENT",
     help="Show whether this patient takes part, and why.",
 )
-@signing_command
+@with_signing_session
 @scoped_to_member
-def enrolled(session: Session, study_id: str, who: str | None) -> CommandResult:
+def show_enrolment(session: Session, study_id: str, who: str | None) -> CommandResult:
     """Show the number of participants and the progress of the enrolment, or why one patient takes part or not.
 
     Small numbers are not shown. Hospitals count patients with encrypted rules in groups, so that number is an estimate.
@@ -510,21 +510,21 @@ def enrolled(session: Session, study_id: str, who: str | None) -> CommandResult:
 def _participation(session: Session, study_id: str, patient: str) -> Json:
     """Ask the node. If it cannot decrypt the patient's encrypted rule, do it with the wallet."""
     if supports_encrypted_rules(session):
-        file, filed = fetch_choices_and_study(session, parse_did(patient), study_id)
-        if file.rule is not None and file.member != session.status.member and not filed.is_admitted:
-            view = decrypt_research_choices(session, file, may_ask=True)
+        profile, filed = fetch_choices_and_study(session, parse_did(patient), study_id)
+        if profile.rule is not None and profile.member != session.status.member and not filed.is_admitted:
+            view = decrypt_research_choices(session, profile, may_ask=True)
             if (part := view.show_participation(filed)) and (part.takes_part or not filed.is_named):
                 return dict(msgspec.to_builtins(part))
             if not view.is_opened and not filed.is_named:
-                raise CareTraceError("seal.cannot_open", undecryptable_rule_message(file.member))
+                raise CareTraceError("seal.cannot_open", undecryptable_rule_message(profile.member))
     return call_operation(
         session, PARTICIPATION, OneParticipant(resolve_id_prefix(session, IdKind.STUDY, study_id), patient)
     )[1]
 
 
 @study.command("boards", example="caretrace study boards --node north")
-@reading_command
-def boards(session: Session) -> CommandResult:
+@with_read_only_session
+def list_ethics_boards(session: Session) -> CommandResult:
     """List the ethics boards."""
     found, fields = call_operation(session, ETHICS_BOARDS, NoQuestion())
     rows = [[session.wallet.shown(did)] for did in found.ethics_boards]
@@ -570,8 +570,8 @@ class _Cohort(NamedTuple):
 @study.command("pull", example="caretrace study pull s-mfrgg --as ren --node south")
 @click.argument("study_id", metavar="STUDY")
 @_researcher
-@signing_command
-def pull(session: Session, study_id: str, who: str | None) -> CommandResult:
+@with_signing_session
+def list_participant_pseudonyms(session: Session, study_id: str, who: str | None) -> CommandResult:
     """List the current participants by pseudonym. Each can see that you did.
 
     Read single records with `record get --study`. For a data set, use `study export` instead.
@@ -606,7 +606,7 @@ def pull(session: Session, study_id: str, who: str | None) -> CommandResult:
 )
 @click.option("--only-withdrawals", is_flag=True, help="Only remove patients who have left. Works after the end too.")
 @_researcher
-@signing_command
+@with_signing_session
 def export_data(session: Session, study_id: str, out: Path, only_withdrawals: bool, who: str | None) -> CommandResult:
     """Fetch the study's data set as CSV and NDJSON, without names. It needs protocol version 4.
 
@@ -654,7 +654,7 @@ def _pull(session: Session, key: Key, opened: Mapping[str, bytes], found: str) -
     "--to", "to", metavar="WHO", multiple=True, help="Only these participants.  [all, as study pull lists them]"
 )
 @_researcher
-@signing_command
+@with_signing_session
 def return_results(
     session: Session, study_id: str, path: Path, place: str, to: tuple[str, ...], who: str | None
 ) -> CommandResult:
@@ -730,8 +730,8 @@ def _without_names(keys: Mapping[bytes, bytes], place: bytes, study: bytes, dige
 @study.command("results", example="caretrace study results s-mfrgg --as pia --node north")
 @click.argument("study_id", metavar="STUDY")
 @click.option("--as", "who", metavar="NAME", help="The patient.  [the only key in the wallet]")
-@signing_command
-def results(session: Session, study_id: str, who: str | None) -> CommandResult:
+@with_signing_session
+def show_returned_results(session: Session, study_id: str, who: str | None) -> CommandResult:
     """Show where to find the newest results that a study returned to you, and their SHA-256."""
     from caretrace.keys.encryption import SealError, open_results
 
@@ -792,10 +792,10 @@ def _unnamed_results(session: Session, study: str) -> Iterator[StudyResult]:
 def _takes_part_sealed(session: Session, study: str, key: Key) -> bool:
     if not supports_encrypted_rules(session):
         return False
-    file, filed = fetch_choices_and_study(session, key.did, study)
+    profile, filed = fetch_choices_and_study(session, key.did, study)
     return (
-        file.rule is not None
-        and decrypt_research_choices(session, file, may_ask=True).show_participation(filed) is not None
+        profile.rule is not None
+        and decrypt_research_choices(session, profile, may_ask=True).show_participation(filed) is not None
     )
 
 

@@ -263,7 +263,7 @@ class _Tables:
                 try:
                     kind, rows = TYPES[TYPES.index(view["resourceType"])], list(_rows(view, pseudonym, hospital))
                 except (AttributeError, KeyError, TypeError, ValueError):
-                    detail = f"{hospital} has sent a view that this release does not understand"
+                    detail = f"{hospital} has sent a de-identified record that this release does not understand"
                     hint = "install the newest release"
                     raise CareTraceError("node.bad_answer", detail, exit_code=Exit.UNVERIFIED, hint=hint) from None
                 self._write(kind, view, rows)

@@ -13,7 +13,7 @@ from cli.home import load_genesis, run_as_home_owner
 from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase_option
 from cli.passphrases import CliPassphraseSource
 from cli.progress import Progress
-from cli.session import home_of
+from cli.session import resolve_home
 from node.config import Config
 from node.home import Home, load_config
 from node.hospital.backup.backups import adopt_predecessor_backup as adopt_set
@@ -25,7 +25,7 @@ from node.hospital.vault.vault import Vault
 
 
 @click.command(
-    cls=CliCommand, example="caretrace vault adopt /mnt/north --key east-backup.key --home /var/lib/caretrace"
+    "adopt", cls=CliCommand, example="caretrace vault adopt /mnt/north --key east-backup.key --home /var/lib/caretrace"
 )
 @click.argument("folder", metavar="FOLDER", type=INPUT_FOLDER)
 @click.option("--key", "key_file", metavar="FILE", type=FILE, required=True, help="The key that decrypts the backup.")
@@ -34,7 +34,7 @@ from node.hospital.vault.vault import Vault
 @click.option("--old-passphrase-file", "old", metavar="FILE", type=FILE, help="File with the old node's passphrase.")
 @click.option("--node-passphrase-file", "own", metavar="FILE", type=FILE, help="File with this node's passphrase.")
 @passphrase_option
-def adopt(
+def take_over_member_backup(
     folder: Path,
     key_file: Path,
     name: str | None,
@@ -51,7 +51,7 @@ def adopt(
     You can run the command again, after an interruption or with a newer backup. If the backup is incomplete, it shows
     what is missing, with exit code 6.
     """
-    place, backups = home_of(home), BackupFolder(folder)
+    place, backups = resolve_home(home), BackupFolder(folder)
     config, chosen = load_config(place, os.environ), name or backups.newest()
     identities = load_backup_key(key_file, lambda: passphrases.of(key_file.name))
     own_keys = [load_key_file(place.key_file)]

@@ -22,9 +22,9 @@ from caretrace.operations.record import DISCARD_REFUSED, REFUSED_REGISTRATIONS, 
 from cli.command import CommandGroup, CommandResult
 from cli.home import format_home_option, run_as_home_owner, running_pid
 from cli.layout import format_fields, format_table, short_id
-from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase_option, reading_command
+from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase_option, with_read_only_session
 from cli.passphrases import CliPassphraseSource
-from cli.session import home_of
+from cli.session import resolve_home
 from cli.summary import StatusMark, format_count
 from node.home import Home
 
@@ -36,7 +36,7 @@ SEND_AGAIN = (
 # --- Checking ---------------------------------------------------------------------------------------------------------
 
 
-@click.group(cls=CommandGroup, elsewhere={"adopt": "cli.commands.vault.adopt:adopt"})
+@click.group(cls=CommandGroup, elsewhere={"adopt": "cli.commands.vault.adopt:take_over_member_backup"})
 def vault() -> None:
     """The vault, where a node stores its encrypted records."""
 
@@ -60,7 +60,7 @@ def vault() -> None:
     help="Destroy the keys and remains of damaged records that were sent again, or that you have listed in "
     "lost-records.txt. New backups then no longer name them. This cannot be undone.",
 )
-@reading_command
+@with_read_only_session
 def verify_vault(session: Session, backup: Path | None, fetch: bool, discard: bool) -> CommandResult:
     """Decrypt every record that this node should have, and check it against the ledger.
 
@@ -104,7 +104,7 @@ def _fetch(session: Session, damaged: list[RecordDamage]) -> tuple[list[RecordDa
     for number, each in enumerate(damaged, 1):
         record, unit = each.record, f"MiB of record {number} of {len(damaged)}"
         try:
-            ask_node_to_copy_record(session.node, record, session.timeout_s, anew=True, unit=unit)
+            ask_node_to_copy_record(session.node, record, session.timeout_s, replace_existing=True, unit=unit)
             fetched.append(record)
         except CareTraceError as error:
             # If this node or its disk has failed, the next record would fail too.
@@ -117,8 +117,8 @@ def _fetch(session: Session, damaged: list[RecordDamage]) -> tuple[list[RecordDa
 @vault.command("refused", example="caretrace vault refused --node north\ncaretrace vault refused --retry --node north")
 @click.option("--retry", is_flag=True, help="Ask the ledger again about all of them.")
 @click.option("--discard", is_flag=True, help="Destroy all of them now.")
-@reading_command
-def refused(session: Session, retry: bool, discard: bool) -> CommandResult:
+@with_read_only_session
+def list_ledger_refused_records(session: Session, retry: bool, discard: bool) -> CommandResult:
     """List accepted records that the ledger has refused after their sender had stopped waiting.
 
     That can happen after an outage, for example if a consent has ended meanwhile. The node keeps them for 30 days.
@@ -147,7 +147,7 @@ def refused(session: Session, retry: bool, discard: bool) -> CommandResult:
 @vault.command("unpack", example="caretrace vault unpack --home /var/lib/caretrace")
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
 @passphrase_option
-def unpack(home: Path | None, passphrases: CliPassphraseSource) -> CommandResult:
+def unpack_store_for_downgrade(home: Path | None, passphrases: CliPassphraseSource) -> CommandResult:
     """Turn the store of a stopped node into files, so that release 0.5.0 or older can use the home again.
 
     The files need about six times the space of the store. The ledger must have registered all records that the node has
@@ -155,7 +155,7 @@ def unpack(home: Path | None, passphrases: CliPassphraseSource) -> CommandResult
 
     It also decrypts the access log and the journals of logins. If the home has them, it needs the node's passphrase.
     """
-    place = home_of(home)
+    place = resolve_home(home)
     if running_pid(place):
         raise usage_error(f"a node runs in {place.path}", f"caretrace stop {format_home_option(place.path)}")
     # Imported late: a command does not load the node's components unless it needs them.
@@ -193,13 +193,13 @@ _KEY_BYTES = 32
 @click.option("--key", "key", metavar="FILE", type=FILE, required=True, help="Where to write the new key.")
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
 @passphrase_option
-def seal(key: Path, home: Path | None, passphrases: CliPassphraseSource) -> CommandResult:
+def encrypt_node_keys(key: Path, home: Path | None, passphrases: CliPassphraseSource) -> CommandResult:
     """Encrypt a node's keys with a random key that is stored on another device.
 
     Without this file nobody can decrypt the node's keys, or any record on its disks. The node needs it at each start:
     caretrace start --passphrase-file FILE. Keep a copy. If the command is interrupted, run it again.
     """
-    place = home_of(home)
+    place = resolve_home(home)
     files = [load_key_file(place.key_file), *map(load_key_file, place.retired_key_files)]
     if place.next_key_file.exists():
         raise usage_error("new keys are waiting for this node: finish caretrace members rekey first")

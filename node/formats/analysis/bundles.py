@@ -43,10 +43,10 @@ class BundleEntry(NamedTuple):
 
 
 class InlinedResources(NamedTuple):
-    """The new ``contents`` of resources, and a parent (``wholes``) for each inlined resource. Both are by position."""
+    """The new ``contents`` of resources, and a parent (``parents``) for each inlined resource. Both are by position."""
 
     contents: dict[int, bytes]
-    wholes: dict[int, int]
+    parents: dict[int, int]
 
 
 def bundle_level_labels(meta: Any, resources: Iterable[Json]) -> list[str]:
@@ -76,21 +76,21 @@ def inline_binaries_and_medications(entries: Sequence[NamedResource]) -> Inlined
             raise FhirError("fhir.not_enforced", "Bundle", detail)
         if used and (content := _written(resource)):
             done.contents[place] = content
-            done.wholes.update(dict.fromkeys(used, place))
-    for place, entry in enumerate(entries if done.wholes else ()):
+            done.parents.update(dict.fromkeys(used, place))
+    for place, entry in enumerate(entries if done.parents else ()):
         # Earlier versions of a part go with it.
-        if entry.type in INLINED_TYPES and (newest := parts.places.get(entry.source or entry.name)) in done.wholes:
-            done.wholes.setdefault(place, done.wholes[newest])
+        if entry.type in INLINED_TYPES and (newest := parts.places.get(entry.source or entry.name)) in done.parents:
+            done.parents.setdefault(place, done.parents[newest])
     letters = {
         name: letter
-        for part, whole in done.wholes.items()
+        for part, whole in done.parents.items()
         if entries[part].type == "Binary" and (letter := entries[whole].source or entries[whole].name)
         for name in (entries[part].source, entries[part].name)
         if name
     }
     for place, entry in enumerate(entries if letters else ()):
         content = done.contents.get(place, entry.content)
-        if place not in done.wholes and (linked := replace_references(content, letters)) != content:
+        if place not in done.parents and (linked := replace_references(content, letters)) != content:
             done.contents[place] = linked
     return done
 

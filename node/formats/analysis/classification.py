@@ -117,7 +117,7 @@ def classify_resource(
     resource: dict[str, Any],
     patient: PatientReferenceMatcher | None,
     year_max: int,
-    stated: ClassificationHints = NOTHING_STATED,
+    hints: ClassificationHints = NOTHING_STATED,
 ) -> Classification:
     """Return the categories, clinical dates and labels of a patient's resource.
 
@@ -137,24 +137,24 @@ def classify_resource(
     names, category_guess, is_default = _categories_of(resource)
     within, attached = _clinical(contents.own[1:]), _clinical(contents.attached)
     days = _dates_with_contents(resource, [] if contents.has_loose_files else documents, [*within, *attached], year_max)
-    days = merge_date_ranges(days, stated.days) if stated.days else days
-    if stated.categories:
-        names, category_guess = (stated.categories, "") if is_default else (stated.categories + names, category_guess)
+    days = merge_date_ranges(days, hints.days) if hints.days else days
+    if hints.categories:
+        names, category_guess = (hints.categories, "") if is_default else (hints.categories + names, category_guess)
     for each in within:
         if patient:
             require_subject(each, patient, contained)
         names += _categories_of(each).names
-    names += _categories_of_attached(attached, stated.categories)
-    if _is_plain_message(resource, contents) and "document" not in stated.categories:
+    names += _categories_of_attached(attached, hints.categories)
+    if _is_plain_message(resource, contents) and "document" not in hints.categories:
         names = tuple(each for each in names if each != "document") or names
     if patient:
         _require_same_mrn(documents, patient)
     topics, is_whole = _topics_in(contents)
-    topics -= {*stated.not_about}
+    topics -= {*hints.not_about}
     is_genetics_guessed = GENETICS in topics and "genetics" not in names
     if is_genetics_guessed:
         names, category_guess = (*names, "genetics"), "its words or codes are those of a genetic test"
-    labels = tuple(dict.fromkeys((*_labels_of(contents.own + contents.attached), *stated.labels)))
+    labels = tuple(dict.fromkeys((*_labels_of(contents.own + contents.attached), *hints.labels)))
     if contents.faults:
         names, days = (*names, *_categories_of(UNREADABLE).names), ClinicalDateRange(FIRST_DAY, LAST_DAY)
         strictest = security_labels(UNREADABLE)
@@ -203,11 +203,9 @@ def has_no_embedded_content(resource: dict[str, Any]) -> bool:
 def _topics_in(contents: EmbeddedContents) -> tuple[set[str], bool]:
     """Return the sensitive topics of a resource's contents, and whether all of them could be inspected."""
     letters = [extract_text(each) for each in contents.files]
-    said = collect_text_and_codes(
-        contents.own + contents.attached, (*contents.texts, *(each.words for each in letters))
-    )
+    said = collect_text_and_codes(contents.own + contents.attached, (*contents.texts, *(each.text for each in letters)))
     topics = find_sensitive_topics(said.text, said.codes) | ({GENETICS} if _names_genetic_test(said.names) else set())
-    return topics, not contents.is_partial and all(each.is_whole for each in letters)
+    return topics, not contents.is_partial and all(each.is_complete for each in letters)
 
 
 def is_unread_content_warning(guess: str) -> bool:
@@ -246,9 +244,9 @@ def _require_same_mrn(documents: Iterable[dict[str, Any]], patient: PatientRefer
         FhirError: ``fhir.other_patient``.
     """
     systems = {system for system, _ in patient.identifiers if system}
-    for numbers in (each for document in documents for each in subject_identifier_sets(document)):
-        others = sorted(value for system, value in numbers if system in systems)
-        if others and numbers.isdisjoint(patient.identifiers):
+    for identifiers in (each for document in documents for each in subject_identifier_sets(document)):
+        others = sorted(value for system, value in identifiers if system in systems)
+        if others and identifiers.isdisjoint(patient.identifiers):
             detail = f"the attached document is about the patient {others[0][:64]}"
             raise FhirError("fhir.other_patient", "attachment", detail)
 
@@ -367,7 +365,7 @@ def clinical_dates_of(resource: dict[str, Any], year_max: int) -> ClinicalDateRa
     return ClinicalDateRange(*found, guess)
 
 
-def has_date(resource: dict[str, Any], day: str) -> bool:
+def mentions_day(resource: dict[str, Any], day: str) -> bool:
     """Tell whether one of a resource's dates is exactly this day (YYYY-MM-DD), be it the clinical one or another."""
     known = R4_TYPES.get(str(resource.get("resourceType")))
     paths = (*known.happened, *known.written) if known else ()
@@ -375,14 +373,14 @@ def has_date(resource: dict[str, Any], day: str) -> bool:
     return any((day, day) in _spans(value, int(day[:4])) for value in values)
 
 
-def extend_date_range(days: ClinicalDateRange, within: Iterable[ClinicalDateRange]) -> ClinicalDateRange:
+def extend_date_range(days: ClinicalDateRange, nested: Iterable[ClinicalDateRange]) -> ClinicalDateRange:
     """Extend a resource's date range to the dates of its nested resources: a report may repeat old results.
 
     An undated resource stays undated, because it may hold other content of unknown date.
     """
     if not days.first:
         return days
-    known = [each for each in within if each.first and not each.guess]
+    known = [each for each in nested if each.first and not each.guess]
     return days._replace(
         first=min([days.first, *(each.first for each in known)]), last=max([days.last, *(each.last for each in known)])
     )

@@ -174,7 +174,7 @@ class ClassifiedResource(NamedResource, Protocol):
     """A resource of a file, with its own classification."""
 
     @property
-    def filed(self) -> Classification:
+    def classification(self) -> Classification:
         """Its classification, before it inherits from other resources."""
 
 
@@ -194,7 +194,7 @@ def inherit_classifications(resources: Sequence[ClassifiedResource]) -> list[Cla
     for part, around in wholes.items():
         for whole in around:
             parts.setdefault(whole, set()).add(part)
-    filed = {place: resources[place].filed for place in {*wholes, *parts}}
+    filed = {place: resources[place].classification for place in {*wholes, *parts}}
     # A Binary's own category and date are only defaults.
     for place in wholes:
         if resources[place].type == "Binary":
@@ -208,7 +208,7 @@ def inherit_classifications(resources: Sequence[ClassifiedResource]) -> list[Cla
             if found != filed[part]:
                 filed[part] = found
                 pending.append(part)
-    return [filed.get(place, each.filed) for place, each in enumerate(resources)]
+    return [filed.get(place, each.classification) for place, each in enumerate(resources)]
 
 
 def _as_part_of(part: Classification, whole: Classification, whole_type: str, part_type: str) -> Classification:
@@ -429,7 +429,7 @@ def new_content_hasher(content: bytes = b"") -> blake2b:
     return blake2b(content, digest_size=32)
 
 
-def identity_keys_of_content(
+def deduplication_keys_of_content(
     content: bytes, resource: Json | None, system: str = "", url: str = ""
 ) -> DeduplicationKeys:
     """Return the identity keys of a content. ``resource`` is what it holds, and ``url`` its ``fullUrl``."""
@@ -440,13 +440,13 @@ def identity_keys_of_content(
             names=_set(url),
             holds=_set(digest_message(content) if resource and is_hl7(content) else ""),
         )
-    facts = identity_keys_of(resource, system, url)
+    facts = deduplication_keys_of(resource, system, url)
     # A Composition that was converted from XML, above all from CDA, does not have everything that the document says.
     is_converted = facts.type == "Composition" and is_markup(content)
     return structs.replace(facts, content=new_content_hasher(content).hexdigest()) if is_converted else facts
 
 
-def identity_keys_of(resource: Json, system: str = "", url: str = "") -> DeduplicationKeys:
+def deduplication_keys_of(resource: Json, system: str = "", url: str = "") -> DeduplicationKeys:
     """Return the identity keys of a resource, whatever its elements contain."""
     kind, meta = str(resource["resourceType"]), _object(resource.get("meta"))
     own_id = resource["id"] if isinstance(resource.get("id"), str) else ""
@@ -516,7 +516,7 @@ def cda_id_queries(resource: Json) -> list[str]:
 
 
 def resolve_references(
-    facts: DeduplicationKeys, records: Mapping[str, str], *, has_own_names: bool = False
+    keys: DeduplicationKeys, records: Mapping[str, str], *, has_own_names: bool = False
 ) -> DeduplicationKeys:
     """Replace names by the records (``r-…``) that they stand for.
 
@@ -531,20 +531,20 @@ def resolve_references(
         is_passing = name.startswith(EVERYWHERE) or to_relative_reference(name).partition("/")[0] in PEOPLE_AND_PLACES
         return "" if name not in records and is_passing and _UUID.search(name) else named(name)
 
-    medicines = _set(*(f"{RECORD_URN}|{each}" for each in (facts.medicine, named(facts.medicine)) if each))
+    medicines = _set(*(f"{RECORD_URN}|{each}" for each in (keys.medicine, named(keys.medicine)) if each))
     return structs.replace(
-        facts,
-        links=_set(_hash([*map(compared, facts.references)]), *(() if has_own_names else facts.links)),
-        codes=facts.codes | medicines,
-        systems=facts.systems | _set(RECORD_URN if medicines else ""),
-        replaces=facts.replaces | frozenset(map(named, facts.replaces)),
-        parts=frozenset(map(named, facts.parts)),
-        wholes=frozenset(map(named, facts.wholes)),
-        follows=frozenset(map(named, facts.follows)),
+        keys,
+        links=_set(_hash([*map(compared, keys.references)]), *(() if has_own_names else keys.links)),
+        codes=keys.codes | medicines,
+        systems=keys.systems | _set(RECORD_URN if medicines else ""),
+        replaces=keys.replaces | frozenset(map(named, keys.replaces)),
+        parts=frozenset(map(named, keys.parts)),
+        wholes=frozenset(map(named, keys.wholes)),
+        follows=frozenset(map(named, keys.follows)),
     )
 
 
-def hash_identifying_texts(facts: DeduplicationKeys, digest: Callable[[str], str]) -> DeduplicationKeys:
+def hash_identifying_texts(keys: DeduplicationKeys, digest: Callable[[str], str]) -> DeduplicationKeys:
     """Replace every text that says something about the patient by its digest."""
 
     def one(text: str) -> str:
@@ -552,15 +552,15 @@ def hash_identifying_texts(facts: DeduplicationKeys, digest: Callable[[str], str
 
     sets = ("holds", "links", "numbers", "names", "claims", "codes", "systems", "words")
     relations = ("replaces", "parts", "wholes", "follows")
-    specimen, site, method = map(one, facts.where)
+    specimen, site, method = map(one, keys.where)
     return structs.replace(
-        facts,
-        **{name: frozenset(map(digest, texts)) for name in (*sets, *relations) if (texts := getattr(facts, name))},
+        keys,
+        **{name: frozenset(map(digest, texts)) for name in (*sets, *relations) if (texts := getattr(keys, name))},
         **{
-            name: one(getattr(facts, name))
+            name: one(getattr(keys, name))
             for name in ("content", "day", "moment", "recorded", "details", "value", "inserted")
         },
-        address=structs.replace(facts.address, name=one(facts.address.name)),
+        address=structs.replace(keys.address, name=one(keys.address.name)),
         where=(specimen, site, method),
         references=(),
         medicine="",

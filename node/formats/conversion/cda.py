@@ -24,8 +24,8 @@ from node.formats.conversion.datatypes import (
     drop_empty,
     require_concept,
 )
-from node.formats.conversion.facts import ANY_TYPE, Conversion, Fact, Json, StatementStage, UnconvertibleError
-from node.formats.conversion.placeholders import encode_denial, is_uncoded_placeholder
+from node.formats.conversion.facts import ANY_TYPE, ClinicalFact, Conversion, Json, StatementStage, UnconvertibleError
+from node.formats.conversion.placeholders import is_uncoded_placeholder, normalise_no_known_allergy
 from node.formats.fhir import sections
 from node.formats.xml_tree import render_text, strip_namespaces
 
@@ -170,14 +170,16 @@ class _CdaMapper:
             with self._found.gap_on_failure("DiagnosticReport"):
                 self._map_report(entry, results)
 
-    def _add(self, entry: Element, concept: Json, resource: Json) -> Fact:
+    def _add(self, entry: Element, concept: Json, resource: Json) -> ClinicalFact:
         key = (own_id, concept_key(concept), read_time(entry).key) if (own_id := read_id(entry)) else ()
         stage = (
             StatementStage.PRELIMINARY
             if resource.get("status") in ("preliminary", "registered")
             else StatementStage.STATED
         )
-        fact = Fact(drop_empty(resource), key, StatementStage.WITHDRAWN if _status(entry) == "nullified" else stage)
+        fact = ClinicalFact(
+            drop_empty(resource), key, StatementStage.WITHDRAWN if _status(entry) == "nullified" else stage
+        )
         self._found.facts.append(fact)
         return fact
 
@@ -264,7 +266,9 @@ class _CdaMapper:
             self._found.add_gap("an allergy does not name exactly one substance", "AllergyIntolerance")
         for allergen in allergens[:_ALLERGENS_MAX]:
             self._add(
-                entry, allergen, resource | {"code": allergen if "coding" in allergen else encode_denial(allergen)}
+                entry,
+                allergen,
+                resource | {"code": allergen if "coding" in allergen else normalise_no_known_allergy(allergen)},
             )
 
     def _map_problem(self, entry: Element, concern: Element, category: str = "problem-list-item") -> None:
@@ -451,7 +455,7 @@ class _CdaMapper:
             return ends | {"text": text}
         return {"text": text or self._values.read_concept(normal.find("value"), normal.find("value")).get("text")}
 
-    def _map_report(self, organizer: Element, results: tuple[Fact, ...]) -> None:
+    def _map_report(self, organizer: Element, results: tuple[ClinicalFact, ...]) -> None:
         code = self._name(organizer, "code")
         resource = {
             "resourceType": "DiagnosticReport",

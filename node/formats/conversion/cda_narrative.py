@@ -6,10 +6,10 @@ No other narrative becomes a record. This one does, because a private line elsew
 import re
 from xml.etree.ElementTree import Element
 
-from node.formats.conversion.cda_values import find_rows_with_headings, keep_topics
+from node.formats.conversion.cda_values import find_rows_with_headings, preserve_sensitive_topics
 from node.formats.conversion.datatypes import build_hl7_concept, build_notes
-from node.formats.conversion.facts import Fact
-from node.formats.conversion.placeholders import encode_denial, is_placeholder
+from node.formats.conversion.facts import ClinicalFact
+from node.formats.conversion.placeholders import is_placeholder, normalise_no_known_allergy
 from node.formats.xml_tree import render_text
 
 _ALLERGEN = re.compile(r"substan[cz]e?|allerg(en|y|ie)|agent", re.IGNORECASE)
@@ -17,7 +17,7 @@ _ENDED = ("inactive", "resolved")
 _ORIGIN = "Copied from the text of an allergy section without coded entries."
 
 
-def copy_narrative_allergies(text: Element) -> list[Fact]:
+def copy_narrative_allergies(text: Element) -> list[ClinicalFact]:
     """Return a fact for each row of a plain table with a column for the allergen, or else one with the whole text."""
     if is_placeholder(_read_without_headings(text)):
         return []
@@ -32,26 +32,26 @@ def _read_without_headings(element: Element) -> str:
     return " ".join((element.text or "", *inner))
 
 
-def _copy_prose(text: Element) -> Fact:
-    details = keep_topics(prose := render_text(text), text)
+def _copy_prose(text: Element) -> ClinicalFact:
+    details = preserve_sensitive_topics(prose := render_text(text), text)
     return _build_fact(prose, "" if details == prose else details)
 
 
-def _copy_row(row: Element, headings: list[str], caption: str) -> Fact | None:
+def _copy_row(row: Element, headings: list[str], caption: str) -> ClinicalFact | None:
     cells = [*map(render_text, row)]
     named = [each for each in zip(headings, cells, strict=False) if each[1] and len(cells) == len(headings)]
     allergen = next((cell for heading, cell in named if _ALLERGEN.fullmatch(heading)), "")
     rest = "; ".join(f"{heading:.100}: {cell}" for heading, cell in named if cell != allergen)
     ended = (cell.lower() for heading, cell in named if heading.lower() == "status" and cell.lower() in _ENDED)
-    details = keep_topics("; ".join(filter(None, (caption[:200], rest))), row)
+    details = preserve_sensitive_topics("; ".join(filter(None, (caption[:200], rest))), row)
     return _build_fact(allergen, details, next(ended, "active")) if allergen else None
 
 
-def _build_fact(text: str, details: str = "", status: str = "active") -> Fact:
+def _build_fact(text: str, details: str = "", status: str = "active") -> ClinicalFact:
     resource = {
         "resourceType": "AllergyIntolerance",
         "clinicalStatus": build_hl7_concept("allergyintolerance-clinical", status),
-        "code": encode_denial({"text": text}),
+        "code": normalise_no_known_allergy({"text": text}),
         "note": build_notes((details, _ORIGIN)),
     }
-    return Fact(resource, (text.casefold(),))
+    return ClinicalFact(resource, (text.casefold(),))

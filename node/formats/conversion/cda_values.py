@@ -44,7 +44,7 @@ def is_negated(element: Element) -> bool:
     return any(element.get(name, "").strip().lower() in ("true", "1") for name in ("negationInd", "valueNegationInd"))
 
 
-def keep_topics(text: str, narrative: Element) -> str:
+def preserve_sensitive_topics(text: str, narrative: Element) -> str:
     """Return a text that was copied from a narrative, with that narrative's words if the text has lost a topic.
 
     An allergy is released by its own labels. Two adjacent elements read as "AbacavirHIV", which would get none.
@@ -78,8 +78,8 @@ class CdaValueReader:
         name = read_attribute(element, "reference", "value").removeprefix("#")
         if name not in self._rendered:
             copied = self._render(target := self._targets.get(name))
-            self._rendered[name] = keep_topics(copied, target) if copied and target is not None else ""
-        text = keep_topics(render_text(element), element) or self._rendered[name]
+            self._rendered[name] = preserve_sensitive_topics(copied, target) if copied and target is not None else ""
+        text = preserve_sensitive_topics(render_text(element), element) or self._rendered[name]
         self._characters_left -= len(text)
         if self._characters_left < 0:
             raise UnconvertibleError("the entries refer to too much narrative")

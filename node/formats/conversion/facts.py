@@ -33,7 +33,7 @@ class StatementStage(IntEnum):
 
 
 @dataclass(slots=True, eq=False)
-class Fact:
+class ClinicalFact:
     """One statement of an original.
 
     Attributes:
@@ -47,7 +47,7 @@ class Fact:
     key: tuple[str, ...]
     stage: StatementStage = StatementStage.STATED
     issued_s: int = 0
-    results: tuple["Fact", ...] = ()
+    results: tuple["ClinicalFact", ...] = ()
 
     @property
     def type(self) -> str:
@@ -79,14 +79,14 @@ class Conversion:
     sender: str = ""
     issued_s: int = 0
     sent_s: int = 0
-    facts: list[Fact] = field(default_factory=list)
+    facts: list[ClinicalFact] = field(default_factory=list)
     gaps: list[ConversionGap] = field(default_factory=list)
 
     def add_gap(self, why: str, *types: str) -> None:
         """Note that the original may have further facts of these types."""
         self.gaps += (ConversionGap(each, why) for each in types)
 
-    def doubt_active_medicines(self) -> None:
+    def mark_active_medications_unknown(self) -> None:
         """Call no medicine active, for a document in an EHR: an old letter must not revive what the EHR has stopped."""
         for each in (fact.resource for fact in self.facts if fact.type.startswith("Medication")):
             if each["status"] == "active":

@@ -14,10 +14,10 @@ from node.formats.conversion.datatypes import (
     parse_time,
     require_concept,
 )
-from node.formats.conversion.facts import ANY_TYPE, Conversion, Fact, Json, StatementStage, UnconvertibleError
+from node.formats.conversion.facts import ANY_TYPE, ClinicalFact, Conversion, Json, StatementStage, UnconvertibleError
 from node.formats.conversion.hl7_results import build_attachments, map_results
 from node.formats.conversion.hl7_values import Hl7Segment, find_segment, group_segments, read_segments
-from node.formats.conversion.placeholders import encode_denial, is_placeholder
+from node.formats.conversion.placeholders import is_placeholder, normalise_no_known_allergy
 from node.formats.hl7v2.parser import Hl7Message
 
 _ALLERGEN_TYPES = {"DA": "medication", "DRUG": "medication", "FA": "food", "FOOD": "food", "EA": "environment"}
@@ -76,11 +76,11 @@ def _report_unmapped(segments: Sequence[Hl7Segment], found: Conversion) -> None:
     found.add_gap("messages of this type are not converted", *sorted(types))
 
 
-def _fact(resource: Json, key: tuple[str, ...], *, is_deleted: bool = False) -> Fact:
+def _fact(resource: Json, key: tuple[str, ...], *, is_deleted: bool = False) -> ClinicalFact:
     """A key counts only if its first part, the order or visit, is known."""
     if is_deleted and not key[0]:
         raise UnconvertibleError("a deletion names no order or visit")
-    return Fact(
+    return ClinicalFact(
         drop_empty(resource), key if key[0] else (), StatementStage.WITHDRAWN if is_deleted else StatementStage.STATED
     )
 
@@ -91,8 +91,8 @@ def _identify_concept(concept: Json) -> str:
     return concept_name(concept).casefold() if _FREE_TEXT_CODE.fullmatch(key) else key
 
 
-def _map_allergy(segment: Hl7Segment, _visit: str) -> Fact:
-    allergen, is_iam = encode_denial(require_concept(segment.concept(3))), segment.name == "IAM"
+def _map_allergy(segment: Hl7Segment, _visit: str) -> ClinicalFact:
+    allergen, is_iam = normalise_no_known_allergy(require_concept(segment.concept(3))), segment.name == "IAM"
     severity, signs = _SEVERITIES.get(segment.code(4), ""), segment.concepts(5)
     if not (signs or severity) and is_placeholder(concept_name(allergen)):
         raise UnconvertibleError("an allergy names no substance")
@@ -126,7 +126,7 @@ def _described_concept(segment: Hl7Segment) -> Json:
     return require_concept(segment.concept(4) | segment.concept(3))
 
 
-def _map_diagnosis(segment: Hl7Segment, visit: str) -> Fact:
+def _map_diagnosis(segment: Hl7Segment, visit: str) -> ClinicalFact:
     code, is_provisional = _described_concept(segment), segment.code(6) in ("A", "W")
     resource = {
         "resourceType": "Condition",
@@ -139,7 +139,7 @@ def _map_diagnosis(segment: Hl7Segment, visit: str) -> Fact:
     return _fact(resource, (visit, _identify_concept(code)), is_deleted=segment.code(21) == "D")
 
 
-def _map_problem(segment: Hl7Segment, _visit: str) -> Fact:
+def _map_problem(segment: Hl7Segment, _visit: str) -> ClinicalFact:
     code, end = require_concept(segment.concept(3)), segment.time(9).value
     # The tables of these statuses are local, so only plain words count.
     statuses = [concept_name(each) for number in (13, 14) for each in segment.concepts(number)]
@@ -160,7 +160,7 @@ def _map_problem(segment: Hl7Segment, _visit: str) -> Fact:
     return _fact(resource, (segment.value(4), concept_key(code), "problem"), is_deleted=segment.code(1) == "DE")
 
 
-def _map_procedure(segment: Hl7Segment, visit: str) -> Fact:
+def _map_procedure(segment: Hl7Segment, visit: str) -> ClinicalFact:
     code, time = _described_concept(segment), segment.time(5)
     resource = {
         "resourceType": "Procedure",
@@ -182,7 +182,7 @@ def _map_vaccinations(segments: Sequence[Hl7Segment], found: Conversion) -> None
                 found.facts.append(_map_vaccination(group[0], find_segment(group, "RXR"), control))
 
 
-def _map_vaccination(given: Hl7Segment, route: Hl7Segment, control: Hl7Segment) -> Fact:
+def _map_vaccination(given: Hl7Segment, route: Hl7Segment, control: Hl7Segment) -> ClinicalFact:
     vaccine, time = require_concept(given.concept(5)), given.time(3)
     if concept_key(vaccine) == _NO_VACCINE or given.code(20) not in ("", "CP", "PA", "RE", "NA"):
         raise UnconvertibleError("a vaccine is neither given nor refused")
@@ -216,7 +216,7 @@ def _map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> Non
                 found.facts.append(_map_prescription(group, control))
 
 
-def _map_prescription(group: Sequence[Hl7Segment], control: Hl7Segment) -> Fact:
+def _map_prescription(group: Sequence[Hl7Segment], control: Hl7Segment) -> ClinicalFact:
     order, drug = group[0], require_concept(group[0].concept(2))
     status = _ORDER_CONTROLS.get(control.code(1)) or _ORDER_STATUSES.get(control.code(5))
     comments = (comment for each in (control, *group) if each.name != "OBX" for comment in each.comments)
@@ -344,7 +344,7 @@ def _map_document(segments: Sequence[Hl7Segment], found: Conversion) -> None:
                 found.facts.append(_fact(bare, (parent,), is_deleted=True))
 
 
-_SEGMENT_MAPPERS: dict[str, tuple[str, Callable[[Hl7Segment, str], Fact]]] = {
+_SEGMENT_MAPPERS: dict[str, tuple[str, Callable[[Hl7Segment, str], ClinicalFact]]] = {
     "AL1": ("AllergyIntolerance", _map_allergy),
     "IAM": ("AllergyIntolerance", _map_allergy),
     "DG1": ("Condition", _map_diagnosis),

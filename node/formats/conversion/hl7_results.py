@@ -16,7 +16,7 @@ from node.formats.conversion.datatypes import (
     drop_empty,
     require_concept,
 )
-from node.formats.conversion.facts import Conversion, Fact, Json, StatementStage, UnconvertibleError
+from node.formats.conversion.facts import ClinicalFact, Conversion, Json, StatementStage, UnconvertibleError
 from node.formats.conversion.hl7_values import Hl7Segment, find_segment, group_segments
 from node.formats.hl7v2.parser import decode_encapsulated_data
 from node.formats.text_extraction import PDF
@@ -52,11 +52,11 @@ _MEDIA_TYPES = {
 }
 
 
-def map_results(segments: Sequence[Hl7Segment], found: Conversion) -> None:
+def map_results(segments: Sequence[Hl7Segment], conversion: Conversion) -> None:
     """Add the results of all orders, and those that belong to none."""
     organisms = dict[tuple[str, str], str]()
     for group in group_segments(segments, "OBR"):
-        _OrderMapper(group, found, organisms).map()
+        _OrderMapper(group, conversion, organisms).map()
 
 
 def build_attachments(segments: Sequence[Hl7Segment]) -> list[Json]:
@@ -103,7 +103,7 @@ class _OrderMapper:
         self._issued_s = order.time(22).seconds
 
     def map(self) -> None:
-        facts = list[Fact]()
+        facts = list[ClinicalFact]()
         for lines in self._results():
             is_file = lines[0].code(2) in ("ED", "RP")
             with self._found.gap_on_failure("DiagnosticReport" if is_file else "Observation"):
@@ -121,7 +121,7 @@ class _OrderMapper:
 
         return ([*lines] for _, lines in groupby((each for each in self._group if each.name == "OBX"), continued))
 
-    def _map_result(self, lines: Sequence[Hl7Segment], *, is_file: bool) -> Fact:
+    def _map_result(self, lines: Sequence[Hl7Segment], *, is_file: bool) -> ClinicalFact:
         first = lines[0]
         code = require_concept(first.concept(3) or self._test)
         status, stage = _STATUSES.get(first.code(11) or ("P" if self._order.code(25) == "P" else ""), _UNKNOWN)
@@ -131,7 +131,7 @@ class _OrderMapper:
         if not key and stage >= StatementStage.CORRECTED:
             self._found.add_gap("a correction names no order, so the earlier result stays", "Observation")
         if not is_file:
-            return Fact(drop_empty(self._observation(lines, code, status)), key, stage, self._issued_s)
+            return ClinicalFact(drop_empty(self._observation(lines, code, status)), key, stage, self._issued_s)
         resource = {
             "resourceType": "DocumentReference",
             "status": "current",
@@ -143,7 +143,7 @@ class _OrderMapper:
             "context": {"period": {"start": self._time.value, "end": self._time.value}},
             "content": build_attachments(lines),
         }
-        fact = Fact(drop_empty(resource), key, stage, self._issued_s)
+        fact = ClinicalFact(drop_empty(resource), key, stage, self._issued_s)
         if fact.has_content and not resource["content"]:
             raise UnconvertibleError("an attached file is empty")
         return fact
@@ -189,7 +189,7 @@ class _OrderMapper:
         has_specimen = self._specimen or self._parent or self._order.text(14) or self._order.text(15)
         return "laboratory" if self._order.name and (has_specimen or is_analysed) else ""
 
-    def _map_report(self, results: tuple[Fact, ...]) -> Fact:
+    def _map_report(self, results: tuple[ClinicalFact, ...]) -> ClinicalFact:
         order = self._order
         status, stage = _REPORT_STATUSES.get(order.code(25), _UNKNOWN)
         if results and not any(each.has_content for each in results):
@@ -209,7 +209,7 @@ class _OrderMapper:
         }
         # A message may have only the changed results. Its report must not replace the one with all of them.
         key = self._key and (*self._key, *sorted({repr(each.key[-2:]) for each in results}))
-        return Fact(
+        return ClinicalFact(
             drop_empty(resource),
             key,
             StatementStage.STATED if stage == StatementStage.FINAL else stage,

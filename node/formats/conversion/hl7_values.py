@@ -22,38 +22,38 @@ class Hl7Segment:
     zone: str = ""
     comments: list[str] = field(default_factory=list)
 
-    def repetitions(self, number: int) -> list[list[str]]:
+    def repetitions(self, field_number: int) -> list[list[str]]:
         """Return the components of each repetition of a field: at least six."""
-        return [["" if part == _NULL else part for part in each] for each in self.read_field(number)]
+        return [["" if part == _NULL else part for part in each] for each in self.read_field(field_number)]
 
-    def value(self, number: int, component: int = 1) -> str:
+    def value(self, field_number: int, component: int = 1) -> str:
         """Return one of the first six components of a field."""
-        return next((each[component - 1] for each in self.repetitions(number)), "")
+        return next((each[component - 1] for each in self.repetitions(field_number)), "")
 
-    def code(self, number: int) -> str:
+    def code(self, field_number: int) -> str:
         """Return the first component in upper case."""
-        return self.value(number).upper()
+        return self.value(field_number).upper()
 
-    def text(self, number: int) -> str:
+    def text(self, field_number: int) -> str:
         """Return a field with one repetition per line. Senders forget to escape a caret, as in ``10^9``."""
-        return "\n".join("^".join(each).strip("^") for each in self.repetitions(number))
+        return "\n".join("^".join(each).strip("^") for each in self.repetitions(field_number))
 
-    def time(self, *numbers: int) -> Hl7Time:
+    def time(self, *field_numbers: int) -> Hl7Time:
         """Return the first valid time in some fields."""
-        times = (parse_time(self.value(each), self.zone) for each in numbers)
+        times = (parse_time(self.value(each), self.zone) for each in field_numbers)
         return next((each for each in times if each.value), Hl7Time())
 
-    def concepts(self, number: int) -> list[Json]:
+    def concepts(self, field_number: int) -> list[Json]:
         """Return a CodeableConcept for each repetition."""
-        return [*filter(None, map(_build_concept, self.repetitions(number)))]
+        return [*filter(None, map(_build_concept, self.repetitions(field_number)))]
 
-    def concept(self, *numbers: int) -> Json:
+    def concept(self, *field_numbers: int) -> Json:
         """Return the first CodeableConcept in some fields."""
-        return next((found for each in numbers for found in self.concepts(each)), {})
+        return next((found for each in field_numbers for found in self.concepts(each)), {})
 
-    def unit(self, number: int) -> str:
+    def unit(self, field_number: int) -> str:
         """Return a unit's code, or the text of a numeric code. The caret in ``mg/m^2`` separates nothing."""
-        code, *others = next(iter(self.repetitions(number)), ["", ""])
+        code, *others = next(iter(self.repetitions(field_number)), ["", ""])
         for each in others[:2]:
             if not _POWER.fullmatch(f"{code.rpartition('^')[2][-8:]}^{each:.20}"):
                 break
@@ -91,8 +91,8 @@ def group_segments(segments: Sequence[Hl7Segment], name: str) -> list[list[Hl7Se
     return groups
 
 
-def _build_concept(parts: list[str]) -> Json:
-    if not any(parts[1:]):
-        return drop_empty({"text": parts[0]})
-    codings = [build_coding(parts[first + 2], parts[first], parts[first + 1]) for first in (0, 3)]
-    return drop_empty({"coding": codings, "text": "".join(parts[8:9]) or parts[1] or parts[4]})
+def _build_concept(components: list[str]) -> Json:
+    if not any(components[1:]):
+        return drop_empty({"text": components[0]})
+    codings = [build_coding(components[first + 2], components[first], components[first + 1]) for first in (0, 3)]
+    return drop_empty({"coding": codings, "text": "".join(components[8:9]) or components[1] or components[4]})

@@ -9,7 +9,7 @@ import msgspec
 
 from node.formats.analysis.contents import is_hl7
 from node.formats.conversion.cda import convert_cda
-from node.formats.conversion.facts import ANY_TYPE, Conversion, ConversionGap, Fact, Json, StatementStage
+from node.formats.conversion.facts import ANY_TYPE, ClinicalFact, Conversion, ConversionGap, Json, StatementStage
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.file_formats import CDA_ID, is_markup, may_be_json, read_file_as_resource
 from node.formats.text_extraction import decode_text, from_base64
@@ -31,10 +31,10 @@ def is_convertible(content: bytes, resource: Json | None) -> bool:
     """Tell whether a content is CDA or HL7 v2, or a DocumentReference in JSON with one such attachment."""
     if resource is None or not may_be_json(content[:64]):
         return resource is not None and is_cda_or_hl7v2(resource)
-    return bool(find_attached_original(resource))
+    return bool(find_cda_or_hl7v2_attachment(resource))
 
 
-def find_attached_original(resource: Json) -> str:
+def find_cda_or_hl7v2_attachment(resource: Json) -> str:
     """Return a current DocumentReference's only attachment in CDA or HL7 v2, in base64. EHRs put a PDF beside it."""
     if resource.get("resourceType") != "DocumentReference" or resource.get("status") != "current":
         return ""
@@ -63,7 +63,7 @@ def convert_cda_or_hl7v2(content: bytes) -> list[Conversion]:
 
 def _convert(content: bytes) -> list[Conversion]:
     if may_be_json(content[:64]):
-        content = from_base64(find_attached_original(read_file_as_resource(content) or {}))
+        content = from_base64(find_cda_or_hl7v2_attachment(read_file_as_resource(content) or {}))
     if not is_hl7(content):
         if local_name(root := parse_xml(content)) != "ClinicalDocument":
             raise ValueError("it is no CDA document")
@@ -79,13 +79,13 @@ def _convert(content: bytes) -> list[Conversion]:
         return [*map(convert_hl7_message, messages)]
 
 
-def _require_limits(facts: list[Fact]) -> None:
+def _require_limits(facts: list[ClinicalFact]) -> None:
     sizes = accumulate(len(encode_resource((each.key, each.resource))) for each in facts)
     if len(facts) > FACTS_MAX or any(each > CONVERTED_BYTES_MAX for each in sizes):
         raise ValueError(f"it has more than {FACTS_MAX} facts, or {CONVERTED_BYTES_MAX >> 20} MiB of them")
 
 
-def assign_fact_ids(conversion: Conversion, scope: str) -> Iterator[tuple[Fact, str]]:
+def assign_fact_ids(conversion: Conversion, scope: str) -> Iterator[tuple[ClinicalFact, str]]:
     """Yield each fact with a resource id that later originals of its sender give it too. ``scope`` names the chart.
 
     A fact without a key of its own is identified by its content, so it overwrites no other.

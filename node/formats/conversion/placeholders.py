@@ -36,7 +36,7 @@ def is_uncoded_placeholder(concept: Json) -> bool:
     return "coding" not in concept and is_placeholder(concept_name(concept))
 
 
-def encode_denial(allergen: Json) -> Json:
+def normalise_no_known_allergy(allergen: Json) -> Json:
     """Return the coded "no known allergy" if an allergen says just that, and else the allergen."""
     names = (each.casefold().rstrip(".") for each in (concept_key(allergen), concept_name(allergen)))
     return next((build_no_known_allergy(_DENIALS[each]) for each in names if each in _DENIALS), allergen)

@@ -48,16 +48,16 @@ def audit_event_bundle(
     """
     writer = _Writer(genesis, {str(each.get("name")): list(each.get("addresses") or ()) for each in members})
     write = writer.disclosure if are_disclosures else writer.event
-    entries = [{"fullUrl": _full_url(event_id(line)), "resource": write(line)} for line in lines]
+    entries = [{"fullUrl": _full_url(event_id(entry)), "resource": write(entry)} for entry in lines]
     return {"resourceType": "Bundle", "type": "collection", "entry": entries}
 
 
-def event_id(line: Line) -> str:
+def event_id(entry: Line) -> str:
     """Return an entry's event id: its transaction, hashed with its record if the transaction has several."""
-    transaction = str(line["transaction"])
-    if "together" not in line:
+    transaction = str(entry["transaction"])
+    if "together" not in entry:
         return transaction
-    return sha256(f"{transaction} {line['record']}".encode()).hexdigest()
+    return sha256(f"{transaction} {entry['record']}".encode()).hexdigest()
 
 
 def _full_url(event: str) -> str:
@@ -74,54 +74,54 @@ class _Writer:
         self._system = f"urn:caretrace:{genesis.chain_id.hex()}"
         self._addresses = addresses
 
-    def event(self, line: Line) -> Resource:
+    def event(self, entry: Line) -> Resource:
         """Return the AuditEvent of one trail entry."""
-        interaction, action, profile = _INTERACTIONS.get(str(line["action"]), _OTHER)
-        why_not = _failure(line)
-        is_whole = profile and not why_not and line.get("patient") and _data(line)
+        interaction, action, profile = _INTERACTIONS.get(str(entry["action"]), _OTHER)
+        why_not = _failure(entry)
+        is_whole = profile and not why_not and entry.get("patient") and _data(entry)
         event: Resource = {
             "resourceType": "AuditEvent",
-            "id": event_id(line),
+            "id": event_id(entry),
             "type": _coding(_TERMINOLOGY + "audit-event-type", "rest", "Restful Operation"),
             "subtype": [_coding("http://hl7.org/fhir/restful-interaction", interaction, interaction)],
             "action": action,
-            "recorded": line.get("served_time") or line["time"],
+            "recorded": entry.get("served_time") or entry["time"],
             "outcome": _FAILURE if why_not else _SUCCESS,
-            "agent": self._agents(line, is_reading=action == "R"),
+            "agent": self._agents(entry, is_reading=action == "R"),
             "source": {
                 "site": self._network,
                 "observer": {"type": "Device", "identifier": {"system": URI_SYSTEM, "value": self._system}},
                 "type": [_coding(_TERMINOLOGY + "security-source-type", "6", "Security Server")],
             },
-            "entity": self._entities(line),
+            "entity": self._entities(entry),
         }
         if why_not:
             event["outcomeDesc"] = why_not
         if is_whole:
             event["meta"] = {"profile": [f"{PROFILE}{profile}"]}
-        if line.get("purpose"):
-            event["purposeOfEvent"] = [_purpose(line)]
+        if entry.get("purpose"):
+            event["purposeOfEvent"] = [_purpose(entry)]
         return event
 
-    def disclosure(self, line: Line) -> Resource:
+    def disclosure(self, entry: Line) -> Resource:
         """Return a served read as its custodian's disclosure event."""
-        observer = self._who(str(line["custodian"] or line["member"]), line)
+        observer = self._who(str(entry["custodian"] or entry["member"]), entry)
         lifecycle = _coding(_TERMINOLOGY + "iso-21089-lifecycle", "disclose", "Disclose Record Lifecycle Event")
-        return self.event(line) | {
+        return self.event(entry) | {
             "meta": {"profile": [f"{PROFILE}PrivacyDisclosure.Source"]},
             "type": _coding(_DICOM, "110106", "Export"),
             "subtype": [lifecycle],
             "source": {"site": self._network, "observer": observer},
         }
 
-    def _agents(self, line: Line, *, is_reading: bool) -> list[Resource]:
+    def _agents(self, entry: Line, *, is_reading: bool) -> list[Resource]:
         """Return the members' nodes that exchanged data, and the person for whom."""
-        ours, theirs = str(line["member"]), str(line.get("custodian") or line["member"])
+        ours, theirs = str(entry["member"]), str(entry.get("custodian") or entry["member"])
         ends = (_DESTINATION, _SOURCE) if is_reading else (_SOURCE, _DESTINATION)
         nodes = [
             {
                 "type": {"coding": [_coding(_DICOM, *role)]},
-                "who": self._who(member, line),
+                "who": self._who(member, entry),
                 "requestor": False,
                 "network": _network(member, self._addresses.get(member, ())),
             }
@@ -130,85 +130,89 @@ class _Writer:
         if is_reading:
             part = ("IRCP", "information recipient")
         else:
-            part = ("AUT", "author (originator)") if is_did(str(line["actor"])) else ("CST", "custodian")
+            part = ("AUT", "author (originator)") if is_did(str(entry["actor"])) else ("CST", "custodian")
         user: Resource = {
             "type": {"coding": [_coding(_TERMINOLOGY + "v3-ParticipationType", *part)]},
-            "who": self._who(str(line["actor"]), line),
+            "who": self._who(str(entry["actor"]), entry),
             "requestor": True,
         }
-        if line.get("actor_name"):
-            user["name"] = line["actor_name"]
-        if line.get("actor_role"):
-            user["role"] = [{"text": line["actor_role"]}]
-        if line.get("purpose"):
-            user["purposeOfUse"] = [_purpose(line)]
+        if entry.get("actor_name"):
+            user["name"] = entry["actor_name"]
+        if entry.get("actor_role"):
+            user["role"] = [{"text": entry["actor_role"]}]
+        if entry.get("purpose"):
+            user["purposeOfUse"] = [_purpose(entry)]
         return [*nodes, user]
 
-    def _who(self, name: str, line: Line) -> Resource:
+    def _who(self, name: str, entry: Line) -> Resource:
         """Refer to a person or a member, by the name that an entry gives its actor and their hospital."""
         if is_did(name):
             who: Resource = {"identifier": {"system": URI_SYSTEM, "value": name}}
-            return who | ({"display": line["actor_name"]} if name == line["actor"] and line.get("actor_name") else {})
-        display = line.get("hospital") if name == line["member"] else None
+            return who | (
+                {"display": entry["actor_name"]} if name == entry["actor"] and entry.get("actor_name") else {}
+            )
+        display = entry.get("hospital") if name == entry["member"] else None
         identifier = {"system": self._system, "value": name}
         return {"type": "Organization", "identifier": identifier, "display": display or name}
 
-    def _entities(self, line: Line) -> list[Resource]:
+    def _entities(self, entry: Line) -> list[Resource]:
         found = []
-        if data := _data(line):
+        if data := _data(entry):
             kind, identifier = data
             entity = _entity("2", "System Object", "4", "Domain Resource")
             entity["what"] = {"type": kind, "identifier": {"system": self._system, "value": identifier}}
-            if line.get("category") in CATEGORIES:
-                entity["description"] = CATEGORIES[str(line["category"])].display
+            if entry.get("category") in CATEGORIES:
+                entity["description"] = CATEGORIES[str(entry["category"])].display
             found.append(entity)
-        if line.get("patient"):
+        if entry.get("patient"):
             entity = _entity("1", "Person", "1", "Patient")
-            found.append(entity | {"what": {"type": "Patient", **self._who(str(line["patient"]), line)}})
-        if line.get("record") and line.get("consent"):
-            what = {"type": "Consent", "identifier": {"system": self._system, "value": line["consent"]}}
+            found.append(entity | {"what": {"type": "Patient", **self._who(str(entry["patient"]), entry)}})
+        if entry.get("record") and entry.get("consent"):
+            what = {"type": "Consent", "identifier": {"system": self._system, "value": entry["consent"]}}
             found.append({"type": _coding("http://hl7.org/fhir/resource-types", "Consent", "Consent"), "what": what})
         request: Resource = {
             "type": {"system": _BALP_ENTITIES, "code": "XrequestId"},
-            "what": {"identifier": {"system": self._system, "value": line["transaction"]}},
+            "what": {"identifier": {"system": self._system, "value": entry["transaction"]}},
         }
         details = [
-            name for name in ("served_transaction", "received_transaction", "second", "ask", "ground") if line.get(name)
+            name
+            for name in ("served_transaction", "received_transaction", "second", "ask", "ground")
+            if entry.get(name)
         ]
-        told = [{"type": name, "valueString": line[name]} for name in details]
-        if line["action"] == "vouch" and line.get("practitioner"):
-            told.append({"type": "agreed-to-emergency-of", "valueString": line["practitioner"]})
-        if line["action"] == "declare-treatment" and line.get("until"):
-            period = f"{line['reason']}, from {line['start']} to {line['until']}"
+        told = [{"type": name, "valueString": entry[name]} for name in details]
+        if entry["action"] == "vouch" and entry.get("practitioner"):
+            told.append({"type": "agreed-to-emergency-of", "valueString": entry["practitioner"]})
+        if entry["action"] == "declare-treatment" and entry.get("until"):
+            period = f"{entry['reason']}, from {entry['start']} to {entry['until']}"
             told.append({"type": "treatment-declared", "valueString": period})
-        if line["action"] == "end-treatment":
-            told.append({"type": "treatment-ended", "valueString": line["time"]})
-        if line["action"] == "choose-hospital" and line.get("other_member"):
+        if entry["action"] == "end-treatment":
+            told.append({"type": "treatment-ended", "valueString": entry["time"]})
+        if entry["action"] == "choose-hospital" and entry.get("other_member"):
             told.append(
-                {"type": "hospital-chosen", "valueString": f"{line['member']}, in place of {line['other_member']}"}
+                {"type": "hospital-chosen", "valueString": f"{entry['member']}, in place of {entry['other_member']}"}
             )
-        if line["action"] == "follow" and line.get("practitioner"):
-            where = f"{line['practitioner']} may continue at {line['other_member']}"
+        if entry["action"] == "follow" and entry.get("practitioner"):
+            where = f"{entry['practitioner']} may continue at {entry['other_member']}"
             told.append({"type": "practitioner-followed", "valueString": where})
-        if line.get("logged_in"):
+        if entry.get("logged_in"):
             told.append({"type": "login", "valueString": "logged in at the hospital, which signed for them"})
         if told:
             request["detail"] = told
         return [*found, request]
 
 
-def _failure(line: Line) -> str:
-    if line["outcome"] != "ok":
-        often = f" ({line['refused_so_far']} so far; not all are shown)" if "refused_so_far" in line else ""
-        return f"refused: {line['code']}{often}"
-    return "permitted, not served" if line["action"] == "read" and not line.get("served") else ""
+def _failure(entry: Line) -> str:
+    if entry["outcome"] != "ok":
+        often = f" ({entry['refused_so_far']} so far; not all are shown)" if "refused_so_far" in entry else ""
+        return f"refused: {entry['code']}{often}"
+    return "permitted, not served" if entry["action"] == "read" and not entry.get("served") else ""
 
 
-def _data(line: Line) -> tuple[str, str] | None:
+def _data(entry: Line) -> tuple[str, str] | None:
     """Return what an act was about: the resource's type, and its id on the ledger."""
-    if line.get("record"):
-        return "DocumentReference", str(line["record"])
-    return ("Consent", str(line["consent"])) if line.get("consent") else None
+    if entry.get("record"):
+        return "DocumentReference", str(entry["record"])
+    return ("Consent", str(entry["consent"])) if entry.get("consent") else None
 
 
 def _entity(kind: str, kind_display: str, role: str, role_display: str) -> Resource:
@@ -218,8 +222,8 @@ def _entity(kind: str, kind_display: str, role: str, role_display: str) -> Resou
     }
 
 
-def _purpose(line: Line) -> Resource:
-    code = str(line["purpose"])
+def _purpose(entry: Line) -> Resource:
+    code = str(entry["purpose"])
     return {"coding": [_coding(PURPOSE_SYSTEM, code, PURPOSES.get(code, code))]}
 
 

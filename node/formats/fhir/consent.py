@@ -35,7 +35,7 @@ from node.formats.fhir.elements import (
     make_codeable_concept,
     make_coding,
     parse_day,
-    parse_seconds,
+    parse_unix_seconds,
 )
 
 T = TypeVar("T")
@@ -121,14 +121,14 @@ def read_consent(resource: Any, names: LedgerNameMapper, purposes: tuple[str, ..
     opted = consent.attempt(lambda: _read_policy_rule(consent, resource.get("provision")))
     root = _read_root(consent, names, opted, refused)
     signed_for = None if performer == patient else patient
-    calls = root and consent.attempt(
+    payloads = root and consent.attempt(
         lambda: consent_payloads_of(
             root.provision, signed_for, dated, limits, is_typed=root.is_typed, purposes=purposes
         )
     )
     consent.leave_out(*_PAPERS)
     consent.end()
-    if refused or calls is None:
+    if refused or payloads is None:
         error = FhirError.all_of(refused)
         error.left_out = tuple(left_out)
         raise error
@@ -136,35 +136,35 @@ def read_consent(resource: Any, names: LedgerNameMapper, purposes: tuple[str, ..
     return ParsedConsent(
         patient=patient,
         performer=performer,
-        call=calls.call,
+        call=payloads.call,
         is_active=is_active,
-        exclusion=calls.exclusion,
+        exclusion=payloads.exclusion,
         left_out=tuple(left_out),
-        lacks_purpose=calls.lacks_purpose,
+        lacks_purpose=payloads.lacks_purpose,
     )
 
 
-def write_consent(stated: ParsedConsent, names: LedgerNameMapper) -> dict[str, Any]:
+def write_consent(parsed: ParsedConsent, names: LedgerNameMapper) -> dict[str, Any]:
     """Write a Consent with everything that the payload says."""
-    call = stated.call
-    patient, performer = encode_did(stated.patient), encode_did(stated.performer)
+    payload = parsed.call
+    patient, performer = encode_did(parsed.patient), encode_did(parsed.performer)
     paused = [
         {"url": f"{LIMITS}paused-for", "valueReference": names.write_reference(encode_did(each), "Practitioner")}
-        for each in stated.paused_for
+        for each in parsed.paused_for
     ]
-    withheld = [{"url": f"{LIMITS}withheld", "valueBoolean": True}] if stated.is_withheld else []
+    withheld = [{"url": f"{LIMITS}withheld", "valueBoolean": True}] if parsed.is_withheld else []
     written = {
         "resourceType": "Consent",
-        "modifierExtension": _write_limits(call, is_whole=stated.exclusion is not None) + paused + withheld,
-        "status": _STATUS[stated.is_active],
+        "modifierExtension": _write_limits(payload, is_whole=parsed.exclusion is not None) + paused + withheld,
+        "status": _STATUS[parsed.is_active],
         "scope": make_codeable_concept(*SCOPE),
         "category": [make_codeable_concept(*CATEGORY)],
         "patient": names.write_reference(patient, "Patient"),
-        "dateTime": call.dated,
+        "dateTime": payload.dated,
         "performer": [names.write_reference(performer, "Patient" if performer == patient else "RelatedPerson")],
         "organization": _organization(names),
         "policy": _POLICY,
-        "provision": _write_provision(_root_of(stated.exclusion or call), names),
+        "provision": _write_provision(_root_of(parsed.exclusion or payload), names),
     }
     return {name: value for name, value in written.items() if value}
 
@@ -317,16 +317,16 @@ def _is_positive(value: object) -> bool:
     return isinstance(value, int) and not isinstance(value, bool) and 1 <= value < 1 << 31
 
 
-def _write_limits(call: Grant | Exclude, *, is_whole: bool) -> list[dict[str, Any]]:
+def _write_limits(payload: Grant | Exclude, *, is_whole: bool) -> list[dict[str, Any]]:
     """Write the limits that FHIR lacks. ``is_snapshot_complete``: the document means its exclusion and its grant."""
-    if isinstance(call, Exclude):
-        said = {"exclusion": permits_anything(call.provision), "emergency": call.emergency}
+    if isinstance(payload, Exclude):
+        said = {"exclusion": permits_anything(payload.provision), "emergency": payload.emergency}
         return [{"url": f"{LIMITS}{name}", "valueBoolean": True} for name, value in said.items() if value]
-    limits = {"uses": call.uses, "records": call.records_max}
+    limits = {"uses": payload.uses, "records": payload.records_max}
     written: list[dict[str, Any]] = [
         {"url": f"{LIMITS}{name}", "valuePositiveInt": value} for name, value in limits.items() if value
     ]
-    if call.provision.effect == "deny" and not is_whole:
+    if payload.provision.effect == "deny" and not is_whole:
         written.append({"url": f"{LIMITS}grant", "valueBoolean": True})
     return written
 
@@ -405,12 +405,12 @@ def consent_payloads_of(
     return ConsentPayloads(grant) if is_grant else ConsentPayloads(grant, exclusion)
 
 
-def _root_of(call: Grant | Exclude) -> Provision:
+def _root_of(payload: Grant | Exclude) -> Provision:
     """Return a payload's provision as a document says it."""
-    if isinstance(call, Exclude):
-        return call.provision
+    if isinstance(payload, Exclude):
+        return payload.provision
     meant = {named: unnamed for unnamed, named in _UNNAMED.items()}
-    return replace(call.provision, actions=meant.get(call.provision.actions, call.provision.actions))
+    return replace(payload.provision, actions=meant.get(payload.provision.actions, payload.provision.actions))
 
 
 def permits_anything(provision: Provision) -> bool:
@@ -730,7 +730,7 @@ def _read_period(element: StrictElementReader, name: str) -> Period:
     found = element.element(name)
     if found is None:
         return ALWAYS
-    parse = parse_seconds if name == "period" else parse_day
+    parse = parse_unix_seconds if name == "period" else parse_day
     ends: dict[str, int] = {}
     for side in ("start", "end"):
         if (value := found.text(side)) is not None:

@@ -28,7 +28,7 @@ T = TypeVar("T")
 # --- Types of resources -----------------------------------------------------------------------------------------------
 
 
-class R4Type(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class PatientAndDateElements(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The elements of one resource type that name its patient, and that say when it happened.
 
     ``participants`` may also name others than patients. ``written`` dates count if there is none that ``happened``.
@@ -43,7 +43,7 @@ class R4Type(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class _R4Types(msgspec.Struct):
     """The file that ``scripts/make_fhir_types.py`` writes."""
 
-    types: dict[str, R4Type]
+    types: dict[str, PatientAndDateElements]
 
 
 R4_TYPES = msgspec.json.decode(Path(__file__).with_name("r4_types.json").read_bytes(), type=_R4Types).types
@@ -297,7 +297,7 @@ def parse_day(text: str, path: str, *, is_end: bool) -> int:
     return year * 10_000 + month * 100 + day
 
 
-def parse_seconds(text: str, path: str, *, is_end: bool) -> int:
+def parse_unix_seconds(text: str, path: str, *, is_end: bool) -> int:
     """Return the second since 1970 at which a dateTime begins, or with ``is_end`` ends; a day alone is one of UTC.
 
     A part of a second is left out, as it is from the times of blocks.

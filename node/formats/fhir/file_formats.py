@@ -98,9 +98,9 @@ def read_file_as_resource(content: bytes) -> dict[str, Any] | None:
     return (xml_to_resource(content) if is_markup(content) else None) or {"resourceType": "Binary", "data": content}
 
 
-def read_stream_as_resource(pieces: Iterable[bytes]) -> dict[str, Any] | None:
+def read_stream_as_resource(chunks: Iterable[bytes]) -> dict[str, Any] | None:
     """Like ``read_file_as_resource``, for a file of any size. It consumes no more chunks than it needs."""
-    rest, content = iter(pieces), bytearray()
+    rest, content = iter(chunks), bytearray()
     for piece in rest:
         content += piece
         if len(content) >= BEGINNING_BYTES and not is_classifiable(bytes(content[:BEGINNING_BYTES])):
@@ -152,7 +152,7 @@ _PHONE = re.compile(r"(?:tel: ?)?([+(]{0,2}[0-9][^@]{2,60})", re.IGNORECASE)
 _CODED = frozenset({"code", "value", "translation", "interpretationCode", "routeCode", "reasonCode"})
 
 
-class XmlEntry(NamedTuple):
+class XmlBundleEntry(NamedTuple):
     """One resource of a Bundle: the XML that it is written in, as a document of its own, and its ``fullUrl``."""
 
     content: bytes
@@ -187,7 +187,7 @@ def documents_in_xml(content: bytes) -> list[dict[str, Any]]:
     return found
 
 
-def entries_in_xml(content: bytes) -> list[XmlEntry] | None:
+def entries_in_xml(content: bytes) -> list[XmlBundleEntry] | None:
     """Return the resources of a FHIR Bundle in XML, or the only one of another FHIR document; None if it is no FHIR."""
     try:
         root = parse_xml(content)
@@ -195,20 +195,20 @@ def entries_in_xml(content: bytes) -> list[XmlEntry] | None:
         return None
     if not root.tag.startswith(_FHIR):
         return None
-    return _Entries().read(content) if local_name(root) == "Bundle" else [XmlEntry(content, None)]
+    return _Entries().read(content) if local_name(root) == "Bundle" else [XmlBundleEntry(content, None)]
 
 
 class _Entries:
     """Cuts the resources out of a Bundle that was read without an error before."""
 
     def __init__(self) -> None:
-        self._found: list[XmlEntry] = []
+        self._found: list[XmlBundleEntry] = []
         self._path: list[str] = []
         self._namespaces: list[dict[str, str]] = [{}]
         self._start = 0
         self._url: str | None = None
 
-    def read(self, content: bytes) -> list[XmlEntry]:
+    def read(self, content: bytes) -> list[XmlBundleEntry]:
         self._data = xml_in_utf8(content)
         self._parser = expat.ParserCreate("utf-8")
         self._parser.StartElementHandler = self._begin
@@ -237,7 +237,7 @@ class _Entries:
         if self._is_resource():
             end = self._data.index(b">", self._parser.CurrentByteIndex) + 1
             rest = self._data[self._start + self._name_bytes : end]
-            self._found.append(XmlEntry(self._opening.encode() + rest, self._url))
+            self._found.append(XmlBundleEntry(self._opening.encode() + rest, self._url))
         self._path.pop()
         self._namespaces.pop()
 

@@ -50,14 +50,14 @@ class PatientReferenceMatcher:
         """Say whether a Reference means this patient. Its ``display`` proves nothing: two people share a name."""
         if not isinstance(reference, dict):
             return "unknown"
-        by_number = self._by_number(reference.get("identifier"))
+        by_identifier = self._by_number(reference.get("identifier"))
         text = reference.get("reference")
         if not isinstance(text, str):
             is_other_type = reference.get("type") not in (None, "Patient")
-            return "no patient" if is_other_type and by_number != "this" else by_number
+            return "no patient" if is_other_type and by_identifier != "this" else by_identifier
         verdict = self._by_text(text, contained)
         # Both are given, and contradict each other: then nobody can tell.
-        return "another" if verdict == "this" and by_number == "another" else verdict
+        return "another" if verdict == "this" and by_identifier == "another" else verdict
 
     def has_entry(self, url: str) -> bool:
         """Tell whether the file holds what is at this address; exports without a ``fullUrl`` still refer by it."""
@@ -143,9 +143,9 @@ def _is_shared(identifier: dict[str, Any]) -> bool:
     return "MR" not in types and not _SHARED_TYPES.isdisjoint(types)
 
 
-def is_placeholder_identifier(number: str) -> bool:
+def is_placeholder_identifier(identifier: str) -> bool:
     """Tell whether a ``system|value`` only says that the identifier is not known, such as 999-99-9999 or UNKNOWN."""
-    system, _, value = number.rpartition("|")
+    system, _, value = identifier.rpartition("|")
     plain = re.sub(r"[\W_]", "", value.casefold())
     is_invented = system in _SOCIAL_SECURITY and plain in ("123456789", "987654321", "000000001")
     return system in _NULL_FLAVORS or is_invented or _PLACEHOLDER.fullmatch(plain) is not None
@@ -182,8 +182,8 @@ def group_same_people(patients: Sequence[tuple[dict[str, Any], Collection[str]]]
             named[name].append(place)
     pairs = [(places[0], place) for places in named.values() for place in places[1:]]
     for place, (person, _) in enumerate(patients):
-        for number in identifier_pairs_of(person):
-            named[number].append(place)
+        for identifier in identifier_pairs_of(person):
+            named[identifier].append(place)
     for place, (person, _) in enumerate(patients):
         urls = [str(other.get("reference")) for other in merge_links_of(person)]
         pairs += [
@@ -261,7 +261,11 @@ def patient_identifiers_in(resource: dict[str, Any]) -> tuple[str, ...]:
             named = _REFERENCE.fullmatch(text)
             if named and named["type"] == "Patient":
                 found[f"|{named['id']}"] = None
-        own = (number for person in people for number in identifier_pairs_of(person) - non_unique_identifiers(person))
+        own = (
+            identifier
+            for person in people
+            for identifier in identifier_pairs_of(person) - non_unique_identifiers(person)
+        )
         found |= {f"{system}|{value}": None for system, value in own}
     return tuple(found)
 
@@ -287,8 +291,8 @@ def subject_identifier_sets(resource: dict[str, Any]) -> Iterator[frozenset[tupl
         text = reference.get("reference") if isinstance(reference, dict) else ""
         person = contained.get(text[1:], {}) if isinstance(text, str) else reference
         is_patient = person.get("resourceType", person.get("type", "Patient")) == "Patient"
-        if is_patient and (numbers := identifier_pairs_of(person)):
-            yield numbers
+        if is_patient and (identifiers := identifier_pairs_of(person)):
+            yield identifiers
 
 
 def format_reference(reference: Any) -> str:
@@ -392,11 +396,11 @@ def strip_patient_to_demographics(person: dict[str, Any]) -> dict[str, Any]:
         "deceasedBoolean",
         "deceasedDateTime",
     )
-    labels = [{"code": each} for each in sorted(security_labels([person]))]
+    labels = [{"code": each} for each in sorted(patient_security_labels([person]))]
     return {name: person[name] for name in names if name in person} | ({"meta": {"security": labels}} if labels else {})
 
 
-def security_labels(people: Iterable[dict[str, Any]]) -> set[str]:
+def patient_security_labels(people: Iterable[dict[str, Any]]) -> set[str]:
     """Return the codes of the security labels of Patient resources, in upper case."""
     return {str(code).strip().upper() for each in people for code in values_at(each, "meta.security.code")}
 
@@ -696,11 +700,11 @@ def _is_within(one: str, other: str, errors: int) -> bool:
     return any(_is_within(*rest, errors - 1) for rest in rests)
 
 
-def is_government_id(number: str) -> bool:
+def is_government_id(identifier: str) -> bool:
     """Tell whether a government has issued a ``system|value``, as it does a social security number."""
-    return number.startswith(_OF_STATES)
+    return identifier.startswith(_OF_STATES)
 
 
-def preferred_mrn(numbers: Iterable[str]) -> str:
+def preferred_mrn(identifiers: Iterable[str]) -> str:
     """Return the first ``system|value`` that is likely a hospital's own: with a system, and not issued by a state."""
-    return min(numbers, key=lambda each: (is_government_id(each), each.startswith("|")))
+    return min(identifiers, key=lambda each: (is_government_id(each), each.startswith("|")))

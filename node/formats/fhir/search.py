@@ -79,7 +79,7 @@ def parse_person_did(query: Mapping[str, str], role: str) -> str | None:
     return None if named is None else named.removeprefix(f"{URI_SYSTEM}|")
 
 
-def read_period_ms(dates: Sequence[str]) -> tuple[int, int | None]:
+def parse_date_filters_ms(dates: Sequence[str]) -> tuple[int, int | None]:
     """Return the first and the last millisecond since 1970 that every ``date=`` of a search allows; None is no end.
 
     Raises:

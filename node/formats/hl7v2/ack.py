@@ -12,11 +12,11 @@ _MSA_TEXT_MAX, _USER_TEXT_MAX = 80, 250
 
 
 class Hl7Rejection(NamedTuple):
-    """Why a message was not processed. ``is_passing``: the error is transient, so the sender should retry."""
+    """Why a message was not processed. ``is_transient``: the error is transient, so the sender should retry."""
 
     code: str
-    words: str
-    is_passing: bool = False
+    message: str
+    is_transient: bool = False
 
 
 def build_ack(message: bytes, rejection: Hl7Rejection | None, now_ms: int) -> bytes:
@@ -37,7 +37,7 @@ def build_ack(message: bytes, rejection: Hl7Rejection | None, now_ms: int) -> by
         segments.append(("MSA", f"{level}A", fields[9]))
     else:
         code, words = (re.sub(f"[^ -~]|[{re.escape(bar + fields[1])}]", " ", each) for each in rejection[:2])
-        segments.append(("MSA", level + ("R" if rejection.is_passing else "E"), fields[9], words[:_MSA_TEXT_MAX]))
+        segments.append(("MSA", level + ("R" if rejection.is_transient else "E"), fields[9], words[:_MSA_TEXT_MAX]))
         if version >= (2, 5):
             segments.append(("ERR", "", "", caret.join(_ERROR), "E", code, "", words, words[:_USER_TEXT_MAX]))
         elif ampersand := fields[1][3:4]:

@@ -159,11 +159,11 @@ class Hl7Message:
                 yield {"resourceType": stated, "code": self._concepts(name, field)}
 
     def _patient(self, segment: hl7.Segment) -> Json:
-        numbers = (parts for field in (3, 2) for parts in self._field(segment, field) if parts[0])
+        identifiers = (parts for field in (3, 2) for parts in self._field(segment, field) if parts[0])
         return {
             "resourceType": "Patient",
             "id": "patient",
-            "identifier": [{"system": self._system(parts[3]), "value": parts[0]} for parts in numbers],
+            "identifier": [{"system": self._system(parts[3]), "value": parts[0]} for parts in identifiers],
             "name": [{"family": parts[0], "given": [parts[1]]} for parts in self._field(segment, 5)],
             "birthDate": hl7_time_to_date(self._value(segment, 7)),
             **deceased_element(self._value(segment, 29), has_died=self._value(segment, 30).upper() == "Y"),
@@ -195,44 +195,48 @@ class Hl7Message:
     def _words(self) -> Iterator[str]:
         for segment in (each for name, named in self._segments.items() if name not in _NOT_SAID for each in named):
             is_file = str(segment[0]) == "OBX" and self._value(segment, 2) == "ED"
-            fields = (number for number in range(1, len(segment)) if not (is_file and number == 5))
+            fields = (field_number for field_number in range(1, len(segment)) if not (is_file and field_number == 5))
             yield " ".join(
-                part for number in fields for parts in self._field(segment, number) for part in parts if part
+                part
+                for field_number in fields
+                for parts in self._field(segment, field_number)
+                for part in parts
+                if part
             )
 
-    def _concepts(self, name: str, number: int, types: tuple[str, ...] = ()) -> list[Json]:
+    def _concepts(self, name: str, field_number: int, types: tuple[str, ...] = ()) -> list[Json]:
         segments = (each for each in self._named(name) if not types or self._value(each, 2) in types)
         return [
             {"coding": [_coding(*parts[first : first + 3]) for first in (0, 3) if any(parts[first : first + 2])]}
             for segment in segments
-            for parts in self._field(segment, number)
+            for parts in self._field(segment, field_number)
         ]
 
     def _named(self, name: str) -> list[hl7.Segment]:
         return self._segments.get(name, [])
 
-    def all(self, name: str, number: int) -> Iterator[list[str]]:
+    def all(self, name: str, field_number: int) -> Iterator[list[str]]:
         """Yield the components of a field, for each repetition in each segment with a name."""
-        return (parts for segment in self._named(name) for parts in self._field(segment, number))
+        return (parts for segment in self._named(name) for parts in self._field(segment, field_number))
 
-    def first(self, name: str, number: int) -> str:
+    def first(self, name: str, field_number: int) -> str:
         """Return the first component of such a field; empty if there is none."""
-        return next((parts[0] for parts in self.all(name, number)), "")
+        return next((parts[0] for parts in self.all(name, field_number)), "")
 
-    def fields_by_segment(self, name: str, *numbers: int) -> list[list[list[list[str]]]]:
+    def fields_by_segment(self, name: str, *field_numbers: int) -> list[list[list[list[str]]]]:
         """Return the repetitions of some fields, for each segment with a name."""
-        return [[[*self._field(each, number)] for number in numbers] for each in self._named(name)]
+        return [[[*self._field(each, field_number)] for field_number in field_numbers] for each in self._named(name)]
 
     def pairs(self, name: str, one: int, other: int) -> list[tuple[str, str]]:
         """Return the first components of two fields, for each segment with a name."""
         return [(self._value(each, one), self._value(each, other)) for each in self._named(name)]
 
-    def _value(self, segment: hl7.Segment, number: int) -> str:
-        return next((parts[0] for parts in self._field(segment, number)), "")
+    def _value(self, segment: hl7.Segment, field_number: int) -> str:
+        return next((parts[0] for parts in self._field(segment, field_number)), "")
 
-    def _field(self, segment: hl7.Segment, number: int) -> Iterator[list[str]]:
+    def _field(self, segment: hl7.Segment, field_number: int) -> Iterator[list[str]]:
         """Yield each repetition of a field as its components: at least six, and the missing ones empty."""
-        for repetition in segment[number] if number < len(segment) else ():
+        for repetition in segment[field_number] if field_number < len(segment) else ():
             parts = [repetition] if isinstance(repetition, str) else [str(each) for each in repetition]
             if any(parts):
                 yield [*(self._escape.sub(self._unescaped, each).strip() for each in parts), *[""] * (6 - len(parts))]
@@ -245,9 +249,9 @@ class Hl7Message:
         return self._escaped.get(found[1], "\n")
 
 
-def decode_encapsulated_data(parts: list[str]) -> bytes:
+def decode_encapsulated_data(components: list[str]) -> bytes:
     """Return the data of an ED field. Senders differ in where they put the encoding and the data."""
-    data, said = parts[4] or max(parts, key=len), {each.upper() for each in parts if len(each) < 4}
+    data, said = components[4] or max(components, key=len), {each.upper() for each in components if len(each) < 4}
     if "HEX" in said:
         with suppress(ValueError):
             return bytes.fromhex(data)

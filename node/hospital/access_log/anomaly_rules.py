@@ -130,15 +130,15 @@ class NormalisedAddress(NamedTuple):
         return not (self.town and other.town) or self.town <= other.town or other.town <= self.town
 
 
-class PersonTraits(NamedTuple):
+class NormalisedDemographics(NamedTuple):
     """The normalised demographics by which staff and patients are compared. Unknown fields are empty."""
 
     family: frozenset[str] = frozenset()
     given: frozenset[str] = frozenset()
     birth_date: str = ""
-    place: NormalisedAddress | None = None
+    address: NormalisedAddress | None = None
 
-    def is_same_person(self, other: "PersonTraits") -> bool:
+    def is_same_person(self, other: "NormalisedDemographics") -> bool:
         """Tell whether both have one birth date, and share a given name and a family name."""
         return bool(
             self.birth_date
@@ -152,7 +152,7 @@ class StaffMember(NamedTuple):
     """A user who has accessed patient data. ``is_listed`` is false if only the log knows them."""
 
     id: str
-    traits: PersonTraits
+    traits: NormalisedDemographics
     departments: frozenset[str] = frozenset()
     patient: str = ""
     is_listed: bool = False
@@ -203,14 +203,14 @@ def parse_postal_address(address: str) -> NormalisedAddress | None:
 
 
 @lru_cache(maxsize=4096)
-def _name_words(given: str, family: str, former: tuple[str, ...]) -> tuple[frozenset[str], frozenset[str]]:
+def _name_tokens(given: str, family: str, former: tuple[str, ...]) -> tuple[frozenset[str], frozenset[str]]:
     return frozenset(Demographics(given, family, former=former).family_tokens), frozenset(name_tokens(given))
 
 
-def comparable_traits(person: Demographics) -> PersonTraits:
+def normalise_demographics(person: Demographics) -> NormalisedDemographics:
     """Return a person's normalised names, birth date and address."""
-    return PersonTraits(
-        *_name_words(person.given, person.family, person.former),
+    return NormalisedDemographics(
+        *_name_tokens(person.given, person.family, person.former),
         person.birth_date,
         parse_postal_address(person.address),
     )
@@ -235,11 +235,15 @@ class StaffDirectory:
         self._titles: dict[str, str] = {}
         for each in employees:
             departments = frozenset(map(normalise_department, each.departments))
-            staffer = StaffMember(
-                normalise_user_id(each.id), comparable_traits(each.person), departments, each.patient, is_listed=True
+            staff_member = StaffMember(
+                normalise_user_id(each.id),
+                normalise_demographics(each.person),
+                departments,
+                each.patient,
+                is_listed=True,
             )
-            self._by_id[staffer.id] = staffer
-            self._by_birth[each.person.birth_date].append(staffer)
+            self._by_id[staff_member.id] = staff_member
+            self._by_birth[each.person.birth_date].append(staff_member)
             self._titles |= {normalise_department(title): title for title in each.departments}
         self._patients = {each.patient: each for each in self._by_id.values()}
         self._by_account: dict[UserAccount, StaffMember] = {}
@@ -248,18 +252,18 @@ class StaffDirectory:
     def staffer(self, account: UserAccount) -> StaffMember:
         """Return who has an account. Without a row in the table, the name in the log is compared."""
         if (found := self._by_account.get(account)) is None:
-            who, logged = normalise_user_id(account.id), comparable_traits(split_name(account.name))
+            who, logged = normalise_user_id(account.id), normalise_demographics(split_name(account.name))
             found = self._by_id.get(who) or self._by_id.get(who.partition("@")[0]) or StaffMember(who, logged)
             if not found.traits.family:
                 found = found._replace(traits=found.traits._replace(family=logged.family, given=logged.given))
             self._by_account[account] = found
         return found
 
-    def employee(self, patient: PersonTraits, numbers: Collection[str]) -> StaffMember | None:
+    def employee(self, patient: NormalisedDemographics, mrns: Collection[str]) -> StaffMember | None:
         """Return the member of staff who a patient is, if any."""
         same_day = self._by_birth.get(patient.birth_date, ()) if patient.birth_date else ()
-        by_number = (self._patients[each] for each in numbers if each in self._patients)
-        return next(by_number, None) or next((each for each in same_day if patient.is_same_person(each.traits)), None)
+        by_mrn = (self._patients[each] for each in mrns if each in self._patients)
+        return next(by_mrn, None) or next((each for each in same_day if patient.is_same_person(each.traits)), None)
 
     def title(self, department: str) -> str:
         """Return a department as the table of staff writes it, given its normalised form."""
@@ -271,7 +275,7 @@ class StaffDirectory:
         return ", ".join(map(self.title, departments)) or account.role or account.source
 
 
-def is_in_care(time_ms: int, treatments: Iterable[TreatmentPeriod]) -> bool:
+def is_under_treatment_at(time_ms: int, treatments: Iterable[TreatmentPeriod]) -> bool:
     """Tell whether anybody treated the patient around a time."""
     return any(
         start_ms - BEFORE_MS <= time_ms and (end_ms is None or time_ms <= end_ms + AFTER_MS)
@@ -279,37 +283,37 @@ def is_in_care(time_ms: int, treatments: Iterable[TreatmentPeriod]) -> bool:
     )
 
 
-def has_treatment_relationship(staffer: StaffMember, first_ms: int, treatments: Iterable[TreatmentPeriod]) -> bool:
+def has_treatment_relationship(staff_member: StaffMember, first_ms: int, treatments: Iterable[TreatmentPeriod]) -> bool:
     """Tell whether somebody, or one of their departments, treated the patient around a time."""
-    return is_in_care(first_ms, treatments_by(staffer, treatments))
+    return is_under_treatment_at(first_ms, treatments_by(staff_member, treatments))
 
 
-def treatments_by(staffer: StaffMember, treatments: Iterable[TreatmentPeriod]) -> list[TreatmentPeriod]:
+def treatments_by(staff_member: StaffMember, treatments: Iterable[TreatmentPeriod]) -> list[TreatmentPeriod]:
     """Return the treatments by somebody, or by one of their departments."""
-    return [each for each in treatments if each.department in staffer.departments or each.who == staffer.id]
+    return [each for each in treatments if each.department in staff_member.departments or each.who == staff_member.id]
 
 
 def traits_shared_with_patient(
-    staffer: StaffMember, patient: PersonTraits, numbers: Collection[str], *, is_employed: bool
+    staff_member: StaffMember, patient: NormalisedDemographics, mrns: Collection[str], *, is_employed: bool
 ) -> list[str]:
     """Return what somebody has in common with a patient, as keys of ``POINTS``."""
-    own, reasons = staffer.traits, []
-    if staffer.patient in numbers or own.is_same_person(patient):
+    own, reasons = staff_member.traits, []
+    if staff_member.patient in mrns or own.is_same_person(patient):
         return ["oneself"]
-    if own.place and patient.place and own.place.is_in_street_of(patient.place):
-        reasons.append("address" if own.place.house and own.place.house == patient.place.house else "street")
+    if own.address and patient.address and own.address.is_in_street_of(patient.address):
+        reasons.append("address" if own.address.house and own.address.house == patient.address.house else "street")
     if own.family & patient.family:
         reasons.append("surname")
     return [*reasons, "colleague"] if is_employed else reasons
 
 
-def missing_comparison_data(staffer: StaffMember, patient: PersonTraits) -> list[str]:
+def missing_comparison_data(staff_member: StaffMember, patient: NormalisedDemographics) -> list[str]:
     """Return which data is missing to compare somebody with a patient."""
-    gaps = ["patient-unknown"] if not patient.family else ["patient-address"] if not patient.place else []
-    if not staffer.is_listed:
+    gaps = ["patient-unknown"] if not patient.family else ["patient-address"] if not patient.address else []
+    if not staff_member.is_listed:
         return [*gaps, "staff-unknown"]
-    if not staffer.traits.place:
+    if not staff_member.traits.address:
         gaps.append("staff-address")
-    if not (staffer.patient or (staffer.traits.birth_date and (patient.birth_date or not patient.family))):
+    if not (staff_member.patient or (staff_member.traits.birth_date and (patient.birth_date or not patient.family))):
         gaps.append("birth-date")
     return gaps

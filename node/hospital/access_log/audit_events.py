@@ -12,7 +12,7 @@ from node.hospital.access_log.entries import PROGRAM
 from node.hospital.access_log.ingest import (
     ABOUT_NOBODY,
     ACTS,
-    EventError,
+    InvalidAuditEventError,
     ParsedAuditEvent,
     choose_local_mrn,
     is_patient_reference,
@@ -70,18 +70,18 @@ def read_audit_event(resource: Any, source: LogSourceSettings) -> ParsedAuditEve
     """Read an AuditEvent of FHIR STU3, R4 or R5. Any element may be a list or a single value, as when read from XML.
 
     Raises:
-        EventError: it is another resource, or lacks its time, its agent or a readable patient.
+        InvalidAuditEventError: it is another resource, or lacks its time, its agent or a readable patient.
     """
     if (kind := _text(resource, "resourceType")) != "AuditEvent":
-        raise EventError("resourceType", "this is not an AuditEvent", kind)
+        raise InvalidAuditEventError("resourceType", "this is not an AuditEvent", kind)
     if _first(resource, "event"):
-        raise EventError("AuditEvent.event", "FHIR DSTU2 is not supported; send STU3 or later")
+        raise InvalidAuditEventError("AuditEvent.event", "FHIR DSTU2 is not supported; send STU3 or later")
     references, things, records = _entities(resource)
     patients = tuple(_patient(each, resource, source) for each in references)
     kind = "" if patients else _kind_of_data(resource, things, records)
     if not (patients or kind):
         return ABOUT_NOBODY
-    time_ms, doubt = parse_event_time(_text(resource, "recorded"), source, "AuditEvent.recorded")
+    time_ms, warning = parse_event_time(_text(resource, "recorded"), source, "AuditEvent.recorded")
     agent, who, name, role = _agent(resource)
     purpose = _first(resource, "purposeOfEvent") or _first(agent, "purposeOfUse")
     return ParsedAuditEvent(
@@ -98,7 +98,7 @@ def read_audit_event(resource: Any, source: LogSourceSettings) -> ParsedAuditEve
         is_ok=(_text(resource, "outcome") or _text(resource, "outcome", "code", "code")) in ("", "0", "success"),
         # A server may give each copy of an event its own ``meta``.
         mark=msgspec.json.encode(resource | {"meta": None}, order="sorted"),
-        doubt=doubt,
+        doubt=warning,
     )
 
 
@@ -174,8 +174,8 @@ def _is_patient(what: Any) -> bool:
 def _patient(reference: Any, resource: Any, source: LogSourceSettings) -> str:
     what = _resolved(reference, resource)
     if len(stated := [each for each in _all(what, "identifier") if _text(each, "value")]) > 1:
-        numbers = [(_text(each, "system"), _text(each, "value")) for each in stated]
-        system, value = choose_local_mrn(numbers, source)
+        mrns = [(_text(each, "system"), _text(each, "value")) for each in stated]
+        system, value = choose_local_mrn(mrns, source)
         return parse_patient_id(value, source, _WHAT, system)
     system, value, text = (
         _text(what, "identifier", "system"),
@@ -185,7 +185,7 @@ def _patient(reference: Any, resource: Any, source: LogSourceSettings) -> str:
     if is_patient_reference(text[:1000]) and not (system and value):
         return parse_patient_id(text, source, _WHAT)
     if not value:
-        raise EventError(_WHAT, "the patient has neither a reference such as Patient/17 nor an identifier")
+        raise InvalidAuditEventError(_WHAT, "the patient has neither a reference such as Patient/17 nor an identifier")
     return parse_patient_id(value, source, _WHAT, system)
 
 
@@ -208,7 +208,7 @@ def _agent(resource: Any) -> tuple[Any, str, str, str]:
             rank = (is_person, is_requestor, bool(stated), who != observer, -len(found))
             found.append((rank, agent, known, name))
     if not found:
-        raise EventError("AuditEvent.agent", "no agent identifies the user")
+        raise InvalidAuditEventError("AuditEvent.agent", "no agent identifies the user")
     (is_human, *_), agent, known, name = max(found, key=lambda each: each[0])
     role = _first(agent, "role")
     shown = _text(role, "text") or _text(role, "coding", "display") or _text(role, "coding", "code")
@@ -241,22 +241,22 @@ _MACHINE_ROLES = frozenset(str(code) for code in range(110150, 110156))
 _NO_ELEMENT = Element("")
 
 
-def read_audit_message(message: Element, source: LogSourceSettings, mark: int) -> ParsedAuditEvent:
-    """Read an ``AuditMessage`` whose tags have no namespace. ``mark`` is the same for its copies.
+def read_audit_message(message: Element, source: LogSourceSettings, duplicate_key: int) -> ParsedAuditEvent:
+    """Read an ``AuditMessage`` whose tags have no namespace. ``duplicate_key`` is the same for its copies.
 
     Raises:
-        EventError: it lacks its time, its user or a readable patient.
+        InvalidAuditEventError: it lacks its time, its user or a readable patient.
     """
     objects = message.findall("ParticipantObjectIdentification")
-    numbers = [each.get(_ID, "").strip() for each in objects if each.get(_ROLE) == _PATIENT_ROLE]
-    patients = tuple(parse_patient_id(each, source, _ID) for each in numbers if not is_placeholder_mrn(each))
+    mrns = [each.get(_ID, "").strip() for each in objects if each.get(_ROLE) == _PATIENT_ROLE]
+    patients = tuple(parse_patient_id(each, source, _ID) for each in mrns if not is_placeholder_mrn(each))
     event = _child(message, "EventIdentification")
     kind, purpose = _child(event, "EventID"), _child(event, "PurposeOfUse")
     # A message that says "no patient" is believed. One that only names other things is not understood.
     has_data = any(each.get(_ROLE) not in (_PATIENT_ROLE, _USER_ROLE) for each in objects)
-    if not patients and (numbers or not has_data or _code(kind) in _ABOUT_SYSTEM):
+    if not patients and (mrns or not has_data or _code(kind) in _ABOUT_SYSTEM):
         return ABOUT_NOBODY
-    time_ms, doubt = parse_event_time(event.get("EventDateTime", ""), source, "EventDateTime")
+    time_ms, warning = parse_event_time(event.get("EventDateTime", ""), source, "EventDateTime")
     act = _stated_act(_code(kind), map(_code, event.findall("EventTypeCode")))
     who, name, role = _user(message, [each for each in objects if each.get(_ROLE) == _USER_ROLE and each.get(_ID)])
     return ParsedAuditEvent(
@@ -270,8 +270,8 @@ def read_audit_message(message: Element, source: LogSourceSettings, mark: int) -
         what=_words(kind),
         purpose=_code(purpose),
         is_ok=event.get("EventOutcomeIndicator", "0") == "0",
-        mark=mark,
-        doubt=doubt,
+        mark=duplicate_key,
+        doubt=warning,
     )
 
 
@@ -302,7 +302,7 @@ def _user(message: Element, user_objects: list[Element]) -> tuple[str, str, str]
         return login, user_objects[0].findtext("ParticipantObjectName") or login, ""
     if programs := asking or participants:
         return programs[0].get("UserID", ""), programs[0].get("UserName", ""), PROGRAM
-    raise EventError("ActiveParticipant.UserID", "no participant identifies the user")
+    raise InvalidAuditEventError("ActiveParticipant.UserID", "no participant identifies the user")
 
 
 def _is_person(participant: Element) -> bool:

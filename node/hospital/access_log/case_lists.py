@@ -17,7 +17,7 @@ _LISTS_KEPT = 4
 class PrivacyCaseList:
     """The cases of a scope at a time. ``additions`` and ``removals`` are the counts of changes before."""
 
-    question: Hashable
+    cache_key: Hashable
     scope: ReviewScope
     time_ms: int
     cases: list[OpenPrivacyCase]
@@ -30,21 +30,21 @@ class PrivacyCaseList:
 class PrivacyCaseCache:
     """One member's cached lists. Forgetting a patient, or marking or deleting an entry, invalidates them all."""
 
-    def __init__(self, inquiry: PrivacyOfficerQueries, wall_ms: Callable[[], int]) -> None:
-        """Get new lists from ``inquiry``."""
-        self._inquiry = inquiry
+    def __init__(self, queries: PrivacyOfficerQueries, wall_ms: Callable[[], int]) -> None:
+        """Get new lists from ``queries``."""
+        self._queries = queries
         self._wall_ms = wall_ms
         self._kept = list[PrivacyCaseList]()
         self._lock = Lock()
 
-    def current(self, question: Hashable, scope: ReviewScope) -> PrivacyCaseList:
+    def current(self, cache_key: Hashable, scope: ReviewScope) -> PrivacyCaseList:
         """Return the list for a query. It may be a recent one with its own scope, if nothing has arrived since."""
 
         def fits(each: PrivacyCaseList) -> bool:
             is_recent = 0 <= self._wall_ms() - each.time_ms < FRESH_MS
-            return each.question == question and is_recent and each.additions == self._inquiry.additions
+            return each.cache_key == cache_key and is_recent and each.additions == self._queries.additions
 
-        return self._find(fits) or self._make(question, scope)
+        return self._find(fits) or self._make(cache_key, scope)
 
     def seen(self, scope: ReviewScope) -> PrivacyCaseList:
         """Return the list of a scope that an officer has seen. It may lack the entries that have arrived since."""
@@ -52,15 +52,15 @@ class PrivacyCaseCache:
 
     def _find(self, fits: Callable[[PrivacyCaseList], bool]) -> PrivacyCaseList | None:
         with self._lock:
-            self._kept = [each for each in self._kept if each.removals == self._inquiry.removals]
+            self._kept = [each for each in self._kept if each.removals == self._queries.removals]
             return next(filter(fits, self._kept), None)
 
-    def _make(self, question: Hashable, scope: ReviewScope) -> PrivacyCaseList:
-        inquiry, tally = self._inquiry, AnomalySearchCounts()
-        time_ms, additions, removals = self._wall_ms(), inquiry.additions, inquiry.removals
-        cases, services = inquiry.cases(scope, tally)
+    def _make(self, cache_key: Hashable, scope: ReviewScope) -> PrivacyCaseList:
+        queries, tally = self._queries, AnomalySearchCounts()
+        time_ms, additions, removals = self._wall_ms(), queries.additions, queries.removals
+        cases, services = queries.cases(scope, tally)
         made = PrivacyCaseList(
-            question=question,
+            cache_key=cache_key,
             scope=scope,
             time_ms=time_ms,
             cases=cases,

@@ -15,7 +15,7 @@ from math import log10, sqrt
 from statistics import median_low
 from typing import Literal, NamedTuple
 
-from node.hospital.access_log.anomaly_rules import PersonTraits, StaffMember
+from node.hospital.access_log.anomaly_rules import NormalisedDemographics, StaffMember
 
 BY_CHANCE_MAX = 25
 """An access is listed if, at its rarity, at most this many of a day's accesses would be like it by chance."""
@@ -60,12 +60,12 @@ class AccessFeatures:
         is_unlisted: the table of staff should have this person, and does not.
     """
 
-    staffer: StaffMember
+    staff_member: StaffMember
     group: str
     role: str
     patient: str
-    traits: PersonTraits
-    tie: CareRelationship
+    traits: NormalisedDemographics
+    relationship: CareRelationship
     kinship: tuple[str, ...]
     day: date
     is_night: bool
@@ -74,14 +74,14 @@ class AccessFeatures:
 
 
 class PrivacyCase(NamedTuple):
-    """Accesses that belong together. ``looks`` has their reasons by their place among the contacts.
+    """Accesses that belong together. ``reasons_by_access`` is keyed by each access's index in the features.
 
     In a case about volume, ``size`` counts its people or patients, and ``usual`` is the median of the others.
     """
 
     kind: Kind
     weight: float
-    looks: Mapping[int, tuple[str, ...]]
+    reasons_by_access: Mapping[int, tuple[str, ...]]
     size: int = 0
     usual: int = 0
 
@@ -94,7 +94,7 @@ class AncillaryDepartment(NamedTuple):
     looks: int
 
 
-class PrivacyCaseload(NamedTuple):
+class DetectedPrivacyCases(NamedTuple):
     """The cases, the weightiest first, and the service departments."""
 
     cases: list[PrivacyCase]
@@ -106,63 +106,66 @@ class _Norm(NamedTuple):
     most: float
 
 
-def find_privacy_cases(contacts: Sequence[AccessFeatures]) -> PrivacyCaseload:
+def find_privacy_cases(features: Sequence[AccessFeatures]) -> DetectedPrivacyCases:
     """Return the cases among all accesses of a period. An access is in one case at most."""
-    usual_ties = _usual_ties(contacts)
-    strangers = {at for at, each in enumerate(contacts) if each.tie > usual_ties[each.group]}
-    untreated = {at for at, each in enumerate(contacts) if each.tie != CareRelationship.TREATS}
-    hunts = _outliers(contacts, "many-patients", [(strangers, {}), (range(len(contacts)), {})], frozenset())
+    usual_ties = _usual_ties(features)
+    strangers = {at for at, each in enumerate(features) if each.relationship > usual_ties[each.group]}
+    untreated = {at for at, each in enumerate(features) if each.relationship != CareRelationship.TREATS}
+    hunts = _outliers(features, "many-patients", [(strangers, {}), (range(len(features)), {})], frozenset())
     # Somebody who barely stands out may do so because of one famous patient, so their accesses still count there.
     clear, slight = ([each for each in hunts if (each.weight >= _CLEAR) == is_clear] for is_clear in (True, False))
-    crowds = _outliers(contacts, "many-people", [(strangers, {}), (untreated, _need_of_care(contacts))], _places(clear))
+    crowds = _outliers(features, "many-people", [(strangers, {}), (untreated, _need_of_care(features))], _places(clear))
     # Their accesses must not count as habits, or a busy snooper would excuse the whole ward.
     in_numbers = _places([*hunts, *crowds])
-    chances = _Chances(contacts, strangers, in_numbers)
+    chances = _CoincidenceModel(features, strangers, in_numbers)
     grouped = defaultdict[tuple[Kind, str], dict[int, tuple[float, tuple[str, ...]]]](dict)
-    for at, each in enumerate(contacts):
+    for at, each in enumerate(features):
         is_odd = each.kinship or each.is_unlisted or at in strangers
         if is_odd and (rated := chances.rate(each, is_stranger=at in strangers)):
             is_kin = not {"oneself", "address", "street", "surname"}.isdisjoint(rated[1])
             if is_kin or at not in in_numbers:
                 is_colleague = not is_kin and not {"team", "colleague"}.isdisjoint(rated[1])
-                grouped[("colleague", each.patient) if is_colleague else ("employee", each.staffer.id)][at] = rated
+                grouped[("colleague", each.patient) if is_colleague else ("employee", each.staff_member.id)][at] = rated
     cases = [
-        PrivacyCase(kind, _weight(looks.values()), {at: why for at, (_, why) in looks.items()})
-        for (kind, _), looks in grouped.items()
+        PrivacyCase(kind, _weight(access_events.values()), {at: why for at, (_, why) in access_events.items()})
+        for (kind, _), access_events in grouped.items()
     ]
     taken = {*_places(cases)}
     for case in (*clear, *crowds, *slight):
-        left = {at: ("no-treatment",) * (at in strangers) for at in case.looks if at not in taken}
-        cases += [case._replace(looks=left)] if left else []
+        left = {at: ("no-treatment",) * (at in strangers) for at in case.reasons_by_access if at not in taken}
+        cases += [case._replace(reasons_by_access=left)] if left else []
         taken.update(left)
-    cases.sort(key=lambda each: (-each.weight, min(each.looks)))
-    return PrivacyCaseload(cases, [*_services(contacts, usual_ties, strangers)])
+    cases.sort(key=lambda each: (-each.weight, min(each.reasons_by_access)))
+    return DetectedPrivacyCases(cases, [*_services(features, usual_ties, strangers)])
 
 
-def _weight(looks: Collection[tuple[float, tuple[str, ...]]]) -> float:
+def _weight(access_events: Collection[tuple[float, tuple[str, ...]]]) -> float:
     """Return the weight of rated accesses. Those without a task add up; a treatment needs several anyway."""
-    without_task = sum(not {"no-treatment", "unlisted"}.isdisjoint(why) for _, why in looks)
-    return max(weight for weight, _ in looks) + log10(max(1, without_task))
+    without_task = sum(not {"no-treatment", "unlisted"}.isdisjoint(why) for _, why in access_events)
+    return max(weight for weight, _ in access_events) + log10(max(1, without_task))
 
 
-def _need_of_care(contacts: Sequence[AccessFeatures]) -> dict[str, float]:
+def _need_of_care(features: Sequence[AccessFeatures]) -> dict[str, float]:
     """Return how many times more people treat a patient than usual. Such a patient also needs more of the services."""
     carers = Counter(
-        patient for patient, _ in {(c.patient, c.staffer.id) for c in contacts if c.tie == CareRelationship.TREATS}
+        patient
+        for patient, _ in {
+            (c.patient, c.staff_member.id) for c in features if c.relationship == CareRelationship.TREATS
+        }
     )
     usual = median_low(carers.values() or [1])
     return {patient: count / usual for patient, count in carers.items() if count > usual}
 
 
 def _places(cases: Iterable[PrivacyCase]) -> frozenset[int]:
-    return frozenset(at for case in cases for at in case.looks)
+    return frozenset(at for case in cases for at in case.reasons_by_access)
 
 
-def _usual_ties(contacts: Sequence[AccessFeatures]) -> dict[str, CareRelationship]:
+def _usual_ties(features: Sequence[AccessFeatures]) -> dict[str, CareRelationship]:
     """Return each group's usual care relationship. Each person has one vote, so nobody sets the norm alone."""
     ties, patients = defaultdict[str, dict[str, list[CareRelationship]]](dict), defaultdict[str, set[str]](set)
-    for each in contacts:
-        ties[each.group].setdefault(each.staffer.id, []).append(each.tie)
+    for each in features:
+        ties[each.group].setdefault(each.staff_member.id, []).append(each.relationship)
         patients[each.group].add(each.patient)
     usual = dict.fromkeys(ties, CareRelationship.TREATS)
     for group, people in ties.items():
@@ -178,13 +181,13 @@ def _usual_ties(contacts: Sequence[AccessFeatures]) -> dict[str, CareRelationshi
 
 
 def _services(
-    contacts: Sequence[AccessFeatures], usual: Mapping[str, CareRelationship], strangers: Collection[int]
+    features: Sequence[AccessFeatures], usual: Mapping[str, CareRelationship], strangers: Collection[int]
 ) -> Iterator[AncillaryDepartment]:
-    looks = defaultdict[str, list[str]](list)
-    for at, each in enumerate(contacts):
-        if usual[each.group] > CareRelationship.TREATS < each.tie and at not in strangers:
-            looks[each.group].append(each.staffer.id)
-    return (AncillaryDepartment(group, len({*people}), len(people)) for group, people in sorted(looks.items()))
+    access_events = defaultdict[str, list[str]](list)
+    for at, each in enumerate(features):
+        if usual[each.group] > CareRelationship.TREATS < each.relationship and at not in strangers:
+            access_events[each.group].append(each.staff_member.id)
+    return (AncillaryDepartment(group, len({*people}), len(people)) for group, people in sorted(access_events.items()))
 
 
 def _norm(counts: Iterable[int]) -> _Norm:
@@ -214,7 +217,7 @@ def _norms(counts: Sequence[tuple[_Job, int]]) -> dict[_Job, _Norm]:
 
 
 def _outliers(
-    contacts: Sequence[AccessFeatures],
+    features: Sequence[AccessFeatures],
     kind: Kind,
     choices: Sequence[tuple[Collection[int], Mapping[str, float]]],
     without: Collection[int],
@@ -225,12 +228,16 @@ def _outliers(
     makes the case.
     """
     by_person, cases = kind == "many-patients", dict[str, PrivacyCase]()
-    jobs = {c.staffer.id: (c.group, c.role) for c in contacts} if by_person else {c.patient: ("", "") for c in contacts}
+    jobs = (
+        {c.staff_member.id: (c.group, c.role) for c in features}
+        if by_person
+        else {c.patient: ("", "") for c in features}
+    )
     for places, factors in choices if jobs else ():
-        looks, others = defaultdict[str, list[int]](list), defaultdict[str, set[str]](set)
+        access_events, others = defaultdict[str, list[int]](list), defaultdict[str, set[str]](set)
         for at in (each for each in places if each not in without):
-            person, patient = contacts[at].staffer.id, contacts[at].patient
-            looks[person if by_person else patient].append(at)
+            person, patient = features[at].staff_member.id, features[at].patient
+            access_events[person if by_person else patient].append(at)
             others[person if by_person else patient].add(patient if by_person else person)
         norms = _norms([(job, len(others.get(key, ()))) for key, job in jobs.items()])
         excess = {key: len(seen) / (norms[jobs[key]].most * factors.get(key, 1)) for key, seen in others.items()}
@@ -239,28 +246,34 @@ def _outliers(
             # If many stand out by little, that is a habit which the tables do not show.
             if (weight := 1 + 3 * log10(excess[key]) - log10(rank)) >= 0:
                 cases[key] = PrivacyCase(
-                    kind, weight, dict.fromkeys(looks[key], ()), len(others[key]), norms[jobs[key]].usual
+                    kind, weight, dict.fromkeys(access_events[key], ()), len(others[key]), norms[jobs[key]].usual
                 )
     return [*cases.values()]
 
 
-class _Chances:
+class _CoincidenceModel:
     """How likely it is that an innocent access has some reasons."""
 
     def __init__(
-        self, contacts: Sequence[AccessFeatures], strangers: Collection[int], without: Collection[int]
+        self, features: Sequence[AccessFeatures], strangers: Collection[int], without: Collection[int]
     ) -> None:
-        patients = {each.patient: each.traits for each in contacts}
+        patients = {each.patient: each.traits for each in features}
         self._patients = len(patients)
         self._with_trait = Counter(trait for each in patients.values() for trait in _traits(each))
-        self._employees = len({each.patient for each in contacts if "colleague" in each.kinship})
-        self._looks_a_day = max(Counter(each.day for each in contacts).values(), default=0)
+        self._employees = len({each.patient for each in features if "colleague" in each.kinship})
+        self._accesses_a_day = max(Counter(each.day for each in features).values(), default=0)
         self._habits = Counter[tuple[str, str]]()
-        self._unlisted = Counter(each.staffer.id for each in contacts if each.is_unlisted)
-        self._unlisted_looks, self._looks = self._unlisted.total(), len(contacts)
+        self._unlisted = Counter(each.staff_member.id for each in features if each.is_unlisted)
+        self._unlisted_accesses, self._accesses = self._unlisted.total(), len(features)
         kinds = Counter(
-            (each.group, each.staffer.id, each.tie if at in strangers else None, each.is_night, _length(each))
-            for at, each in enumerate(contacts)
+            (
+                each.group,
+                each.staff_member.id,
+                each.relationship if at in strangers else None,
+                each.is_night,
+                _length(each),
+            )
+            for at, each in enumerate(features)
             if at not in without
         )
         for (group, person, tie, is_night, length), count in kinds.items():
@@ -271,29 +284,35 @@ class _Chances:
 
     def rate(self, contact: AccessFeatures, *, is_stranger: bool) -> tuple[float, tuple[str, ...]] | None:
         """Return the weight of an access and its reasons; None if chance explains it."""
-        long = self._of_peers(contact, f"length {_length(contact)}") if contact.tie > CareRelationship.TREATS else 1
+        long = (
+            self._of_peers(contact, f"length {_length(contact)}")
+            if contact.relationship > CareRelationship.TREATS
+            else 1
+        )
         # Somebody must work for a colleague. That is only odd in the own department, without a task, or at length.
         chances = {each: self._of_kinship(contact, each) for each in contact.kinship}
-        if "team" in chances or not (is_stranger or contact.tie == CareRelationship.UNKNOWN or long < _RARE_SHARE):
+        if "team" in chances or not (
+            is_stranger or contact.relationship == CareRelationship.UNKNOWN or long < _RARE_SHARE
+        ):
             chances.pop("colleague", None)
         if is_stranger:
-            chances["no-treatment"] = self._of_peers(contact, contact.tie.name)
+            chances["no-treatment"] = self._of_peers(contact, contact.relationship.name)
             if contact.is_night and (night := self._of_peers(contact, "night")) < _NIGHT_SHIFT_SHARE:
                 chances["night"] = night
         if long < _RARE_SHARE:
             chances["long"] = long
         if contact.is_unlisted:
-            own = self._unlisted[contact.staffer.id]
-            if (unlisted := (self._unlisted_looks - own + 1) / (self._looks - own + 2)) < _RARE_SHARE:
+            own = self._unlisted[contact.staff_member.id]
+            if (unlisted := (self._unlisted_accesses - own + 1) / (self._accesses - own + 2)) < _RARE_SHARE:
                 chances["unlisted"] = unlisted
-        weight = log10(BY_CHANCE_MAX / self._looks_a_day) - sum(map(log10, chances.values()))
+        weight = log10(BY_CHANCE_MAX / self._accesses_a_day) - sum(map(log10, chances.values()))
         if bonus := max((_ALWAYS.get(each, 0) for each in chances), default=0):
             return max(weight, 0) + bonus, tuple(chances)
         return (weight, tuple(chances)) if chances and weight >= 0 else None
 
     def _of_peers(self, contact: AccessFeatures, habit: str) -> float:
         """Return the share of the peers' accesses that have a habit. Without any, it is a half."""
-        group, person, habits = f"group {contact.group}", f"person {contact.staffer.id}", self._habits
+        group, person, habits = f"group {contact.group}", f"person {contact.staff_member.id}", self._habits
         alike, every = (max(0, habits[group, each] - habits[person, each]) for each in (habit, "any"))
         return (alike + 1) / (every + 2)
 
@@ -301,7 +320,7 @@ class _Chances:
         """Return the share of the patients who have this in common with the person."""
         if reason in ("colleague", "team"):
             return max(1, self._employees) / self._patients
-        shared = {*_traits(contact.traits)} & {*_traits(contact.staffer.traits)}
+        shared = {*_traits(contact.traits)} & {*_traits(contact.staff_member.traits)}
         return min((self._with_trait[each] for each in shared if each[0] == reason), default=1) / self._patients
 
 
@@ -310,7 +329,7 @@ def _length(contact: AccessFeatures) -> int:
     return contact.accesses.bit_length()
 
 
-def _traits(person: PersonTraits) -> Iterator[tuple[str, Hashable]]:
+def _traits(person: NormalisedDemographics) -> Iterator[tuple[str, Hashable]]:
     yield from (("surname", word) for word in person.family)
-    if place := person.place:
+    if place := person.address:
         yield from (("street", place.street), ("address", (place.street, place.house)))

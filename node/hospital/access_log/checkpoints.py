@@ -19,7 +19,7 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.own_log import LogSealed, SealLog, seal_id
 from caretrace.protocol.receipt import StateEntry, StateProof
-from node.hospital.access_log.deliveries import ImportStore
+from node.hospital.access_log.deliveries import LogImportStore
 from node.hospital.access_log.entries import (
     HOUR_DEPTH,
     NEWEST_DEPTH,
@@ -27,8 +27,8 @@ from node.hospital.access_log.entries import (
     OWN_SOURCE,
     Closing,
     EntryProof,
-    IdentityMask,
     Line,
+    LogEntryMasker,
     LogPage,
     Seal,
     SealedLines,
@@ -42,13 +42,13 @@ from node.hospital.access_log.entries import (
     log_entry_id,
     repeated_read_entry,
 )
-from node.hospital.access_log.store import AccessLogError
+from node.hospital.access_log.store import AccessLogStorageError
 from node.hospital.access_log.verification import LogSnapshot, LogVerificationReport, LogVerifier
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import SingleJobWorker
-from node.hospital.records.key_release import RepeatedRead
+from node.hospital.records.key_release import RepeatedKeyRelease
 from node.ledger.contracts.entries import MEMBERS
 from node.ledger.contracts.log_checkpoints import LOG_CHECKPOINTS, PAUSE_MS, LogCheckpointEntry
 from node.ledger.contracts.protocol import version_in_force
@@ -89,7 +89,7 @@ _Entry = tuple[bytes, bytes, int, int | None]
 """A row of ``entries``, without its checkpoint."""
 
 
-class AccessLog(ImportStore):
+class AccessLog(LogImportStore):
     """The log of one member. Several threads may use it, but only one may make checkpoints.
 
     No transaction spans two files. The value ``settled`` in the patient database decides instead: an entry counts as
@@ -109,100 +109,100 @@ class AccessLog(ImportStore):
         self._tops.clear()
         self._newest_tree = None
 
-    def record_repeated_reads(self, repeats: Sequence[RepeatedRead], now_ms: int) -> None:
+    def record_repeated_reads(self, repeats: Sequence[RepeatedKeyRelease], now_ms: int) -> None:
         """Store an entry for each key that is about to be released again.
 
         Raises:
-            AccessLogError: the entries are not stored.
+            AccessLogStorageError: the entries are not stored.
         """
-        lines = [
+        entries = [
             (
                 encode_did(patient),
                 repeated_read_entry(now_ms, encode_did(permit.requester), permit.record, name, permit.purpose),
             )
             for patient, name, permit in repeats
         ]
-        self.add(lines, now_ms)
+        self.add(entries, now_ms)
 
-    def find_checkpoint(self, number: int) -> Seal | None:
+    def find_checkpoint(self, sequence: int) -> Seal | None:
         """Return a checkpoint that was prepared here."""
         with self._using():
-            found = self._find_seal(number)
+            found = self._locate_checkpoint(sequence)
         return found[1] if found else None
 
-    def _find_seal(self, number: int) -> tuple[str, Seal, int] | None:
+    def _locate_checkpoint(self, sequence: int) -> tuple[str, Seal, int] | None:
         """Return the month of a checkpoint, the checkpoint, and when it was prepared."""
         for month in reversed(self._files.months()):
             with self._files.month(month) as file:
                 query = "SELECT time_ms, hour_root, newest_root, receipt FROM seals WHERE number = ?"
-                if found := file.execute(query, (number,)).fetchone():
-                    return month, Seal(number, *found[1:]), found[0]
+                if found := file.execute(query, (sequence,)).fetchone():
+                    return month, Seal(sequence, *found[1:]), found[0]
         return None
 
-    def prepare(self, number: int, now_ms: int) -> Seal:
+    def prepare(self, sequence: int, now_ms: int) -> Seal:
         """Put all pending entries into the next checkpoint. If it was prepared before, return it unchanged."""
-        if seal := self.find_checkpoint(number):
-            return seal
+        if checkpoint := self.find_checkpoint(sequence):
+            return checkpoint
         with self._using():
-            waiting, is_closing = self._take_waiting(number), _day_of(now_ms) > self._note("closed_day", -1)
+            waiting, is_closing = self._take_waiting(sequence), _day_of(now_ms) > self._note("closed_day", -1)
             query, people = "SELECT patient, seal FROM newest", self._files.people
             previous: dict[int, int | None] = dict.fromkeys(waiting)
             previous.update(people.execute(query) if is_closing else ())
             for patient in () if is_closing else waiting:
                 previous.update(people.execute(f"{query} WHERE patient = ?", (patient,)))
         # Hashing takes seconds for a large hospital, so new entries must not wait for it.
-        lines = partial(self._taken_lines, number, waiting)
-        hour, newest = _entries_of(number, previous, waiting, lines, self._locked_mask_of, is_closing=is_closing)
+        entries = partial(self._taken_entries, sequence, waiting)
+        hour, newest = _entries_of(sequence, previous, waiting, entries, self._locked_mask_of, is_closing=is_closing)
         newest_root = build_checkpoint_tree((each[:2] for each in newest), NEWEST_DEPTH).root if is_closing else None
-        seal = Seal(number, build_checkpoint_tree((each[:2] for each in hour), HOUR_DEPTH).root, newest_root)
+        checkpoint = Seal(sequence, build_checkpoint_tree((each[:2] for each in hour), HOUR_DEPTH).root, newest_root)
         with self._using():
             with self._files.people as file:
-                _keep_entries(file, number, newest)
+                _keep_entries(file, sequence, newest)
             with self._files.current(now_ms) as file:
-                _keep_entries(file, number, hour)
-                row = (number, now_ms, seal.hour_root, seal.newest_root)
+                _keep_entries(file, sequence, hour)
+                row = (sequence, now_ms, checkpoint.hour_root, checkpoint.newest_root)
                 file.execute("INSERT INTO seals VALUES (?, ?, ?, ?, NULL)", row)
-        return seal
+        return checkpoint
 
-    def _take_waiting(self, number: int) -> dict[int, list[str]]:
+    def _take_waiting(self, sequence: int) -> dict[int, list[str]]:
         """Assign all pending entries to a checkpoint. Return their patients, each with the months."""
         months = defaultdict[int, list[str]](list)
         for month in self._files.months():
             with self._files.month(month) as file:
-                file.execute(_MARK, (number,))
-                for (patient,) in file.execute(_MARKED, (number,)):
+                file.execute(_MARK, (sequence,))
+                for (patient,) in file.execute(_MARKED, (sequence,)):
                     months[patient].append(month)
         return months
 
-    def _taken_lines(self, number: int, months: dict[int, list[str]], patient: int) -> list[Line]:
+    def _taken_entries(self, sequence: int, months: dict[int, list[str]], patient: int) -> list[Line]:
         """Return one patient's marked entries. All entries of a large import would not fit into memory."""
-        lines = list[Line]()
+        entries = list[Line]()
         with self._using():
             for month in months[patient]:
                 with self._files.month(month) as file:
-                    lines += map(self._files.cipher.decrypt_entry, file.execute(_MARKED_LINES, (number, patient)))
-        return lines
+                    entries += map(self._files.cipher.decrypt_entry, file.execute(_MARKED_LINES, (sequence, patient)))
+        return entries
 
-    def confirm(self, number: int, receipt: bytes) -> None:
+    def confirm(self, sequence: int, receipt: bytes) -> None:
         """Record that the ledger has a prepared checkpoint. Keep the receipt, because nodes may prune old blocks."""
         with self._using():
-            found = self._find_seal(number)
+            found = self._locate_checkpoint(sequence)
             assert found is not None, "only a prepared seal is confirmed"
-            month, seal, time_ms = found
+            month, checkpoint, time_ms = found
             with self._files.month(month) as file:
-                file.execute("UPDATE seals SET receipt = ? WHERE number = ?", (receipt, number))
-                newest = file.execute("SELECT patient, seal FROM entries WHERE seal = ?", (number,)).fetchall()
+                file.execute("UPDATE seals SET receipt = ? WHERE number = ?", (receipt, sequence))
+                newest = file.execute("SELECT patient, seal FROM entries WHERE seal = ?", (sequence,)).fetchall()
             with self._files.people as file:
                 file.executemany("INSERT OR REPLACE INTO newest VALUES (?, ?)", newest)
-                if seal.newest_root is not None:
-                    file.execute("DELETE FROM entries WHERE seal < ?", (number,))
-                    self._keep_note("closing", number)
+                if checkpoint.newest_root is not None:
+                    file.execute("DELETE FROM entries WHERE seal < ?", (sequence,))
+                    self._keep_note("closing", sequence)
                     self._keep_note("closed_day", _day_of(time_ms))
-                self._keep_note("settled", number)
+                self._keep_note("settled", sequence)
             # After a crash before this step, the next checkpoint removes these keys.
             for month in self._files.months():
                 with self._files.month(month) as file:
-                    file.execute(_SETTLE, (number,))
+                    file.execute(_SETTLE, (sequence,))
 
     def mark_checkpoints_lost(self, last: int) -> None:
         """Record that the checkpoints up to ``last`` are lost here. Unconfirmed entries go into the next one."""
@@ -221,20 +221,20 @@ class AccessLog(ImportStore):
                 file.execute("INSERT INTO lost VALUES (?, ?)", (first, last))
                 self._keep_note("settled", last)
 
-    def mask_of(self, patient: str) -> IdentityMask | None:
+    def mask_of(self, patient: str) -> LogEntryMasker | None:
         """Return the mask for the entries of a DID or an MRN; None if the log does not know it."""
         if not self.is_begun():
             return None
         with self._using():
             return self._mask_of(self._patients.find(patient))
 
-    def _mask_of(self, number: int | None) -> IdentityMask | None:
-        found = None if number is None else self._patients.get(number)
-        return found and IdentityMask(self._files.cipher.key, *found)
+    def _mask_of(self, row_id: int | None) -> LogEntryMasker | None:
+        found = None if row_id is None else self._patients.get(row_id)
+        return found and LogEntryMasker(self._files.cipher.key, *found)
 
-    def _locked_mask_of(self, number: int) -> IdentityMask | None:
+    def _locked_mask_of(self, row_id: int) -> LogEntryMasker | None:
         with self._using():
-            return self._mask_of(number)
+            return self._mask_of(row_id)
 
     def ehr_period(self) -> tuple[int, int] | None:
         """Return the times of the first and the last entry that the hospital's systems have sent; None if none has."""
@@ -255,32 +255,32 @@ class AccessLog(ImportStore):
         """Return a patient's entries with proofs: the newest, or those from checkpoint ``start`` downwards.
 
         Raises:
-            AccessLogError: the files cannot be read.
+            AccessLogStorageError: the files cannot be read.
         """
         member, is_first = self._custodian.member, start is None
         with self._using():
-            number, expired = self._patients.find(patient), self._note("expired", -1)
+            row_id, expired = self._patients.find(patient), self._note("expired", -1)
             lost = self._lost() if is_first else ()
-            if number is None or (mask := self._mask_of(number)) is None:
+            if row_id is None or (mask := self._mask_of(row_id)) is None:
                 return LogPage(member=member, lost=lost)
-            lines, sealed = self._lines_of(number, mask), list[SealedLines]()
+            entries, checkpointed = self._entries_by_checkpoint(row_id, mask), list[SealedLines]()
             closing = self._closing(mask.secret) if is_first else None
-            kept_from = self._first_seal_after(expired) if is_first and expired >= 0 else None
-            newest = self._files.people.execute("SELECT seal FROM newest WHERE patient = ?", (number,)).fetchone()
+            kept_from = self._first_checkpoint_after(expired) if is_first and expired >= 0 else None
+            newest = self._files.people.execute("SELECT seal FROM newest WHERE patient = ?", (row_id,)).fetchone()
         following = newest and newest[0] if is_first else start
-        while following is not None and following > expired and len(sealed) < SEALS_PER_PAGE:
+        while following is not None and following > expired and len(checkpointed) < SEALS_PER_PAGE:
             # Each proof builds an hour's tree, so new entries must not wait for all of them.
             with self._using():
-                part = self._sealed_lines(mask.secret, following, lines[following])
+                part = self._checkpointed_entries(mask.secret, following, entries[following])
             # If a checkpoint is missing here, the list ends. The reader's check then names that checkpoint.
-            sealed, following = ([*sealed, part], part.previous) if part else (sealed, None)
-        waiting = tuple(lines[None]) if is_first else ()
-        shown = {line.who for line in (*waiting, *(line for part in sealed for line in part.lines))}
+            checkpointed, following = ([*checkpointed, part], part.previous) if part else (checkpointed, None)
+        waiting = tuple(entries[None]) if is_first else ()
+        shown = {entry.who for entry in (*waiting, *(entry for part in checkpointed for entry in part.lines))}
         return LogPage(
             member=member,
             secret=mask.secret,
             waiting=waiting,
-            sealed=tuple(sealed),
+            sealed=tuple(checkpointed),
             next=following if following is not None and following > expired else None,
             closing=closing,
             lost=lost,
@@ -288,17 +288,21 @@ class AccessLog(ImportStore):
             kept_from=kept_from,
         )
 
-    def prove(self, patient: str, line: str, *, with_name: bool) -> EntryProof | None:
+    def prove(self, patient: str, entry_id: str, *, with_name: bool) -> EntryProof | None:
         """Return the proof of a patient's entry, by its id; None if no checkpoint has such an entry."""
         with self._using():
-            number = self._patients.find(patient)
-            if number is None or (mask := self._mask_of(number)) is None:
+            row_id = self._patients.find(patient)
+            if row_id is None or (mask := self._mask_of(row_id)) is None:
                 return None
-            for seal, lines in self._lines_of(number, mask).items():
-                ids = [*map(log_entry_id, lines)]
-                if seal is not None and line in ids and (part := self._sealed_lines(mask.secret, seal, lines)):
-                    index = ids.index(line)
-                    name = mask.people.get(lines[index].who)
+            for checkpoint, entries in self._entries_by_checkpoint(row_id, mask).items():
+                ids = [*map(log_entry_id, entries)]
+                if (
+                    checkpoint is not None
+                    and entry_id in ids
+                    and (part := self._checkpointed_entries(mask.secret, checkpoint, entries))
+                ):
+                    index = ids.index(entry_id)
+                    name = mask.people.get(entries[index].who)
                     texts = (name if with_name else None, mask.patient if name else None)
                     return build_entry_proof(self._custodian.member, mask.secret, part, index, *texts)
         return None
@@ -309,18 +313,20 @@ class AccessLog(ImportStore):
         """Verify all entries against the ledger's ``count`` checkpoints. ``verify`` raises if the ledger lacks one.
 
         Raises:
-            AccessLogError: the files cannot be read.
+            AccessLogStorageError: the files cannot be read.
         """
         with self._using():
             # The ledger's newest checkpoint may not be confirmed here yet.
-            seals = range(self._note("expired", -1) + 1, max(self._note("settled", -1) + 1, count - 1))
+            checkpoints = range(self._note("expired", -1) + 1, max(self._note("settled", -1) + 1, count - 1))
             newest = self._files.people.execute("SELECT number, seal FROM people LEFT JOIN newest ON patient = number")
             months = [self._files.folder / month for month in self._files.months()]
-            state = LogSnapshot(months, seals, self._lost(), dict(newest), self._locked_mask_of, self._files.cipher)
+            state = LogSnapshot(
+                months, checkpoints, self._lost(), dict(newest), self._locked_mask_of, self._files.cipher
+            )
         try:
             return LogVerifier(state, verify, progress).run()
         except sqlite3.Error as error:
-            raise AccessLogError(f"the access log in {self._files.folder} cannot be read: {error}") from None
+            raise AccessLogStorageError(f"the access log in {self._files.folder} cannot be read: {error}") from None
 
     def missing_checkpoints(self) -> list[int]:
         """Return the confirmed checkpoints that no month has, although they are neither expired nor marked as lost."""
@@ -332,51 +338,51 @@ class AccessLog(ImportStore):
                 missing.difference_update(range(first, last + 1))
             for month in self._files.months():
                 with self._files.month(month) as file:
-                    missing.difference_update(number for (number,) in file.execute("SELECT number FROM seals"))
+                    missing.difference_update(sequence for (sequence,) in file.execute("SELECT number FROM seals"))
         return sorted(missing)
 
     def _lost(self) -> tuple[tuple[int, int], ...]:
         return tuple(self._files.people.execute("SELECT first, last FROM lost ORDER BY first"))
 
-    def _first_seal_after(self, number: int) -> Seal | None:
+    def _first_checkpoint_after(self, sequence: int) -> Seal | None:
         query = "SELECT number, hour_root, newest_root, receipt FROM seals WHERE number > ? AND receipt IS NOT NULL"
         for month in self._files.months():
             with self._files.month(month) as file:
-                if found := file.execute(f"{query} ORDER BY number", (number,)).fetchone():
+                if found := file.execute(f"{query} ORDER BY number", (sequence,)).fetchone():
                     return Seal(*found)
         return None
 
-    def _lines_of(self, patient: int, mask: IdentityMask) -> defaultdict[int | None, list[Line]]:
+    def _entries_by_checkpoint(self, patient: int, mask: LogEntryMasker) -> defaultdict[int | None, list[Line]]:
         """Return a patient's masked entries by checkpoint, in leaf order. Pending entries are under None."""
-        lines, settled = defaultdict[int | None, list[Line]](list), self._note("settled", -1)
+        entries, settled = defaultdict[int | None, list[Line]](list), self._note("settled", -1)
         for month in self._files.months():
             with self._files.month(month) as file:
-                for _, seal, *line in file.execute(_PATIENT_LINES, (patient,)):
-                    lines[None if seal is None or seal > settled else seal].append(
-                        mask(self._files.cipher.decrypt_entry(line))
+                for _, checkpoint, *entry in file.execute(_PATIENT_LINES, (patient,)):
+                    entries[None if checkpoint is None or checkpoint > settled else checkpoint].append(
+                        mask(self._files.cipher.decrypt_entry(entry))
                     )
-        return lines
+        return entries
 
-    def _sealed_lines(self, secret: bytes, number: int, lines: Sequence[Line]) -> SealedLines | None:
-        if (found := self._find_seal(number)) is None:
+    def _checkpointed_entries(self, secret: bytes, sequence: int, entries: Sequence[Line]) -> SealedLines | None:
+        if (found := self._locate_checkpoint(sequence)) is None:
             return None
-        seal, key = found[1], hourly_tree_key(secret, number)
+        checkpoint, key = found[1], hourly_tree_key(secret, sequence)
         with self._files.month(found[0]) as file:
             # With the top of the tree, only the key's sixteenth must be built again.
-            top = self._tops.get(seal.hour_root)
+            top = self._tops.get(checkpoint.hour_root)
             digit = sha256(key).hexdigest()[: 1 if top else 0]
-            families = _families(_tree_of(file, number, HOUR_DEPTH, digit), key)
-            self._tops[seal.hour_root] = top = top or families[-1]
-            return SealedLines(seal, tuple(lines), *_prove(file, number, (*families[:-1], top), key))
+            families = _families(_tree_of(file, sequence, HOUR_DEPTH, digit), key)
+            self._tops[checkpoint.hour_root] = top = top or families[-1]
+            return SealedLines(checkpoint, tuple(entries), *_prove(file, sequence, (*families[:-1], top), key))
 
     def _closing(self, secret: bytes) -> Closing | None:
-        number = self._note("closing", None)
-        if number is None or (found := self._find_seal(number)) is None:
+        sequence = self._note("closing", None)
+        if sequence is None or (found := self._locate_checkpoint(sequence)) is None:
             return None
-        if self._newest_tree is None or self._newest_tree[0] != number:
-            self._newest_tree = number, _tree_of(self._files.people, number, NEWEST_DEPTH)
-        key = daily_tree_key(secret, number)
-        return Closing(found[1], *_prove(self._files.people, number, _families(self._newest_tree[1], key), key))
+        if self._newest_tree is None or self._newest_tree[0] != sequence:
+            self._newest_tree = sequence, _tree_of(self._files.people, sequence, NEWEST_DEPTH)
+        key = daily_tree_key(secret, sequence)
+        return Closing(found[1], *_prove(self._files.people, sequence, _families(self._newest_tree[1], key), key))
 
 
 def _day_of(time_ms: int) -> int:
@@ -385,11 +391,11 @@ def _day_of(time_ms: int) -> int:
 
 
 def _entries_of(
-    number: int,
+    sequence: int,
     people: dict[int, int | None],
     waiting: Collection[int],
     lines_of: Callable[[int], list[Line]],
-    mask_of: Callable[[int], IdentityMask | None],
+    mask_of: Callable[[int], LogEntryMasker | None],
     *,
     is_closing: bool,
 ) -> tuple[list[_Entry], list[_Entry]]:
@@ -401,38 +407,42 @@ def _entries_of(
         secret = mask.secret
         if patient in waiting:
             masked = [*map(mask, lines_of(patient))]
-            value = hourly_tree_value(secret, number, masked, previous)
-            hour.append((*hash_key_and_value(hourly_tree_key(secret, number), value), patient, previous))
-        last = number if patient in waiting else previous
+            value = hourly_tree_value(secret, sequence, masked, previous)
+            hour.append((*hash_key_and_value(hourly_tree_key(secret, sequence), value), patient, previous))
+        last = sequence if patient in waiting else previous
         if is_closing and last is not None:
-            newest.append((*hash_key_and_value(daily_tree_key(secret, number), daily_tree_value(last)), patient, last))
+            newest.append(
+                (*hash_key_and_value(daily_tree_key(secret, sequence), daily_tree_value(last)), patient, last)
+            )
     return hour, sorted(newest)
 
 
-def _keep_entries(file: sqlite3.Connection, seal: int, entries: Sequence[_Entry]) -> None:
-    file.execute("DELETE FROM entries WHERE seal = ?", (seal,))
-    file.executemany("INSERT INTO entries VALUES (?, ?, ?, ?, ?)", ((seal, *entry) for entry in entries))
+def _keep_entries(connection: sqlite3.Connection, checkpoint: int, entries: Sequence[_Entry]) -> None:
+    connection.execute("DELETE FROM entries WHERE seal = ?", (checkpoint,))
+    connection.executemany("INSERT INTO entries VALUES (?, ?, ?, ?, ?)", ((checkpoint, *entry) for entry in entries))
 
 
-def _entries(file: sqlite3.Connection, seal: int, digits: str) -> list[tuple[bytes, bytes, int | None]]:
+def _entries(connection: sqlite3.Connection, checkpoint: int, digits: str) -> list[tuple[bytes, bytes, int | None]]:
     """Return the leaves of a checkpoint whose key hashes begin with some hexadecimal digits, in order."""
     bounds = (bytes.fromhex(digits.ljust(64, digit)) for digit in "0f")
     query = "SELECT key_hash, value_hash, link FROM entries WHERE seal = ? AND key_hash BETWEEN ? AND ? ORDER BY 1"
-    return file.execute(query, (seal, *bounds)).fetchall()
+    return connection.execute(query, (checkpoint, *bounds)).fetchall()
 
 
-def _tree_of(file: sqlite3.Connection, seal: int, depth: int, digits: str = "") -> StateTree:
-    return build_checkpoint_tree((each[:2] for each in _entries(file, seal, digits)), depth)
+def _tree_of(connection: sqlite3.Connection, checkpoint: int, depth: int, digits: str = "") -> StateTree:
+    return build_checkpoint_tree((each[:2] for each in _entries(connection, checkpoint, digits)), depth)
 
 
 def _families(tree: StateTree, key: bytes) -> tuple[bytes, ...]:
     return tree.families_of(bucket_index(sha256(key).digest(), tree.depth))
 
 
-def _prove(file: sqlite3.Connection, seal: int, families: tuple[bytes, ...], key: bytes) -> tuple[int | None, bytes]:
+def _prove(
+    connection: sqlite3.Connection, checkpoint: int, families: tuple[bytes, ...], key: bytes
+) -> tuple[int | None, bytes]:
     """Return the checkpoint that a key's leaf links to, and the proof of that leaf's inclusion or absence."""
     key_hash = sha256(key).digest()
-    bucket = _entries(file, seal, key_hash.hex()[: len(families)])
+    bucket = _entries(connection, checkpoint, key_hash.hex()[: len(families)])
     proof = StateProof(tuple(StateEntry(*each[:2]) for each in bucket), families)
     return next((link for each, _, link in bucket if each == key_hash), None), encode(proof)
 
@@ -455,10 +465,12 @@ class CheckpointWorker(SingleJobWorker):
     rescan_s = POLL_EVERY_S
     retry_s = LIFETIME_S
 
-    def __init__(self, context: MemberContext, own_log: AccessLog, is_ready: Callable[[], bool] = lambda: True) -> None:
+    def __init__(
+        self, context: MemberContext, access_log: AccessLog, is_ready: Callable[[], bool] = lambda: True
+    ) -> None:
         """``is_ready`` is false while the node catches up, or cannot sign."""
         super().__init__(context)
-        self._log = own_log
+        self._log = access_log
         self._is_ready = is_ready
         self._started_ms = context.wall_ms()
         self._problem = ""
@@ -469,7 +481,7 @@ class CheckpointWorker(SingleJobWorker):
         """Submit a checkpoint if one is due. Return False if the log cannot be used."""
         try:
             await self.checkpoint_if_due()
-        except AccessLogError as error:
+        except AccessLogStorageError as error:
             if str(error) != self._problem:
                 log.error("cannot make an access log checkpoint, because %s; see docs/operating/repair.md", error)
             self._problem = str(error)
@@ -481,26 +493,26 @@ class CheckpointWorker(SingleJobWorker):
         """Send the next checkpoint if it is due, and wait for it.
 
         Raises:
-            AccessLogError: the log cannot be read or written.
+            AccessLogStorageError: the log cannot be read or written.
         """
         state, member = self._context.state, MEMBERS.get(self._context.state, self._context.member)
         if version_in_force(state) < DECLARED[SealLog].since or not (member and member.roles and self._is_ready()):
             return
         newest = LOG_CHECKPOINTS.get(state, self._context.member)
-        number, now_ms = 0 if newest is None else newest.number + 1, self._context.wall_ms()
+        sequence, now_ms = 0 if newest is None else newest.number + 1, self._context.wall_ms()
         # If the log has settled more checkpoints than the ledger has, this node is still fetching blocks.
-        if await in_thread(self._settle, number) != number or not self._is_due(newest, now_ms):
+        if await in_thread(self._settle, sequence) != sequence or not self._is_due(newest, now_ms):
             return
-        seal = await in_thread(self._log.prepare, number, now_ms)
+        checkpoint = await in_thread(self._log.prepare, sequence, now_ms)
         # The node repeats an accepted transaction until it expires, so the checkpoint is not signed again before.
         self._sent_until_ms = now_ms + LIFETIME_S * 1000
-        answer = await self._context.send(SealLog(number, seal.root), self._sent_until_ms // 1000)
-        if not isinstance(answer, bytes):
-            log.warning("checkpoint %d was rejected, and is sent again later: %s", number, answer.detail)
-        elif refusal := await await_acceptance_or_refusal(self._context.ledger, self._context.commits, answer):
-            log.warning("checkpoint %d is not on the ledger yet, and is sent again if needed: %s", number, refusal[1])
+        response = await self._context.send(SealLog(sequence, checkpoint.root), self._sent_until_ms // 1000)
+        if not isinstance(response, bytes):
+            log.warning("checkpoint %d was rejected, and is sent again later: %s", sequence, response.detail)
+        elif refusal := await await_acceptance_or_refusal(self._context.ledger, self._context.commits, response):
+            log.warning("checkpoint %d is not on the ledger yet, and is sent again if needed: %s", sequence, refusal[1])
         else:
-            await in_thread(self._settle, number + 1)
+            await in_thread(self._settle, sequence + 1)
 
     def _is_due(self, newest: LogCheckpointEntry | None, now_ms: int) -> bool:
         # A checkpoint that would expire much later was signed while the clock was wrong.
@@ -513,23 +525,23 @@ class CheckpointWorker(SingleJobWorker):
 
     def _settle(self, count: int) -> int:
         """Reconcile the log with the ledger's ``count`` checkpoints. Return the next one's number. This blocks."""
-        while (number := self._log.settled() + 1) < count:
-            seal = self._log.find_checkpoint(number)
-            if seal and (receipt := seal.receipt or self._receipt_of(seal)):
-                self._log.confirm(number, receipt)
+        while (sequence := self._log.settled() + 1) < count:
+            checkpoint = self._log.find_checkpoint(sequence)
+            if checkpoint and (receipt := checkpoint.receipt or self._receipt_of(checkpoint)):
+                self._log.confirm(sequence, receipt)
             else:
-                log.warning("the access log lacks checkpoints %d to %d, and any entries in them", number, count - 1)
+                log.warning("the access log lacks checkpoints %d to %d, and any entries in them", sequence, count - 1)
                 self._log.mark_checkpoints_lost(count - 1)
-        return number
+        return sequence
 
-    def _receipt_of(self, seal: Seal) -> bytes | None:
+    def _receipt_of(self, checkpoint: Seal) -> bytes | None:
         """Return a checkpoint's receipt; None if the ledger has another root, or this node lacks the block."""
         ledger, member = self._context.ledger, self._context.member
         try:
-            for place in ledger.trail(seal_id(member, seal.number), from_height=ledger.history_from):
+            for place in ledger.trail(seal_id(member, checkpoint.number), from_height=ledger.history_from):
                 outcome = ledger.outcome(*place)
-                if LogSealed(member, seal.number, seal.root) in outcome.events:
+                if LogSealed(member, checkpoint.number, checkpoint.root) in outcome.events:
                     return ledger.receipt(outcome.id)
         except HistoryIncompleteError as error:
-            log.warning("there is no receipt for checkpoint %d: %s", seal.number, error)
+            log.warning("there is no receipt for checkpoint %d: %s", checkpoint.number, error)
         return None

@@ -131,21 +131,23 @@ def normalise_patient_id(patient: str) -> str:
     return patient.rpartition("|")[2].lower().lstrip("0")
 
 
-def _list_plain_parts(file: sqlite3.Connection, is_used: bool) -> None:
+def _list_plain_parts(connection: sqlite3.Connection, is_used: bool) -> None:
     """Record what is left to do in a file. The part ``rest`` has the key of the last entry that was encrypted."""
-    file.execute("CREATE TABLE plain (part TEXT PRIMARY KEY, patient INTEGER, time_ms INTEGER, place INTEGER)")
+    connection.execute("CREATE TABLE plain (part TEXT PRIMARY KEY, patient INTEGER, time_ms INTEGER, place INTEGER)")
     if is_used:
-        file.execute("INSERT INTO plain VALUES ('texts', 0, 0, 0), ('rest', 0, 0, 0)")
+        connection.execute("INSERT INTO plain VALUES ('texts', 0, 0, 0), ('rest', 0, 0, 0)")
 
 
-def _month_version_1(file: sqlite3.Connection) -> None:
-    _list_plain_parts(file, bool(file.execute("SELECT 1 FROM staff").fetchone()))
+def _month_version_1(connection: sqlite3.Connection) -> None:
+    _list_plain_parts(connection, bool(connection.execute("SELECT 1 FROM staff").fetchone()))
 
 
-def _people_version_1(file: sqlite3.Connection) -> None:
+def _people_version_1(connection: sqlite3.Connection) -> None:
     """Leave only row ids in ``people``. Release 0.5.0 then reports an error, and adds no entry."""
-    _list_plain_parts(file, bool(file.execute("SELECT 1 FROM notes UNION SELECT 1 FROM sources").fetchone()))
-    file.create_function("value_of", 1, normalise_patient_id)
+    _list_plain_parts(
+        connection, bool(connection.execute("SELECT 1 FROM notes UNION SELECT 1 FROM sources").fetchone())
+    )
+    connection.create_function("value_of", 1, normalise_patient_id)
     for statement in (
         "CREATE TABLE plain_people (number INTEGER PRIMARY KEY, id TEXT, secret BLOB, value TEXT)",
         "INSERT INTO plain_people SELECT number, id, secret, value_of(id) FROM people",
@@ -155,31 +157,31 @@ def _people_version_1(file: sqlite3.Connection) -> None:
         "INSERT INTO people SELECT number FROM plain_people",
         _TRIGGER,
     ):
-        file.execute(statement)
+        connection.execute(statement)
 
 
-def _people_version_2(file: sqlite3.Connection) -> None:
+def _people_version_2(connection: sqlite3.Connection) -> None:
     # ``unpack`` sets the version back, and leaves this table.
-    file.execute(
+    connection.execute(
         "CREATE TABLE IF NOT EXISTS gaps (source TEXT, from_ms INTEGER, to_ms INTEGER, cause TEXT, "
         "PRIMARY KEY (source, from_ms, to_ms, cause))"
     )
 
 
-def _people_version_3(file: sqlite3.Connection) -> None:
-    file.execute(
+def _people_version_3(connection: sqlite3.Connection) -> None:
+    connection.execute(
         "CREATE TABLE IF NOT EXISTS deliveries (number INTEGER PRIMARY KEY, source TEXT NOT NULL, name BLOB NOT NULL, "
         "time_ms INTEGER NOT NULL, lines INTEGER NOT NULL, is_mistaken INTEGER NOT NULL)"
     )
 
 
-def _month_version_2(file: sqlite3.Connection) -> None:
+def _month_version_2(connection: sqlite3.Connection) -> None:
     """Add each entry's delivery, the entries marked as mistaken, and each source's times on each UTC day.
 
     An entry has no delivery if it came through the gateway, or in several files. In ``days``, that is delivery 0.
     """
     for statement in _OF_DELIVERIES.split(";"):
-        file.execute(statement)
+        connection.execute(statement)
 
 
 PEOPLE_SCHEMA = FileSchema(
@@ -214,9 +216,9 @@ class LogDatabases:
         """The log's keys. The patient database has them, wrapped for the member's current encryption key."""
         file, custodian = self.people, self._custodian
         if self._cipher is None:
-            (sealed,) = file.execute("SELECT value FROM notes WHERE name = 'key'").fetchone() or (None,)
-            key = open_at_rest(custodian.encryption_secrets, sealed, _KEY) if sealed else random(Aead.KEY_SIZE)
-            if not sealed or len(custodian.encryption_secrets) > 1:
+            (encrypted,) = file.execute("SELECT value FROM notes WHERE name = 'key'").fetchone() or (None,)
+            key = open_at_rest(custodian.encryption_secrets, encrypted, _KEY) if encrypted else random(Aead.KEY_SIZE)
+            if not encrypted or len(custodian.encryption_secrets) > 1:
                 is_own = not file.in_transaction
                 file.execute(
                     "REPLACE INTO notes VALUES ('key', ?)", (seal_at_rest(custodian.encryption_key, key, _KEY),)
@@ -275,11 +277,11 @@ class LogDatabases:
         return file
 
     @contextmanager
-    def _closing_after_error(self, file: sqlite3.Connection) -> Iterator[None]:
+    def _closing_after_error(self, connection: sqlite3.Connection) -> Iterator[None]:
         try:
             yield
         except BaseException:
-            file.close()
+            connection.close()
             self.close()
             raise
 
@@ -336,40 +338,40 @@ class LogDatabases:
         self.close()
 
 
-def _take_texts(file: sqlite3.Connection) -> bool:
+def _take_texts(connection: sqlite3.Connection) -> bool:
     """Tell whether the small tables of a file are plain. The caller must encrypt them in this transaction."""
-    is_plain = bool(file.execute("SELECT 1 FROM plain WHERE part = 'texts'").fetchall())
+    is_plain = bool(connection.execute("SELECT 1 FROM plain WHERE part = 'texts'").fetchall())
     if is_plain:
-        file.execute("DELETE FROM plain WHERE part = 'texts'")
+        connection.execute("DELETE FROM plain WHERE part = 'texts'")
     return is_plain
 
 
 def _convert_texts(
-    file: sqlite3.Connection, columns: Mapping[str, Sequence[str]], convert: Callable[[Stored], Stored]
+    connection: sqlite3.Connection, columns: Mapping[str, Sequence[str]], convert: Callable[[Stored], Stored]
 ) -> None:
-    file.create_function("converted", 1, cache(convert))
+    connection.create_function("converted", 1, cache(convert))
     for table, names in columns.items():
-        file.execute(f"UPDATE {table} SET " + ", ".join(f"{name} = converted({name})" for name in names))  # noqa: S608
+        connection.execute(f"UPDATE {table} SET " + ", ".join(f"{name} = converted({name})" for name in names))  # noqa: S608
 
 
 def _convert_contents(
-    file: sqlite3.Connection, old: Callable[[bytes], Aead], new: Callable[[bytes], Aead], cipher: LogCipher
+    connection: sqlite3.Connection, old: Callable[[bytes], Aead], new: Callable[[bytes], Aead], cipher: LogCipher
 ) -> None:
     """Give complaints and verdicts another cipher. Both ciphers are chosen by the patient's secret."""
     for table in ("complaints", "findings"):
         query = f"SELECT {table}.rowid, content, id, secret FROM {table} JOIN plain_people ON number = patient"  # noqa: S608
-        for row, content, patient, encrypted in file.execute(query).fetchall():
+        for row, content, patient, encrypted in connection.execute(query).fetchall():
             # A changed row stays as it is, and is reported when somebody reads it.
             with suppress(CryptoError, TypeError):
                 secret = cipher.secrets.decrypt(encrypted, patient.encode())
                 converted = bytes(new(secret).encrypt(old(secret).decrypt(content, OFFICER), OFFICER))
-                file.execute(f"UPDATE {table} SET content = ? WHERE rowid = ?", (converted, row))  # noqa: S608
+                connection.execute(f"UPDATE {table} SET content = ? WHERE rowid = ?", (converted, row))  # noqa: S608
 
 
-def _set_details(file: sqlite3.Connection, rows: Sequence[Sequence[object]]) -> None:
-    file.executemany(f"UPDATE lines SET (act, what, purpose, outcome) = (?, ?, ?, ?) WHERE {_LINE_KEY}", rows)  # noqa: S608
+def _set_details(connection: sqlite3.Connection, rows: Sequence[Sequence[object]]) -> None:
+    connection.executemany(f"UPDATE lines SET (act, what, purpose, outcome) = (?, ?, ?, ?) WHERE {_LINE_KEY}", rows)  # noqa: S608
 
 
-def _set_version_0(file: sqlite3.Connection) -> None:
-    file.execute("DROP TABLE plain")
-    file.execute("PRAGMA user_version = 0")
+def _set_version_0(connection: sqlite3.Connection) -> None:
+    connection.execute("DROP TABLE plain")
+    connection.execute("PRAGMA user_version = 0")

@@ -17,12 +17,12 @@ Zone = tzinfo | None
 """A time zone; None is that of this machine."""
 
 
-def hospital_zone_name(sources: Mapping[str, LogSourceSettings]) -> str:
+def hospital_time_zone_name(sources: Mapping[str, LogSourceSettings]) -> str:
     """Return the hospital's zone: the first that a source has. Many databases log in UTC, so that says nothing."""
     return next((each.zone for each in sources.values() if each.zone.removeprefix("Etc/") not in ("", "UTC")), "")
 
 
-def zone_of(name: str) -> Zone:
+def time_zone_by_name(name: str) -> Zone:
     """Return the zone with a name; without one, that of this machine."""
     return ZoneInfo(name) if name else None
 
@@ -43,7 +43,7 @@ def is_night(time_ms: int, zone: Zone) -> bool:
     return _quarter(time_ms // _QUARTER_MS, zone)[1] in _NIGHT
 
 
-def missing_days(days: Collection[date], first: date, last: date) -> Iterator[tuple[date, date]]:
+def missing_date_ranges(days: Collection[date], first: date, last: date) -> Iterator[tuple[date, date]]:
     """Yield the first and the last day of each gap that some days leave in a period."""
     for before, after in pairwise([first - _DAY, *sorted(days), last + _DAY]):
         if after - before > _DAY:

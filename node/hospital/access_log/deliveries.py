@@ -13,13 +13,13 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from caretrace.answers.access_log import SourceDays
-from node.hospital.access_log.days import Zone, local_date, missing_days
+from node.hospital.access_log.days import Zone, local_date, missing_date_ranges
 from node.hospital.access_log.entries import (
     MARK,
     OFFICES_SOURCE,
     Access,
-    IdentityMask,
     Line,
+    LogEntryMasker,
     is_external_source,
     log_entry_id,
 )
@@ -36,14 +36,14 @@ SELECT patient, place, time_ms, id, name, act, what, purpose, outcome, source
 
 
 @dataclass(frozen=True, kw_only=True)
-class StoredImport:
-    """A file that was imported. ``lines`` were new then, and ``period`` has its first and its last time."""
+class ImportedLogFileSummary:
+    """A file that was imported. ``new_entry_count`` were new then, and ``period`` has its first and its last time."""
 
-    number: int
+    import_id: int
     source: str
     name: str
     time_ms: int
-    lines: int
+    new_entry_count: int
     is_mistaken: bool
     period: tuple[int, int] | None
 
@@ -66,10 +66,10 @@ class MarkedMistakenCounts(NamedTuple):
     own: int = 0
 
 
-class ImportStore(PrivacyOfficerStore):
-    """The deliveries of one log. All methods raise ``AccessLogError`` if the files cannot be used."""
+class LogImportStore(PrivacyOfficerStore):
+    """The deliveries of one log. All methods raise ``AccessLogStorageError`` if the files cannot be used."""
 
-    def deliveries(self) -> list[StoredImport]:
+    def deliveries(self) -> list[ImportedLogFileSummary]:
         """Return the imported files, the newest first."""
         times = defaultdict[int, list[int]](list)
         for _, delivery, *period in self._days():
@@ -78,12 +78,12 @@ class ImportStore(PrivacyOfficerStore):
             rows = self._files.people.execute("SELECT * FROM deliveries ORDER BY time_ms DESC, rowid").fetchall()
             show = self._files.cipher.decrypt_text
             return [
-                StoredImport(
-                    number=n,
+                ImportedLogFileSummary(
+                    import_id=n,
                     source=source,
                     name=show(name),
                     time_ms=time_ms,
-                    lines=lines,
+                    new_entry_count=lines,
                     is_mistaken=bool(is_mistaken),
                     period=_period(times[n]),
                 )
@@ -106,7 +106,7 @@ class ImportStore(PrivacyOfficerStore):
                 first=min(own),
                 last=max(own),
                 missing_days=(max(own) - min(own)).days + 1 - len(usable[source]),
-                missing=[*missing_days(usable[source], min(own), max(own))][-GAPS_SHOWN:],
+                missing=[*missing_date_ranges(usable[source], min(own), max(own))][-GAPS_SHOWN:],
             )
             for source, own in sorted(days.items())
         ]
@@ -119,19 +119,23 @@ class ImportStore(PrivacyOfficerStore):
                     rows += file.execute("SELECT source, delivery, first_ms, last_ms FROM days")
         return rows
 
-    def mark_entry(self, patients: Collection[str], line: str, mistake: MarkMistakenRequest) -> MarkedMistakenCounts:
+    def mark_entry(
+        self, patients: Collection[str], entry_id: str, request: MarkMistakenRequest
+    ) -> MarkedMistakenCounts:
         """Mark the entries with an id among those of some DIDs and MRNs."""
-        counts = [self._mark("patient", number, mistake, line) for number in map(self.row_id_of, patients) if number]
+        counts = [
+            self._mark("patient", row_id, request, entry_id) for row_id in map(self.row_id_of, patients) if row_id
+        ]
         return MarkedMistakenCounts(*map(sum, zip(*counts, strict=True)))
 
-    def mark_delivery(self, number: int, mistake: MarkMistakenRequest) -> MarkedMistakenCounts:
+    def mark_delivery(self, import_id: int, request: MarkMistakenRequest) -> MarkedMistakenCounts:
         """Mark the entries that only this delivery has. If that is interrupted, the next call marks the rest."""
         with self._using(), self._files.people as file:
-            file.execute("UPDATE deliveries SET is_mistaken = 1 WHERE number = ?", (number,))
-        return self._mark("delivery", number, mistake)
+            file.execute("UPDATE deliveries SET is_mistaken = 1 WHERE number = ?", (import_id,))
+        return self._mark("delivery", import_id, request)
 
     def _mark(
-        self, column: str, value: int, mistake: MarkMistakenRequest, wanted: str | None = None
+        self, column: str, value: int, request: MarkMistakenRequest, wanted: str | None = None
     ) -> MarkedMistakenCounts:
         marked = own = 0
         for month in self._files.months():
@@ -142,31 +146,31 @@ class ImportStore(PrivacyOfficerStore):
                     rows = file.execute(_UNMARKED.format(column), (value, *after, _MARKED_AT_ONCE)).fetchall()
                     if not rows:
                         break
-                    marks, own_here = self._marks(rows, mistake, wanted)
+                    marks, own_here = self._marks(rows, request, wanted)
                     file.executemany("INSERT INTO mistakes VALUES (?, ?, ?)", marks)
-                    numbers = {mark.patient: key[0] for key, mark in marks.items()}
-                    self._insert([*marks.values()], numbers, mistake.now_ms)
+                    row_ids = {mark.patient: key[0] for key, mark in marks.items()}
+                    self._insert([*marks.values()], row_ids, request.now_ms)
                     self.removals += 1
                 marked, own, after = marked + len(marks), own + own_here, (rows[-1][0], rows[-1][2], rows[-1][1])
         return MarkedMistakenCounts(marked, own)
 
     def _marks(
-        self, rows: Sequence[Any], mistake: MarkMistakenRequest, wanted: str | None
+        self, rows: Sequence[Any], request: MarkMistakenRequest, wanted: str | None
     ) -> tuple[dict[tuple[int, ...], Access], int]:
         """Return the marks for some rows by their keys, and the number of the officer's own entries among them."""
         cipher, marks, own = self._files.cipher, dict[tuple[int, ...], Access](), 0
-        patients = {number: self._patients.get(number) for number in {row[0] for row in rows}}
-        masks = {number: IdentityMask(cipher.key, *found) for number, found in patients.items() if found}
-        for number, place, *stored in (row for row in rows if row[0] in masks):
-            line = cipher.decrypt_entry(stored)
-            if not is_external_source(line.source) or wanted not in (None, name := log_entry_id(masks[number](line))):
+        patients = {row_id: self._patients.get(row_id) for row_id in {row[0] for row in rows}}
+        masks = {row_id: LogEntryMasker(cipher.key, *found) for row_id, found in patients.items() if found}
+        for row_id, place, *stored in (row for row in rows if row[0] in masks):
+            entry = cipher.decrypt_entry(stored)
+            if not is_external_source(entry.source) or wanted not in (None, name := log_entry_id(masks[row_id](entry))):
                 continue
-            if mistake.is_own(line):
+            if request.is_own(entry):
                 own += 1
                 continue
-            mark = replace(line, who=mistake.who, name=mistake.name, source=OFFICES_SOURCE, outcome="ok")
-            mark = replace(mark, act=MARK, what=mistake.reason, purpose=f"{name} {mistake.day}")
-            marks[number, line.time_ms, place] = Access(masks[number].patient.text, mark, "officer")
+            mark = replace(entry, who=request.who, name=request.name, source=OFFICES_SOURCE, outcome="ok")
+            mark = replace(mark, act=MARK, what=request.reason, purpose=f"{name} {request.day}")
+            marks[row_id, entry.time_ms, place] = Access(masks[row_id].patient.text, mark, "officer")
         return marks, own
 
 

@@ -149,34 +149,34 @@ def repeated_read_entry(time_ms: int, reader: str, record: bytes, access: bytes,
     )
 
 
-def hourly_tree_key(secret: bytes, seal: int) -> bytes:
+def hourly_tree_key(secret: bytes, checkpoint: int) -> bytes:
     """Return a patient's key in the hourly tree. It differs for each checkpoint, so proofs cannot be linked."""
-    return hmac.digest(secret, _u64(seal), "sha256")
+    return hmac.digest(secret, _u64(checkpoint), "sha256")
 
 
-def _line_salt(secret: bytes, seal: int, index: int) -> bytes:
+def _entry_salt(secret: bytes, checkpoint: int, index: int) -> bytes:
     """Return the salt of a patient's entry in a checkpoint. It prevents guessing the entry from its hash."""
-    return hmac.digest(secret, b"line" + _u64(seal) + _u64(index), "sha256")
+    return hmac.digest(secret, b"line" + _u64(checkpoint) + _u64(index), "sha256")
 
 
-def _line_leaf(salt: bytes, line: Line) -> bytes:
+def _entry_leaf(salt: bytes, entry: Line) -> bytes:
     """Return the hash of an entry."""
-    return list_tree.leaf_hash(salt + encode(msgspec.structs.astuple(line)))
+    return list_tree.leaf_hash(salt + encode(msgspec.structs.astuple(entry)))
 
 
-def _line_leaves(secret: bytes, seal: int, lines: Sequence[Line]) -> list[bytes]:
+def _entry_leaves(secret: bytes, checkpoint: int, entries: Sequence[Line]) -> list[bytes]:
     """Return the hashes of a patient's entries in a checkpoint."""
-    return [_line_leaf(_line_salt(secret, seal, index), line) for index, line in enumerate(lines)]
+    return [_entry_leaf(_entry_salt(secret, checkpoint, index), entry) for index, entry in enumerate(entries)]
 
 
-def hourly_tree_value(secret: bytes, seal: int, lines: Sequence[Line], previous: int | None) -> bytes:
+def hourly_tree_value(secret: bytes, checkpoint: int, entries: Sequence[Line], previous: int | None) -> bytes:
     """Return a patient's value in the hourly tree: their entries, and the checkpoint with their previous entries."""
-    return encode((len(lines), list_tree.root(_line_leaves(secret, seal, lines)), previous))
+    return encode((len(entries), list_tree.root(_entry_leaves(secret, checkpoint, entries)), previous))
 
 
-def daily_tree_key(secret: bytes, seal: int) -> bytes:
+def daily_tree_key(secret: bytes, checkpoint: int) -> bytes:
     """Return a patient's key in the tree over all patients, which the last checkpoint of a day has."""
-    return hmac.digest(secret, b"newest" + _u64(seal), "sha256")
+    return hmac.digest(secret, b"newest" + _u64(checkpoint), "sha256")
 
 
 def daily_tree_value(newest: int) -> bytes:
@@ -199,7 +199,7 @@ def build_checkpoint_tree(entries: Iterable[tuple[bytes, bytes]], depth: int) ->
     return tree
 
 
-def _sealed_root(hour_root: bytes, newest_root: bytes | None) -> bytes:
+def _checkpoint_root(hour_root: bytes, newest_root: bytes | None) -> bytes:
     """Return the root that goes on the ledger. Only the last checkpoint of a day has a ``newest_root``."""
     return hour_root if newest_root is None else list_tree.node_hash(hour_root, newest_root)
 
@@ -225,7 +225,7 @@ class DigestText(msgspec.Struct, frozen=True, array_like=True):
         return sha256(self.salt + self.text.encode()).hexdigest()
 
 
-class IdentityMask:
+class LogEntryMasker:
     """Masks the entries of one patient id. ``people`` collects the names behind the digests."""
 
     def __init__(self, log_key: bytes, patient: str, secret: bytes) -> None:
@@ -242,21 +242,21 @@ class IdentityMask:
         """A short name for this patient id's part of the log. It does not reveal the id."""
         return self._patient_digest[:8]
 
-    def __call__(self, line: Line) -> Line:
+    def __call__(self, entry: Line) -> Line:
         """Return an entry as it is checkpointed."""
-        if line.source == OWN_SOURCE:
-            return line
-        person = (line.who, line.name, line.source)
+        if entry.source == OWN_SOURCE:
+            return entry
+        person = (entry.who, entry.name, entry.source)
         if person not in self._digests:
-            name = DigestText(hmac.digest(self._key, encode(person), "sha256"), line.name or line.who)
+            name = DigestText(hmac.digest(self._key, encode(person), "sha256"), entry.name or entry.who)
             self._digests[person] = name.digest
             self.people[name.digest] = name
-        return msgspec.structs.replace(line, who=self._digests[person], name=self._patient_digest)
+        return msgspec.structs.replace(entry, who=self._digests[person], name=self._patient_digest)
 
 
-def log_entry_id(line: Line) -> str:
+def log_entry_id(entry: Line) -> str:
     """Return the short id of a masked entry. It is the same before and after the checkpoint."""
-    return sha256(encode(msgspec.structs.astuple(line))).hexdigest()[:12]
+    return sha256(encode(msgspec.structs.astuple(entry))).hexdigest()[:12]
 
 
 # --- A patient's entries with their proofs ----------------------------------------------------------------------------
@@ -273,7 +273,7 @@ class Seal(msgspec.Struct, frozen=True):
     @property
     def root(self) -> bytes:
         """The root on the ledger."""
-        return _sealed_root(self.hour_root, self.newest_root)
+        return _checkpoint_root(self.hour_root, self.newest_root)
 
 
 class SealedLines(msgspec.Struct, frozen=True):
@@ -372,12 +372,12 @@ class VerifiedLog(NamedTuple):
     """The result of verifying a patient's entries.
 
     Attributes:
-        sealed: the entries that match a checkpoint on the ledger, the newest checkpoint first.
+        checkpointed: the entries that match a checkpoint on the ledger, the newest checkpoint first.
         closed_ms: the time of a day's last checkpoint that names no other entries of this patient; None if that is not
         proved. kept_ms: the time of the oldest checkpoint that the member has kept; None if it has deleted none.
     """
 
-    sealed: Sequence[SealedLines]
+    checkpointed: Sequence[SealedLines]
     closed_ms: int | None
     kept_ms: int | None = None
 
@@ -388,45 +388,58 @@ def verify_log_pages(pages: Sequence[LogPage], verify: Callable[[bytes], Proven]
     Raises:
         LogMismatchError: an entry was changed, added or left out after its checkpoint, or a proof is invalid.
     """
-    first, sealed = pages[0], [part for page in pages for part in page.sealed]
-    secret, numbers = first.secret, [part.seal.number for part in sealed]
+    first, sealed = pages[0], [checkpointed for page in pages for checkpointed in page.sealed]
+    secret, numbers = first.secret, [checkpointed.seal.number for checkpointed in sealed]
     if secret is None:
         if sealed:
             raise LogMismatchError("the checkpointed entries came without the patient's secret")
         return VerifiedLog((), None)
     kept_ms = verify_checkpoint(first.member, first.kept_from, verify) if first.kept_from else None
-    for part, following in zip(sealed, [*numbers[1:], None], strict=False):
-        number = part.seal.number
-        verify_checkpoint(first.member, part.seal, verify)
-        value = hourly_tree_value(secret, number, part.lines, part.previous)
-        _verify_entry(number, part.proof, hourly_tree_key(secret, number), value, part.seal.hour_root)
-        _require_listed(first, number, part.previous, following)
+    for checkpointed, following in zip(sealed, [*numbers[1:], None], strict=False):
+        number = checkpointed.seal.number
+        verify_checkpoint(first.member, checkpointed.seal, verify)
+        value = hourly_tree_value(secret, number, checkpointed.lines, checkpointed.previous)
+        _verify_entry(number, checkpointed.proof, hourly_tree_key(secret, number), value, checkpointed.seal.hour_root)
+        _require_listed(first, number, checkpointed.previous, following)
     if (closing := first.closing) is None:
         return VerifiedLog(sealed, None, kept_ms)
-    seal, closed_ms = closing.seal, verify_checkpoint(first.member, closing.seal, verify)
+    checkpoint, closed_ms = closing.seal, verify_checkpoint(first.member, closing.seal, verify)
     newest = None if closing.newest is None else daily_tree_value(closing.newest)
-    _verify_entry(seal.number, closing.proof, daily_tree_key(secret, seal.number), newest, seal.newest_root or b"")
-    _require_listed(first, seal.number, closing.newest, next((each for each in numbers if each <= seal.number), None))
+    _verify_entry(
+        checkpoint.number,
+        closing.proof,
+        daily_tree_key(secret, checkpoint.number),
+        newest,
+        checkpoint.newest_root or b"",
+    )
+    _require_listed(
+        first, checkpoint.number, closing.newest, next((each for each in numbers if each <= checkpoint.number), None)
+    )
     # Attack: a member hides all entries by showing a new secret, under which it has truly checkpointed nothing.
     return VerifiedLog(sealed, closed_ms if sealed else None, kept_ms)
 
 
-def _require_listed(first: LogPage, seal: int, named: int | None, listed: int | None) -> None:
+def _require_listed(first: LogPage, checkpoint: int, named: int | None, listed: int | None) -> None:
     """Check that the list continues with the checkpoint that another links to, unless that one has expired."""
     is_deleted = named is not None and first.kept_from is not None and named < first.kept_from.number
     if listed != (None if is_deleted else named):
-        raise LogMismatchError(f"checkpoint {seal} links to {_named(named)}, but the list has {_named(listed)}")
+        raise LogMismatchError(f"checkpoint {checkpoint} links to {_named(named)}, but the list has {_named(listed)}")
 
 
 def build_entry_proof(
-    member: str, secret: bytes, part: SealedLines, index: int, name: DigestText | None, patient: DigestText | None
+    member: str,
+    secret: bytes,
+    checkpointed: SealedLines,
+    index: int,
+    name: DigestText | None,
+    patient: DigestText | None,
 ) -> EntryProof:
     """Return the proof of one of a patient's entries in a checkpoint."""
-    seal, leaves = part.seal, _line_leaves(secret, part.seal.number, part.lines)
-    line = ("look", 0, member, msgspec.structs.astuple(part.lines[index]), name, patient)
-    place = (_line_salt(secret, seal.number, index), index, len(leaves), list_tree.inclusion_path(leaves, index))
-    entry = (hourly_tree_key(secret, seal.number), part.previous, part.proof)
-    return msgspec.convert((*line, *place, *entry, *msgspec.structs.astuple(seal)), EntryProof)
+    checkpoint, leaves = checkpointed.seal, _entry_leaves(secret, checkpointed.seal.number, checkpointed.lines)
+    line = ("look", 0, member, msgspec.structs.astuple(checkpointed.lines[index]), name, patient)
+    place = (_entry_salt(secret, checkpoint.number, index), index, len(leaves), list_tree.inclusion_path(leaves, index))
+    entry = (hourly_tree_key(secret, checkpoint.number), checkpointed.previous, checkpointed.proof)
+    return msgspec.convert((*line, *place, *entry, *msgspec.structs.astuple(checkpoint)), EntryProof)
 
 
 def is_entry_proof(data: bytes) -> bool:
@@ -440,30 +453,33 @@ def verify_entry_proof(proof: EntryProof, verify: Callable[[bytes], Proven]) -> 
     Raises:
         LogMismatchError: the member has not checkpointed this entry.
     """
-    line = Line.of_row(proof.line)
-    if any(text and text.digest != digest for text, digest in ((proof.name, line.who), (proof.patient, line.name))):
+    entry = Line.of_row(proof.line)
+    if any(text and text.digest != digest for text, digest in ((proof.name, entry.who), (proof.patient, entry.name))):
         raise LogMismatchError("the entry does not match the name or the patient in its proof")
     try:
-        root = list_tree.root_from_path(_line_leaf(proof.salt, line), proof.index, proof.count, proof.path)
+        root = list_tree.root_from_path(_entry_leaf(proof.salt, entry), proof.index, proof.count, proof.path)
     except ProofError as error:
         raise LogMismatchError(str(error)) from None
     _verify_entry(proof.seal, proof.proof, proof.key, encode((proof.count, root, proof.previous)), proof.hour_root)
     return verify_checkpoint(proof.member, Seal(proof.seal, proof.hour_root, proof.newest_root, proof.receipt), verify)
 
 
-def verify_checkpoint(member: str, seal: Seal, verify: Callable[[bytes], Proven]) -> int:
+def verify_checkpoint(member: str, checkpoint: Seal, verify: Callable[[bytes], Proven]) -> int:
     """Check that the member has put a checkpoint on the ledger. Return the time of its block.
 
     Raises:
         LogMismatchError: the checkpoint's receipt does not show this.
     """
     try:
-        proven = verify(seal.receipt or b"")
+        proven = verify(checkpoint.receipt or b"")
     except ReceiptError as error:
-        raise LogMismatchError(f"the receipt of checkpoint {seal.number} is invalid: {error}") from None
-    if proven.outcome.code != "ok" or LogSealed(member, seal.number, seal.root) not in proven.outcome.events:
+        raise LogMismatchError(f"the receipt of checkpoint {checkpoint.number} is invalid: {error}") from None
+    if (
+        proven.outcome.code != "ok"
+        or LogSealed(member, checkpoint.number, checkpoint.root) not in proven.outcome.events
+    ):
         raise LogMismatchError(
-            f"the receipt does not show that {member} has put this root into checkpoint {seal.number}"
+            f"the receipt does not show that {member} has put this root into checkpoint {checkpoint.number}"
         )
     return proven.header.time_ms
 
@@ -475,8 +491,8 @@ def _verify_entry(number: int, proof: bytes, key: bytes, value: bytes | None, ro
         raise LogMismatchError(f"an entry does not match checkpoint {number}") from None
 
 
-def _named(seal: int | None) -> str:
-    return "no further entries" if seal is None else f"entries of checkpoint {seal}"
+def _named(checkpoint: int | None) -> str:
+    return "no further entries" if checkpoint is None else f"entries of checkpoint {checkpoint}"
 
 
 # --- A patient's one list of accesses ---------------------------------------------------------------------------------
@@ -509,14 +525,14 @@ def log_fetch_grant_signing_bytes(chain_id: bytes, member: str, patient: str, un
     return f"CARETRACE/log-pass/1 {chain_id.hex()} {member} {patient} {until_s}".encode()
 
 
-def to_access_item(line: Line, seal: int | None, name: str | None, role: str) -> AccessItem:
+def to_access_item(line: Line, checkpoint: int | None, name: str | None, role: str) -> AccessItem:
     """Return the list item for a masked entry, without the fields that say whose log has it."""
     time = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=min(line.time_ms, TIME_MS_MAX))
     entry: AccessItem = {
         "origin": REPEAT if line.source == OWN_SOURCE else EHR,
         "time": time.isoformat(timespec="milliseconds").replace("+00:00", "Z"),
         "line": log_entry_id(line),
-        "seal": seal,
+        "seal": checkpoint,
         "actor": line.who,
         "action": line.act,
         "purpose": line.purpose or None,
@@ -528,9 +544,9 @@ def to_access_item(line: Line, seal: int | None, name: str | None, role: str) ->
     return entry | {"actor_name": name, "actor_role": role or None, "what": line.what, "source": line.source}
 
 
-def is_access(line: Mapping[str, Any]) -> bool:
+def is_patient_data_access(entry: Mapping[str, Any]) -> bool:
     """Tell whether an entry of a trail says that somebody saw, or tried to see, a patient's data."""
-    return line["action"] in _ACTIONS
+    return entry["action"] in _ACTIONS
 
 
 def group_by_person_and_day(entries: Iterable[AccessItem], day_of: Callable[[str], str]) -> list[DailyAccessGroup]:

@@ -5,7 +5,7 @@ import logging
 import trio
 from typing_extensions import override
 
-from node.hospital.access_log.store import AccessLogError, LogEntryStore
+from node.hospital.access_log.store import AccessLogStorageError, LogEntryStore
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import SingleJobWorker
@@ -22,10 +22,10 @@ class LogRetentionWorker(SingleJobWorker):
     follows_blocks = False
     rescan_s = retry_s = EVERY_S
 
-    def __init__(self, context: MemberContext, lines: LogEntryStore, years: int) -> None:
-        """Keep ``lines`` for so many years."""
+    def __init__(self, context: MemberContext, entry_store: LogEntryStore, years: int) -> None:
+        """Keep ``entry_store`` for so many years."""
         super().__init__(context)
-        self._lines = lines
+        self._entry_store = entry_store
         self._years = years
 
     @override
@@ -40,9 +40,9 @@ class LogRetentionWorker(SingleJobWorker):
         # If only this machine's clock jumps ahead, nothing is deleted.
         now_ms = min(self._context.wall_ms(), self._context.ledger.head.header.time_ms)
         try:
-            for name in await in_thread(self._lines.expire, now_ms, self._years):
+            for name in await in_thread(self._entry_store.expire, now_ms, self._years):
                 log.info("%s of the access log is deleted, because it is older than %d years", name, self._years)
-        except AccessLogError as error:
+        except AccessLogStorageError as error:
             log.error("old months are not deleted, because %s; see docs/operating/repair.md", error)
             return False
         return True

@@ -26,7 +26,7 @@ from node.hospital.access_log.audit_events import read_audit_event, read_audit_m
 from node.hospital.access_log.ingest import (
     ABOUT_NOBODY,
     ACTS,
-    EventError,
+    InvalidAuditEventError,
     LocatedEvent,
     ParsedAuditEvent,
     TableHeaderError,
@@ -128,7 +128,7 @@ class AuditFileReader:
                 try:
                     value = msgspec.json.decode(line)
                 except (msgspec.DecodeError, RecursionError):
-                    yield f"line {number}", EventError("JSON", "it is malformed, or cut short")
+                    yield f"line {number}", InvalidAuditEventError("JSON", "it is malformed, or cut short")
                 else:
                     yield from self._resources(f"line {number}", value)
 
@@ -140,7 +140,7 @@ class AuditFileReader:
         for number, entry in enumerate(entries if isinstance(entries, list) else [entries], 1):
             yield f"{where}, entry {number}", self._entry(entry)
 
-    def _entry(self, entry: Any) -> ParsedAuditEvent | EventError:
+    def _entry(self, entry: Any) -> ParsedAuditEvent | InvalidAuditEventError:
         return _attempt(read_audit_event, entry.get("resource") if isinstance(entry, dict) else None, self._source)
 
     def _json(self, text: "_JsonText") -> Iterator[LocatedEvent]:
@@ -167,7 +167,10 @@ class AuditFileReader:
         """Read each event by itself. What is between them, such as syslog headers, is skipped."""
         number = 0
         for number, piece in enumerate(_xml_pieces(texts), 1):
-            yield f"event {number}", piece if isinstance(piece, EventError) else _attempt(self._xml_event, piece)
+            yield (
+                f"event {number}",
+                piece if isinstance(piece, InvalidAuditEventError) else _attempt(self._xml_event, piece),
+            )
         if not number and not self.bundle_type:
             raise UnreadableInputError("it contains no AuditEvent and no AuditMessage")
 
@@ -180,7 +183,7 @@ class AuditFileReader:
         try:
             parser.Parse(piece, True)
         except expat.ExpatError as error:
-            raise EventError("XML", f"it is malformed: {expat.ErrorString(error.code)}") from None
+            raise InvalidAuditEventError("XML", f"it is malformed: {expat.ErrorString(error.code)}") from None
         root = builder.close()
         if root.tag == "AuditMessage":
             return read_audit_message(root, self._source, hash(piece))
@@ -195,13 +198,13 @@ def _as_1252(error: UnicodeError) -> tuple[str, int]:
 codecs.register_error("caretrace-1252", _as_1252)
 
 
-def _attempt(read: Callable[..., ParsedAuditEvent], *arguments: Any) -> ParsedAuditEvent | EventError:
+def _attempt(read: Callable[..., ParsedAuditEvent], *arguments: Any) -> ParsedAuditEvent | InvalidAuditEventError:
     try:
         return read(*arguments)
-    except EventError as error:
+    except InvalidAuditEventError as error:
         return error
     except (RecursionError, UnicodeEncodeError):
-        return EventError("event", "it is nested too deeply, or contains an unpaired Unicode surrogate")
+        return InvalidAuditEventError("event", "it is nested too deeply, or contains an unpaired Unicode surrogate")
 
 
 def _too_long() -> UnreadableInputError:
@@ -291,7 +294,7 @@ class _JsonText:
                     return value
 
 
-def _xml_pieces(texts: Iterator[str]) -> Iterator[str | EventError]:
+def _xml_pieces(texts: Iterator[str]) -> Iterator[str | InvalidAuditEventError]:
     """Yield each AuditMessage and AuditEvent. One that is cut short ends where the next begins."""
     text = ""
     for more in chain(texts, [None]):
@@ -302,11 +305,11 @@ def _xml_pieces(texts: Iterator[str]) -> Iterator[str | EventError]:
             following = _OPENING.search(text, inside)
             limit = following.start() if following else len(text)
             if opening[2]:
-                yield EventError("resourceType", "this is not an AuditEvent", opening[2])
+                yield InvalidAuditEventError("resourceType", "this is not an AuditEvent", opening[2])
             elif closing := re.compile(rf"</{opening[1]}\s*>").search(text, inside, limit):
                 yield text[opening.start() : closing.end()]
             elif following or more is None:
-                yield EventError("XML", "the event is cut short")
+                yield InvalidAuditEventError("XML", "the event is cut short")
             else:
                 break
             opening, done = following, inside
@@ -370,7 +373,7 @@ _FAILED = frozenset({"failed", "failure", "fail", "error", "denied", "refused", 
 
 _Places = Mapping[str, Sequence[int]]
 """For each field of an event, the positions of its columns."""
-Values = tuple[str, dict[str, str] | EventError]
+Values = tuple[str, dict[str, str] | InvalidAuditEventError]
 """Where a row is, and its fields or why it is refused."""
 
 
@@ -388,8 +391,8 @@ def _read_table(lines: Iterator[str], source: LogSourceSettings) -> Iterator[Loc
     rows = _rows(chain(head[start + 1 :], lines), delimiter, start + 2, len(header))
     for where, values in _fields_of_rows(rows, header, places, ("time", "patient", "who")):
         try:
-            yield where, values if isinstance(values, EventError) else _event_of_row(values, titles, source)
-        except EventError as error:
+            yield where, values if isinstance(values, InvalidAuditEventError) else _event_of_row(values, titles, source)
+        except InvalidAuditEventError as error:
             yield where, error
 
 
@@ -458,7 +461,12 @@ def _fields_of_rows(
         where = f"line {number}"
         # A separator within a cell moves the later cells, so the patient's column could hold something else.
         if not needed < len(cells) <= width or any(cell.strip() for cell in cells[len(header) :]):
-            yield where, EventError("row", f"it does not have the {len(header)} columns of the header", str(len(cells)))
+            yield (
+                where,
+                InvalidAuditEventError(
+                    "row", f"it does not have the {len(header)} columns of the header", str(len(cells))
+                ),
+            )
         else:
             yield (
                 where,
@@ -545,15 +553,19 @@ def _event_of_row(values: Mapping[str, str], titles: Mapping[str, str], source: 
     if is_placeholder_mrn(values["patient"]):
         return ABOUT_NOBODY
     if is_mangled_by_spreadsheet(values["patient"]):
-        raise EventError(titles["patient"], "a spreadsheet has changed the number; import the original extract")
+        raise InvalidAuditEventError(
+            titles["patient"], "a spreadsheet has changed the number; import the original extract"
+        )
     patient = parse_patient_id(values["patient"], source, titles["patient"])
-    time_ms, doubt = parse_event_time(values["time"], source, titles["time"])
+    time_ms, warning = parse_event_time(values["time"], source, titles["time"])
     if not values["who"]:
-        raise EventError(titles["who"], "the user id is missing")
+        raise InvalidAuditEventError(titles["who"], "the user id is missing")
     stated, outcome = values.get("act", ""), values.get("outcome", "").casefold()
     act = _act_of_word(stated) if stated else "read"
     if not source.failed and outcome not in _OK | _FAILED:
-        raise EventError(titles["outcome"], "its meaning is unclear; set failed in this source's settings", outcome)
+        raise InvalidAuditEventError(
+            titles["outcome"], "its meaning is unclear; set failed in this source's settings", outcome
+        )
     return ParsedAuditEvent(
         patients=(patient,),
         time_ms=time_ms,
@@ -564,7 +576,7 @@ def _event_of_row(values: Mapping[str, str], titles: Mapping[str, str], source: 
         what=": ".join(filter(None, (stated if act == "other" else "", values.get("what")))),
         purpose=values.get("purpose", ""),
         is_ok=outcome not in (map(str.casefold, source.failed) if source.failed else _FAILED),
-        doubt=doubt,
+        doubt=warning,
     )
 
 
@@ -647,30 +659,30 @@ def _employee(values: Cells, source: LogSourceSettings, today: date) -> Employee
 
 
 def _listed_patient(values: Cells, source: LogSourceSettings, today: date) -> ListedPatient:
-    number, person = _number(values, "number", source), _person(values, source, today)
-    if not person.name or "|" not in number:
-        raise EventError("name", "the row needs an MRN and a name")
-    return ListedPatient(number, person)
+    mrn, person = _number(values, "number", source), _person(values, source, today)
+    if not person.name or "|" not in mrn:
+        raise InvalidAuditEventError("name", "the row needs an MRN and a name")
+    return ListedPatient(mrn, person)
 
 
 def _encounter(values: Cells, source: LogSourceSettings, _: date) -> Encounter:
     department, who = sanitise_text(values.get("department", "")), sanitise_text(values.get("staff", ""))
     if not (department or who):
-        raise EventError("department", "the row names neither a department nor a member of staff")
+        raise InvalidAuditEventError("department", "the row names neither a department nor a member of staff")
     start_ms, end = _time(_filled(values, "start"), source, "start", "00:00"), values.get("end")
     # A table without ends lists visits. Some systems end an open stay in the year 4000 or 9999.
     is_open = end is not None and (not end or re.search(r"(?<![0-9.,])(?:2999|4000|9999)|[./](?:4000|9999)$", end))
     end_ms = None if is_open else _time(end or values["start"], source, "end", "23:59:59")
     if end_ms is not None and end_ms < start_ms:
-        raise EventError("end", "it is before the start")
+        raise InvalidAuditEventError("end", "it is before the start")
     return Encounter(_number(values, "patient", source), start_ms, end_ms, department, who)
 
 
 def _filled(values: Cells, field: str) -> str:
     if not values[field]:
-        raise EventError(field, "it is empty")
+        raise InvalidAuditEventError(field, "it is empty")
     if field != "start" and is_mangled_by_spreadsheet(values[field]):
-        raise EventError(field, "a spreadsheet has changed the number; import the original extract")
+        raise InvalidAuditEventError(field, "a spreadsheet has changed the number; import the original extract")
     return values[field]
 
 
@@ -712,7 +724,7 @@ def _born(text: str, source: LogSourceSettings, today: date) -> str:
         return days[source.date_order == "mdy"]
     if len(days) != 1:
         unclear = "the date is ambiguous; write the year in full, and give --date-order"
-        raise EventError("born", unclear if days else "this is not a possible birth date")
+        raise InvalidAuditEventError("born", unclear if days else "this is not a possible birth date")
     return days[0]
 
 

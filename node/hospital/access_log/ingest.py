@@ -37,7 +37,7 @@ _JOINERS = "\u200c\u200d"
 """Invisible, but part of the spelling of Persian and Indic names."""
 
 
-class EventError(Exception):
+class InvalidAuditEventError(Exception):
     """One event is refused. ``element`` names its part, and ``reason`` contains none of its data."""
 
     def __init__(self, element: str, reason: str, value: str = "") -> None:
@@ -88,7 +88,7 @@ class ParsedAuditEvent(msgspec.Struct, frozen=True, kw_only=True):
 
 
 ABOUT_NOBODY = ParsedAuditEvent(patients=())
-LocatedEvent = tuple[str, ParsedAuditEvent | EventError]
+LocatedEvent = tuple[str, ParsedAuditEvent | InvalidAuditEventError]
 """Where an event is, such as ``line 7``, and the event or why it is refused."""
 
 
@@ -115,14 +115,14 @@ def is_placeholder_mrn(text: str) -> bool:
     return text in ("<none>", "-1") or not text.strip("0")
 
 
-def choose_local_mrn(numbers: Sequence[tuple[str, str]], source: LogSourceSettings) -> tuple[str, str]:
+def choose_local_mrn(identifiers: Sequence[tuple[str, str]], source: LogSourceSettings) -> tuple[str, str]:
     """Choose among the systems and values of one patient: that of the source's own system, or else the first."""
 
     def rank(number: tuple[str, str]) -> tuple[bool, bool]:
         system = _system_of(number[0], source)
         return system == source.system, system in source.systems.values()
 
-    return max(numbers, key=rank)
+    return max(identifiers, key=rank)
 
 
 def _system_of(stated: str, source: LogSourceSettings) -> str:
@@ -135,21 +135,21 @@ def parse_patient_id(text: str, source: LogSourceSettings, element: str, system:
     The text may be a plain MRN, ``system|value``, a FHIR reference, or an HL7 identifier (``7^^^&1.2.3&ISO``).
 
     Raises:
-        EventError: it is unreadable, or its system is not known.
+        InvalidAuditEventError: it is unreadable, or its system is not known.
     """
-    stated, value = (each.strip() for each in _split_number(text, source))
+    stated, value = (each.strip() for each in _split_mrn(text, source))
     if value.startswith("did:") and is_did(value):
         return value
     system = _system_of(system or stated, source)
     # Two systems may use one MRN for different patients, so a guess could show an entry to the wrong patient.
     if not (system := system or source.system):
-        raise EventError(element, "the MRN has no identifier system; set system in this source's settings")
+        raise InvalidAuditEventError(element, "the MRN has no identifier system; set system in this source's settings")
     if not value or len(system) + len(value) >= NUMBER_CHARS_MAX:
-        raise EventError(element, f"the MRN is empty, or longer than {NUMBER_CHARS_MAX} characters")
+        raise InvalidAuditEventError(element, f"the MRN is empty, or longer than {NUMBER_CHARS_MAX} characters")
     return f"{'' if system == PATIENT_IDS else sanitise_text(system, NUMBER_CHARS_MAX)}|{value}"
 
 
-def _split_number(text: str, source: LogSourceSettings) -> tuple[str, str]:
+def _split_mrn(text: str, source: LogSourceSettings) -> tuple[str, str]:
     """Return the system that an identifier states, and its value."""
     text = sanitise_text(text, NUMBER_CHARS_MAX + 1)
     if found := _REFERENCE.fullmatch(text):
@@ -158,12 +158,12 @@ def _split_number(text: str, source: LogSourceSettings) -> tuple[str, str]:
         text = sanitise_text(unquote(found[1]), NUMBER_CHARS_MAX + 1)
     if "^" in text:
         # After a tilde, other identifiers of the same patient follow.
-        return choose_local_mrn([_split_hl7_number(each) for each in text.split("~") if each], source)
+        return choose_local_mrn([_split_hl7_mrn(each) for each in text.split("~") if each], source)
     system, _, value = text.rpartition("|")
     return system, value
 
 
-def _split_hl7_number(text: str) -> tuple[str, str]:
+def _split_hl7_mrn(text: str) -> tuple[str, str]:
     value, _, _, authority, *_ = [*text.split("^"), "", "", ""]
     name, universal, *_ = [*authority.split("&"), ""]
     return f"urn:oid:{universal}" if _OID.fullmatch(universal) else universal or name, value
@@ -204,10 +204,10 @@ def parse_event_time(text: str, source: LogSourceSettings, element: str) -> tupl
     """Return the milliseconds since 1970, and what had to be assumed.
 
     Raises:
-        EventError: it is not a date with a time of day, or it needs a setting that the source lacks.
+        InvalidAuditEventError: it is not a date with a time of day, or it needs a setting that the source lacks.
     """
     if not (text := sanitise_text(text)):
-        raise EventError(element, "the time is missing")
+        raise InvalidAuditEventError(element, "the time is missing")
     try:
         if _ISO.fullmatch(text):
             time, zone_name, zone = datetime.fromisoformat(text), "", source.zone
@@ -215,13 +215,15 @@ def parse_event_time(text: str, source: LogSourceSettings, element: str) -> tupl
             rest, zone = _without_zone_name(text, source.zone)
             time, zone_name = _parse_time(rest, source.date_order)
         if time.year not in _YEARS:
-            raise EventError(element, "the year is not plausible", text)
-        time, doubt = (time, "") if time.tzinfo else _in_zone(time, zone_name, zone)
+            raise InvalidAuditEventError(element, "the year is not plausible", text)
+        time, warning = (time, "") if time.tzinfo else _in_zone(time, zone_name, zone)
     except _UnclearError as error:
-        raise EventError(element, str(error), text) from None
+        raise InvalidAuditEventError(element, str(error), text) from None
     except (ValueError, OverflowError):
-        raise EventError(element, "this is not a date with a time of day, such as 2026-12-20 09:15:00", text) from None
-    return (time - _EPOCH) // _MS, doubt
+        raise InvalidAuditEventError(
+            element, "this is not a date with a time of day, such as 2026-12-20 09:15:00", text
+        ) from None
+    return (time - _EPOCH) // _MS, warning
 
 
 def _without_zone_name(text: str, usual: str) -> tuple[str, str]:
@@ -463,14 +465,14 @@ class AuditEventIngester:
         for where, event in pending:
             try:
                 self._add(_placed(event, owners) if owners and isinstance(event, ParsedAuditEvent) else event)
-            except EventError as error:
+            except InvalidAuditEventError as error:
                 self._refuse(where, error)
             if self._batch_lines >= BATCH_LINES:
                 self._flush()
         self._flush()
 
-    def _add(self, event: ParsedAuditEvent | EventError) -> None:
-        if isinstance(event, EventError):
+    def _add(self, event: ParsedAuditEvent | InvalidAuditEventError) -> None:
+        if isinstance(event, InvalidAuditEventError):
             raise event
         if not event.patients:
             unplaced, kind = self.report.unplaced, sanitise_text(event.kind, 40)
@@ -489,13 +491,13 @@ class AuditEventIngester:
         """Return the event's access to each of its patients; none if this delivery had the event already."""
         patients, ahead_ms = dict.fromkeys(event.patients), event.time_ms - self._now_ms()
         if ahead_ms > AHEAD_MAX_MS:
-            raise EventError("time", f"it is more than {AHEAD_MAX_MS // 3_600_000} hours in the future")
+            raise InvalidAuditEventError("time", f"it is more than {AHEAD_MAX_MS // 3_600_000} hours in the future")
         if len(patients) > PATIENTS_MAX:
-            raise EventError("patient", f"the event names more than {PATIENTS_MAX} patients")
+            raise InvalidAuditEventError("patient", f"the event names more than {PATIENTS_MAX} patients")
         if not (who := sanitise_text(event.who)):
-            raise EventError("who", "the user id is missing")
-        for doubt in filter(None, (event.doubt, AHEAD if ahead_ms > _CLOCK_SLACK_MS else "")):
-            self.report.doubts[doubt] = self.report.doubts.get(doubt, 0) + 1
+            raise InvalidAuditEventError("who", "the user id is missing")
+        for warning in filter(None, (event.doubt, AHEAD if ahead_ms > _CLOCK_SLACK_MS else "")):
+            self.report.doubts[warning] = self.report.doubts.get(warning, 0) + 1
         if event.mark is not None:
             if hash(event.mark) in self._marks:
                 return []
@@ -503,7 +505,7 @@ class AuditEventIngester:
         # What the event says about its data may be about the other patients.
         what = LIST if len(patients) > 1 else sanitise_text(event.what)
         purpose, outcome = sanitise_text(event.purpose), "ok" if event.is_ok else "failed"
-        line = Line(
+        entry = Line(
             time_ms=event.time_ms,
             who=who,
             name=sanitise_text(event.name),
@@ -516,13 +518,13 @@ class AuditEventIngester:
         role, same = sanitise_text(event.role), (event.act, what, purpose, outcome)
         keys = [hash((patient, event.time_ms, who, same)) for patient in patients]
         self._same.update(keys)
-        return [Access(patient, line, role, self._same[key]) for patient, key in zip(patients, keys, strict=True)]
+        return [Access(patient, entry, role, self._same[key]) for patient, key in zip(patients, keys, strict=True)]
 
     def _note(self, result: Result | Refusal) -> None:
         if self._keeps_results:
             self.results.append(result)
 
-    def _refuse(self, where: str, error: EventError) -> None:
+    def _refuse(self, where: str, error: InvalidAuditEventError) -> None:
         self.report.refused += 1
         self._note(Refusal(error.element, error.reason, where, error.value))
         for known in self.report.refusals:

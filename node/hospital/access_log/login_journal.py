@@ -143,15 +143,15 @@ def encrypt_journal_entry(line: bytes, encryption_key: bytes) -> bytes:
         envelope = _Envelope()  # It was cut off, and may still have a name.
     if envelope.sealed:
         return line
-    sealed = seal_at_rest(encryption_key, line, _SUBJECT)
-    return msgspec.json.encode(_Envelope(sealed, "" if envelope.time_s else envelope.login, envelope.time_s))
+    encrypted = seal_at_rest(encryption_key, line, _SUBJECT)
+    return msgspec.json.encode(_Envelope(encrypted, "" if envelope.time_s else envelope.login, envelope.time_s))
 
 
 def decrypt_journal_entry(line: bytes, encryption_secrets: Sequence[bytes]) -> bytes:
     """Return the entry in a line. Return the line itself if it is plain, or does not decrypt."""
     try:
-        sealed = msgspec.json.decode(line, type=_Envelope).sealed
-        return open_at_rest(encryption_secrets, sealed, _SUBJECT) if sealed else line
+        encrypted = msgspec.json.decode(line, type=_Envelope).sealed
+        return open_at_rest(encryption_secrets, encrypted, _SUBJECT) if encrypted else line
     except SealError:
         if encryption_secrets:
             log.error("an entry in a login journal cannot be decrypted; restore its file from a backup")

@@ -19,12 +19,12 @@ _DAY_MS = 86_400_000
 
 
 class ChartNoticeLogger:
-    """Adds such entries to the access log. Methods block, and raise ``AccessLogError`` if they store nothing."""
+    """Adds such entries to the access log. Methods block, and raise ``AccessLogStorageError`` if they store nothing."""
 
-    def __init__(self, context: MemberContext, own_log: AccessLog, staff: StaffListService) -> None:
+    def __init__(self, context: MemberContext, access_log: AccessLog, staff: StaffListService) -> None:
         """Take names from ``staff``."""
         self._context = context
-        self._own_log = own_log
+        self._own_log = access_log
         self._staff = staff
         self._day, self._lookups = 0, set[tuple[bytes, str]]()
 
@@ -41,8 +41,8 @@ class ChartNoticeLogger:
             if pharmacist:
                 who, role = encode_did(pharmacist), "pharmacist"
                 name = self._staff.name_of(pharmacist, member) or f"staff of {member}"
-            line = _line(now_ms, who, name, "read", "telephone numbers for a recall", "")
-            self._own_log.ingest([Access(each, line, role) for each in new], now_ms, is_delivery=False)
+            entry = _line(now_ms, who, name, "read", "telephone numbers for a recall", "")
+            self._own_log.ingest([Access(each, entry, role) for each in new], now_ms, is_delivery=False)
             self._lookups.update((pharmacist, each) for each in new)
 
     def log_discovery(self, patient: bytes, member: str, clinician: bytes | None) -> None:
@@ -75,8 +75,8 @@ class ChartNoticeLogger:
                         role = reader.role
                     yield _line(time_ms, encode_did(event.requester), name, MISFILED_READ, what, event.purpose), role
 
-    def _add(self, patient: bytes, lines: Sequence[tuple[Line, str]]) -> None:
-        accesses = [Access(encode_did(patient), line, role) for line, role in lines]
+    def _add(self, patient: bytes, entries: Sequence[tuple[Line, str]]) -> None:
+        accesses = [Access(encode_did(patient), entry, role) for entry, role in entries]
         self._own_log.ingest(accesses, self._context.wall_ms(), is_delivery=False)
 
 

@@ -21,16 +21,16 @@ from caretrace.protocol.signatures import SignatureError, sign, verify_signature
 from node.formats.fhir.patient_matching import Demographics, name_edit_distance, name_tokens, preferred_mrn
 from node.hospital.access_log.anomaly_rules import (
     POINTS,
-    PersonTraits,
+    NormalisedDemographics,
     ReviewScope,
     StaffDirectory,
     StaffMember,
     TreatmentPeriod,
     UserAccount,
-    comparable_traits,
     has_treatment_relationship,
-    is_in_care,
+    is_under_treatment_at,
     missing_comparison_data,
+    normalise_demographics,
     normalise_user_id,
     split_name,
     traits_shared_with_patient,
@@ -60,7 +60,7 @@ from node.hospital.access_log.store import (
     NOTES,
     REVIEWS,
     AccessRow,
-    DailyAccess,
+    DailyChartAccess,
     EncounterImportState,
     StoredLogEntry,
     group_daily_accesses,
@@ -95,13 +95,13 @@ class PatientIdentity(NamedTuple):
     @property
     def shown(self) -> KnownPatient:
         """The patient as a response shows them."""
-        numbers = sorted((each for each in self.ids if "|" in each), key=lambda each: each.startswith("|"))
+        mrns = sorted((each for each in self.ids if "|" in each), key=lambda each: each.startswith("|"))
         did = next((each for each in self.ids if "|" not in each), None)
         return KnownPatient(
             id=next(iter(self.ids), None),
             did=did,
-            numbers=numbers,
-            number=preferred_mrn(numbers).rpartition("|")[2] if numbers else None,
+            numbers=mrns,
+            number=preferred_mrn(mrns).rpartition("|")[2] if mrns else None,
             name=self.person.name or None,
             birth_date=self.person.birth_date or None,
             address=self.person.address or None,
@@ -109,34 +109,36 @@ class PatientIdentity(NamedTuple):
 
 
 class AssessedAccess(NamedTuple):
-    """A user's daily access to a patient, with its features. ``number`` is the patient's row id.
+    """A user's daily access to a patient, with its features. ``patient_row_id`` is the patient's row id.
 
     ``reasons`` put it on the list of unusual accesses. ``stays`` name their departments as the table of staff does.
     """
 
-    number: int
+    patient_row_id: int
     patient: PatientIdentity
     stays: Sequence[TreatmentPeriod]
-    visit: DailyAccess
-    contact: AccessFeatures
+    daily_access: DailyChartAccess
+    features: AccessFeatures
     reasons: tuple[str, ...]
 
     @property
     def id(self) -> str:
         """The id of this daily access in lists and reviews. It changes if a later access joins it."""
-        return sha256(f"{self.number} {self.visit.last_ms} {self.visit.account.key}".encode()).hexdigest()[:10]
+        return sha256(
+            f"{self.patient_row_id} {self.daily_access.last_ms} {self.daily_access.account.key}".encode()
+        ).hexdigest()[:10]
 
 
 class OpenPrivacyCase(NamedTuple):
     """A case with its accesses, the oldest first. Their reasons are those of the case."""
 
     case: PrivacyCase
-    looks: Sequence[AssessedAccess]
+    accesses: Sequence[AssessedAccess]
 
     @property
     def id(self) -> str:
         """The id of this case. It changes with its accesses, so that no verdict covers one that nobody has seen."""
-        return "c" + sha256(" ".join(each.id for each in self.looks).encode()).hexdigest()[:9]
+        return "c" + sha256(" ".join(each.id for each in self.accesses).encode()).hexdigest()[:9]
 
 
 @dataclass
@@ -165,7 +167,7 @@ class AffectedPatient:
     acts: set[str] = field(default_factory=set)
     kinds: set[str] = field(default_factory=set)
 
-    def add(self, visit: DailyAccess) -> None:
+    def add(self, visit: DailyChartAccess) -> None:
         """Add one day's successful accesses."""
         self.first_ms, self.last_ms = min(self.first_ms, visit.first_ms), max(self.last_ms, visit.last_ms)
         self.accesses += visit.count - visit.failed
@@ -204,7 +206,7 @@ class PrivacyOfficerQueries:
         found = self._names.by_mrn(patient) if "|" in patient else self._names.by_did(parse_did(patient))
         if found is None:
             return PatientIdentity((patient,), Demographics())
-        return PatientIdentity((*([encode_did(found.did)] if found.did else ()), *found.numbers), found.person)
+        return PatientIdentity((*([encode_did(found.did)] if found.did else ()), *found.mrns), found.person)
 
     def find_patients(self, text: str, birth_dates: Collection[str]) -> list[PatientIdentity]:
         """Return the patients with a complaint's number, an MRN, a DID, a transaction or a name."""
@@ -213,8 +215,8 @@ class PrivacyOfficerQueries:
         ids += [each.number for each in self._names.by_typed_mrn(text)] + self._log.ids_like(text)
         ids += [text] if is_did(text) and PEOPLE.get(self._ledger.state, parse_did(text)) else []
         ids += self._patients_in(text.replace(" ", "").lower())
-        words = name_tokens(text)[:_NAME_WORDS_MAX]
-        named = [each for word in {*words} for each in self._names.by_family_word(word)]
+        tokens = name_tokens(text)[:_NAME_WORDS_MAX]
+        named = [each for token in {*tokens} for each in self._names.by_family_word(token)]
         named += [each for day in birth_dates for each in self._names.by_birth_date(day)]
         ranked = [
             (wrong, each.person.name, each.number)
@@ -222,17 +224,17 @@ class PrivacyOfficerQueries:
             if (not birth_dates or each.person.birth_date in birth_dates)
             and (wrong := name_edit_distance(text, each.person)) is not None
         ]
-        ids += [number for *_, number in sorted({*ranked})[: FOUND_MAX + 1]]
+        ids += [mrn for *_, mrn in sorted({*ranked})[: FOUND_MAX + 1]]
         return list({each.ids[0]: each for each in map(self.patient, ids)}.values())
 
-    def _patients_in(self, number: str) -> list[str]:
+    def _patients_in(self, tx_id_text: str) -> list[str]:
         """Return the patients of a transaction that concerns this member. Their page shows its first digits."""
         ledger, patients = self._ledger, list[str]()
-        for tx_id in ledger.transactions_matching(number, FOUND_MAX) if _TRANSACTION.fullmatch(number) else ():
+        for tx_id in ledger.transactions_matching(tx_id_text, FOUND_MAX) if _TRANSACTION.fullmatch(tx_id_text) else ():
             if place := ledger.locate(tx_id):
                 seen = visible_outcomes(LedgerViewer(self._member), ledger, *place, ledger.outcome(*place))
-                lines = (line for part in seen for line in show_outcome(ledger, *place, 0, part))
-                patients += [line.patient for line in lines if line.patient]
+                entries = (entry for part in seen for entry in show_outcome(ledger, *place, 0, part))
+                patients += [entry.patient for entry in entries if entry.patient]
         return patients
 
     def accounts(self) -> list[UserAccount]:
@@ -263,14 +265,16 @@ class PrivacyOfficerQueries:
 
     def find_accounts(self, text: str) -> list[UserAccount]:
         """Return the accounts with an id or a name, and those of the same name. A key finds only its account."""
-        known, words = self.accounts(), _name_words(text)
+        known, tokens = self.accounts(), _name_tokens(text)
         exact = self.account(text, known)
         if exact and exact.key == text:
             return [exact]
         found = [exact] if exact else [each for each in known if normalise_user_id(each.id) == normalise_user_id(text)]
-        names = {_name_words(each.name) for each in found} - {frozenset()}
+        names = {_name_tokens(each.name) for each in found} - {frozenset()}
         others = (
-            each for each in known if (own := _name_words(each.name)) in names or (not found and words and words <= own)
+            each
+            for each in known
+            if (own := _name_tokens(each.name)) in names or (not found and tokens and tokens <= own)
         )
         return list(dict.fromkeys([*found, *others]))
 
@@ -282,16 +286,18 @@ class PrivacyOfficerQueries:
         self, scope: ReviewScope, tally: AnomalySearchCounts
     ) -> tuple[list[OpenPrivacyCase], list[AncillaryDepartment]]:
         """Return the cases among the daily accesses in the hospital's own systems, and the service departments."""
-        looks = list(self._looks(scope, tally, with_treated=True))
-        cases, services = find_privacy_cases([each.contact for each in looks])
-        listed = ((case, [looks[at]._replace(reasons=why) for at, why in case.looks.items()]) for case in cases)
+        accesses = list(self._looks(scope, tally, with_treated=True))
+        cases, services = find_privacy_cases([each.features for each in accesses])
+        listed = (
+            (case, [accesses[at]._replace(reasons=why) for at, why in case.reasons_by_access.items()]) for case in cases
+        )
         return [OpenPrivacyCase(case, sorted(own, key=_by_time)) for case, own in listed], services
 
     def _looks(self, scope: ReviewScope, tally: AnomalySearchCounts, *, with_treated: bool) -> Iterator[AssessedAccess]:
         comparison = _Comparison(StaffDirectory(self._log.employees()), self._log.encounter_state(), self._zone, tally)
         directory = comparison.directory
         with self._log.reading(scope) as reader:
-            for number, patient_id, rows in reader.patients(
+            for row_id, patient_id, rows in reader.patients(
                 lambda who: who.source != OWN_SOURCE and who.role != PROGRAM
             ):
                 visits = group_daily_accesses((row for row in rows if row[4] != LIST), self._zone)
@@ -306,10 +312,12 @@ class PrivacyOfficerQueries:
                 if left:
                     patient = self.patient(patient_id)
                     treatments += reader.treatments(each for each in patient.ids if each != patient_id)
-                    yield from comparison.looks(number, patient, treatments, left)
+                    yield from comparison.looks(row_id, patient, treatments, left)
         tally.gaps = +tally.gaps
 
-    def visits(self, accounts: Sequence[UserAccount], scope: ReviewScope) -> Iterator[tuple[str, list[DailyAccess]]]:
+    def visits(
+        self, accounts: Sequence[UserAccount], scope: ReviewScope
+    ) -> Iterator[tuple[str, list[DailyChartAccess]]]:
         """Yield what some accounts did in a period, by patient id: in the hospital's systems, and through CareTrace.
 
         Raises:
@@ -331,13 +339,13 @@ class PrivacyOfficerQueries:
     def _reads(self, account: UserAccount, scope: ReviewScope) -> Iterator[tuple[str, AccessRow]]:
         ledger, until_ms = self._ledger, None if scope.until_ms is None else scope.until_ms - 1
         trail = (LedgerViewer(self._member), ledger, parse_did(account.id), ledger.head.header.height)
-        for height, line in audit_trail_for_viewer(*trail, from_ms=scope.from_ms, until_ms=until_ms):
-            if not line or line.actor != account.id or line.action not in _ON_LEDGER or not line.patient:
+        for height, entry in audit_trail_for_viewer(*trail, from_ms=scope.from_ms, until_ms=until_ms):
+            if not entry or entry.actor != account.id or entry.action not in _ON_LEDGER or not entry.patient:
                 continue
-            act, is_ok = line.action, line.outcome == "ok"
-            if act != "read" or line.served or not is_ok:
-                what = _ON_LEDGER[act] or line.category or ""
-                yield line.patient, (0, ledger.header(height).time_ms, account, act, what, is_ok)
+            act, is_ok = entry.action, entry.outcome == "ok"
+            if act != "read" or entry.served or not is_ok:
+                what = _ON_LEDGER[act] or entry.category or ""
+                yield entry.patient, (0, ledger.header(height).time_ms, account, act, what, is_ok)
 
     def _kind(self, account: UserAccount, what: str) -> str:
         if account.source != OWN_SOURCE:
@@ -384,22 +392,22 @@ def accessed_resource_type(what: str) -> str:
     return found[1] if found else what
 
 
-def anomaly_score(look: AssessedAccess) -> int:
+def anomaly_score(access: AssessedAccess) -> int:
     """Return how unusual an access is."""
-    return sum(POINTS[each] for each in look.reasons)
+    return sum(POINTS[each] for each in access.reasons)
 
 
-def _by_time(look: AssessedAccess) -> tuple[int, str]:
-    return look.visit.first_ms, look.id
+def _by_time(access: AssessedAccess) -> tuple[int, str]:
+    return access.daily_access.first_ms, access.id
 
 
 def _unexplained(
-    visits: list[DailyAccess], directory: StaffDirectory, treatments: Sequence[TreatmentPeriod]
-) -> list[DailyAccess]:
+    visits: list[DailyChartAccess], directory: StaffDirectory, treatments: Sequence[TreatmentPeriod]
+) -> list[DailyChartAccess]:
     return [each for each in visits if not _is_treated(each, directory.staffer(each.account), treatments)]
 
 
-def _is_treated(visit: DailyAccess, staffer: StaffMember, treatments: Sequence[TreatmentPeriod]) -> bool:
+def _is_treated(visit: DailyChartAccess, staffer: StaffMember, treatments: Sequence[TreatmentPeriod]) -> bool:
     return all(has_treatment_relationship(staffer, time_ms, treatments) for time_ms in {visit.first_ms, visit.last_ms})
 
 
@@ -416,10 +424,10 @@ class _Comparison:
         self._group = cache(directory.group)
 
     def looks(
-        self, number: int, patient: PatientIdentity, stays: list[TreatmentPeriod], visits: list[DailyAccess]
+        self, row_id: int, patient: PatientIdentity, stays: list[TreatmentPeriod], visits: list[DailyChartAccess]
     ) -> Iterator[AssessedAccess]:
         """Assess each daily access to one patient."""
-        directory, tally, traits = self.directory, self._tally, comparable_traits(patient.person)
+        directory, tally, traits = self.directory, self._tally, normalise_demographics(patient.person)
         employee = directory.employee(traits, patient.ids)
         shown = [each._replace(department=directory.title(each.department)) for each in stays]
         for visit in visits:
@@ -439,22 +447,26 @@ class _Comparison:
                 tally.reasons.update(reasons)
             is_team = employee and "colleague" in kinship and employee.departments & staffer.departments
             contact = AccessFeatures(
-                staffer=staffer,
+                staff_member=staffer,
                 group=self._group(visit.account),
                 role=visit.account.role,
                 patient=patient.ids[0],
                 traits=traits,
-                tie=tie,
+                relationship=tie,
                 kinship=(*kinship, "team") if is_team else kinship,
                 day=local_date(visit.first_ms, self._zone),
                 is_night=is_night(visit.first_ms, self._zone),
                 accesses=visit.count,
                 is_unlisted=not staffer.is_listed and is_external_source(visit.account.source),
             )
-            yield AssessedAccess(number, patient, shown, visit, contact, reasons)
+            yield AssessedAccess(row_id, patient, shown, visit, contact, reasons)
 
     def _tie(
-        self, visit: DailyAccess, staffer: StaffMember, patient: PersonTraits, stays: Sequence[TreatmentPeriod]
+        self,
+        visit: DailyChartAccess,
+        staffer: StaffMember,
+        patient: NormalisedDemographics,
+        stays: Sequence[TreatmentPeriod],
     ) -> CareRelationship:
         """Return what connects somebody with a patient, and count what is missing to compare them."""
         tie, gaps, encounters = CareRelationship.UNKNOWN, missing_comparison_data(staffer, patient), self._encounters
@@ -467,7 +479,11 @@ class _Comparison:
         elif not (staffer.departments or encounters.name_staff):
             gaps.append("staff-department")
         else:
-            tie = CareRelationship.OTHER_DEPARTMENT if is_in_care(visit.first_ms, stays) else CareRelationship.NO_STAY
+            tie = (
+                CareRelationship.OTHER_DEPARTMENT
+                if is_under_treatment_at(visit.first_ms, stays)
+                else CareRelationship.NO_STAY
+            )
             tie = CareRelationship.TREATS_AT_ANOTHER_TIME if treatments_by(staffer, stays) else tie
             gaps += ["encounters-old"] if visit.first_ms > encounters.imported_ms else []
         for gap in gaps:
@@ -475,7 +491,7 @@ class _Comparison:
         return tie
 
 
-def _name_words(name: str) -> frozenset[str]:
+def _name_tokens(name: str) -> frozenset[str]:
     return frozenset(name_tokens(split_name(name).name))
 
 
@@ -497,13 +513,13 @@ class OfficerIdentity(msgspec.Struct, frozen=True):
 
     def has(self, account: UserAccount) -> bool:
         """Tell whether an account has this person's id or name."""
-        words = _name_words(self.name)
+        tokens = _name_tokens(self.name)
         return normalise_user_id(account.id) == normalise_user_id(self.id) or (
-            bool(words) and words == _name_words(account.name)
+            bool(tokens) and tokens == _name_tokens(account.name)
         )
 
 
-class OfficerActivity(msgspec.Struct, frozen=True, omit_defaults=True):
+class OfficerQueryDetails(msgspec.Struct, frozen=True, omit_defaults=True):
     """What an officer has queried. ``patients`` are row ids, so the entry names no forgotten patient."""
 
     officer: OfficerIdentity
@@ -514,7 +530,7 @@ class OfficerActivity(msgspec.Struct, frozen=True, omit_defaults=True):
     gaps: dict[str, int] = {}
 
 
-class StoredVerdict(msgspec.Struct, frozen=True, kw_only=True):
+class StoredAccessVerdict(msgspec.Struct, frozen=True, kw_only=True):
     """A verdict, with the access as the list showed it."""
 
     judged: Judgement
@@ -573,10 +589,10 @@ class AccessReviewLog:
         self._wall_ms = wall_ms
         self._signing = Lock()
 
-    def record_activity(self, act: str, note: OfficerActivity) -> str:
+    def record_activity(self, act: str, note: OfficerQueryDetails) -> str:
         """Log an officer's query before the node responds. Return the entry's id."""
         now_ms, who = self._wall_ms(), note.officer
-        line = Line(
+        entry = Line(
             time_ms=now_ms,
             who=who.id,
             name=who.name,
@@ -586,23 +602,23 @@ class AccessReviewLog:
             outcome="ok",
             source=OWN_SOURCE,
         )
-        self._log.add([(NOTES, line)], now_ms)
-        return log_entry_id(line)
+        self._log.add([(NOTES, entry)], now_ms)
+        return log_entry_id(entry)
 
-    def activities(self, from_ms: int, until_ms: int, limit: int) -> list[tuple[Line, OfficerActivity | None]]:
+    def activities(self, from_ms: int, until_ms: int, limit: int) -> list[tuple[Line, OfficerQueryDetails | None]]:
         """Return the officers' activities of a period, the newest first; None for one that cannot be read."""
         page = self._log.entries_of([NOTES], from_ms=from_ms, until_ms=until_ms, limit=limit)
-        return [(each.line, _decoded(each.line.what, OfficerActivity)) for each in page.lines]
+        return [(each.line, _decoded(each.line.what, OfficerQueryDetails)) for each in page.lines]
 
-    def find_list(self, officer: OfficerIdentity, wanted: str) -> tuple[Line, OfficerActivity] | None:
+    def find_list(self, officer: OfficerIdentity, wanted: str) -> tuple[Line, OfficerQueryDetails] | None:
         """Return the entry for a list of unusual accesses that this officer has seen: by its id, or the newest."""
-        for line, note in self.activities(0, self._wall_ms() + 1, _LISTS_SEARCHED):
-            if not note or line.act not in ("unusual", "cases") or wanted not in ("", log_entry_id(line)):
+        for entry, note in self.activities(0, self._wall_ms() + 1, _LISTS_SEARCHED):
+            if not note or entry.act not in ("unusual", "cases") or wanted not in ("", log_entry_id(entry)):
                 continue
             # The pages of caretrace web know no name until somebody signs, so there the list's id is enough.
             is_same = note.officer.id == officer.id or (bool(wanted) and not officer.logged_in)
             if is_same and note.officer.logged_in == officer.logged_in:
-                return line, note
+                return entry, note
         return None
 
     def all(self) -> list[LoggedReview]:
@@ -610,17 +626,17 @@ class AccessReviewLog:
         page = self._log.entries_of([REVIEWS], limit=_REVIEWS_MAX)
         return [LoggedReview(_decoded(each.line.what, AccessReview), each) for each in reversed(page.lines)]
 
-    def finding(self, digest: str) -> StoredVerdict | None:
+    def finding(self, digest: str) -> StoredAccessVerdict | None:
         """Return a verdict of a review; None unless the log has it as it was signed."""
         content = self._log.finding(digest)
-        return _decoded(content, StoredVerdict) if content and sha256(content).hexdigest() == digest else None
+        return _decoded(content, StoredAccessVerdict) if content and sha256(content).hexdigest() == digest else None
 
     def sign(
         self,
         officer: OfficerIdentity,
         text: str,
-        seen: tuple[Line, OfficerActivity],
-        found: Sequence[tuple[int, StoredVerdict]],
+        seen: tuple[Line, OfficerQueryDetails],
+        found: Sequence[tuple[int, StoredAccessVerdict]],
     ) -> LoggedReview:
         """Sign a review of a list, with each verdict's patient. The same review, sent again, is not signed twice."""
         (listed, note), contents = seen, [(patient, msgspec.json.encode(each)) for patient, each in found]
@@ -656,7 +672,7 @@ class AccessReviewLog:
             what = msgspec.json.encode(review).decode()
             signature = sign(self._custodian.service_seed, self._preimage(what)).hex()
             self._log.keep_findings(dict(zip(digests, contents, strict=True)), now_ms)
-            line = Line(
+            entry = Line(
                 time_ms=review.time_ms,
                 who=officer.id,
                 name=officer.name,
@@ -666,7 +682,7 @@ class AccessReviewLog:
                 outcome="ok",
                 source=OWN_SOURCE,
             )
-            self._log.add([(REVIEWS, line)], now_ms)
+            self._log.add([(REVIEWS, entry)], now_ms)
             return self.all()[-1]
 
     def _preimage(self, what: str) -> bytes:
@@ -683,10 +699,10 @@ class AccessReviewLog:
             problems.append("verdict")
         return problems
 
-    def _is_signed(self, review: AccessReview, line: Line) -> bool:
+    def _is_signed(self, review: AccessReview, entry: Line) -> bool:
         try:
             key = bytes.fromhex(review.key)
-            verify_signature(key, self._preimage(line.what), bytes.fromhex(line.purpose))
+            verify_signature(key, self._preimage(entry.what), bytes.fromhex(entry.purpose))
         except (ValueError, SignatureError):
             return False
         owner = MEMBER_KEYS.get(self._ledger.state, key)
@@ -708,7 +724,7 @@ class AccessReviewLog:
         except LogMismatchError as error:
             return str(error), bool(page.lost)
         # Attack: somebody gives a new review the number of an old checkpoint.
-        proved = {line for part in page.sealed for line in part.lines}
+        proved = {entry for part in page.sealed for entry in part.lines}
         oldest = page.sealed[-1].seal.number if page.next is not None else 0
         for each in (each.stored for each in self.all()):
             if (

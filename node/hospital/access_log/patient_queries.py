@@ -21,15 +21,15 @@ from node.hospital.access_log.checkpoints import (
 from node.hospital.access_log.days import Zone
 from node.hospital.access_log.entries import (
     PROGRAM,
-    IdentityMask,
     Line,
+    LogEntryMasker,
     LogPage,
     log_fetch_grant_signing_bytes,
 )
 from node.hospital.access_log.store import END_MS, StoredLogEntry
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
-from node.hospital.member.peer_service import RAW, MessageCodec, PeerService
+from node.hospital.member.peer_service import RAW, MessageCodec, PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.mrn_index import MrnIndex
@@ -53,7 +53,7 @@ _Ms = Annotated[int, msgspec.Meta(ge=0, le=END_MS)]
 _Short = Annotated[str, msgspec.Meta(max_length=16)]
 
 
-class StaffNamePolicy(NamedTuple):
+class StaffNameDisclosurePolicy(NamedTuple):
     """What a hospital tells patients about its staff, and why it withholds the rest."""
 
     names: Names = "name"
@@ -130,7 +130,7 @@ def _decode(data: bytes, form: Any = Any) -> Any:
         raise DecodeError("bytes.malformed", type(error).__name__) from None
 
 
-LOG_SERVICE: PeerService[_Request, bytes] = PeerService(
+LOG_SERVICE: PeerRpcMethod[_Request, bytes] = PeerRpcMethod(
     "custody.log",
     MessageCodec(partial(_decode, form=_Request), msgspec.msgpack.encode),
     RAW,
@@ -139,7 +139,7 @@ LOG_SERVICE: PeerService[_Request, bytes] = PeerService(
 )
 
 
-class LogUnavailableError(Exception):
+class PeerLogUnavailableError(Exception):
     """Another member did not answer, refused the pass, or cannot read its log."""
 
     code = "log.unavailable"
@@ -151,17 +151,17 @@ class PatientLogService:
     def __init__(
         self,
         context: MemberContext,
-        own_log: AccessLog,
-        policy: StaffNamePolicy,
-        numbers: MrnIndex,
+        access_log: AccessLog,
+        policy: StaffNameDisclosurePolicy,
+        mrns: MrnIndex,
         relations: ChartRelationStore,
         zone: Zone = None,
     ) -> None:
         """Tell patients as much about the staff as ``policy`` says."""
         self._context = context
-        self._log = own_log
+        self._log = access_log
         self.policy = policy
-        self._numbers = numbers
+        self._mrns = mrns
         self._relations = relations
         self._zone = zone
 
@@ -191,18 +191,18 @@ class PatientLogService:
         """Ask another member. Return None if it has no such log or entry.
 
         Raises:
-            LogUnavailableError: it gave no answer.
+            PeerLogUnavailableError: it gave no answer.
         """
         request = _Request(signed_pass, self._context.ledger.head.header.height, query)
         timeout_s = LINES_TIMEOUT_S if isinstance(query, EntriesQuery) else None
         try:
-            answer: T | None = _decode(
+            response: T | None = _decode(
                 await LOG_SERVICE.request(self._context.peers, member, request, timeout_s), form | None
             )
         except (PeerUnreachableError, DecodeError) as error:
             log.warning("%s did not return a patient's access log entries: %s", member, type(error).__name__)
-            raise LogUnavailableError(f"{member} did not return its access log") from None
-        return answer
+            raise PeerLogUnavailableError(f"{member} did not return its access log") from None
+        return response
 
     @LOG_SERVICE.handler
     async def on_request(self, peer: str, request: _Request) -> bytes:
@@ -212,26 +212,26 @@ class PatientLogService:
         if patient is None:
             return b""
         try:
-            answer = msgspec.msgpack.encode(await self.own(encode_did(patient), request.query))
+            response = msgspec.msgpack.encode(await self.own(encode_did(patient), request.query))
         except VaultError as error:
             log.error("%s asked for a patient's access log entries, but %s", peer, error)
             return b""
-        return answer if len(answer) <= ANSWER_BYTES_MAX else b""
+        return response if len(response) <= ANSWER_BYTES_MAX else b""
 
     def _answer(self, patient: str, query: Query) -> EntriesResponse | LogPage | bytes | None:
-        numbers = self._numbers.mrns_of(parse_did(patient)) if is_did(patient) else [patient]
-        masks = {each: mask for each in (patient, *numbers) if (mask := self._log.mask_of(each))}
+        mrns = self._mrns.mrns_of(parse_did(patient)) if is_did(patient) else [patient]
+        masks = {each: mask for each in (patient, *mrns) if (mask := self._log.mask_of(each))}
         with_names = self.policy.names == "name"
         match query:
             case EntriesQuery():
                 found, has_more = self._lines(list(masks), query)
-                lines = tuple(self._shown(each, masks[each.patient]) for each in found if each.patient)
+                entries = tuple(self._shown(each, masks[each.patient]) for each in found if each.patient)
                 logs = tuple(mask.log for mask in masks.values())
                 return EntriesResponse(
-                    lines=lines,
+                    lines=entries,
                     has_more=has_more,
                     period=self._log.ehr_period(),
-                    knows_number=bool(numbers),
+                    knows_number=bool(mrns),
                     logs=logs,
                     names=self.policy.names,
                     reason=self.policy.reason,
@@ -263,8 +263,8 @@ class PatientLogService:
         older = self._log.entries_of(ids, from_ms=query.from_ms, until_ms=last_ms, limit=1)
         return page.lines + same.lines, bool(older.lines)
 
-    def _shown(self, stored: StoredLogEntry, mask: IdentityMask) -> DisclosedEntry:
-        line, names = mask(stored.line), self.policy.names
-        name = mask.people.get(line.who) if names == "name" else None
+    def _shown(self, stored: StoredLogEntry, mask: LogEntryMasker) -> DisclosedEntry:
+        entry, names = mask(stored.line), self.policy.names
+        name = mask.people.get(entry.who) if names == "name" else None
         role = stored.role if names != "withheld" or stored.role == PROGRAM else ""
-        return DisclosedEntry(mask.log, line, stored.seal, name.text if name else None, role)
+        return DisclosedEntry(mask.log, entry, stored.seal, name.text if name else None, role)

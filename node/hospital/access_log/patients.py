@@ -30,16 +30,16 @@ class LogPatientIndex:
         """Read nothing yet."""
         self._files = files
         self._store = store
-        self._by_number = ErasableRows(store, "logpatient")
+        self._by_row_id = ErasableRows(store, "logpatient")
         self._by_value = ErasableRows(store, "logindex")
 
-    def get(self, number: int) -> LoggedPatient | None:
+    def get(self, row_id: int) -> LoggedPatient | None:
         """Return the patient with a row id; None if they are forgotten."""
         cipher = self._files.cipher
-        if row := self._by_number.get(number.to_bytes(8)):
+        if row := self._by_row_id.get(row_id.to_bytes(8)):
             content = cipher.decrypt(row)
             return LoggedPatient(content[SECRET_BYTES:].decode(), content[:SECRET_BYTES])
-        return self._plain("number = ?", number).get(number)
+        return self._plain("number = ?", row_id).get(row_id)
 
     def find(self, patient: str) -> int | None:
         """Return the row id of an id."""
@@ -54,10 +54,10 @@ class LogPatientIndex:
         """Return the row ids of some ids, and add those that are new."""
         found, new = dict[str, int](), dict[int, LoggedPatient]()
         for patient in patients:
-            if (number := self.find(patient)) is None:
-                number = self._unused_number(new)
-                new[number] = LoggedPatient(patient, random(SECRET_BYTES))
-            found[patient] = number
+            if (row_id := self.find(patient)) is None:
+                row_id = self._unused_row_id(new)
+                new[row_id] = LoggedPatient(patient, random(SECRET_BYTES))
+            found[patient] = row_id
         self._keep(new)
         with self._files.people as file:
             # Also the known ones: a backup copies the store after this file.
@@ -66,12 +66,12 @@ class LogPatientIndex:
 
     def forget(self, patients: Iterable[str]) -> int:
         """Destroy the ids and secrets of some patients. Return how many were known."""
-        found = {patient: number for patient in patients if (number := self.find(patient))}
+        found = {patient: row_id for patient in patients if (row_id := self.find(patient))}
         with self._files.people as file:
             for table, column in (("people", "number"), ("plain_people", "number"), ("newest", "patient")):
                 file.executemany(f"DELETE FROM {table} WHERE {column} = ?", zip(found.values()))  # noqa: S608
         with self._store.transaction():
-            self._by_number.erase(*(number.to_bytes(8) for number in found.values()))
+            self._by_row_id.erase(*(row_id.to_bytes(8) for row_id in found.values()))
             for patient in found:
                 self._keep_index(patient, {each: n for each, n in self._index(patient).items() if each != patient})
         return len(found)
@@ -86,39 +86,39 @@ class LogPatientIndex:
 
     def erase_rows(self) -> None:
         """Destroy all rows, once the patient database has the ids and secrets again."""
-        for rows in (self._by_value, self._by_number):
+        for rows in (self._by_value, self._by_row_id):
             rows.erase(*(name for name, _ in rows.items()))
 
     def _plain(self, condition: str, value: int) -> dict[int, LoggedPatient]:
         query, secrets = f"SELECT number, id, secret FROM plain_people WHERE {condition}", self._files.cipher.secrets  # noqa: S608
         return {
-            number: LoggedPatient(patient, secrets.decrypt(secret, patient.encode()))
-            for number, patient, secret in self._files.people.execute(query, (value,)).fetchall()
+            row_id: LoggedPatient(patient, secrets.decrypt(secret, patient.encode()))
+            for row_id, patient, secret in self._files.people.execute(query, (value,)).fetchall()
         }
 
-    def _unused_number(self, taken: Collection[int]) -> int:
+    def _unused_row_id(self, taken: Collection[int]) -> int:
         while True:
             # Random, because a backup may have entries of a patient whom it lacks. Nobody else must get this row id.
-            number = int.from_bytes(random(6), "big") >> 1
-            if number and number not in taken and self.get(number) is None:
-                return number
+            row_id = int.from_bytes(random(6), "big") >> 1
+            if row_id and row_id not in taken and self.get(row_id) is None:
+                return row_id
 
     def _keep(self, patients: dict[int, LoggedPatient]) -> None:
         with self._store.transaction():
-            for number, (patient, secret) in patients.items():
-                self._by_number.put(number.to_bytes(8), self._files.cipher.encrypt(secret + patient.encode()))
-                self._keep_index(patient, self._index(patient) | {patient: number})
+            for row_id, (patient, secret) in patients.items():
+                self._by_row_id.put(row_id.to_bytes(8), self._files.cipher.encrypt(secret + patient.encode()))
+                self._keep_index(patient, self._index(patient) | {patient: row_id})
 
     def _index(self, patient: str) -> dict[str, int]:
         cipher = self._files.cipher
         row = self._by_value.get(cipher.digest(normalise_patient_id(patient)))
         return msgspec.msgpack.decode(cipher.decrypt(row), type=dict[str, int]) if row else {}
 
-    def _keep_index(self, patient: str, numbers: dict[str, int]) -> None:
+    def _keep_index(self, patient: str, row_ids: dict[str, int]) -> None:
         cipher = self._files.cipher
-        if numbers:
+        if row_ids:
             self._by_value.put(
-                cipher.digest(normalise_patient_id(patient)), cipher.encrypt(msgspec.msgpack.encode(numbers))
+                cipher.digest(normalise_patient_id(patient)), cipher.encrypt(msgspec.msgpack.encode(row_ids))
             )
         else:
             self._by_value.remove(cipher.digest(normalise_patient_id(patient)))

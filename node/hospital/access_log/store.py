@@ -107,7 +107,7 @@ SELECT patient, place, seal, coalesce(role, ''), time_ms, id, name, act, what, p
 """
 
 
-class AccessLogError(VaultError):
+class AccessLogStorageError(VaultError):
     """The files of the log cannot be read or written."""
 
     code = "log.failed"
@@ -159,7 +159,7 @@ class _Twin(NamedTuple):
 class LogEntryStore:
     """The entries of one member. A patient's id is a DID or an MRN. Several threads may use it.
 
-    All methods raise ``AccessLogError`` if the files cannot be used.
+    All methods raise ``AccessLogStorageError`` if the files cannot be used.
 
     Attributes:
         additions, removals: count the changes since the start, for those who keep results in memory. The node's own
@@ -188,17 +188,17 @@ class LogEntryStore:
             except (sqlite3.Error, OSError, SealError, CryptoError, InvalidTag, VaultError) as error:
                 self._drop_caches()
                 why = str(error) or "a row does not decrypt"
-                raise AccessLogError(f"the access log in {self._files.folder} cannot be used: {why}") from None
+                raise AccessLogStorageError(f"the access log in {self._files.folder} cannot be used: {why}") from None
 
     def _drop_caches(self) -> None:
         """Keep nothing of the files, because the operator may replace them."""
         self._files.close()
 
-    def add(self, lines: Sequence[tuple[str, Line]], now_ms: int) -> None:
+    def add(self, entries: Sequence[tuple[str, Line]], now_ms: int) -> None:
         """Store entries, each with the id of its patient. They are on the disk when this returns."""
         with self._using():
-            numbers = self._patients.ensure_row_ids({patient for patient, _ in lines})
-            self._insert([Access(*each) for each in lines], numbers, now_ms)
+            row_ids = self._patients.ensure_row_ids({patient for patient, _ in entries})
+            self._insert([Access(*each) for each in entries], row_ids, now_ms)
 
     def ingest(
         self, accesses: Sequence[Access], now_ms: int, imported: ImportedFile | None = None, *, is_delivery: bool = True
@@ -210,14 +210,14 @@ class LogEntryStore:
         if not accesses:
             return []
         with self._using():
-            numbers = self._patients.ensure_row_ids({each.patient for each in accesses})
+            row_ids = self._patients.ensure_row_ids({each.patient for each in accesses})
             delivery = imported.number if imported else None
-            are_new, twins = self._are_new(accesses, numbers, delivery)
+            are_new, twins = self._are_new(accesses, row_ids, delivery)
             new = [each for each, is_new in zip(accesses, are_new, strict=True) if is_new]
             self._confirm([each for each in twins if each.delivery not in (None, delivery)])
             with self._files.current(now_ms) as file:
                 file.executemany(_NOTE_DAY, _days_of(accesses, delivery or 0))
-                self._insert(new, numbers, now_ms, delivery)
+                self._insert(new, row_ids, now_ms, delivery)
             with self._files.people as file:
                 if imported:
                     name = self._files.cipher.encrypt_text(imported.name)
@@ -235,7 +235,9 @@ class LogEntryStore:
                 file.executemany(_CONFIRM, (each.key for each in twins if each.month == month))
 
     def _mistaken_deliveries(self) -> set[int]:
-        return {number for (number,) in self._files.people.execute("SELECT number FROM deliveries WHERE is_mistaken")}
+        return {
+            import_id for (import_id,) in self._files.people.execute("SELECT number FROM deliveries WHERE is_mistaken")
+        }
 
     def compare(self, accesses: Sequence[Access], imported: ImportedFile | None = None) -> list[bool]:
         """Return which accesses ``ingest`` would store, and store nothing."""
@@ -244,15 +246,15 @@ class LogEntryStore:
         with self._using():
             patients = enumerate({each.patient for each in accesses}, 1)
             # No entry has a negative row id.
-            numbers = {each: self._patients.find(each) or -at for at, each in patients}
-            return self._are_new(accesses, numbers, imported.number if imported else None)[0]
+            row_ids = {each: self._patients.find(each) or -at for at, each in patients}
+            return self._are_new(accesses, row_ids, imported.number if imported else None)[0]
 
     def _are_new(
-        self, accesses: Sequence[Access], numbers: dict[str, int], delivery: int | None
+        self, accesses: Sequence[Access], row_ids: dict[str, int], delivery: int | None
     ) -> tuple[list[bool], list[_Twin]]:
         """Return which accesses are new, and the stored entries that the others repeat."""
-        keys, cipher = [_key_of(numbers[each.patient], each.line) for each in accesses], self._files.cipher
-        times = {(numbers[each.patient], each.line.time_ms) for each in accesses}
+        keys, cipher = [_key_of(row_ids[each.patient], each.line) for each in accesses], self._files.cipher
+        times = {(row_ids[each.patient], each.line.time_ms) for each in accesses}
         # A corrected extract must bring back the right entries of a mistaken one.
         stored, void = defaultdict[object, list[_Twin | None]](list), self._mistaken_deliveries() - {delivery}
         first = month_file_name(min(each.line.time_ms for each in accesses) - AHEAD_MAX_MS)
@@ -295,22 +297,22 @@ class LogEntryStore:
         Their sources get the member's name, because two hospitals' systems may use the same ids for different staff.
         """
         with old._using():
-            patients = [*filter(None, map(old._id_of, old._all_numbers()))]
+            patients = [*filter(None, map(old._id_of, old._all_row_ids()))]
         accesses = list[Access]()
         for patient in patients:
             own_id, seen = renamed(patient), Counter[tuple[int | str, ...]]()
-            for stored in old._all_lines_of(patient):
-                line = stored.line
-                if line.source != OWN_SOURCE:
-                    line = msgspec.structs.replace(line, source=f"{member}/{line.source}")
-                seen[_key_of(0, line)] += 1
-                accesses.append(Access(own_id, line, stored.role, seen[_key_of(0, line)]))
+            for stored in old._all_entries_of(patient):
+                entry = stored.line
+                if entry.source != OWN_SOURCE:
+                    entry = msgspec.structs.replace(entry, source=f"{member}/{entry.source}")
+                seen[_key_of(0, entry)] += 1
+                accesses.append(Access(own_id, entry, stored.role, seen[_key_of(0, entry)]))
                 if len(accesses) == _ADOPTED_AT_ONCE:
                     self.ingest(accesses, now_ms, is_delivery=False)
                     accesses = []
         self.ingest(accesses, now_ms, is_delivery=False)
 
-    def _all_lines_of(self, patient: str) -> Iterator[StoredLogEntry]:
+    def _all_entries_of(self, patient: str) -> Iterator[StoredLogEntry]:
         page = self.entries_of([patient], limit=_ADOPTED_AT_ONCE)
         yield from page.lines
         while page.next is not None:
@@ -352,20 +354,20 @@ class LogEntryStore:
             ]
 
     def _insert(
-        self, accesses: Sequence[Access], numbers: dict[str, int], now_ms: int, delivery: int | None = None
+        self, accesses: Sequence[Access], row_ids: dict[str, int], now_ms: int, delivery: int | None = None
     ) -> None:
         cipher = self._files.cipher
         with self._files.current(now_ms) as file:
-            people = {(line.who, line.name, line.source, role): 0 for _, line, role, _ in accesses}
-            staff = {person[:3]: _staff_number(file, cipher, *person) for person in people}
-            for patient, line, _, _ in accesses:
-                key, who = (numbers[patient], line.time_ms), staff[line.who, line.name, line.source]
-                details = cipher.encrypt_details(line.act, line.what, line.purpose, line.outcome)
+            people = {(entry.who, entry.name, entry.source, role): 0 for _, entry, role, _ in accesses}
+            staff = {person[:3]: _staff_row_id(file, cipher, *person) for person in people}
+            for patient, entry, _, _ in accesses:
+                key, who = (row_ids[patient], entry.time_ms), staff[entry.who, entry.name, entry.source]
+                details = cipher.encrypt_details(entry.act, entry.what, entry.purpose, entry.outcome)
                 file.execute(_INSERT, (*key, who, details, delivery))
                 file.execute(_INSERT_KEY, key)
 
-    def _all_numbers(self) -> list[int]:
-        return [number for (number,) in self._files.people.execute("SELECT number FROM people")]
+    def _all_row_ids(self) -> list[int]:
+        return [row_id for (row_id,) in self._files.people.execute("SELECT number FROM people")]
 
     def _note(self, name: str, default: Any) -> Any:
         found = self._files.people.execute("SELECT value FROM notes WHERE name = ?", (name,)).fetchone()
@@ -401,8 +403,8 @@ class LogEntryStore:
         if not self.is_begun():
             return LogEntryPage([], None)
         with self._using():
-            numbers = [{"patient": number} for number in map(self._patients.find, set(patients)) if number]
-            return self._page(numbers, from_ms, _bound(until_ms, after), limit)
+            row_ids = [{"patient": row_id} for row_id in map(self._patients.find, set(patients)) if row_id]
+            return self._page(row_ids, from_ms, _bound(until_ms, after), limit)
 
     def _page(self, choices: Sequence[dict[str, Any]], from_ms: int, after: LogPosition, limit: int) -> LogEntryPage:
         """Return the newest entries before a position for some patients. Each choice has one row id."""
@@ -419,21 +421,21 @@ class LogEntryStore:
             if len(found) > limit:
                 values["from_ms"] = found[-1][0].time_ms
         settled, cipher = self._note("settled", -1), self._files.cipher
-        ids = {number: self._id_of(number) for number in {position.patient for position, _ in found}}
-        lines = [
+        ids = {row_id: self._id_of(row_id) for row_id in {position.patient for position, _ in found}}
+        entries = [
             StoredLogEntry(
                 ids[patient],
-                cipher.decrypt_entry(line),
+                cipher.decrypt_entry(entry),
                 cipher.decrypt_text(role),
-                None if seal is None or seal > settled else seal,
+                None if checkpoint is None or checkpoint > settled else checkpoint,
                 position,
             )
-            for position, (patient, _, seal, role, *line) in found[:limit]
+            for position, (patient, _, checkpoint, role, *entry) in found[:limit]
         ]
-        return LogEntryPage(lines, lines[-1].position if len(found) > limit else None)
+        return LogEntryPage(entries, entries[-1].position if len(found) > limit else None)
 
-    def _id_of(self, number: int) -> str:
-        found = self._patients.get(number)
+    def _id_of(self, row_id: int) -> str:
+        found = self._patients.get(row_id)
         return found.id if found else ""
 
     def staff(self) -> list[LoggedUser]:
@@ -484,7 +486,7 @@ class LogEntryStore:
         """Decrypt the whole log for release 0.5.0. The node must be stopped."""
         if self._has_patients():
             with self._using():
-                self._files.unpack({n: found for n in self._all_numbers() if (found := self._patients.get(n))})
+                self._files.unpack({n: found for n in self._all_row_ids() if (found := self._patients.get(n))})
                 self._patients.erase_rows()
 
     def expire(self, now_ms: int, years: int) -> list[str]:
@@ -496,24 +498,24 @@ class LogEntryStore:
             for month in old:
                 with self._files.month(month) as file:
                     query = "SELECT max(seal) FROM lines UNION SELECT max(number) FROM seals"
-                    seals = [seal for (seal,) in file.execute(query) if seal is not None]
+                    checkpoints = [checkpoint for (checkpoint,) in file.execute(query) if checkpoint is not None]
                 with self._files.people:
-                    self._keep_note("expired", max([self._note("expired", -1), *seals]))
+                    self._keep_note("expired", max([self._note("expired", -1), *checkpoints]))
                 self._files.delete(month)
                 self.removals += 1
         return old
 
 
-def _key_of(patient: int, line: Line) -> tuple[int | str, ...]:
+def _key_of(patient: int, entry: Line) -> tuple[int | str, ...]:
     """Return what makes two entries the same access."""
-    return patient, line.time_ms, line.who, line.act, line.what, line.purpose, line.outcome, line.source
+    return patient, entry.time_ms, entry.who, entry.act, entry.what, entry.purpose, entry.outcome, entry.source
 
 
 def _days_of(accesses: Sequence[Access], delivery: int) -> Iterator[tuple[str, int, int, int, int]]:
     """Yield the rows of the table ``days`` for some accesses."""
     times = defaultdict[tuple[str, int], list[int]](list)
-    for line in (each.line for each in accesses if is_external_source(each.line.source)):
-        times[line.source, line.time_ms // DAY_MS].append(line.time_ms)
+    for entry in (each.line for each in accesses if is_external_source(each.line.source)):
+        times[entry.source, entry.time_ms // DAY_MS].append(entry.time_ms)
     return ((source, delivery, day, min(each), max(each)) for (source, day), each in times.items())
 
 
@@ -522,14 +524,16 @@ def _bound(until_ms: int, after: LogPosition | None) -> LogPosition:
     return min(end, LogPosition(*after)) if after else end
 
 
-def _staff_number(file: sqlite3.Connection, cipher: LogCipher, who: str, name: str, source: str, role: str) -> int:
+def _staff_row_id(
+    connection: sqlite3.Connection, cipher: LogCipher, who: str, name: str, source: str, role: str
+) -> int:
     person = (cipher.encrypt_text(who), cipher.encrypt_text(name), source)
     query = "SELECT number, role FROM staff LEFT JOIN roles ON who = number WHERE id = ? AND name = ? AND source = ?"
-    found = file.execute(query, person).fetchone()
-    number, known = found or (file.execute("INSERT INTO staff VALUES (NULL, ?, ?, ?)", person).lastrowid, None)
+    found = connection.execute(query, person).fetchone()
+    row_id, known = found or (connection.execute("INSERT INTO staff VALUES (NULL, ?, ?, ?)", person).lastrowid, None)
     if role and cipher.encrypt_text(role) != known:
-        file.execute("INSERT OR REPLACE INTO roles VALUES (?, ?)", (number, cipher.encrypt_text(role)))
-    return int(number or 0)
+        connection.execute("INSERT OR REPLACE INTO roles VALUES (?, ?)", (row_id, cipher.encrypt_text(role)))
+    return int(row_id or 0)
 
 
 # --- For the officer: reading the log patient by patient --------------------------------------------------------------
@@ -554,7 +558,7 @@ AccessRow = tuple[int, int, UserAccount, str, str, bool]
 
 
 @dataclass(slots=True, kw_only=True)
-class DailyAccess:
+class DailyChartAccess:
     """What one account did with one patient's data on one local day. ``whats`` leaves out failed attempts."""
 
     account: UserAccount
@@ -566,13 +570,13 @@ class DailyAccess:
     whats: set[str] = field(default_factory=set)
 
 
-def group_daily_accesses(rows: Iterable[AccessRow], zone: Zone) -> list[DailyAccess]:
+def group_daily_accesses(rows: Iterable[AccessRow], zone: Zone) -> list[DailyChartAccess]:
     """Group the accesses to one patient by account and local day."""
-    visits: dict[tuple[str, str, date], DailyAccess] = {}
+    visits: dict[tuple[str, str, date], DailyChartAccess] = {}
     for _, time_ms, account, act, what, is_ok in rows:
         key = account.id, account.source, local_date(time_ms, zone)
         if (visit := visits.get(key)) is None:
-            visit = visits[key] = DailyAccess(account=account, first_ms=time_ms, last_ms=time_ms)
+            visit = visits[key] = DailyChartAccess(account=account, first_ms=time_ms, last_ms=time_ms)
         else:
             visit.first_ms, visit.last_ms = min(visit.first_ms, time_ms), max(visit.last_ms, time_ms)
         visit.count += 1
@@ -603,21 +607,23 @@ class LogReader:
         The id is empty if the patient is forgotten. Mistaken entries and their marks are left out.
         """
         months = (self._rows(file, is_wanted) for file in self._months)
-        for number, rows in groupby(heapq.merge(*months, key=itemgetter(0)), itemgetter(0)):
-            patient = self._store.id_of(number)
-            self._current = patient, number
+        for row_id, rows in groupby(heapq.merge(*months, key=itemgetter(0)), itemgetter(0)):
+            patient = self._store.id_of(row_id)
+            self._current = patient, row_id
             if patient.rpartition(":")[2] not in (REVIEWS, NOTES):
-                yield number, patient, rows
+                yield row_id, patient, rows
 
-    def _rows(self, file: sqlite3.Connection, is_wanted: Callable[[UserAccount], bool]) -> Iterator[AccessRow]:
+    def _rows(self, connection: sqlite3.Connection, is_wanted: Callable[[UserAccount], bool]) -> Iterator[AccessRow]:
         scope, show, details = self._scope, self._cipher.decrypt_text, self._cipher.decrypt_details
-        every = {number: UserAccount(*map(show, row)) for number, *row in file.execute(_ACCOUNTS)}
-        wanted = json.dumps([number for number, account in every.items() if is_wanted(account)])
-        mistaken = {*file.execute("SELECT patient, time_ms, place FROM mistakes")}
+        every = {row_id: UserAccount(*map(show, row)) for row_id, *row in connection.execute(_ACCOUNTS)}
+        wanted = json.dumps([row_id for row_id, account in every.items() if is_wanted(account)])
+        mistaken = {*connection.execute("SELECT patient, time_ms, place FROM mistakes")}
         if scope.after_seal is None:
-            rows = file.execute(_BY_TIME, (wanted, scope.from_ms, END_MS if scope.until_ms is None else scope.until_ms))
+            rows = connection.execute(
+                _BY_TIME, (wanted, scope.from_ms, END_MS if scope.until_ms is None else scope.until_ms)
+            )
         else:
-            rows = file.execute(_BY_SEAL, (wanted, scope.after_seal))
+            rows = connection.execute(_BY_SEAL, (wanted, scope.after_seal))
         for patient, time_ms, place, who, *stored in rows:
             act, what, _, outcome = details(*stored)
             is_mark = act == MARK and not is_external_source(every[who].source)
@@ -626,9 +632,9 @@ class LogReader:
 
     def treatments(self, patients: Iterable[str]) -> list[TreatmentPeriod]:
         """Return the encounters under some DIDs and MRNs."""
-        show, (current, number) = self._cipher.decrypt_text, self._current
-        numbers = [number if each == current else self._store.row_id_of(each) for each in patients]
-        rows = (row for each in numbers for row in self._people.execute(_TREATMENTS, (each,)))
+        show, (current, row_id) = self._cipher.decrypt_text, self._current
+        row_ids = [row_id if each == current else self._store.row_id_of(each) for each in patients]
+        rows = (row for each in row_ids for row in self._people.execute(_TREATMENTS, (each,)))
         return [
             TreatmentPeriod(start_ms, end_ms, show(department), show(who)) for start_ms, end_ms, department, who in rows
         ]
@@ -660,7 +666,7 @@ class EncounterImportState(NamedTuple):
 
 
 class PrivacyOfficerStore(LogEntryStore):
-    """The officer's tables. All methods block on the disk, and raise ``AccessLogError`` if the files cannot be used.
+    """The officer's tables. All methods block on the disk, and may raise ``AccessLogStorageError``.
 
     The tables are in the patient database of the log, so every backup has them. They name a patient only by the row id
     in that file. A trigger deletes their rows when the log forgets the patient. Complaints and verdicts are encrypted
@@ -675,10 +681,10 @@ class PrivacyOfficerStore(LogEntryStore):
                 (hide(normalise_user_id(each.id)), bytes(secrets.encrypt(msgspec.json.encode(each), OFFICER)))
                 for each in tables.staff
             ]
-            numbers = self._patients.ensure_row_ids({each.patient for each in tables.encounters})
+            row_ids = self._patients.ensure_row_ids({each.patient for each in tables.encounters})
             encounters = [
                 (
-                    numbers[each.patient],
+                    row_ids[each.patient],
                     each.start_ms,
                     hide(normalise_department(each.department)),
                     hide(normalise_user_id(each.who)),
@@ -700,13 +706,13 @@ class PrivacyOfficerStore(LogEntryStore):
                 if any(each.who for each in tables.encounters):
                     self._keep_note("encounters_name_staff", 1)
 
-    def _encrypt(self, content: bytes, number: int) -> bytes | None:
+    def _encrypt(self, content: bytes, row_id: int) -> bytes | None:
         """Encrypt a text about a patient; None if they are forgotten."""
-        found = self._patients.get(number)
+        found = self._patients.get(row_id)
         return found and bytes(self._files.cipher.of_patient(found.secret).encrypt(content, OFFICER))
 
-    def _decrypt(self, content: bytes, number: int) -> bytes | None:
-        found = self._patients.get(number)
+    def _decrypt(self, content: bytes, row_id: int) -> bytes | None:
+        found = self._patients.get(row_id)
         return found and self._files.cipher.of_patient(found.secret).decrypt(content, OFFICER)
 
     def employees(self) -> list[Employee]:
@@ -729,24 +735,25 @@ class PrivacyOfficerStore(LogEntryStore):
     def keep_complaint(self, patient: str, complaint: Complaint) -> None:
         """Store a complaint about a patient. It replaces one with the same number."""
         with self._using():
-            number, key = self._patients.ensure_row_ids([patient])[patient], _complaint_key(complaint.number)
-            content = self._encrypt(msgspec.json.encode(complaint), number)
+            row_id, key = self._patients.ensure_row_ids([patient])[patient], _complaint_key(complaint.number)
+            content = self._encrypt(msgspec.json.encode(complaint), row_id)
             with self._files.people as file:
-                row = (self._files.cipher.encrypt_text(key), number, complaint.time_ms, content)
+                row = (self._files.cipher.encrypt_text(key), row_id, complaint.time_ms, content)
                 file.execute("INSERT OR REPLACE INTO complaints VALUES (?, ?, ?, ?)", row)
 
-    def complaint(self, number: str) -> tuple[str, Complaint] | None:
+    def complaint(self, complaint_number: str) -> tuple[str, Complaint] | None:
         """Return a complaint with its patient's id. Letter case and separators in its number do not count."""
         with self._using():
             return next(
-                iter(self._complaints("key = ?", self._files.cipher.encrypt_text(_complaint_key(number)))), None
+                iter(self._complaints("key = ?", self._files.cipher.encrypt_text(_complaint_key(complaint_number)))),
+                None,
             )
 
     def complaints_of(self, patients: Collection[str]) -> list[Complaint]:
         """Return the complaints under some DIDs and MRNs."""
         with self._using():
-            numbers = map(self._patients.find, patients)
-            return [complaint for each in numbers for _, complaint in self._complaints("patient = ?", each)]
+            row_ids = map(self._patients.find, patients)
+            return [complaint for each in row_ids for _, complaint in self._complaints("patient = ?", each)]
 
     def open_complaints(self) -> list[tuple[str, Complaint]]:
         """Return the complaints that are not answered, the oldest first, each with its patient's id."""
@@ -755,9 +762,9 @@ class PrivacyOfficerStore(LogEntryStore):
 
     def _complaints(self, condition: str, *values: object) -> list[tuple[str, Complaint]]:
         return [
-            (self._id_of(number), msgspec.json.decode(plain, type=Complaint))
-            for number, content in self._files.people.execute(_COMPLAINTS.format(condition), values).fetchall()
-            if (plain := self._decrypt(content, number))
+            (self._id_of(row_id), msgspec.json.decode(plain, type=Complaint))
+            for row_id, content in self._files.people.execute(_COMPLAINTS.format(condition), values).fetchall()
+            if (plain := self._decrypt(content, row_id))
         ]
 
     def keep_findings(self, findings: Mapping[str, tuple[int, bytes]], now_ms: int) -> None:
@@ -800,10 +807,10 @@ class PrivacyOfficerStore(LogEntryStore):
         with self._using():
             return list(self._patients.ensure_row_ids(patients).values())
 
-    def id_of(self, number: int) -> str:
+    def id_of(self, row_id: int) -> str:
         """Return the DID or MRN for a row id; empty if the patient is forgotten."""
         with self._using():
-            return self._id_of(number)
+            return self._id_of(row_id)
 
     def row_id_of(self, patient: str) -> int | None:
         """Return the row id for a DID or an MRN."""
@@ -848,7 +855,7 @@ class PrivacyOfficerStore(LogEntryStore):
                 months = [stack.enter_context(closing(MONTH_SCHEMA.open_read_only(folder / name))) for name in names]
                 yield LogReader(self, cipher, [people, *months], scope)
         except sqlite3.Error as error:
-            raise AccessLogError(f"the access log in {self._files.folder} cannot be read: {error}") from None
+            raise AccessLogStorageError(f"the access log in {self._files.folder} cannot be read: {error}") from None
 
     def _months_of(self, scope: ReviewScope) -> list[str]:
         months = self._files.months()
@@ -862,6 +869,6 @@ class PrivacyOfficerStore(LogEntryStore):
         return months
 
 
-def _complaint_key(number: str) -> str:
+def _complaint_key(complaint_number: str) -> str:
     """Return a complaint's number in a form that is equal for "B-2026/07" and "b 2026 7", but not for "B-202/67"."""
-    return " ".join(part.lstrip("0") or "0" for part in re.findall(r"[0-9]+|[^\W\d_]+", number.casefold()))
+    return " ".join(part.lstrip("0") or "0" for part in re.findall(r"[0-9]+|[^\W\d_]+", complaint_number.casefold()))

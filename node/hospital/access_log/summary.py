@@ -9,13 +9,15 @@ from caretrace.answers.access_log import EhrLook, LedgerLook, LookGroup, RepeatL
 from node.hospital.access_log.entries import EHR, MARK, AccessItem, collapsed_group_of, flag_mistaken_entries
 
 
-def summarize(looks: Iterable[LedgerLook | EhrLook | RepeatLook]) -> list[LookGroup]:
+def group_access_events(access_events: Iterable[LedgerLook | EhrLook | RepeatLook]) -> list[LookGroup]:
     """Return a group for each person and kind of access. Input and result are ordered newest first.
 
     Entries that a hospital has marked as mistaken are left out, and so are the marks.
     """
     groups: dict[object, list[AccessItem]] = {}
-    for each in flag_mistaken_entries(msgspec.to_builtins(look) | {"look": look} for look in looks):
+    for each in flag_mistaken_entries(
+        msgspec.to_builtins(access_event) | {"look": access_event} for access_event in access_events
+    ):
         if "mistaken" not in each and each["action"] != MARK:
             groups.setdefault((each["origin"], each["member"], each["actor"], _kind(each)), []).append(each)
     return [LookGroup(newest=same[0]["look"], count=len(same), records=_records(same)) for same in groups.values()]

@@ -13,8 +13,8 @@ from node.hospital.access_log.cipher import LogCipher
 from node.hospital.access_log.databases import MONTH_SCHEMA
 from node.hospital.access_log.entries import (
     HOUR_DEPTH,
-    IdentityMask,
     Line,
+    LogEntryMasker,
     LogMismatchError,
     Seal,
     build_checkpoint_tree,
@@ -32,13 +32,13 @@ _ROWS_PER_TURN = 1000
 
 
 class LogSnapshot(NamedTuple):
-    """The state of ``people.db`` when a verification starts. ``seals`` are the checkpoints that should exist."""
+    """The state of ``people.db`` when a verification starts. ``checkpoints`` are the checkpoints that should exist."""
 
     months: Sequence[Path]
-    seals: range
+    checkpoints: range
     lost: Sequence[tuple[int, int]]
     newest: dict[int, int | None]
-    mask_of: Callable[[int], IdentityMask | None]
+    mask_of: Callable[[int], LogEntryMasker | None]
     cipher: LogCipher
 
 
@@ -68,7 +68,7 @@ class LogVerifier:
         self._log = log
         self._verify = verify
         self._progress = progress
-        self._bounds = (log.seals.start, log.seals.stop - 1)
+        self._bounds = (log.checkpoints.start, log.checkpoints.stop - 1)
         self._found = set[int]()
         self._changed: dict[int, str] = {}
         self._lines = self._forgotten = 0
@@ -81,26 +81,26 @@ class LogVerifier:
         for path in self._log.months:
             with closing(MONTH_SCHEMA.open_read_only(path)) as file:
                 self._check_month(file)
-        for _, seal in self._carried:
-            self._changed.setdefault(seal, "the log has entries of this checkpoint, but not the checkpoint")
-        for seal in self._log.seals:
-            if seal not in self._found and not any(first <= seal <= last for first, last in self._log.lost):
-                self._changed.setdefault(seal, "the checkpoint is missing")
-        for patient, seal in self._newest.items():
-            if (self._log.newest.get(patient) or 0) < seal:
-                self._changed.setdefault(seal, "a patient's entries are hidden from their list")
+        for _, checkpoint in self._carried:
+            self._changed.setdefault(checkpoint, "the log has entries of this checkpoint, but not the checkpoint")
+        for checkpoint in self._log.checkpoints:
+            if checkpoint not in self._found and not any(first <= checkpoint <= last for first, last in self._log.lost):
+                self._changed.setdefault(checkpoint, "the checkpoint is missing")
+        for patient, checkpoint in self._newest.items():
+            if (self._log.newest.get(patient) or 0) < checkpoint:
+                self._changed.setdefault(checkpoint, "a patient's entries are hidden from their list")
         changed = dict(sorted(self._changed.items()))
         return LogVerificationReport(len(self._found), self._lines, self._forgotten, self._log.lost, changed)
 
-    def _check_month(self, file: sqlite3.Connection) -> None:
-        seals = {row[0]: Seal(*row) for row in file.execute(_SEALS, self._bounds)}
+    def _check_month(self, connection: sqlite3.Connection) -> None:
+        checkpoints = {row[0]: Seal(*row) for row in connection.execute(_SEALS, self._bounds)}
         compared = Counter[int]()
-        for turn, (patient, seal, lines) in enumerate(self._groups(file, seals)):
+        for turn, (patient, checkpoint, entries) in enumerate(self._groups(connection, checkpoints)):
             if turn % _ROWS_PER_TURN == 0:
-                self._progress(len(self._found), len(self._log.seals))
-            compared[seal] += self._compare(file, patient, seal, lines)
-        for number, stored in seals.items():
-            rows = file.execute(
+                self._progress(len(self._found), len(self._log.checkpoints))
+            compared[checkpoint] += self._compare(connection, patient, checkpoint, entries)
+        for number, stored in checkpoints.items():
+            rows = connection.execute(
                 "SELECT key_hash, value_hash, patient FROM entries WHERE seal = ?", (number,)
             ).fetchall()
             try:
@@ -112,29 +112,37 @@ class LogVerifier:
             if sum(row[2] in self._log.newest for row in rows) > compared[number]:
                 self._changed.setdefault(number, "all entries of a patient were removed")
             self._found.add(number)
-            self._progress(len(self._found), len(self._log.seals))
+            self._progress(len(self._found), len(self._log.checkpoints))
 
-    def _groups(self, file: sqlite3.Connection, seals: dict[int, Seal]) -> Iterator[tuple[int, int, list[Line]]]:
+    def _groups(
+        self, connection: sqlite3.Connection, checkpoints: dict[int, Seal]
+    ) -> Iterator[tuple[int, int, list[Line]]]:
         """Yield the entries of each patient in each of a month's checkpoints, in the order of their leaves."""
-        for patient, rows in groupby(file.execute(_ALL_LINES, self._bounds), lambda row: row[0]):
+        for patient, rows in groupby(connection.execute(_ALL_LINES, self._bounds), lambda row: row[0]):
             numbers = set[int]()
-            for _, seal, *line in rows:
-                self._carried[patient, seal].append(self._log.cipher.decrypt_entry(line))
-                numbers.add(seal)
-            yield from ((patient, seal, self._carried.pop((patient, seal))) for seal in numbers if seal in seals)
-        yield from ((*key, self._carried.pop(key)) for key in list(self._carried) if key[1] in seals)
+            for _, checkpoint, *entry in rows:
+                self._carried[patient, checkpoint].append(self._log.cipher.decrypt_entry(entry))
+                numbers.add(checkpoint)
+            yield from (
+                (patient, checkpoint, self._carried.pop((patient, checkpoint)))
+                for checkpoint in numbers
+                if checkpoint in checkpoints
+            )
+        yield from ((*key, self._carried.pop(key)) for key in list(self._carried) if key[1] in checkpoints)
 
-    def _compare(self, file: sqlite3.Connection, patient: int, seal: int, lines: list[Line]) -> bool:
+    def _compare(self, connection: sqlite3.Connection, patient: int, checkpoint: int, entries: list[Line]) -> bool:
         """Compare a patient's entries with their leaf in a checkpoint. Return whether there is such a leaf."""
         if (mask := self._log.mask_of(patient)) is None:
-            self._forgotten += len(lines)
+            self._forgotten += len(entries)
             return False
-        self._newest[patient] = max(seal, self._newest.get(patient, seal))
-        entry = file.execute(_ENTRY, (seal, sha256(hourly_tree_key(mask.secret, seal)).digest())).fetchone()
+        self._newest[patient] = max(checkpoint, self._newest.get(patient, checkpoint))
+        entry = connection.execute(
+            _ENTRY, (checkpoint, sha256(hourly_tree_key(mask.secret, checkpoint)).digest())
+        ).fetchone()
         if entry is None:
-            self._changed.setdefault(seal, "entries were added")
-        elif sha256(hourly_tree_value(mask.secret, seal, [*map(mask, lines)], entry[1])).digest() != entry[0]:
-            self._changed.setdefault(seal, "an entry was changed, added or removed")
+            self._changed.setdefault(checkpoint, "entries were added")
+        elif sha256(hourly_tree_value(mask.secret, checkpoint, [*map(mask, entries)], entry[1])).digest() != entry[0]:
+            self._changed.setdefault(checkpoint, "an entry was changed, added or removed")
         else:
-            self._lines += len(lines)
+            self._lines += len(entries)
         return entry is not None

@@ -18,7 +18,15 @@ from node.config import Config, ConfigError, parse_config
 from node.home import ACCESS_LOG_FILE, CONFIG_BYTES_MAX, Home, load_config
 from node.hospital.backup.encryption import decrypting_reader
 from node.hospital.backup.packing import add_tar_entry, extract_private_file
-from node.hospital.backup.sets import DATA_KEYS, LOG_PREFIX, OWN_LOG, TRADE, BackupError, BackupFolder, name_in_home
+from node.hospital.backup.sets import (
+    DATA_KEYS,
+    LOG_PREFIX,
+    OWN_LOG,
+    TRADE,
+    BackupError,
+    BackupFolder,
+    archive_name_to_home_path,
+)
 from node.hospital.backup.shared_files import MONTH_NAME, IncrementalChunkWriter, parse_chunk_list, reassemble_file
 from node.hospital.backup.snapshots import SCRATCH, UNREADABLE, DamagedFileError, is_read_only, open_checked_copy
 from node.hospital.vault.folder import PrivateFolder
@@ -49,11 +57,11 @@ PathsFor = Callable[[Config], PathOf]
 
 
 def write_archive(
-    file: IO[bytes], home: Home, config: Config, shared: IncrementalChunkWriter, lacks: dict[str, str]
+    file: IO[bytes], home: Home, config: Config, shared: IncrementalChunkWriter, gaps: dict[str, str]
 ) -> None:
     """Write everything that exists only in this home, except store and ciphertext; its node may keep running.
 
-    The files in ``lacks`` are left out, and damaged ones are added to it, with the reason.
+    The files in ``gaps`` are left out, and damaged ones are added to it, with the reason.
     """
     trade = home.resolve(config.trade)
     databases = {f"keys/{path.name}": path for path in home.databases}
@@ -70,17 +78,17 @@ def write_archive(
     with tarfile.open(fileobj=file, mode="w|") as archive:
         for files, add in ((_small_files(home, config), _add_small_file), (databases.items(), _add_database)):
             for name, path in files:
-                if name in lacks:
+                if name in gaps:
                     continue
                 try:
                     if name == _CONFIG and (accepted := _replace_invalid_settings(home)):
                         add_tar_entry(archive, name, BytesIO(accepted))
-                    elif parts := shared.back_up(path, name):
-                        _add_parts(archive, parts, name)
+                    elif chunks := shared.back_up(path, name):
+                        _add_parts(archive, chunks, name)
                     else:
                         add(archive, path, name)
                 except DamagedFileError as error:
-                    lacks[name] = f"it is damaged: {error}"
+                    gaps[name] = f"it is damaged: {error}"
 
 
 def _replace_invalid_settings(home: Home) -> bytes:
@@ -113,18 +121,18 @@ def _add_database(archive: tarfile.TarFile, path: Path, name: str) -> None:
             add_tar_entry(archive, name, copy)
 
 
-def _add_parts(archive: tarfile.TarFile, parts: Sequence[str], name: str) -> None:
-    if len(parts) == 1 and MONTH_NAME.match(parts[0]):
-        add_tar_entry(archive, f"keys/{parts[0]}", BytesIO())  # The form that earlier releases know.
+def _add_parts(archive: tarfile.TarFile, chunks: Sequence[str], name: str) -> None:
+    if len(chunks) == 1 and MONTH_NAME.match(chunks[0]):
+        add_tar_entry(archive, f"keys/{chunks[0]}", BytesIO())  # The form that earlier releases know.
     else:
-        add_tar_entry(archive, _PARTS + name, BytesIO(msgspec.json.encode(parts)))
+        add_tar_entry(archive, _PARTS + name, BytesIO(msgspec.json.encode(chunks)))
 
 
 def unpack_set(
     backups: BackupFolder,
     name: str,
     identities: Sequence[x25519.Identity],
-    place_of: PathsFor,
+    paths_for: PathsFor,
     *,
     missing: dict[str, str] | None = None,
     only: str = "",
@@ -141,23 +149,27 @@ def unpack_set(
     path = backups.archive_file(name)
     try:
         with path.open("rb") as file, decrypting_reader(file, identities) as archive:
-            settings, shared = _read_archive(archive, place_of, only)
+            settings, shared = _read_archive(archive, paths_for, only)
     except FileNotFoundError:
         raise BackupError("backup.not_found", f"{path} is missing") from None
-    for entry, (parts, target) in shared.items():
-        for part, why in reassemble_file(backups, entry, parts, identities, target).items():
+    for entry, (chunks, target) in shared.items():
+        for chunk, why in reassemble_file(backups, entry, chunks, identities, target).items():
             if missing is None:
                 raise BackupError("backup.damaged", why)
-            missing[part] = why
+            missing[chunk] = why
     return settings
 
 
 def unpack_set_with_fallback(
-    backups: BackupFolder, name: str, identities: Sequence[x25519.Identity], place_of: PathsFor, missing: dict[str, str]
+    backups: BackupFolder,
+    name: str,
+    identities: Sequence[x25519.Identity],
+    paths_for: PathsFor,
+    missing: dict[str, str],
 ) -> bytes:
     """Like ``unpack_set``, but take each missing file from an earlier set, and report it in ``missing``."""
-    settings = unpack_set(backups, name, identities, place_of, missing=missing)
-    place = place_of(parse_config(settings, {}))
+    settings = unpack_set(backups, name, identities, paths_for, missing=missing)
+    place = paths_for(parse_config(settings, {}))
     for entry in filter(_is_known, backups.missing_files(name)):
         why = "it was damaged or missing when the backup was made"
         if earlier := backups.last_with(entry, name):
@@ -166,11 +178,11 @@ def unpack_set_with_fallback(
             except BackupError:
                 place(entry).unlink(missing_ok=True)
         source = f"restored from the backup {earlier}" if place(entry).exists() else "no earlier backup has it"
-        missing[name_in_home(entry)] = f"{why}; {source}"
+        missing[archive_name_to_home_path(entry)] = f"{why}; {source}"
     return settings
 
 
-def _read_archive(file: IO[bytes], place_of: PathsFor, only: str) -> tuple[bytes, dict[str, tuple[list[str], Path]]]:
+def _read_archive(file: IO[bytes], paths_for: PathsFor, only: str) -> tuple[bytes, dict[str, tuple[list[str], Path]]]:
     """Write the files of an archive. Return its settings, and the chunks and the path of each shared file."""
     shared = {}
     try:
@@ -180,23 +192,23 @@ def _read_archive(file: IO[bytes], place_of: PathsFor, only: str) -> tuple[bytes
             if content is None:
                 raise BackupError("backup.damaged", "the archive does not begin with config.toml")
             settings = content.read(CONFIG_BYTES_MAX + 1)
-            place = place_of(parse_config(settings, {}))
+            place = paths_for(parse_config(settings, {}))
             # An iterator would yield the first entry again.
             while (entry := archive.next()) is not None:
-                name, parts = entry.name.removeprefix(_PARTS), []
+                name, chunks = entry.name.removeprefix(_PARTS), []
                 source = archive.extractfile(entry) if entry.isreg() and _is_known(name) else None
                 if source is None:
                     raise BackupError(
                         "backup.damaged", f"the archive has {entry.name!r}, which does not belong in a home"
                     )
                 if month := MONTH_NAME.match(name.removeprefix("keys/")):
-                    name, parts = f"keys/{month[1]}.db", [month[0]]
+                    name, chunks = f"keys/{month[1]}.db", [month[0]]
                 elif name != entry.name:
-                    parts = parse_chunk_list(source.read(_LIST_BYTES_MAX), entry.name)
+                    chunks = parse_chunk_list(source.read(_LIST_BYTES_MAX), entry.name)
                 if only not in ("", name):
                     continue
-                if parts:
-                    shared[name] = parts, place(name)
+                if chunks:
+                    shared[name] = chunks, place(name)
                 else:
                     extract_private_file(place(name), source)
     except tarfile.TarError as error:

@@ -45,16 +45,21 @@ from node.hospital.backup.sets import (
     TIME_FORMAT,
     BackupError,
     BackupFolder,
-    BackupSet,
-    StoreCopy,
+    BackupSetManifest,
+    StoreCopyManifest,
+    archive_name_to_home_path,
     file_sha256,
-    move_restored_log,
-    name_in_archive,
-    name_in_home,
+    home_path_to_archive_name,
+    move_restored_access_log,
 )
 from node.hospital.backup.shared_files import IncrementalChunkWriter, find_damaged_chunks, remove_unneeded_chunks
 from node.hospital.backup.snapshots import SCRATCH
-from node.hospital.backup.store_copy import copy_store, damaged_store_files, remove_unneeded_store_files, restore_store
+from node.hospital.backup.store_copy import (
+    back_up_custody_store,
+    damaged_store_files,
+    remove_unneeded_store_files,
+    restore_store,
+)
 from node.hospital.vault.data_keys import DataKey, DataKeyStore
 from node.hospital.vault.errors import (
     BlobDamagedError,
@@ -69,7 +74,13 @@ from node.hospital.vault.mounts import MARKER, mount_guards
 from node.hospital.vault.rows import shared_lock
 from node.hospital.vault.small_files import move_restored_files
 from node.hospital.vault.store import CustodyStore
-from node.hospital.vault.store_files import StoreFiles, StorePaths, count_records, has_row, is_store_unused
+from node.hospital.vault.store_files import (
+    StoreFiles,
+    StorePaths,
+    count_data_keys_and_blob_rows,
+    has_row,
+    is_store_unused,
+)
 from node.hospital.vault.tombstones import FILE as TOMBSTONES
 from node.hospital.vault.tombstones import TombstoneFile
 from node.hospital.vault.vault import Vault, size_without_checksums
@@ -175,12 +186,12 @@ def _write_set(
         backups, name, recipients, now.timestamp(), home.key_file.read_bytes() if is_frequent else None, overwritten
     )
     # Files, then rows, then ciphertext: a file may become a row, and a key has its ciphertext already.
-    lacks = _unusable_files(FileInventory(home, config), now)
-    write = partial(write_archive, home=home, config=config, shared=logs, lacks=lacks)
+    gaps = _unusable_files(FileInventory(home, config), now)
+    write = partial(write_archive, home=home, config=config, shared=logs, gaps=gaps)
     digest, size_bytes = _write_encrypted_archive(backups.archive_file(name), recipients, write)
-    stored = None if is_store_unused(place) else copy_store(place, backups, recipients, overwritten)
+    stored = None if is_store_unused(place) else back_up_custody_store(place, backups, recipients, overwritten)
     blobs, copied, damaged = _copy_vault(home, config, backups, progress, stored.copy if stored else None, overwritten)
-    content = BackupSet(
+    content = BackupSetManifest(
         member=config.name,
         chain_id=chain_id.hex(),
         sealed_bytes=size_bytes,
@@ -193,7 +204,7 @@ def _write_set(
         if stored.has_derived_records:
             content = replace(content, schema="caretrace.backup-set/3")
         copied, damaged = copied + stored.copied, damaged | stored.damaged
-    damaged |= {name_in_home(entry): why for entry, why in lacks.items()}
+    damaged |= {archive_name_to_home_path(entry): why for entry, why in gaps.items()}
     if missing := read_record_ids(home.path / MISSING_RECORDS) - read_record_ids(home.path / LOST_RECORDS):
         damaged[MISSING_RECORDS] = f"the node has lost the records in this list: {len(missing)}"
     if (home.path / TOMBSTONES).exists() and (why := find_corruption(home.path / TOMBSTONES)):
@@ -201,7 +212,7 @@ def _write_set(
     else:
         TombstoneFile(backups.folder).add_all(TombstoneFile(home.path))
     logs.save()
-    backups.save_missing_files(name, lacks)
+    backups.save_missing_files(name, gaps)
     backups.save(name, content)
     slot = max((each.last for each in stored.copy.segments), default=0) if stored else 0
     return CreatedBackup(
@@ -220,7 +231,7 @@ def _unusable_files(inventory: FileInventory, now: datetime) -> dict[str, str]:
     keys = [name for name, _ in inventory.files() if name.startswith("keys/")]
     found = dict.fromkeys(inventory.lost(f"{now:%Y-%m}"), "it is missing, or was replaced by another file")
     found |= dict.fromkeys(inventory.damaged(keys), "it is damaged")
-    return {name_in_archive(name): why for name, why in found.items()}
+    return {home_path_to_archive_name(name): why for name, why in found.items()}
 
 
 def _check_mounted(home: Home, config: Config) -> None:
@@ -257,7 +268,7 @@ def _copy_vault(
     config: Config,
     backups: BackupFolder,
     progress: Progress,
-    store: StoreCopy | None,
+    store: StoreCopyManifest | None,
     overwritten: Collection[str],
 ) -> tuple[dict[str, int], int, dict[str, str]]:
     """Copy new files of ciphertext; returns every blob with its length, how many are new, and which are damaged."""
@@ -297,7 +308,7 @@ def _copy_vault(
     large = store.records - store.blobs if store else 0
     if store and records + large > len(names):
         with closing(StoreFiles(place, writable=False)) as files:
-            keys, small = count_records(files.reader)
+            keys, small = count_data_keys_and_blob_rows(files.reader)
         large = min(large, keys - small)
     records += large
     if (lost := records - len(names)) > 0:
@@ -364,7 +375,7 @@ def _expire(backups: BackupFolder, surplus: Container[str]) -> tuple[str, ...]:
 
 
 @dataclass(frozen=True, slots=True)
-class BackupVerification:
+class BackupVerificationReport:
     """How much was checked, and the name and fault of each damaged set, ciphertext or record."""
 
     sets: int
@@ -384,7 +395,7 @@ class DecryptionReport:
     bad: dict[str, str]
 
 
-def verify_backups(backups: BackupFolder, progress: Progress) -> BackupVerification:
+def verify_backups(backups: BackupFolder, progress: Progress) -> BackupVerificationReport:
     """Read everything, and compare it with the checksums and with each set's description."""
     bad = find_unreadable_sets(backups)
     sizes: dict[str, int] = {}
@@ -403,7 +414,7 @@ def verify_backups(backups: BackupFolder, progress: Progress) -> BackupVerificat
             bad[name] = "its encrypted archive is missing or damaged"
     bad |= find_damaged_chunks(backups, readable) | damaged_store_files(backups, readable)
     for entry, why in backups.missing_files(readable[-1]).items() if readable else ():
-        bad[name_in_home(entry)] = f"the newest backup lacks it, because {why}"
+        bad[archive_name_to_home_path(entry)] = f"the newest backup lacks it, because {why}"
     for count, (name, size_bytes) in enumerate(sizes.items(), 1):
         blob = bytes.fromhex(name)
         try:
@@ -412,7 +423,7 @@ def verify_backups(backups: BackupFolder, progress: Progress) -> BackupVerificat
         except (BlobNotFoundError, BlobDamagedError) as error:
             bad[name] = str(error)
         progress(count, len(sizes))
-    return BackupVerification(len(names), len(sizes) + rows, bad)
+    return BackupVerificationReport(len(names), len(sizes) + rows, bad)
 
 
 def verify_decryption(
@@ -495,7 +506,7 @@ def restore_home(
 
     months: dict[str, str] = {}
     settings = unpack_set_with_fallback(backups, name, identities, place_of, months)
-    move_restored_log(home.key_file.parent, home.access_log_folder)
+    move_restored_access_log(home.key_file.parent, home.access_log_folder)
     move_restored_files(home.key_file.parent, *home.databases)
     # Also those that came with newer sets.
     TombstoneFile(home.path).add_all(TombstoneFile(backups.folder))
@@ -532,7 +543,7 @@ def restore_file(
     Raises:
         BackupError: no set has such a file, or the backups are of another member.
     """
-    content, entry = backups.load(newest), name_in_archive(name)
+    content, entry = backups.load(newest), home_path_to_archive_name(name)
     if content.member != config.name:
         raise BackupError("backup.other_home", f"{backups.folder} has the backups of {content.member}")
     path, chosen = FileInventory(home, config).path_of(name), backups.last_with(entry, newest)
@@ -586,7 +597,7 @@ def _is_empty(path: Path) -> bool:
     return path.is_dir() and all(each.name == "lost+found" or _is_empty(each) for each in path.iterdir())
 
 
-def _fill_vault(vault: Vault, source: Vault, content: BackupSet, progress: Progress) -> dict[str, str]:
+def _fill_vault(vault: Vault, source: Vault, content: BackupSetManifest, progress: Progress) -> dict[str, str]:
     """Copy missing ciphertext of a set; returns what the backup lacks or has only damaged."""
     missing = {}
     for count, (name, size_bytes) in enumerate(content.blobs.items(), 1):
@@ -645,7 +656,7 @@ def adopt_predecessor_backup(
 
     def place_of(config: Config) -> PathOf:
         if config.name != content.member:
-            raise BackupError("backup.damaged", f"the set is labelled {content.member}, but is {config.name}'s")
+            raise BackupError("backup.damaged", f"the backup is labelled {content.member}, but is {config.name}'s")
         return unpacked.path.joinpath
 
     home.adopted_folder.mkdir(mode=0o700, exist_ok=True)

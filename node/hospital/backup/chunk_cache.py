@@ -9,8 +9,8 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from node.hospital.vault.rows import BLOB, ERASING, RECORD, tag_range
-from node.hospital.vault.store_files import count_records
+from node.hospital.vault.rows import BLOB, ERASING, RECORD, lookup_tag_range
+from node.hospital.vault.store_files import count_data_keys_and_blob_rows
 
 REREAD_CHUNKS = 64
 """Each backup reads so many unchanged chunks too, in turn, to find damage. A store with fewer needs no cache."""
@@ -36,17 +36,17 @@ class _CopiedChunk(NamedTuple):
     turn: int
 
 
-def create_chunk_cache(database: sqlite3.Connection, chunk_slots: int) -> None:
+def enable_chunk_change_tracking(database: sqlite3.Connection, chunk_slots: int) -> None:
     """Begin to count the changes of each chunk, unless the database does so already."""
     database.executescript(_TABLES.format(slots=chunk_slots))
 
 
-def has_chunk_cache(database: sqlite3.Connection) -> bool:
+def has_chunk_change_tracking(database: sqlite3.Connection) -> bool:
     """Tell whether the database counts the changes of each chunk."""
     return bool(database.execute("SELECT 1 FROM sqlite_master WHERE name = 'count_chunk_change'").fetchall())
 
 
-class ChunkCache:
+class UnchangedChunkCache:
     """What one backup need not read or count.
 
     Attributes:
@@ -58,7 +58,7 @@ class ChunkCache:
         self._database = database
         self._chunk_slots = chunk_slots
         self._recipients = recipients
-        self._exists = has_chunk_cache(database)
+        self._exists = has_chunk_change_tracking(database)
         self._changes = Counter[int]()
         self._unchanged: dict[int, _CopiedChunk] = {}
         if self._exists:
@@ -74,7 +74,7 @@ class ChunkCache:
     def count_records(self, last_slot: int) -> tuple[int, int]:
         """Return how many data keys must have a ciphertext, and how many ciphertexts are rows."""
         if not self._exists:
-            return count_records(self._database)
+            return count_data_keys_and_blob_rows(self._database)
         changed = {*range(last_slot // self._chunk_slots + 1)} - self._unchanged.keys()
         records, erasing, blobs = (self._count_rows(kind, changed) for kind in (RECORD, ERASING, BLOB))
         for number in changed:
@@ -82,7 +82,7 @@ class ChunkCache:
         return max(self._records.total(), 0), self._blobs.total()
 
     def _count_rows(self, kind: str, chunks: set[int]) -> Counter[int]:
-        slots, tags, select = self._chunk_slots, tag_range(kind), self._database.execute
+        slots, tags, select = self._chunk_slots, lookup_tag_range(kind), self._database.execute
         if not self._unchanged:  # All rows are counted faster in the index, which lacks their contents.
             query = "SELECT slot / ? FROM items WHERE tag > ? AND tag < ?"
             return Counter(number for (number,) in select(query, (slots, *tags)))

@@ -38,8 +38,8 @@ def create_backup_key(path: Path, passphrase: bytes | None) -> str:
     return str(identity.to_public())
 
 
-def load_backup_key(path: Path, ask: Callable[[], bytes]) -> list[x25519.Identity]:
-    """Read a private backup key; ``ask`` gives the passphrase, if the file is encrypted with one.
+def load_backup_key(path: Path, ask_passphrase: Callable[[], bytes]) -> list[x25519.Identity]:
+    """Read a private backup key; ``ask_passphrase`` gives the passphrase, if the file is encrypted with one.
 
     Raises:
         BackupError: it is not such a file, others can read it, the passphrase is wrong, or this machine is too slow.
@@ -47,7 +47,7 @@ def load_backup_key(path: Path, ask: Callable[[], bytes]) -> list[x25519.Identit
     try:
         data = read_private(path, _KEY_BYTES_MAX)
         if data.startswith(_AGE_HEADER):
-            data = _decrypt_key_file(path, data, _passphrase_text(ask()))
+            data = _decrypt_key_file(path, data, _passphrase_text(ask_passphrase()))
         lines = [line.strip() for line in data.decode().splitlines()]
         identities = [x25519.Identity.from_str(line) for line in lines if line and not line.startswith("#")]
     except PrivateFileError as error:

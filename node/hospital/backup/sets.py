@@ -83,7 +83,7 @@ class KeyFileChunk(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     content: _Digest
 
 
-class StoreCopy(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class StoreCopyManifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The custody store in one set, and how many data keys and ciphertexts it has."""
 
     id: _Blob
@@ -93,7 +93,7 @@ class StoreCopy(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     keys: list[KeyFileChunk]
 
 
-class BackupSet(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class BackupSetManifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """One set: its member, the checksum of its encrypted (``sealed``) archive, and the length of each ciphertext.
 
     ``vault`` is empty, or names the bucket that has the large ciphertexts. Then this folder has none of them. A set
@@ -110,7 +110,7 @@ class BackupSet(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     sealed_sha256: _Digest
     vault: str
     blobs: dict[_Blob, _Size]
-    store: StoreCopy | msgspec.UnsetType = msgspec.UNSET
+    store: StoreCopyManifest | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def ciphertexts(self) -> int:
@@ -128,7 +128,7 @@ class _StoreParts(msgspec.Struct, frozen=True):
     keys: list[_Part] = []
 
 
-class SetOutline(msgspec.Struct, frozen=True):
+class BackupSetOutline(msgspec.Struct, frozen=True):
     """Whose a set is, and which files it needs. Each backup reads this of all sets, so it is not checked in detail."""
 
     member: str
@@ -179,16 +179,16 @@ class BackupFolder:
             BackupError: the list is damaged.
         """
         try:
-            return msgspec.json.decode(self._lacks_file(name).read_bytes(), type=dict[str, str])
+            return msgspec.json.decode(self._gaps_file(name).read_bytes(), type=dict[str, str])
         except FileNotFoundError:
             return {}
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise BackupError("backup.damaged", f"{self._lacks_file(name)} is damaged: {error}") from None
+            raise BackupError("backup.damaged", f"{self._gaps_file(name)} is damaged: {error}") from None
 
-    def save_missing_files(self, name: str, lacks: Mapping[str, str]) -> None:
+    def save_missing_files(self, name: str, gaps: Mapping[str, str]) -> None:
         """Store the list of missing files. Earlier releases would refuse them in the set's description."""
-        if lacks:
-            write_private(self._lacks_file(name), msgspec.json.encode(lacks), replace=True)
+        if gaps:
+            write_private(self._gaps_file(name), msgspec.json.encode(gaps), replace=True)
 
     def last_with(self, entry: str, name: str) -> str | None:
         """Return the newest set up to ``name`` that does not lack a file."""
@@ -199,7 +199,7 @@ class BackupFolder:
                     return each
         return None
 
-    def _lacks_file(self, name: str) -> Path:
+    def _gaps_file(self, name: str) -> Path:
         return self.folder / "sets" / f"{name}.lacks"
 
     def blobs(self) -> list[str]:
@@ -240,7 +240,7 @@ class BackupFolder:
         """Return the path of a set's encrypted archive."""
         return self.folder / "sets" / f"{name}.age"
 
-    def load(self, name: str) -> BackupSet:
+    def load(self, name: str) -> BackupSetManifest:
         """Read the description of a set.
 
         Raises:
@@ -248,17 +248,17 @@ class BackupFolder:
         """
         if name not in self.names():
             raise BackupError("backup.not_found", f"{self.folder} contains no backup {name}")
-        return self._decode(name, BackupSet)
+        return self._decode(name, BackupSetManifest)
 
-    def outline(self, name: str) -> SetOutline:
+    def outline(self, name: str) -> BackupSetOutline:
         """Read the outline of one of the ``names``.
 
         Raises:
             BackupError: its description is damaged.
         """
-        return self._decode(name, SetOutline)
+        return self._decode(name, BackupSetOutline)
 
-    def readable_outlines(self) -> Iterator[tuple[str, SetOutline]]:
+    def readable_outlines(self) -> Iterator[tuple[str, BackupSetOutline]]:
         """Yield the name and outline of each set whose description can be read, newest first."""
         for name in reversed(self.names()):
             with suppress(BackupError):
@@ -270,7 +270,7 @@ class BackupFolder:
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise BackupError("backup.damaged", f"{self._file(name)} is damaged: {error}") from None
 
-    def save(self, name: str, content: BackupSet) -> None:
+    def save(self, name: str, content: BackupSetManifest) -> None:
         """Mark a set as complete, and as the newest."""
         if (sets := self._numbered_sets()) and (last := sets[-1][0]) >= time_of_set(name).timestamp():
             write_private(self._file(name).with_suffix(f".seq{last + 1}"), b"", replace=True)
@@ -329,7 +329,7 @@ def file_sha256(path: Path) -> str:
         return ""
 
 
-def name_in_home(entry: str) -> str:
+def archive_name_to_home_path(entry: str) -> str:
     """Return the usual path, in a home, of a file of an archive."""
     name = entry.removeprefix("keys/")
     if name.startswith(LOG_PREFIX):
@@ -337,14 +337,14 @@ def name_in_home(entry: str) -> str:
     return name if name.endswith(".db") else entry
 
 
-def name_in_archive(name: str) -> str:
+def home_path_to_archive_name(name: str) -> str:
     """Return the name that a file of a home has in an archive."""
     if name.startswith(f"{OWN_LOG}/"):
         return f"keys/{LOG_PREFIX}{name.removeprefix(f'{OWN_LOG}/')}"
     return f"keys/{name}" if name.endswith(".db") and "/" not in name else name
 
 
-def move_restored_log(keys: Path, folder: Path) -> None:
+def move_restored_access_log(keys: Path, folder: Path) -> None:
     """Move the access log's files from ``keys``, where a set has them, to their folder. No file is replaced."""
     for path in sorted(keys.glob(f"{LOG_PREFIX}*.db")):
         name = path.name.removeprefix(LOG_PREFIX)
@@ -357,7 +357,7 @@ def move_restored_log(keys: Path, folder: Path) -> None:
 # ``backup create`` and ``restore`` write these files, so that the node can alert its operator.
 
 
-class BackupStatus(msgspec.Struct, frozen=True):
+class LastBackupStatus(msgspec.Struct, frozen=True):
     """When the last backup began, and the error code of the last attempt; empty if that succeeded.
 
     ``slot`` is the last row of the store that the backup has.
@@ -368,12 +368,12 @@ class BackupStatus(msgspec.Struct, frozen=True):
     slot: int = 0
 
 
-def read_backup_status(home: Home) -> BackupStatus:
+def read_backup_status(home: Home) -> LastBackupStatus:
     """Return the status of the last backup. A missing or damaged file means that no backup is known."""
     try:
-        return msgspec.json.decode(_status_file(home).read_bytes(), type=BackupStatus)
+        return msgspec.json.decode(_status_file(home).read_bytes(), type=LastBackupStatus)
     except (OSError, ValueError, msgspec.DecodeError):
-        return BackupStatus()
+        return LastBackupStatus()
 
 
 def write_backup_status(home: Home, made_ms: int | None, failure: str, slot: int = 0) -> None:
@@ -383,7 +383,7 @@ def write_backup_status(home: Home, made_ms: int | None, failure: str, slot: int
         OSError: the home is not writable.
     """
     note = (
-        BackupStatus(made_ms, failure, slot)
+        LastBackupStatus(made_ms, failure, slot)
         if made_ms
         else msgspec.structs.replace(read_backup_status(home), failure=failure)
     )

@@ -31,7 +31,7 @@ from node.hospital.backup.packing import (
     page_digests,
     write_changed_pages,
 )
-from node.hospital.backup.sets import LOG_PREFIX, BackupError, BackupFolder, file_sha256, name_in_home
+from node.hospital.backup.sets import LOG_PREFIX, BackupError, BackupFolder, archive_name_to_home_path, file_sha256
 from node.hospital.backup.snapshots import UNREADABLE, DamagedFileError, open_checked_copy, open_frozen_database
 from storage.sqlite import find_corruption
 
@@ -72,9 +72,9 @@ class IncrementalChunkWriter:
         self._overwritten = {Path(name).stem for name in overwritten}
         self._name = name
         self._recipients = recipients
-        self._sealed_to = sorted(map(str, recipients))
+        self._encrypted_to = sorted(map(str, recipients))
         self._now_s = now_s
-        self._salt = sha256(msgspec.json.encode([secret, self._sealed_to])).digest() if secret else b""
+        self._salt = sha256(msgspec.json.encode([secret, self._encrypted_to])).digest() if secret else b""
         self._chains: list[list[str]] = []
         self._earlier: list[str] = []
         today = [each for each in backups.names() if each[:8] == name[:8]]
@@ -89,7 +89,7 @@ class IncrementalChunkWriter:
         """
         state = _state_of(source) if _GROWING.match(entry) else []
         is_at_rest = bool(state) and max(changed_ns for _, changed_ns in state) <= (self._now_s - AT_REST_S) * 1e9
-        mark = sha256(msgspec.json.encode([state, self._sealed_to])).hexdigest()[:32] if is_at_rest else None
+        mark = sha256(msgspec.json.encode([state, self._encrypted_to])).hexdigest()[:32] if is_at_rest else None
         whole = _chunk_name(entry, mark)
         is_followed = self._salt and sum(size for size, _ in state) >= LARGE_BYTES and CHUNK_NAME.match(whole)
         if not (is_followed or (is_at_rest and MONTH_NAME.match(whole))):
@@ -114,8 +114,8 @@ class IncrementalChunkWriter:
         with open_checked_copy(source) as file:
             size_bytes = file_length(file)
 
-            def write(part: IO[bytes]) -> None:
-                with tarfile.open(fileobj=part, mode="w|") as archive:
+            def write(chunk: IO[bytes]) -> None:
+                with tarfile.open(fileobj=chunk, mode="w|") as archive:
                     add_tar_entry(archive, entry, file, size_bytes)
 
             self._add(name, write, self._digests(file, size_bytes) if self._salt else [])
@@ -135,9 +135,9 @@ class IncrementalChunkWriter:
                 return chain
             name = _chunk_name(entry)
 
-            def write(part: IO[bytes]) -> None:
-                part.write(name.encode())
-                write_changed_pages(file, size_bytes, offsets, part)
+            def write(chunk: IO[bytes]) -> None:
+                chunk.write(name.encode())
+                write_changed_pages(file, size_bytes, offsets, chunk)
 
             self._add(name, write, digests)
         return [*chain, name]
@@ -209,7 +209,7 @@ def chunks_of_sets(backups: BackupFolder, names: Collection[str]) -> list[str]:
         BackupError: the list of a set is damaged.
     """
     lists = (path for path in map(backups.months_file, names) if path.exists())
-    return [*dict.fromkeys(part for path in lists for part in parse_chunk_list(path.read_bytes(), path))]
+    return [*dict.fromkeys(chunk for path in lists for chunk in parse_chunk_list(path.read_bytes(), path))]
 
 
 def find_damaged_chunks(backups: BackupFolder, sets: Collection[str]) -> dict[str, str]:
@@ -256,7 +256,8 @@ def reassemble_file(
         return {}
     sound = bisect_left(range(1, len(chain)), True, key=lambda count: bool(fault_of(count)))
     if sound and not fault_of(sound):
-        why += f"; {name_in_home(entry)} lacks the changes of the last {len(chain) - sound} of {len(chain)} chunks"
+        home_path = archive_name_to_home_path(entry)
+        why += f"; {home_path} lacks the changes of the last {len(chain) - sound} of {len(chain)} chunks"
     else:
         target.unlink(missing_ok=True)
     return {f"{backups.months_folder.name}/{chain[sound]}": why}
@@ -276,7 +277,7 @@ def _unpack_whole(path: Path, name: str, identities: Sequence[x25519.Identity], 
             entry = archive.next()
             source = archive.extractfile(entry) if entry and entry.isreg() and entry.name == name else None
             if source is None:
-                raise BackupError("backup.damaged", f"{path} does not contain {name_in_home(name)}")
+                raise BackupError("backup.damaged", f"{path} does not contain {archive_name_to_home_path(name)}")
             extract_private_file(target, source)
     except tarfile.TarError as error:
         raise BackupError("backup.damaged", f"{path} does not contain an archive: {error}") from None

@@ -109,5 +109,5 @@ def _copy_files(database: Path, copy: Path) -> Path:
         shutil.copyfile(f"{database}{ending}", f"{copy}{ending}")
     if changed() != before:
         # The disk is read-only for this command alone, for example in a container.
-        raise OSError(errno.EROFS, "it changed meanwhile; let this command write to its folder")
+        raise OSError(errno.EROFS, "the database changed during the copy; let this command write to its folder")
     return copy

@@ -20,15 +20,20 @@ from nacl.utils import random
 from pyrage import x25519
 
 from caretrace.keys.private_file import private_writer, write_private
-from node.hospital.backup.chunk_cache import REREAD_CHUNKS, ChunkCache, create_chunk_cache, has_chunk_cache
+from node.hospital.backup.chunk_cache import (
+    REREAD_CHUNKS,
+    UnchangedChunkCache,
+    enable_chunk_change_tracking,
+    has_chunk_change_tracking,
+)
 from node.hospital.backup.sets import (
     BackupError,
     BackupFolder,
-    BackupSet,
+    BackupSetManifest,
+    BackupSetOutline,
     KeyFileChunk,
     RowSegment,
-    SetOutline,
-    StoreCopy,
+    StoreCopyManifest,
     file_sha256,
 )
 from node.hospital.vault.errors import RowDamagedError
@@ -46,7 +51,7 @@ from node.hospital.vault.rows import (
     new_key_file_header,
     pack_rows,
     row_kind,
-    row_tag,
+    row_lookup_tag,
     shared_lock,
     unpack_rows,
 )
@@ -74,18 +79,18 @@ _EXPLAINED_SLOTS_MAX = 100_000
 # --- Copying ----------------------------------------------------------------------------------------------------------
 
 
-class CopiedStore(NamedTuple):
+class StoreBackupResult(NamedTuple):
     """A copy, the number of its ciphertexts that are new, and the damaged rows that it lacks."""
 
-    copy: StoreCopy
+    copy: StoreCopyManifest
     copied: int
     damaged: dict[str, str]
     has_derived_records: bool
 
 
-def copy_store(
-    place: StorePaths, backups: BackupFolder, recipients: Sequence[x25519.Recipient], overwritten: Collection[str] = ()
-) -> CopiedStore:
+def back_up_custody_store(
+    paths: StorePaths, backups: BackupFolder, recipients: Sequence[x25519.Recipient], overwritten: Collection[str] = ()
+) -> StoreBackupResult:
     """Copy a store as it is at one moment. Its node may keep running; only its erasures wait for the keys' copy.
 
     ``overwritten`` are damaged files of the backups. Their content is copied again.
@@ -93,40 +98,42 @@ def copy_store(
     Raises:
         VaultError: the store cannot be read, its files do not belong together, or the disk of the backups is full.
     """
-    with translate_store_errors(), closing(StoreFiles(place, writable=False)) as files:
+    with translate_store_errors(), closing(StoreFiles(paths, writable=False)) as files:
         earlier = _set_to_continue(files.reader, backups, {Path(name).name for name in overwritten})
         database, rows = files.reader, _Rows(files, backups, earlier)
         copied = {piece.content: piece for piece in earlier.keys} if earlier else {}
         chunk_slots = PIECE_BYTES // KEY_BYTES
-        if files.keys.slots > REREAD_CHUNKS * chunk_slots and not has_chunk_cache(database):
+        if files.keys.slots > REREAD_CHUNKS * chunk_slots and not has_chunk_change_tracking(database):
             # Without it, as on a read-only disk, each backup reads all keys.
-            with suppress(sqlite3.Error, OSError), closing(SCHEMA.open(place.database)) as writer:
-                create_chunk_cache(writer, chunk_slots)
+            with suppress(sqlite3.Error, OSError), closing(SCHEMA.open(paths.database)) as writer:
+                enable_chunk_change_tracking(writer, chunk_slots)
         while rows.copy_segment(only_full=True):
             pass
-        with shared_lock(place.key_file):
+        with shared_lock(paths.key_file):
             with database:
                 database.execute("BEGIN")
                 dead = key_slots_to_shred(database, files.keys)
                 while rows.copy_segment(only_full=False):
                     pass
                 rows.find_unlisted(dead)
-                cache = ChunkCache(database, chunk_slots, _join_recipients(recipients), {*copied})
+                cache = UnchangedChunkCache(database, chunk_slots, _join_recipients(recipients), {*copied})
                 records, blobs = cache.count_records(rows.last)
                 has_derived_records = has_row(database, files.keys, DERIVED_MARK)
             pieces = _copy_keys(files.keys, rows.last, dead, backups, recipients, known=copied, skipped=cache.skipped)
         rows.check_keys(pieces)
-    copy = StoreCopy(id=random(16).hex(), records=records, blobs=blobs, segments=rows.segments, keys=pieces)
+    copy = StoreCopyManifest(id=random(16).hex(), records=records, blobs=blobs, segments=rows.segments, keys=pieces)
     # A set that lacks a row is not continued, so that each backup names the row until it is mended or erased.
     if not rows.damaged:
         # Without this entry, as on a read-only disk, the next backup copies more.
-        with suppress(sqlite3.Error, OSError), SCHEMA.transaction(place.database) as database:
+        with suppress(sqlite3.Error, OSError), SCHEMA.transaction(paths.database) as database:
             _record_set(database, copy)
             cache.save(database, [piece.content for piece in pieces])
-    return CopiedStore(copy, rows.blobs, rows.damaged, has_derived_records)
+    return StoreBackupResult(copy, rows.blobs, rows.damaged, has_derived_records)
 
 
-def _set_to_continue(database: sqlite3.Connection, backups: BackupFolder, damaged: set[str]) -> StoreCopy | None:
+def _set_to_continue(
+    database: sqlite3.Connection, backups: BackupFolder, damaged: set[str]
+) -> StoreCopyManifest | None:
     """Return the newest copy that this database knows. One that was restored or set back uses later slots again."""
     known = {each for (each,) in database.execute("SELECT id FROM backups")}
     for name, outline in backups.readable_outlines():
@@ -140,7 +147,7 @@ def _set_to_continue(database: sqlite3.Connection, backups: BackupFolder, damage
 class _Rows:
     """The rows of a new set."""
 
-    def __init__(self, files: StoreFiles, backups: BackupFolder, continued: StoreCopy | None) -> None:
+    def __init__(self, files: StoreFiles, backups: BackupFolder, continued: StoreCopyManifest | None) -> None:
         self._files = files
         self._folder = backups.rows_folder
         self.segments: list[RowSegment] = []
@@ -206,15 +213,15 @@ class _Rows:
                 for row in self._files.reader.execute(query, (number * slots, last)).fetchall():
                     self._name_of(*row)
 
-    def _decrypts(self, slot: int, sealed: bytes) -> bool:
-        name = self._name_of(slot, sealed)
+    def _decrypts(self, slot: int, encrypted: bytes) -> bool:
+        name = self._name_of(slot, encrypted)
         self.blobs += row_kind(name) == BLOB
         return bool(name)
 
-    def _name_of(self, slot: int, sealed: bytes) -> str:
+    def _name_of(self, slot: int, encrypted: bytes) -> str:
         """Return the name of a row; empty if it cannot be decrypted."""
         try:
-            return decrypt_row(self._files.keys.key(slot), sealed)[0]
+            return decrypt_row(self._files.keys.key(slot), encrypted)[0]
         except RowDamagedError as error:
             # Otherwise it was just erased.
             if self._files.reader.execute("SELECT 1 FROM items WHERE slot = ?", (slot,)).fetchall():
@@ -232,12 +239,12 @@ def _copy_keys(
     known: Mapping[str, KeyFileChunk],
     skipped: Mapping[int, str],
 ) -> list[KeyFileChunk]:
-    sealed_to = _join_recipients(recipients)
+    encrypted_to = _join_recipients(recipients)
     blanks: dict[int, list[int]] = {}
     # A restored store gets its own first slots.
     for slot in (*range(FIRST_SLOT), *dead):
-        number, place = divmod(slot * KEY_BYTES, PIECE_BYTES)
-        blanks.setdefault(number, []).append(place)
+        number, paths = divmod(slot * KEY_BYTES, PIECE_BYTES)
+        blanks.setdefault(number, []).append(paths)
     pieces, end = [], (last + 1) * KEY_BYTES
     buffer = memoryview(bytearray(PIECE_BYTES))
     for number, begin in enumerate(range(0, end, PIECE_BYTES)):
@@ -245,13 +252,15 @@ def _copy_keys(
             pieces.append(known[skipped[number]])
             continue
         plain = buffer[: os.preadv(keys.descriptor, [buffer[: end - begin]], begin)]
-        for place in blanks.get(number, ()):
-            if place < len(plain):
-                plain[place : place + KEY_BYTES] = NO_KEY
-        piece = known.get(content := _fingerprint(plain, sealed_to))
+        for paths in blanks.get(number, ()):
+            if paths < len(plain):
+                plain[paths : paths + KEY_BYTES] = NO_KEY
+        piece = known.get(content := _fingerprint(plain, encrypted_to))
         if piece is None or not _is_there(backups.keys_folder, piece):
-            sealed = pyrage.encrypt(bytes(plain), list(recipients))
-            piece = KeyFileChunk(sha256=_keep(backups.keys_folder, sealed), size_bytes=len(sealed), content=content)
+            encrypted = pyrage.encrypt(bytes(plain), list(recipients))
+            piece = KeyFileChunk(
+                sha256=_keep(backups.keys_folder, encrypted), size_bytes=len(encrypted), content=content
+            )
         pieces.append(piece)
     return pieces
 
@@ -260,13 +269,13 @@ def _join_recipients(recipients: Sequence[x25519.Recipient]) -> bytes:
     return " ".join(sorted(map(str, recipients))).encode()
 
 
-def _fingerprint(keys: memoryview, sealed_to: bytes) -> str:
+def _fingerprint(keys: memoryview, encrypted_to: bytes) -> str:
     """Return a value that changes with these keys, and reveals nothing of them.
 
     GMAC is ten times faster than SHA-256. Its own key need not be secret, because nobody chooses the input. The hash
     hides its result, which is linear in the keys.
     """
-    return sha256(AESGCM(bytes(16)).encrypt(bytes(12), b"", keys) + sealed_to).hexdigest()
+    return sha256(AESGCM(bytes(16)).encrypt(bytes(12), b"", keys) + encrypted_to).hexdigest()
 
 
 def _keep(folder: Path, data: bytes) -> str:
@@ -283,7 +292,7 @@ def _is_there(folder: Path, part: RowSegment | KeyFileChunk) -> bool:
         return False
 
 
-def _record_set(database: sqlite3.Connection, copy: StoreCopy) -> None:
+def _record_set(database: sqlite3.Connection, copy: StoreCopyManifest) -> None:
     added = database.execute("INSERT INTO backups VALUES (?)", (copy.id,)).lastrowid or 0
     database.execute("DELETE FROM backups WHERE rowid <= ?", (added - _KNOWN_SETS_MAX,))
 
@@ -291,7 +300,7 @@ def _record_set(database: sqlite3.Connection, copy: StoreCopy) -> None:
 # --- Verifying and expiring -------------------------------------------------------------------------------------------
 
 
-def _needed_files(backups: BackupFolder, sets: Iterable[BackupSet] | Iterable[SetOutline]) -> set[Path]:
+def _needed_files(backups: BackupFolder, sets: Iterable[BackupSetManifest] | Iterable[BackupSetOutline]) -> set[Path]:
     copies = [each.store for each in sets if each.store]
     segments = {each.sha256 for copy in copies for each in copy.segments}
     pieces = {each.sha256 for copy in copies for each in copy.keys}
@@ -306,7 +315,7 @@ def damaged_store_files(backups: BackupFolder, sets: Iterable[str]) -> dict[str,
     return {str(path.relative_to(backups.folder)): advice for path in damaged}
 
 
-def remove_unneeded_store_files(backups: BackupFolder, sets: Sequence[SetOutline]) -> None:
+def remove_unneeded_store_files(backups: BackupFolder, sets: Sequence[BackupSetOutline]) -> None:
     """Remove the rows and keys that none of ``sets`` needs, and the remains of interrupted copies."""
     for path in {*backups.rows_folder.glob("*"), *backups.keys_folder.glob("*")} - _needed_files(backups, sets):
         path.unlink()
@@ -316,7 +325,7 @@ def remove_unneeded_store_files(backups: BackupFolder, sets: Sequence[SetOutline
 
 
 def restore_store(
-    backups: BackupFolder, copy: StoreCopy, identities: Sequence[x25519.Identity], place: StorePaths
+    backups: BackupFolder, copy: StoreCopyManifest, identities: Sequence[x25519.Identity], paths: StorePaths
 ) -> dict[str, str]:
     """Make a store from a copy, in place of what an interrupted call has left. Return the damaged files of the backup.
 
@@ -334,10 +343,10 @@ def restore_store(
         return data
 
     with translate_store_errors():
-        make_folder(place.keys)
-        place.remove_database()
-        shred_files([*place.keys.glob(f".{place.key_file.name}*")])
-        with private_writer(place.key_file, replace=True) as file:
+        make_folder(paths.keys)
+        paths.remove_database()
+        shred_files([*paths.keys.glob(f".{paths.key_file.name}*")])
+        with private_writer(paths.key_file, replace=True) as file:
             for number, piece in enumerate(copy.keys):
                 try:
                     plain = pyrage.decrypt(read(backups.keys_folder / piece.sha256), list(identities))
@@ -349,8 +358,8 @@ def restore_store(
             file.seek(0)
             file.write(new_key_file_header())
         with (
-            closing(RowKeyFile(place.key_file, writable=True)) as keys,
-            closing(create_database(place.database)) as rows,
+            closing(RowKeyFile(paths.key_file, writable=True)) as keys,
+            closing(create_database(paths.database)) as rows,
         ):
             # The index is built much faster at the end.
             rows.execute("DROP INDEX by_tag")
@@ -376,17 +385,17 @@ def _drop_doubles(rows: sqlite3.Connection, keys: RowKeyFile, bad: dict[str, str
         rows.execute(f"DELETE {doubled}")
     rows.executescript(SCHEMA.tables)
     with rows:
-        for slot, tag, sealed in doubles:
-            name, _ = decrypt_row(keys.key(slot), sealed)
-            insert_recovered_row(rows, slot, tag, name, sealed)
+        for slot, tag, encrypted in doubles:
+            name, _ = decrypt_row(keys.key(slot), encrypted)
+            insert_recovered_row(rows, slot, tag, name, encrypted)
             if name == NAMES_KEY:
                 bad[name] = "the store had two; names, MRNs and objections that came after the second one are lost"
 
 
 def _live_rows(keys: RowKeyFile, segment: bytes, bad: dict[str, str]) -> Iterable[tuple[int, bytes, bytes]]:
-    for slot, sealed in unpack_rows(segment):
+    for slot, encrypted in unpack_rows(segment):
         if (key := keys.key(slot)) != NO_KEY:
             try:
-                yield slot, row_tag(keys.index_key, decrypt_row(key, sealed)[0]), sealed
+                yield slot, row_lookup_tag(keys.index_key, decrypt_row(key, encrypted)[0]), encrypted
             except RowDamagedError as error:
                 bad[f"row {slot}"] = str(error)

@@ -31,9 +31,9 @@ from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import SingleJobWorker
 from node.hospital.people import mpi
 from node.hospital.people.mpi_store import MRN_TYPE, find_chart_by_mrns
-from node.hospital.people.unclaimed import RegistrationError
+from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.ingest_planner import IngestError
-from node.hospital.records.labels import LabelKeyError
+from node.hospital.records.labels import LabelKeyUnavailableError
 from node.hospital.vault.errors import VaultError
 
 ADMISSIONS = ("A01", "A04", "A06", "A07", "A13")
@@ -76,15 +76,20 @@ class AdtHandler:
         context: MemberContext,
         config: Config,
         index: MasterPatientIndex,
-        pulls: ChartSynchroniser,
+        synchroniser: ChartSynchroniser,
         progress: SyncStateStore,
-        want: Callable[[bytes], None],
+        enqueue_sync: Callable[[bytes], None],
         store: Hl7MessageStore,
     ) -> None:
-        """``want`` enqueues a chart for synchronisation."""
+        """``enqueue_sync`` enqueues a chart for synchronisation."""
         self._context, self._settings, self._system = context, config.source, config.patient_number_system
         self._national_system, self._registrar = config.national_identifier_system, index.store.registrar
-        self._index, self._pulls, self._progress, self._want = index, pulls, progress, want
+        self._index, self._synchroniser, self._progress, self._enqueue_sync = (
+            index,
+            synchroniser,
+            progress,
+            enqueue_sync,
+        )
         self._store = store
         self._locks = WeakValueDictionary[str, trio.Lock]()
         self.received_ms: int | None = None
@@ -97,11 +102,11 @@ class AdtHandler:
             await self._carry_out(await in_thread(_read, message, fault), message)
             async with self._progress.change(HOSPITAL) as progress:
                 progress.replace_problems([name], ())
-        except (Hl7MessageError, RegistrationError) as error:
-            rejection = Hl7Rejection(error.code, str(error), error.is_passing)
+        except (Hl7MessageError, PatientRegistrationError) as error:
+            rejection = Hl7Rejection(error.code, str(error), error.is_transient)
             await self._keep(make_sync_problem(name, error.code, error, self._context.wall_ms()))
         except VaultError as error:
-            rejection = Hl7Rejection(error.code, "the node cannot use its disk now; send it again", is_passing=True)
+            rejection = Hl7Rejection(error.code, "the node cannot use its disk now; send it again", is_transient=True)
             log.error("cannot process an HL7 message from the EHR: %s", error)
         return build_ack(message, rejection, self._context.wall_ms())
 
@@ -169,17 +174,17 @@ class AdtHandler:
         is_staying = notice.patient_class in _REASONS and notice.event not in (*ADMISSIONS, *DISCHARGES, *_PLANS)
         if is_staying and not await in_thread(self._index.store.is_held, chart):
             await self._index.treatments.renew(chart)
-        if await self._pulls.due_types(chart) is not None:
+        if await self._synchroniser.due_types(chart) is not None:
             async with self._progress.change(chart) as progress:
-                kinds = (each for each in self._pulls.kinds if each in _NEWS.get(notice.kind, (each,)))
+                kinds = (each for each in self._synchroniser.kinds if each in _NEWS.get(notice.kind, (each,)))
                 progress.mark_changed(kinds, with_parts=notice.is_correction)
-            self._want(chart)
+            self._enqueue_sync(chart)
 
     async def _mrns_of_person(self, mrns: Sequence[str]) -> tuple[list[str], list[str]]:
         """Return some MRNs with the others of their chart; and those of the charts that are merged with it."""
         if (chart := await self._index.chart_of(*mrns)) is None:
             return [*mrns], []
-        own = await self._pulls.numbers_of(chart)
+        own = await self._synchroniser.mrns_of(chart)
         return [*dict.fromkeys((*mrns, *own))], await in_thread(self._index.matched_mrns, chart)
 
     async def _act_once(self, notice: Hl7Event, subject: _Subject, subjects: Sequence[_Subject]) -> None:
@@ -208,7 +213,7 @@ class AdtHandler:
         is_admission = notice.event in ADMISSIONS and (is_back or not history.has_ended(key, notice.event_s))
         may_be_protected = is_admission and registrar.is_on and registrar.protections.policy != "open"
         if may_be_protected and not await index.chart_of(*subject.mrns):
-            await self._pulls.find_labels(subject.mrns)
+            await self._synchroniser.find_labels(subject.mrns)
         await index.apply(subject.report)
         visit = Visit(
             state="open",
@@ -251,7 +256,7 @@ class AdtHandler:
         await in_thread(self._progress.histories.store, mrns, theirs)
         if chart := await self._index.chart_of(former):
             for one, other in ((former, subject.mrns[0]), (subject.mrns[0], former)):
-                await self._index.apply(mpi.ReviewChanged(one, mpi.MrnReview("account", other), is_open=True))
+                await self._index.apply(mpi.MrnReviewChanged(one, mpi.MrnReview("account", other), is_open=True))
             await self._index.resync(chart)
 
     def _own(self, identifiers: Sequence[Hl7Identifier], field: str) -> list[str]:
@@ -260,10 +265,8 @@ class AdtHandler:
         is_alone = len(identifiers) == 1 and not identifiers[0].authorities
         own = [each for each in identifiers if is_alone or names & each.authorities]
         found = [each for each in own if each.kind in ("", *map(str.upper, kinds))]
-        if numbers := [
-            number for each in found if not is_placeholder_identifier(number := f"{self._system}|{each.value}")
-        ]:
-            return numbers
+        if mrns := [mrn for each in found if not is_placeholder_identifier(mrn := f"{self._system}|{each.value}")]:
+            return mrns
         if found or not identifiers:
             advice = "It is empty, or a placeholder"
         elif own:
@@ -283,7 +286,7 @@ class AdtHandler:
                     await self._registrar.recover(each, report.person, stores_name=not is_forgotten)
             before, survivor = await index.chart_of(old), await index.chart_of(mrn)
             await index.apply(replace(report, may_hold=how == "merge" and before != survivor))
-            await index.apply(mpi.MrnsRelated(mrn, old, how, report.event_s))
+            await index.apply(mpi.MrnRelationReported(mrn, old, how, report.event_s))
             if await in_thread(_awaits_review, index, [old, mrn]) and survivor:
                 detail = (
                     "the EHR has merged two patients who each have a chart here; see: caretrace patient worklist. To "
@@ -295,7 +298,9 @@ class AdtHandler:
 
     async def _link(self, subject: _Subject, subjects: Sequence[_Subject]) -> None:
         await self._index.apply(subject.report)
-        await self._index.apply(mpi.MrnsRelated(subjects[0].mrns[0], subject.mrns[0], "link", subject.report.event_s))
+        await self._index.apply(
+            mpi.MrnRelationReported(subjects[0].mrns[0], subject.mrns[0], "link", subject.report.event_s)
+        )
 
     async def _unlink(self, subject: _Subject, subjects: Sequence[_Subject]) -> None:
         """Separate a patient from those that follow in the message. One who loses the chart takes their visit along."""
@@ -303,9 +308,11 @@ class AdtHandler:
         others = [mrn for each in subjects[subjects.index(subject) + 1 :] for mrn in each.mrns]
         try:
             for one, other in product(subject.mrns, others):
-                await index.apply(mpi.MrnsRelated(one, other, "unlink", subject.report.event_s, (*misfits,)))
-        except (IngestError, LabelKeyError) as error:
-            raise Hl7MessageError("source.failed", f"a record cannot be withdrawn: {error}", is_passing=True) from None
+                await index.apply(mpi.MrnRelationReported(one, other, "unlink", subject.report.event_s, (*misfits,)))
+        except (IngestError, LabelKeyUnavailableError) as error:
+            raise Hl7MessageError(
+                "source.failed", f"a record cannot be withdrawn: {error}", is_transient=True
+            ) from None
         await index.apply(replace(subject.report, may_hold=False))
         if not await index.chart_of(*subject.mrns) and (reason := await index.open_visit_reason(subject.mrns)):
             await self._admit(subject, reason)
@@ -313,8 +320,8 @@ class AdtHandler:
     async def _is_misfit(self, subject: _Subject) -> bool:
         if (chart := await self._index.chart_of(*subject.mrns)) is None:
             return False
-        mrns, traits = await self._pulls.numbers_of(chart), traits_of([subject.stated.resource])
-        return bool(await self._index.store.numbers.differences(chart, mrns, traits))
+        mrns, traits = await self._synchroniser.mrns_of(chart), traits_of([subject.stated.resource])
+        return bool(await self._index.store.mrn_index.differences(chart, mrns, traits))
 
 
 class AdtCleanupWorker(SingleJobWorker):
@@ -325,11 +332,15 @@ class AdtCleanupWorker(SingleJobWorker):
     rescan_s = 600.0
 
     def __init__(
-        self, context: MemberContext, progress: SyncStateStore, index: MasterPatientIndex, lasting: Sequence[str] = ()
+        self,
+        context: MemberContext,
+        progress: SyncStateStore,
+        index: MasterPatientIndex,
+        permanent_codes: Sequence[str] = (),
     ) -> None:
-        """Problems with a code of ``lasting`` never expire."""
+        """Problems with a code of ``permanent_codes`` never expire."""
         super().__init__(context)
-        self._progress, self._index, self._lasting = progress, index, lasting
+        self._progress, self._index, self._permanent_codes = progress, index, permanent_codes
 
     @override
     async def do(self) -> bool:
@@ -343,20 +354,20 @@ class AdtCleanupWorker(SingleJobWorker):
         try:
             for each in merges:
                 await self._index.review_old_merge(each.entry.partition("/")[2], *each.candidates)
-        except RegistrationError as error:
+        except PatientRegistrationError as error:
             log.warning("a merge of an earlier release cannot be given to the desk now; the node retries: %s", error)
             return False
         return True
 
     def _is_open(self, found: SyncProblem) -> bool:
         if found.code != MERGED:
-            return found.code in self._lasting or found.time_ms > self._context.wall_ms() - MESSAGES_KEPT_MS
+            return found.code in self._permanent_codes or found.time_ms > self._context.wall_ms() - MESSAGES_KEPT_MS
         return _awaits_review(self._index, [found.entry.partition("/")[2], *found.candidates])
 
 
 def _awaits_review(index: MasterPatientIndex, merged: Sequence[str]) -> bool:
     """Tell whether two merged MRNs have two charts, about which nobody has decided. This blocks."""
-    one, other = (find_chart_by_mrns(index.store.numbers, [each]) for each in merged)
+    one, other = (find_chart_by_mrns(index.store.mrn_index, [each]) for each in merged)
     return bool(one and other and one != other and index.relations.relations(one).grade_of(other) in (None, "possible"))
 
 

@@ -71,7 +71,7 @@ class BulkExportRequest(NamedTuple):
 
 
 def fetch_export(
-    ehr: EhrClient, wish: BulkExportRequest, folder: Path, sleep: Callable[[float], object]
+    ehr: EhrClient, request: BulkExportRequest, folder: Path, sleep: Callable[[float], object]
 ) -> tuple[str, int]:
     """Have the EHR export into a folder. Return its time of the export, and the number of files.
 
@@ -80,8 +80,10 @@ def fetch_export(
     Raises:
         EhrError: the export has failed.
     """
-    job, level = folder / JOB, f"Group/{quote(wish.group, safe='')}" if wish.group else "Patient"
-    query = urlencode({"_type": ",".join(wish.kinds)} | ({"_since": wish.since} if wish.since else {}), safe=",")
+    job, level = folder / JOB, f"Group/{quote(request.group, safe='')}" if request.group else "Patient"
+    query = urlencode(
+        {"_type": ",".join(request.kinds)} | ({"_since": request.since} if request.since else {}), safe=","
+    )
     url = f"{ehr.base}/{level}/$export?{query}"
     if not job.exists():
         reply = ehr.request(url, {"Prefer": "respond-async"})
@@ -172,7 +174,7 @@ class ExportScope(NamedTuple):
     group: str = ""
 
 
-class ExportIndex:
+class BulkExportFileIndex:
     """An index of an export's NDJSON lines, by patient.
 
     Attributes:
@@ -270,8 +272,8 @@ class ExportIndex:
     def _rows(self, query: str, *values: object) -> sqlite3.Cursor:
         return self._database.execute(query, values)
 
-    def _read_file(self, number: int) -> None:
-        path = self._paths[number]
+    def _read_file(self, file_index: int) -> None:
+        path = self._paths[file_index]
         with path.open("rb") as file:
             if file.peek(4).startswith((b"\x1f\x8b", b"PK\x03\x04")):
                 raise InvalidExportError(f"{path} is a compressed file; unpack it first")
@@ -284,7 +286,7 @@ class ExportIndex:
                 place += 1
                 try:
                     if content := _plain(line):
-                        self._add(msgspec.json.decode(content, type=dict[str, Any]), (number, start, len(line)))
+                        self._add(msgspec.json.decode(content, type=dict[str, Any]), (file_index, start, len(line)))
                 except (ValueError, RecursionError) as error:
                     self._add_fault(f"{path.name}, line {place}: {sanitise_text(str(error))}", line)
                 start += len(line)

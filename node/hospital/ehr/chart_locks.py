@@ -9,7 +9,7 @@ import trio
 from msgspec.structs import replace
 
 from node.hospital.ehr.former_copies import InheritedSyncIndexes
-from node.hospital.ehr.ingest import NO_FILE, EhrIngester, SyncTarget
+from node.hospital.ehr.ingest import NO_FILE, ChartSyncTarget, EhrIngester
 from node.hospital.ehr.patients import EhrPerson
 from node.hospital.ehr.progress import SyncedResourceIndex, SyncStateStore
 from node.hospital.member.context import MemberContext
@@ -28,67 +28,67 @@ class ChartLocks:
         self,
         context: MemberContext,
         system: str,
-        numbers: MrnIndex,
-        intake: EhrIngester,
+        mrn_index: MrnIndex,
+        ingester: EhrIngester,
         progress: SyncStateStore,
         former: InheritedSyncIndexes,
     ) -> None:
         """``system`` is the hospital's MRN system."""
-        self._context, self._system, self._numbers = context, system, numbers
-        self._intake, self._progress, self._former = intake, progress, former
+        self._context, self._system, self._mrn_index = context, system, mrn_index
+        self._intake, self._progress, self._former = ingester, progress, former
         self._locks = WeakValueDictionary[bytes, trio.Lock]()
 
     async def mrns_of(self, patient: bytes) -> tuple[str, ...]:
         """Return a patient's MRNs in the EHR. An MRN entered without a system counts as the hospital's."""
-        numbers = await in_thread(self._numbers.mrns_of, patient, reads_only=True)
-        parts = (each.rpartition("|") for each in numbers if self._numbers.may_identify(each))
+        mrns = await in_thread(self._mrn_index.mrns_of, patient, reads_only=True)
+        parts = (each.rpartition("|") for each in mrns if self._mrn_index.may_identify(each))
         own = (f"{self._system}|{value}" for system, _, value in parts if system in (self._system, DESK_SYSTEM))
         return tuple(dict.fromkeys(own))
 
     @asynccontextmanager
-    async def lock(self, patient: bytes, person: EhrPerson, *, is_live: bool) -> AsyncIterator[SyncTarget]:
+    async def lock(self, patient: bytes, person: EhrPerson, *, is_live: bool) -> AsyncIterator[ChartSyncTarget]:
         """Lock a chart, and store its index afterwards. Unmerged EHR patients are removed from ``person``."""
         async with self._locks.setdefault(patient, trio.Lock()):
-            stored, numbers = await self._progress.copies(patient), await self.mrns_of(patient)
-            copies = self._current(patient, stored, numbers)
+            stored, mrns = await self._progress.copies(patient), await self.mrns_of(patient)
+            copies = self._current(patient, stored, mrns)
             await in_thread(self._former.add_to, patient, copies)
             labels = {each: person.mrn_of(each, self._system) for each in person.ids}
             copies.patients |= labels
-            person = person.without({each for each, number in labels.items() if number in copies.separated})
+            person = person.without({each for each, mrn in labels.items() if mrn in copies.separated})
             try:
-                yield SyncTarget(patient, person, copies, (await self._progress.of(patient)).answers, is_live)
+                yield ChartSyncTarget(patient, person, copies, (await self._progress.of(patient)).answers, is_live)
             finally:
                 # Also after an error: a record that this list lacks would not be withdrawn.
                 if copies != stored:
                     with trio.CancelScope(shield=True):
                         await self._progress.store_copies(patient, copies)
 
-    async def withdraw(self, target: SyncTarget, name: str, record: str, belongs_to: bytes | None = None) -> bool:
+    async def withdraw(self, target: ChartSyncTarget, name: str, record: str, belongs_to: bytes | None = None) -> bool:
         """Withdraw the record of a resource, like ``EhrIngester.withdraw``."""
         was_current = await self._intake.withdraw(target.patient, record, belongs_to)
         if before := target.copies.entries.get(name):
             target.copies.entries[name] = replace(before, digest="", is_withdrawn=True)
         return was_current
 
-    async def other_chart(self, target: SyncTarget, numbers: Iterable[str]) -> bytes:
+    async def other_chart(self, target: ChartSyncTarget, mrns: Iterable[str]) -> bytes:
         """Return another chart of this hospital with one of these MRNs, or ``NO_FILE``."""
-        owners = await in_thread(lambda: [*map(self._numbers.owner, numbers)], reads_only=True)
+        owners = await in_thread(lambda: [*map(self._mrn_index.owner, mrns)], reads_only=True)
         return next((each for each in owners if each and each != target.patient), NO_FILE)
 
-    def _current(self, patient: bytes, stored: SyncedResourceIndex, numbers: tuple[str, ...]) -> SyncedResourceIndex:
+    def _current(self, patient: bytes, stored: SyncedResourceIndex, mrns: tuple[str, ...]) -> SyncedResourceIndex:
         """Return a mutable copy of the index, without the data that new MRNs or a new consent have invalidated."""
         entry = PEOPLE.get(self._context.state, patient)
         consent = entry.newest_consent if isinstance(entry, Patient) else None
         entries = copy(stored.entries)
-        if stored.numbers != numbers:
+        if stored.numbers != mrns:
             # Records may have moved with an MRN, so everything is compared again.
             entries = {name: replace(each, digest="") for name, each in entries.items()}
         return replace(
             stored,
-            numbers=numbers,
+            numbers=mrns,
             entries=entries,
             consent=consent,
             denied=copy(stored.denied) if consent == stored.consent else {},
             patients=copy(stored.patients),
-            separated={number: each for number, each in stored.separated.items() if number not in numbers},
+            separated={mrn: each for mrn, each in stored.separated.items() if mrn not in mrns},
         )

@@ -13,14 +13,14 @@ from node.hospital.ehr.client import (
     EhrRefusedError,
     EhrSearchResult,
     referenced_resource_ids,
-    type_of,
+    resource_type_of,
 )
-from node.hospital.ehr.demographic_search import search_by_birth_date
+from node.hospital.ehr.demographic_search import search_ehr_by_birth_date
 from node.hospital.ehr.patients import EhrPerson
 from node.hospital.ehr.searches import merge_search_results, search_resource_type
 
 
-class SearchCheck(NamedTuple):
+class EhrSearchCheckResult(NamedTuple):
     """The result of one search. ``found`` is None if it has failed."""
 
     search: str
@@ -28,7 +28,7 @@ class SearchCheck(NamedTuple):
     problem: str | None
 
 
-def check_chart_searches(ehr: EhrClient, person: EhrPerson) -> Iterator[SearchCheck]:
+def check_chart_searches(ehr: EhrClient, person: EhrPerson) -> Iterator[EhrSearchCheckResult]:
     """Try each search, and read one resource of each type that the results refer to.
 
     Raises:
@@ -43,40 +43,40 @@ def check_chart_searches(ehr: EhrClient, person: EhrPerson) -> Iterator[SearchCh
         if all(conditions):
             _, found = _tried(kind, partial(_search, ehr, person, kind, ""))
             if missed := len(found.keys() - resources.keys()):
-                yield SearchCheck(
+                yield EhrSearchCheckResult(
                     kind, len(found), f"source.searches misses {missed} of them; list {kind} without parameters"
                 )
     for kind, name in _referred(ehr, resources.values()).items():
         yield _tried(f"{kind}/ID", partial(_read, ehr, name))[0]
 
 
-def check_name_and_birth_search(ehr: EhrClient, patient: dict[str, Any]) -> SearchCheck:
+def check_name_and_birth_search(ehr: EhrClient, patient: dict[str, Any]) -> EhrSearchCheckResult:
     """Search for a patient by name and birth date.
 
     Raises:
         EhrDownError: the EHR does not answer.
     """
     if not (day := str(patient.get("birthDate", ""))):
-        return SearchCheck("Patient?birthdate", None, "this patient has no birth date; try another one")
+        return EhrSearchCheckResult("Patient?birthdate", None, "this patient has no birth date; try another one")
     try:
-        born, doubt = search_by_birth_date(ehr, day, demographics_of([patient]).name)
+        born, warning = search_ehr_by_birth_date(ehr, day, demographics_of([patient]).name)
     except EhrDownError:
         raise
     except EhrError as error:
-        return SearchCheck("Patient?birthdate", None, str(error))
+        return EhrSearchCheckResult("Patient?birthdate", None, str(error))
     if all(each["id"] != patient["id"] for each in born):
-        doubt = doubt or "the search does not find this patient, so an emergency search would not either"
-    return SearchCheck("Patient?birthdate", len(born), doubt or None)
+        warning = warning or "the search does not find this patient, so an emergency search would not either"
+    return EhrSearchCheckResult("Patient?birthdate", len(born), warning or None)
 
 
-def _tried(search: str, ask: Callable[[], EhrSearchResult]) -> tuple[SearchCheck, dict[str, bytes]]:
+def _tried(search: str, ask: Callable[[], EhrSearchResult]) -> tuple[EhrSearchCheckResult, dict[str, bytes]]:
     try:
-        found, doubt, *_ = ask()
+        found, warning, *_ = ask()
     except EhrDownError:
         raise
     except EhrError as error:
-        return SearchCheck(search, None, str(error)), {}
-    return SearchCheck(search, len(found), doubt or None), found
+        return EhrSearchCheckResult(search, None, str(error)), {}
+    return EhrSearchCheckResult(search, len(found), warning or None), found
 
 
 def _search(ehr: EhrClient, person: EhrPerson, kind: str, condition: str) -> EhrSearchResult:
@@ -92,4 +92,6 @@ def _read(ehr: EhrClient, name: str) -> EhrSearchResult:
 def _referred(ehr: EhrClient, contents: Iterable[bytes]) -> dict[str, str]:
     """Return one Medication, Binary and Encounter that resources refer to, by type."""
     kinds = (*INLINED_TYPES, "Encounter")
-    return {type_of(name): name for each in contents for name in referenced_resource_ids(ehr.base, each, kinds)}
+    return {
+        resource_type_of(name): name for each in contents for name in referenced_resource_ids(ehr.base, each, kinds)
+    }

@@ -103,7 +103,7 @@ class EhrResponse(NamedTuple):
 
 
 class EhrSearchResult(NamedTuple):
-    """The resources of a search by type and id, as the EHR wrote them. ``doubt`` says why some may be missing.
+    """The resources of a search by type and id, as the EHR wrote them. ``warning`` says why some may be missing.
 
     Attributes:
         has_failed: one of its requests has failed, so the search should be repeated.
@@ -111,7 +111,7 @@ class EhrSearchResult(NamedTuple):
     """
 
     resources: dict[str, bytes]
-    doubt: str
+    warning: str
     has_failed: bool = False
     is_restricted: bool = False
 
@@ -158,16 +158,16 @@ def relative_reference_of(content: bytes) -> str:
     return f"{head.resource_type}/{head.id}".removesuffix("/")
 
 
-def type_of(name: str) -> str:
+def resource_type_of(reference: str) -> str:
     """Return the type in ``Type/id``."""
-    return name.partition("/")[0]
+    return reference.partition("/")[0]
 
 
 def referenced_resource_ids(base: str, content: bytes, kinds: Container[str]) -> Iterator[str]:
     """Yield the resources of some types that a resource refers to. Those of other servers are left out."""
     for address in references_and_urls_in(content):
         name = (address.removeprefix(base) if base else to_relative_reference(address)).removeprefix("/")
-        if NAME.fullmatch(name) and type_of(name) in kinds:
+        if NAME.fullmatch(name) and resource_type_of(name) in kinds:
             yield name
 
 
@@ -176,20 +176,20 @@ def escape_search_value(value: str) -> str:
     return quote(re.sub(r"([\\,$|])", r"\\\1", value), safe="")
 
 
-def identifier_query(kind: str, number: str) -> str:
+def identifier_query(kind: str, identifier: str) -> str:
     """Return the search for a ``system|value``."""
-    system, _, value = number.partition("|")
+    system, _, value = identifier.partition("|")
     return f"{kind}?identifier={escape_search_value(system)}%7C{escape_search_value(value)}"
 
 
-def decode_ehr_response(body: bytes, form: type[T], what: str) -> T:
-    """Decode a JSON response as ``form``.
+def decode_ehr_response(body: bytes, response_type: type[T], what: str) -> T:
+    """Decode a JSON response as ``response_type``.
 
     Raises:
         EhrError: it is something else.
     """
     try:
-        return msgspec.json.decode(as_utf8(body)[0], type=form, strict=False)
+        return msgspec.json.decode(as_utf8(body)[0], type=response_type, strict=False)
     except (ValueError, RecursionError) as error:
         raise EhrError(f"the EHR's response is not {what} in JSON: {sanitise_text(str(error))}") from None
 
@@ -227,7 +227,7 @@ class EhrClient:
         Raises:
             EhrError: the first page is missing, or the EHR is down.
         """
-        kind, found, doubts = query.partition("?")[0], dict[str, bytes](), list[str]()
+        kind, found, warnings = query.partition("?")[0], dict[str, bytes](), list[str]()
         url, issues, others, total = f"{self.base}/{query}{self.plan.parameters}", list[dict[str, Any]](), 0, 0
         errors, is_by_mrn = list[EhrError](), query.startswith("Patient?identifier=")
         if is_by_mrn:
@@ -242,24 +242,24 @@ class EhrClient:
                 if name.partition("/")[0] == "OperationOutcome":
                     issues += issues_of(_as_json(content))
                 elif name.partition("/")[0] in (kind, ""):
-                    doubts.append("the EHR has sent an entry without a resource, or without a valid id")
+                    warnings.append("the EHR has sent an entry without a resource, or without a valid id")
             if "REDACTED" in values_at(page.meta or {}, "security.code"):
-                doubts.append("the EHR marks its response as redacted")
+                warnings.append("the EHR marks its response as redacted")
             total = max(total, page.total or 0)
-        doubts += map(str, errors)
+        warnings += map(str, errors)
         if total > len(found) + others:
-            doubts.append(f"the EHR counts {total} results, but has sent {len(found)}")
+            warnings.append(f"the EHR counts {total} results, but has sent {len(found)}")
         # An unknown warning must not block the sync of a patient whom the EHR has found.
-        is_doubt = reports_missing_results if kind == "Patient" and found else may_have_missing_results
-        if said := [*dict.fromkeys(issue_message(each) for each in issues if is_doubt(each))]:
-            doubts.insert(0, _INCOMPLETE + "; ".join(said[:DOUBTS_MAX]))
+        is_warning = reports_missing_results if kind == "Patient" and found else may_have_missing_results
+        if said := [*dict.fromkeys(issue_message(each) for each in issues if is_warning(each))]:
+            warnings.insert(0, _INCOMPLETE + "; ".join(said[:DOUBTS_MAX]))
         if is_by_mrn:
             self._working_search = url
         is_restricted = any(map(reports_restricted_patient, issues))
         if is_restricted and kind == "Patient" and "?_id=" not in query:
             found |= self._label_restricted(found)
         has_failed = not all(isinstance(each, EhrRefusedError) for each in errors)
-        return EhrSearchResult(found, "; ".join(dict.fromkeys(doubts)), has_failed, is_restricted)
+        return EhrSearchResult(found, "; ".join(dict.fromkeys(warnings)), has_failed, is_restricted)
 
     def _label_restricted(self, patients: Mapping[str, bytes]) -> dict[str, bytes]:
         """Give the label ``R`` to the restricted ones of a search's patients. Its issue does not say who is meant."""
@@ -281,11 +281,11 @@ class EhrClient:
         rest = f"{escape_search_value(patient)}&{condition}".rstrip("&")
         found = self.search(f"{kind}?patient={rest}")
         self._finds_bare_ids |= bool(found.resources)
-        if not self._finds_bare_ids and not found.doubt:
+        if not self._finds_bare_ids and not found.warning:
             with suppress(EhrRefusedError):
                 found = self.search(f"{kind}?patient=Patient/{rest}")
-        doubts = (describe_missing_scope(self._granted, kind, condition), found.doubt)
-        return found._replace(doubt="; ".join(filter(None, doubts)))
+        warnings = (describe_missing_scope(self._granted, kind, condition), found.warning)
+        return found._replace(warning="; ".join(filter(None, warnings)))
 
     def supported_types(self) -> frozenset[str] | None:
         """Return the types in the EHR's CapabilityStatement; None if it gives none that lists patients.
@@ -330,9 +330,9 @@ class EhrClient:
         Raises:
             EhrError: the request has failed.
         """
-        asked = {"Accept": FHIR_JSON, "Prefer": "handling=strict", **(headers or {})}
+        request_headers = {"Accept": FHIR_JSON, "Prefer": "handling=strict", **(headers or {})}
         with self._detecting_outage():
-            reply = self._with_token(url, asked, method, into)
+            reply = self._with_token(url, request_headers, method, into)
             if reply.status >= 500:
                 self._require_probe(_describe_status(reply))
         self.outage, self.answered_ms = "", self._wall_ms()
@@ -498,15 +498,15 @@ class EhrClient:
             if pause_s > 0:
                 self._sleep(pause_s)
             reply = self._send(url, headers, method, form() if form else None, into)
-            asked_s = self.retry_after_s(reply)
-            if reply.status != 429 and not (reply.status == 503 and asked_s):
+            retry_after_s = self.retry_after_s(reply)
+            if reply.status != 429 and not (reply.status == 503 and retry_after_s):
                 if reply.status not in (502, 503, 504):
                     return reply
                 if reply.status == 504 or not pauses_s:
                     raise _NoResponseError(_describe_status(reply))
                 self._sleep(pauses_s.pop(0))
                 continue
-            self._paused_until_s = self._now_s() + (asked_s or 2**attempt)
+            self._paused_until_s = self._now_s() + (retry_after_s or 2**attempt)
             if (attempt := attempt + 1) == ATTEMPTS_MAX:
                 raise EhrDownError(_describe_status(reply))
 
@@ -518,13 +518,13 @@ class EhrClient:
         tls = self._tls if url.startswith("https:") else None
         with (
             _connection_errors(urlsplit(url).netloc),
-            http_client.send(method, url, headers, body, tls, TIMEOUT_S) as answer,
+            http_client.send(method, url, headers, body, tls, TIMEOUT_S) as response,
         ):
-            if into and answer.status < 300:
-                for piece in http_client.iter_body(answer):
+            if into and response.status < 300:
+                for piece in http_client.iter_body(response):
                     _write(into, piece)
             return EhrResponse(
-                answer.status, answer.headers, http_client.read_body(answer, RESOURCE_BYTES_MAX, ANSWER_S_MAX)
+                response.status, response.headers, http_client.read_body(response, RESOURCE_BYTES_MAX, ANSWER_S_MAX)
             )
 
     @cached_property

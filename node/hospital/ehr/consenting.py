@@ -15,10 +15,10 @@ from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.consent import ConsentGranted, Provision
 from caretrace.protocol.declaring import StateReader
 from node.formats.fhir.patient_matching import Demographics, name_tokens
-from node.hospital.ehr.discovery_messages import TRAITS_SERVICE, ChartRequest, PatientTraits
+from node.hospital.ehr.discovery_messages import TRAITS_SERVICE, ChartIdentityRequest, PatientTraits
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
-from node.hospital.member.patient_worker import PatientWorker
+from node.hospital.member.patient_worker import PersistentPatientWorker
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock
 from node.hospital.people.demographics_store import DemographicsStore
@@ -52,7 +52,7 @@ def has_consented_to(state: StateReader, patient: bytes, member: str, now_ms: in
     return any(names_member(each) for each in granted if each.period.end is None or now_ms // 1000 <= each.period.end)
 
 
-class ConsentingPatientIndex(PatientWorker):
+class ConsentingPatientIndex(PersistentPatientWorker):
     """Fetches the name of each such patient from their hospital, and stores only keyed digests of it.
 
     A patient can consent before their hospital knows their name. Those *unnamed* patients are asked for again: in turns
@@ -68,11 +68,11 @@ class ConsentingPatientIndex(PatientWorker):
         context: MemberContext,
         data_keys: DataKeyStore,
         names: DemographicsStore,
-        on_namesake: Callable[[bytes], Awaitable[None]],
+        on_possible_match: Callable[[bytes], Awaitable[None]],
     ) -> None:
-        """``on_namesake`` gets this hospital's charts that have the name and birth date of a consenting patient."""
+        """``on_possible_match`` gets this hospital's charts with the name and birth date of a consenting patient."""
         super().__init__(context, data_keys)
-        self._names, self._on_namesake = names, on_namesake
+        self._names, self._on_possible_match = names, on_possible_match
         self._unnamed, self._newest_unnamed = data_keys.rows("unnamed"), deque[bytes](maxlen=_UNNAMED_PER_VISIT)
         self._turns: Iterator[bytes] = iter(())
 
@@ -114,7 +114,7 @@ class ConsentingPatientIndex(PatientWorker):
         return left
 
     async def _index_patient(self, patient: bytes, member: str) -> bool:
-        request = ChartRequest(patient, self._context.ledger.head.height)
+        request = ChartIdentityRequest(patient, self._context.ledger.head.height)
         try:
             traits = await TRAITS_SERVICE.request(self._context.peers, member, request)
         except (PeerUnreachableError, DecodeError) as error:
@@ -123,7 +123,7 @@ class ConsentingPatientIndex(PatientWorker):
             return False
         person = traits.to_demographics()
         for chart in await in_thread(self._store_digests, patient, person):
-            await self._on_namesake(chart)
+            await self._on_possible_match(chart)
         await self._mark_unnamed(patient, is_unnamed=not _row_names(person))
         return True
 

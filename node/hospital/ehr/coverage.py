@@ -64,40 +64,48 @@ class SyncGapReporter:
         context: MemberContext,
         settings: EhrSettings,
         ehr: EhrClient,
-        pulls: ChartSynchroniser,
+        synchroniser: ChartSynchroniser,
         progress: SyncStateStore,
-        first: PrioritySyncWorker,
-        files: FullSyncWorker,
+        priority_sync: PrioritySyncWorker,
+        full_sync: FullSyncWorker,
         inventories: ExportReconciler,
     ) -> None:
-        """``first`` and ``files`` copy what is missing."""
-        self._context, self._settings, self._ehr, self._pulls, self._progress = context, settings, ehr, pulls, progress
-        self._first, self._files, self._inventories = first, files, inventories
-        self.rereads = OnReadRefresher(context, pulls, settings.fresh_seconds)
+        """``priority_sync`` and ``full_sync`` copy what is missing."""
+        self._context, self._settings, self._ehr, self._synchroniser, self._progress = (
+            context,
+            settings,
+            ehr,
+            synchroniser,
+            progress,
+        )
+        self._priority_sync, self._full_sync, self._inventories = priority_sync, full_sync, inventories
+        self.rereads = OnReadRefresher(context, synchroniser, settings.fresh_seconds)
         self._age_checks = BoundedCache[bytes, _AgeCheck](AGE_CHECKS_KEPT)
 
-    async def of(self, patient: bytes, question: SyncCoverageQuery) -> ChartSyncCoverage:
+    async def of(self, patient: bytes, query: SyncCoverageQuery) -> ChartSyncCoverage:
         """Return a chart's gaps, and prioritise its sync. This covers consents that predate the EHR connection.
 
         A sync triggered by the patient's own access is visible only to the patient, and a study's to nobody.
         """
-        pulls = self._pulls
-        if question.is_own:
-            pulls.occasions.demand(patient, pulls.occasions.kinds, self._just_now_ms() if question.is_export else 0)
-        if not (wanted := await pulls.wanted_types(patient, with_demands=question.is_own)):
-            return await self._of_unsynced(patient, question)
+        synchroniser = self._synchroniser
+        if query.is_own:
+            synchroniser.triggers.demand(
+                patient, synchroniser.triggers.kinds, self._just_now_ms() if query.is_export else 0
+            )
+        if not (wanted := await synchroniser.wanted_types(patient, with_demands=query.is_own)):
+            return await self._of_unsynced(patient, query)
         progress = await self._progress.of(patient)
-        if self.rereads.outdated(patient, self._to_reread(wanted, progress, question.fresh), progress):
+        if self.rereads.outdated(patient, self._to_reread(wanted, progress, query.fresh), progress):
             self.rereads.start(patient, self._to_reread(wanted, progress, FRESH_KINDS))
             if not self._ehr.outage:
                 await self.rereads.wait(patient)
             progress = await self._progress.of(patient)
         await self._request_sync(patient, wanted, progress)
         deadline = trio.current_time() + WAIT_S
-        while self._awaits_refresh(patient, wanted, progress, question) and trio.current_time() < deadline:
+        while self._awaits_refresh(patient, wanted, progress, query) and trio.current_time() < deadline:
             await trio.sleep(STALE_POLL_S)
             progress = await self._progress.of(patient)
-        old = self.rereads.outdated(patient, self._to_reread(wanted, progress, question.fresh), progress)
+        old = self.rereads.outdated(patient, self._to_reread(wanted, progress, query.fresh), progress)
         is_failing = bool(self._ehr.outage) or self.rereads.has_failed(patient)
         return ChartSyncCoverage(
             lacks=(
@@ -106,7 +114,7 @@ class SyncGapReporter:
             ),
             read_ms=tuple((kind, each.time_ms) for kind, each in progress.readings.items() if kind in wanted),
             is_rereading=(bool(old) and not is_failing and self.rereads.is_worth_waiting(patient))
-            or self._awaits_refresh(patient, wanted, progress, question),
+            or self._awaits_refresh(patient, wanted, progress, query),
         )
 
     async def refresh_before_release(self, permit: AccessEntry, record: RecordEntry) -> None:
@@ -129,8 +137,8 @@ class SyncGapReporter:
 
     async def _check_age(self, patient: bytes) -> _AgeCheck:
         progress, stale = await self._progress.of(patient), list[str]()
-        if progress.outdated(progress.readings, 0, self._pulls.fresh_since_ms()):
-            wanted = await self._pulls.wanted_types(patient)
+        if progress.outdated(progress.readings, 0, self._synchroniser.fresh_since_ms()):
+            wanted = await self._synchroniser.wanted_types(patient)
             await self._request_sync(patient, wanted, progress)
             stale = self._stale_types(self._due(wanted, progress), progress)
         return _AgeCheck(self._context.wall_ms(), stale, trio.current_time() + REREAD_S)
@@ -142,7 +150,7 @@ class SyncGapReporter:
         return bool({*self._stale_types(kinds, progress)} - progress.failed_searches())
 
     def _stale_types(self, kinds: Sequence[str], progress: ChartSyncState) -> list[str]:
-        since_ms = self._pulls.fresh_since_ms(STALE_PERIODS)
+        since_ms = self._synchroniser.fresh_since_ms(STALE_PERIODS)
         return [kind for kind, last in progress.readings.items() if kind in kinds and last.time_ms < since_ms]
 
     async def _request_sync(
@@ -151,49 +159,51 @@ class SyncGapReporter:
         """Have missing and stale types copied urgently, and a copy older than ``refresh_minutes`` in its turn."""
         if self._is_interrupted(patient):
             return
-        if {*self._due(wanted, progress)} - await self._pulls.just_failed_types(patient):
-            self._files.turns.urgent.add(patient)
-            self._first.enqueue(patient)
+        if {*self._due(wanted, progress)} - await self._synchroniser.just_failed_types(patient):
+            self._full_sync.turns.urgent.add(patient)
+            self._priority_sync.enqueue(patient)
         elif {*self._due(wanted, progress, periods=1)} - progress.failed_searches():
-            self._files.enqueue(patient)
+            self._full_sync.enqueue(patient)
 
     def _is_interrupted(self, patient: bytes) -> bool:
         """Tell whether a chart waits for its worker's retry."""
-        return patient in self._files.turns.interruptions
+        return patient in self._full_sync.turns.interruptions
 
     def _awaits_refresh(
         self,
         patient: bytes,
         wanted: Mapping[str, RequiredFreshness],
         progress: ChartSyncState,
-        question: SyncCoverageQuery,
+        query: SyncCoverageQuery,
     ) -> bool:
         """Tell whether a reader needs a type that is due only by its age. That sync is usually quick."""
         if self._ehr.outage or self._is_interrupted(patient):
             return False
-        stale = {*self._due(wanted, progress)} - {*outdated_types(self._pulls.kinds, wanted, progress, 0)}
-        is_whole_chart = {*FRESH_KINDS} <= {*question.fresh}
-        return bool(stale if is_whole_chart else stale & {*question.fresh})
+        stale = {*self._due(wanted, progress)} - {*outdated_types(self._synchroniser.kinds, wanted, progress, 0)}
+        is_whole_chart = {*FRESH_KINDS} <= {*query.fresh}
+        return bool(stale if is_whole_chart else stale & {*query.fresh})
 
-    async def of_exports(self, patient: bytes, question: SyncCoverageQuery) -> ChartSyncCoverage | None:
+    async def of_exports(self, patient: bytes, query: SyncCoverageQuery) -> ChartSyncCoverage | None:
         """Return the coverage at a hospital that only imports exports; None before its first import."""
         if not await self._inventories.has_any():
             return None
-        pulls = self._pulls
-        is_own = question.is_own and await pulls.numbers_of(patient) and not await pulls.why_blocked(patient)
-        wanted = pulls.occasions.kinds if is_own else await pulls.wanted_types(patient)
+        synchroniser = self._synchroniser
+        is_own = query.is_own and await synchroniser.mrns_of(patient) and not await synchroniser.why_blocked(patient)
+        wanted = synchroniser.triggers.kinds if is_own else await synchroniser.wanted_types(patient)
         if not wanted:
-            return await self._of_unsynced(patient, question)
+            return await self._of_unsynced(patient, query)
         return await self._inventories.coverage(patient, [each for each in wanted if each not in self._ehr.plan.absent])
 
-    async def _of_unsynced(self, patient: bytes, question: SyncCoverageQuery) -> ChartSyncCoverage:
+    async def _of_unsynced(self, patient: bytes, query: SyncCoverageQuery) -> ChartSyncCoverage:
         """Return the coverage of a chart that is not synchronised."""
-        is_read = question.is_own or self._pulls.occasions.of(patient, is_requested=False, with_demands=False)
-        return ChartSyncCoverage(lacks=await self._gaps_of_unsynced(patient, is_own=question.is_own) if is_read else ())
+        is_read = query.is_own or self._synchroniser.triggers.of(patient, is_requested=False, with_demands=False)
+        return ChartSyncCoverage(lacks=await self._gaps_of_unsynced(patient, is_own=query.is_own) if is_read else ())
 
     async def _gaps_of_unsynced(self, patient: bytes, *, is_own: bool = False) -> tuple[CoverageGap, ...]:
         return (
-            (CoverageGap(cause, ()),) if (cause := await self._pulls.why_unsynced(patient, is_own_look=is_own)) else ()
+            (CoverageGap(cause, ()),)
+            if (cause := await self._synchroniser.why_unsynced(patient, is_own_look=is_own))
+            else ()
         )
 
     async def sync_for_study(
@@ -203,20 +213,23 @@ class SyncGapReporter:
 
         Empty ``categories`` means all. The sync continues after ``timeout_s``, so a later export gets more.
         """
-        kinds, since_ms = types_in_categories(categories or None, self._pulls.occasions.kinds), self._just_now_ms()
+        kinds, since_ms = (
+            types_in_categories(categories or None, self._synchroniser.triggers.kinds),
+            self._just_now_ms(),
+        )
         if not self._settings.fhir:
             exported = {each: await self.of_exports(each, SyncCoverageQuery(is_own=True)) for each in patients}
             return self._record_gaps({patient: each.lacks for patient, each in exported.items() if each}, kinds)
         for patient in patients:
-            self._pulls.occasions.demand(patient, kinds, since_ms)
-        followed = [each for each in patients if await self._pulls.wanted_types(each)]
+            self._synchroniser.triggers.demand(patient, kinds, since_ms)
+        followed = [each for each in patients if await self._synchroniser.wanted_types(each)]
         for patient in followed:
-            self._pulls.failures.pop(patient, None)
-        self._files.enqueue(*followed)
+            self._synchroniser.failures.pop(patient, None)
+        self._full_sync.enqueue(*followed)
         wanted = dict.fromkeys(kinds, RequiredFreshness(0, since_ms))
         with trio.move_on_after(timeout_s):
             for patient in followed:
-                while patient in self._files.pending and self._is_copying(patient, wanted):  # noqa: ASYNC110
+                while patient in self._full_sync.pending and self._is_copying(patient, wanted):  # noqa: ASYNC110
                     await trio.sleep(STUDY_POLL_S)
         # A stale copy is not a gap. Otherwise a study too large for the timeout could never export completely.
         wanted = dict.fromkeys(kinds, ANY_TIME)
@@ -235,7 +248,7 @@ class SyncGapReporter:
 
     def _is_copying(self, patient: bytes, wanted: Mapping[str, RequiredFreshness]) -> bool:
         progress = self._progress.files.get(patient) or ChartSyncState()
-        return bool(self._due(wanted, progress)) and patient not in self._pulls.failures
+        return bool(self._due(wanted, progress)) and patient not in self._synchroniser.failures
 
     def _gaps(
         self, patient: bytes, wanted: Mapping[str, RequiredFreshness], progress: ChartSyncState
@@ -251,22 +264,22 @@ class SyncGapReporter:
 
     def _left_out(self, wanted: Collection[str]) -> list[str]:
         """Return the readable types that are not fully searched. A document may belong to any category."""
-        searched = {*self._pulls.kinds} & {*wanted} - {*self._ehr.plan.narrowed}
+        searched = {*self._synchroniser.kinds} & {*wanted} - {*self._ehr.plan.narrowed}
         feeds = self._settings.mllp_store if self._settings.mllp != "off" else ()
         searched.update(kind for feed in feeds for kind in _TYPES_BY_FEED.get(feed.upper(), ()))
-        usual = (kind for kind in self._pulls.occasions.kinds if kind in wanted or kind == DOCUMENT)
+        usual = (kind for kind in self._synchroniser.triggers.kinds if kind in wanted or kind == DOCUMENT)
         return [kind for kind in usual if kind not in searched and kind not in self._ehr.plan.absent]
 
     def _due(
         self, wanted: Mapping[str, RequiredFreshness], progress: ChartSyncState, periods: int = STALE_PERIODS
     ) -> list[str]:
-        return outdated_types(self._pulls.kinds, wanted, progress, self._pulls.fresh_since_ms(periods))
+        return outdated_types(self._synchroniser.kinds, wanted, progress, self._synchroniser.fresh_since_ms(periods))
 
     def _to_reread(
         self, wanted: Mapping[str, RequiredFreshness], progress: ChartSyncState, kinds: Collection[str]
     ) -> list[str]:
         """Return those of ``kinds`` that are refreshed for each reader, unless a sync of them is due anyway."""
-        copied = {*self._pulls.kinds} & {*wanted} - {*self._due(wanted, progress)}
+        copied = {*self._synchroniser.kinds} & {*wanted} - {*self._due(wanted, progress)}
         return [kind for kind in FRESH_KINDS if kind in kinds and kind in copied]
 
     def _just_now_ms(self) -> int:

@@ -24,13 +24,13 @@ _AS_UMLAUT = {letters: umlaut for umlaut, letters in _UMLAUTS.items()}
 
 
 class BirthDateMatches(NamedTuple):
-    """Patient resources with one birth date. ``doubt`` says why somebody may be missing."""
+    """Patient resources with one birth date. ``warning`` says why somebody may be missing."""
 
     patients: list[dict[str, Any]]
-    doubt: str
+    warning: str
 
 
-def search_by_birth_date(ehr: EhrClient, day: str, name: str) -> BirthDateMatches:
+def search_ehr_by_birth_date(ehr: EhrClient, day: str, name: str) -> BirthDateMatches:
     """Return the current patients who were born on a day. ``name`` narrows the search only if the EHR requires that.
 
     Raises:
@@ -39,16 +39,16 @@ def search_by_birth_date(ehr: EhrClient, day: str, name: str) -> BirthDateMatche
     query, ways = f"Patient?birthdate={day}", ehr.plan.preset.births
     found = EhrSearchResult({}, "the EHR requires the given name and the family name")
     if "birthdate" in ways:
-        answer = _search(ehr, query)
-        found = answer if isinstance(answer, EhrSearchResult) else EhrSearchResult({}, str(answer))
-    if found.doubt or not found.resources:
+        result = _search(ehr, query)
+        found = result if isinstance(result, EhrSearchResult) else EhrSearchResult({}, str(result))
+    if found.warning or not found.resources:
         found = _search_by_name(ehr, query, name, found)
     try:
         patients = [*map(parse_resource, found.resources.values())]
     except (FhirError, ValueError, RecursionError) as error:
         return BirthDateMatches([], f"a Patient of the EHR cannot be read: {error}")
     return BirthDateMatches(
-        [each for each in patients if not is_replaced(each) and each.get("birthDate") == day], found.doubt
+        [each for each in patients if not is_replaced(each) and each.get("birthDate") == day], found.warning
     )
 
 
@@ -58,21 +58,21 @@ def _search_by_name(ehr: EhrClient, query: str, name: str, before: EhrSearchResu
     asked = {
         f"{query}&{parameters}": way
         for way in ehr.plan.preset.births
-        for words in spellings
-        for parameters in _parameters(way, words)
+        for tokens in spellings
+        for parameters in _parameters(way, tokens)
     }
     with ThreadPoolExecutor(SEARCHES_AT_ONCE) as threads:
-        answers = dict(zip(asked, threads.map(lambda each: _search(ehr, each), asked), strict=True))
-    refusals = {asked[each]: answer for each, answer in answers.items() if not isinstance(answer, EhrSearchResult)}
+        results = dict(zip(asked, threads.map(lambda each: _search(ehr, each), asked), strict=True))
+    refusals = {asked[each]: result for each, result in results.items() if not isinstance(result, EhrSearchResult)}
     found = merge_search_results(
         [
             EhrSearchResult(before.resources, ""),
-            *(each for each in answers.values() if isinstance(each, EhrSearchResult)),
+            *(each for each in results.values() if isinstance(each, EhrSearchResult)),
         ]
     )
-    if {*asked.values()} - refusals.keys() or not before.doubt:
+    if {*asked.values()} - refusals.keys() or not before.warning:
         return found
-    return EhrSearchResult(found.resources, str(next(iter(refusals.values()), before.doubt)))
+    return EhrSearchResult(found.resources, str(next(iter(refusals.values()), before.warning)))
 
 
 def _search(ehr: EhrClient, query: str) -> EhrSearchResult | EhrRefusedError:
@@ -88,14 +88,14 @@ def _spellings(name: str) -> list[str]:
     return [*dict.fromkeys((name, name.translate(_WRITTEN_OUT), with_umlauts))]
 
 
-def _parameters(way: BirthSearch, words: Sequence[str]) -> Iterator[str]:
+def _parameters(way: BirthSearch, tokens: Sequence[str]) -> Iterator[str]:
     """Yield the parameters for a name whose order is unknown. Given name and family name may have several words."""
     if way == "given and family":
-        for place in range(1, len(words)):
-            for given, family in ((words[0], words[place:]), (words[place], words[:place])):
+        for place in range(1, len(tokens)):
+            for given, family in ((tokens[0], tokens[place:]), (tokens[place], tokens[:place])):
                 yield f"given={escape_search_value(given)}&family={escape_search_value(' '.join(family))}"
     elif way == "family":
-        parts = (" ".join(part) for place in range(2, len(words)) for part in (words[:place], words[-place:]))
-        yield from (f"family={escape_search_value(each)}" for each in (*words, *parts))
+        parts = (" ".join(part) for place in range(2, len(tokens)) for part in (tokens[:place], tokens[-place:]))
+        yield from (f"family={escape_search_value(each)}" for each in (*tokens, *parts))
     elif way == "name":
-        yield from (f"name={escape_search_value(each)}" for each in (*words, " ".join(words)) if each)
+        yield from (f"name={escape_search_value(each)}" for each in (*tokens, " ".join(tokens)) if each)

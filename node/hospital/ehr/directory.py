@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from node.formats.fhir.patient_matching import Demographics, demographics_of, name_edit_distance, parse_birth_dates
 from node.hospital.ehr.client import EhrClient, EhrError, EhrRefusedError
-from node.hospital.ehr.demographic_search import search_by_birth_date
+from node.hospital.ehr.demographic_search import search_ehr_by_birth_date
 from node.hospital.ehr.patient_index import MasterPatientIndex
 from node.hospital.ehr.patients import (
     EhrPerson,
@@ -26,7 +26,7 @@ from node.hospital.people.identity_rules import grade_match
 from node.hospital.people.mpi import IndexEffect
 from node.hospital.people.patient_search import PatientQuery
 from node.hospital.people.protections import protection_flags_from_ehr
-from node.hospital.people.unclaimed import RegistrationError
+from node.hospital.people.unclaimed import PatientRegistrationError
 
 WAIT_S = 1.5
 """The hospital that searches waits 3 s, and the registration comes after this."""
@@ -63,7 +63,7 @@ class EhrPatientDirectory:
         effects, self._effects = self._effects, []
         try:
             await self._index.run_effects(effects)
-        except RegistrationError as error:
+        except PatientRegistrationError as error:
             log.warning("the treatment of a patient whose MRN was held cannot be declared: %s", error)
         return is_complete
 
@@ -75,11 +75,11 @@ class EhrPatientDirectory:
                     for each in find_patient_candidates(self._ehr, [identifier]).groups():
                         self._keep(each)
             is_day = person.birth_date in parse_birth_dates(person.birth_date, self._today())
-            born, doubt = search_by_birth_date(self._ehr, person.birth_date, person.name) if is_day else ([], "")
+            born, warning = search_ehr_by_birth_date(self._ehr, person.birth_date, person.name) if is_day else ([], "")
         except EhrError as error:
             log.debug("the EHR has not answered a search for another hospital's patient: %s", error.code)
             return False
-        if doubt:
+        if warning:
             log.warning("the EHR's result for another hospital's patient may be incomplete; try: caretrace source test")
         for patient in born:
             if not is_replaced(patient) and grade_match(person, self._index.store.report_of("", patient).real).grade:
@@ -93,8 +93,8 @@ class EhrPatientDirectory:
         today, is_complete = self._today(), True
         try:
             for day in parse_birth_dates(query.birth_date, today) if query.name else ():
-                born, doubt = search_by_birth_date(self._ehr, day, query.name)
-                if doubt:
+                born, warning = search_ehr_by_birth_date(self._ehr, day, query.name)
+                if warning:
                     is_complete = False
                     log.warning(
                         "the EHR's result for an emergency search may be incomplete; try: caretrace source test"
@@ -112,20 +112,20 @@ class EhrPatientDirectory:
 
     def _keep(self, person: EhrPerson) -> bool:
         """Report a patient to the index. Return False if they have no MRN, or their MRN is held."""
-        store, numbers = self._index.store, person.mrns(self._system)
+        store, mrns = self._index.store, person.mrns(self._system)
         # Each search reads the labels again, so the other members need not be told at once.
-        store.registrar.protections.set_flags(numbers, protection_flags_from_ehr(person.resources))
-        if not numbers:
+        store.registrar.protections.set_flags(mrns, protection_flags_from_ehr(person.resources))
+        if not mrns:
             log.warning("a search skipped an EHR patient who has no MRN in patient_number_system")
             return False
-        entries = [*map(store.load, numbers)]
+        entries = [*map(store.load, mrns)]
         entry, patient = (
             next((each for each in entries if each.chart), entries[0]),
             min(person.resources, key=is_replaced),
         )
         is_retired = is_replaced(patient) and bool(entry.person.name)
         if not is_retired and (entry.chart or all(each.may_store for each in entries)):
-            is_merged = len(store.mrns_of(entry.chart) if entry.chart else ()) > 1 or len(numbers) > 1
+            is_merged = len(store.mrns_of(entry.chart) if entry.chart else ()) > 1 or len(mrns) > 1
             report = store.report_of(entry.mrn, patient)
             self._effects += store.apply(replace(report, is_read=True, may_hold=not (is_merged and entry.person.name)))
         return not (entry.chart and store.is_held(entry.chart))

@@ -24,12 +24,12 @@ from node.hospital.ehr.discovery_messages import (
     DiscoveryRequest,
     DiscoveryResponse,
     PatientTraits,
-    name_traits_of,
+    name_birth_and_sex_of,
 )
 from node.hospital.ehr.treatments import VisitTreatmentDeclarer
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
-from node.hospital.member.patient_worker import PatientWorker
+from node.hospital.member.patient_worker import PersistentPatientWorker
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
 from node.hospital.people.identity_rules import grade_match
@@ -37,7 +37,7 @@ from node.hospital.people.linked_charts import ChartLink, ChartRelations, ChartR
 from node.hospital.people.mpi_store import MpiStore
 from node.hospital.people.patient_erasure import PatientErasureService
 from node.hospital.people.possible_matches import UnclaimedChartMatchWorker
-from node.hospital.people.unclaimed import RegistrationError
+from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.guardian_limits import ADULT_AGE, age_on
 from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, Patient, current_member_name, is_member_or_successor
@@ -54,7 +54,7 @@ class DiscoveryError(Exception):
     """A hospital that the desk has named cannot be asked for a patient."""
 
 
-def hospital_of_chart(state: StateReader, chart: bytes) -> str:
+def sponsor_of_chart(state: StateReader, chart: bytes) -> str:
     """Return the member that sponsors a chart; empty if the ledger does not have the chart."""
     person = PEOPLE.get(state, chart)
     return current_member_name(person.member, state) if isinstance(person, Patient) else ""
@@ -62,26 +62,26 @@ def hospital_of_chart(state: StateReader, chart: bytes) -> str:
 
 def is_sponsor_or_custodian(state: StateReader, member: str, chart: bytes) -> bool:
     """Tell whether a member sponsors a chart, or has records in it. It may link no other."""
-    sponsor = hospital_of_chart(state, chart)
+    sponsor = sponsor_of_chart(state, chart)
     return bool(sponsor) and any(
         is_member_or_successor(member, each, state) for each in (sponsor, *CUSTODIANS.get(state, chart))
     )
 
 
-async def discoverable_person(store: MpiStore, chart: bytes) -> Demographics | None:
+async def discoverable_demographics(store: MpiStore, chart: bytes) -> Demographics | None:
     """Return a chart's real demographics; None if it is held, or its patient is protected, objects or is forgotten."""
 
     def load() -> Demographics | None:
         known = store.names.by_did(chart)
         if not known or not known.person.name or store.is_held(chart):
             return None
-        is_open = store.registrar.protections.policy_for(known.numbers) == "open"
+        is_open = store.registrar.protections.policy_for(known.mrns) == "open"
         return store.real_traits(known.person) if is_open else None
 
     return None if await store.registrar.has_objected(chart) else await in_thread(load, reads_only=True)
 
 
-class DiscoveryWorker(PatientWorker):
+class PatientDiscoveryWorker(PersistentPatientWorker):
     """Keeps the links of this hospital's charts current, and extends their treatments to the matches."""
 
     name = "discovery"
@@ -112,7 +112,7 @@ class DiscoveryWorker(PatientWorker):
         With ``is_first``, leave out those that have compared it before.
         """
         state, relations = self._context.state, await in_thread(self._relations.relations, chart)
-        members = {hospital_of_chart(state, each.chart) for each in relations.graded}
+        members = {sponsor_of_chart(state, each.chart) for each in relations.graded}
         if is_visit and not is_first:
             self.consenting.retry_newest_unnamed()
         if traits := await self._traits_of(chart):
@@ -135,9 +135,9 @@ class DiscoveryWorker(PatientWorker):
         if member not in hospitals:
             raise DiscoveryError(f"name another hospital that treats patients: {', '.join(hospitals)}")
         if not (self._index.system and is_sponsor_or_custodian(state, own, chart)):
-            raise DiscoveryError("this hospital writes no chart for this patient, or has no patient_number_system")
+            raise DiscoveryError("this patient has no writable chart here, or patient_number_system is not set")
         if not await self._traits_of(chart):
-            raise DiscoveryError("a patient who is unidentified, held or protected, or objects, is named to nobody")
+            raise DiscoveryError("no discovery for a patient who is unidentified, on hold, protected or opted out")
         await self._mark_to_ask(chart, {member})
         try:
             with trio.move_on_after(DESK_WAIT_S):
@@ -149,7 +149,7 @@ class DiscoveryWorker(PatientWorker):
 
     def unsearched_partners(self, relations: ChartRelations) -> set[str]:
         """Return the partners whose release could not compare a chart, unless the desk has matched one of theirs."""
-        matched = {hospital_of_chart(self._context.state, each) for each in relations.matched}
+        matched = {sponsor_of_chart(self._context.state, each) for each in relations.matched}
         return (self._partners() & relations.too_old) - matched
 
     def _partners(self) -> set[str]:
@@ -168,8 +168,8 @@ class DiscoveryWorker(PatientWorker):
             await self._tombstones.record_possible_match(*pair)
         if link.grade in ("match", "possible"):
             for own, other in ((chart, link.chart), (link.chart, chart)):
-                if hospital_of_chart(state, own) == member and is_unclaimed(state, other):
-                    await self._notices.notify_patient(own, hospital_of_chart(state, other))
+                if sponsor_of_chart(state, own) == member and is_unclaimed(state, other):
+                    await self._notices.notify_patient(own, sponsor_of_chart(state, other))
 
     def needs_desk(self, chart: bytes) -> bool:
         """Tell whether only a desk may match a chart. This blocks.
@@ -230,7 +230,7 @@ class DiscoveryWorker(PatientWorker):
         try:
             if is_own and not await in_thread(self._index.is_held, chart):
                 await self._treatments.extend_to_matches(chart)
-        except RegistrationError as error:
+        except PatientRegistrationError as error:
             log.warning("a treatment cannot be extended to a matched chart now; the node retries: %s", error)
             return False
 
@@ -284,11 +284,11 @@ class DiscoveryWorker(PatientWorker):
 
     async def _traits_of(self, chart: bytes) -> PatientTraits | None:
         """Return what other hospitals compare; None if the patient is unidentified, or must not be named."""
-        person, system = await discoverable_person(self._index, chart), self._config.national_identifier_system
+        person, system = await discoverable_demographics(self._index, chart), self._config.national_identifier_system
         if person is None or not (person.family and person.birth_date):
             return None
         return replace(
-            name_traits_of(person),
+            name_birth_and_sex_of(person),
             birth_order=person.birth_order,
             address=person.address,
             national_id=f"{system}|{person.national_id}"[:TEXT_MAX] if person.national_id else "",

@@ -7,7 +7,7 @@ import msgspec
 from caretrace.operations.patient_names import NameText
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from node.formats.fhir.patient_matching import KEPT_MAX, Demographics, sanitise_text
-from node.hospital.member.peer_service import PeerService
+from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.people.identity_rules import Trait
 from node.hospital.people.linked_charts import LinkGrade
 
@@ -45,7 +45,7 @@ class PatientTraits(Value, frozen=True, kw_only=True):
         )
 
 
-def name_traits_of(person: Demographics) -> PatientTraits:
+def name_birth_and_sex_of(person: Demographics) -> PatientTraits:
     """Return name, birth date and sex."""
     return PatientTraits(
         given=person.given, family=person.family, former=person.former, birth_date=person.birth_date, sex=person.sex
@@ -82,7 +82,7 @@ class DiscoveryResponse(Value, frozen=True):
     is_complete: bool
 
 
-class ChartRequest(Value, frozen=True):
+class ChartIdentityRequest(Value, frozen=True):
     """Asks about a chart as of block ``height``, for the hospital itself or for its clinician ``reader``."""
 
     chart: Bytes32
@@ -90,14 +90,18 @@ class ChartRequest(Value, frozen=True):
     reader: Bytes32 | None = None
 
 
-DISCOVERY_SERVICE: PeerService[DiscoveryRequest, DiscoveryResponse | None] = PeerService(
+DISCOVERY_SERVICE: PeerRpcMethod[DiscoveryRequest, DiscoveryResponse | None] = PeerRpcMethod(
     "identity.discover", Form(DiscoveryRequest, 48 << 10), Form(DiscoveryResponse | None, 8192), 15.0, lambda _: None
 )
-TRAITS_SERVICE: PeerService[ChartRequest, PatientTraits | None] = PeerService(
-    "identity.traits", Form(ChartRequest, 128), Form(PatientTraits | None, 48 << 10), 3.0, lambda _: None
+TRAITS_SERVICE: PeerRpcMethod[ChartIdentityRequest, PatientTraits | None] = PeerRpcMethod(
+    "identity.traits", Form(ChartIdentityRequest, 128), Form(PatientTraits | None, 48 << 10), 3.0, lambda _: None
 )
 """Tells name, birth date and sex to a hospital that has the patient's consent, or a chart that is linked to theirs."""
-MATCHES_SERVICE: PeerService[ChartRequest, tuple[bytes, ...] | None] = PeerService(
-    "identity.matches", Form(ChartRequest, 128), Form(tuple[Bytes32, ...] | None, 40 * LINKS_MAX), 3.0, lambda _: None
+MATCHES_SERVICE: PeerRpcMethod[ChartIdentityRequest, tuple[bytes, ...] | None] = PeerRpcMethod(
+    "identity.matches",
+    Form(ChartIdentityRequest, 128),
+    Form(tuple[Bytes32, ...] | None, 40 * LINKS_MAX),
+    3.0,
+    lambda _: None,
 )
 """Names a chart's matches to a clinician who may read it."""

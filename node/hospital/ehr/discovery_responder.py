@@ -11,27 +11,27 @@ from node.config import Config
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.ehr.consenting import has_consented_to
 from node.hospital.ehr.directory import EhrPatientDirectory
-from node.hospital.ehr.discovery import DiscoveryWorker, discoverable_person, is_sponsor_or_custodian
+from node.hospital.ehr.discovery import PatientDiscoveryWorker, discoverable_demographics, is_sponsor_or_custodian
 from node.hospital.ehr.discovery_messages import (
     DISCOVERY_SERVICE,
     LINKS_MAX,
     TRAITS_SERVICE,
-    ChartRequest,
+    ChartIdentityRequest,
     DiscoveredChart,
     DiscoveryRequest,
     DiscoveryResponse,
     PatientTraits,
-    name_traits_of,
+    name_birth_and_sex_of,
 )
 from node.hospital.ehr.patient_index import BY_MERGE, MasterPatientIndex
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.people.demographics_store import NamedPatient
+from node.hospital.people.demographics_store import PatientWithDemographics
 from node.hospital.people.identity_rules import grade_match, normalise_identifier
 from node.hospital.people.linked_charts import ChartLink, LinkGrade
 from node.hospital.people.patient_search import PatientSearch
 from node.hospital.people.search_log import SearchLogEntry
-from node.hospital.people.unclaimed import RegistrationError
+from node.hospital.people.unclaimed import PatientRegistrationError
 from node.ledger.contracts.people import was_registered_without_key
 from node.ledger.contracts.treatment import treats_patients
 
@@ -49,7 +49,7 @@ class DiscoveryResponder:
         context: MemberContext,
         config: Config,
         index: MasterPatientIndex,
-        discovery: DiscoveryWorker,
+        discovery: PatientDiscoveryWorker,
         search: PatientSearch,
         directory: EhrPatientDirectory | None,
     ) -> None:
@@ -59,7 +59,7 @@ class DiscoveryResponder:
         self._day, self._asked = search.today, defaultdict[str, set[int]](set)
 
     @TRAITS_SERVICE.handler
-    async def on_traits_request(self, peer: str, request: ChartRequest) -> PatientTraits | None:
+    async def on_traits_request(self, peer: str, request: ChartIdentityRequest) -> PatientTraits | None:
         """Tell a patient's name. The traits are empty if the peer may not learn it, and None if this node is behind."""
         if not await self._context.catch_up(request.height):
             return None
@@ -67,8 +67,8 @@ class DiscoveryResponder:
         # A peer can state a link by itself. Only one with compared traits shows that it knows the person.
         is_linked = any(is_sponsor_or_custodian(state, peer, each.chart) and each.traits for each in links)
         may_learn = is_linked or has_consented_to(state, request.chart, peer, self._context.wall_ms())
-        person = await discoverable_person(self._store, request.chart) if may_learn else None
-        return name_traits_of(person) if person else PatientTraits()
+        person = await discoverable_demographics(self._store, request.chart) if may_learn else None
+        return name_birth_and_sex_of(person) if person else PatientTraits()
 
     @DISCOVERY_SERVICE.handler
     async def on_discovery_request(self, peer: str, request: DiscoveryRequest) -> DiscoveryResponse | None:
@@ -113,39 +113,39 @@ class DiscoveryResponder:
         is_keyless = was_registered_without_key(state, own) or was_registered_without_key(state, other)
         return own != other and is_keyless and is_sponsor_or_custodian(state, self._context.member, own)
 
-    def _own_mrns_in(self, asked: Demographics) -> list[str]:
+    def _own_mrns_in(self, queried: Demographics) -> list[str]:
         systems = {self._store.system, self._config.source.mllp_authority} - {""}
-        stated = (each.rpartition("|") for each in asked.other_mrns)
+        stated = (each.rpartition("|") for each in queried.other_mrns)
         return [f"{self._store.system}|{value}" for system, _, value in stated if system in systems]
 
-    async def _find_charts(self, asked: Demographics) -> tuple[list[bytes], bool]:
+    async def _find_charts(self, queried: Demographics) -> tuple[list[bytes], bool]:
         """Return the charts that may be a person's, and whether that is all. Register those who have none."""
-        mrns, registrar, charts = self._own_mrns_in(asked), self._store.registrar, []
-        spellings = {asked.national_id, normalise_identifier(asked.national_id).upper()} - {""}
+        mrns, registrar, charts = self._own_mrns_in(queried), self._store.registrar, []
+        spellings = {queried.national_id, normalise_identifier(queried.national_id).upper()} - {""}
         national = [f"{self._config.national_identifier_system}|{each}" for each in sorted(spellings)]
-        is_complete = await self._directory.look_up_person(asked, [*national, *mrns]) if self._directory else True
-        for known in await in_thread(self._find_candidates, asked, mrns):
+        is_complete = await self._directory.look_up_person(queried, [*national, *mrns]) if self._directory else True
+        for known in await in_thread(self._find_candidates, queried, mrns):
             try:
                 if known.did:
                     charts.append(known.did)
-                elif await in_thread(registrar.protections.policy_for, known.numbers) == "open":
-                    charts.append(await registrar.register_for_search(known.numbers, known.person))
-            except RegistrationError as error:
+                elif await in_thread(registrar.protections.policy_for, known.mrns) == "open":
+                    charts.append(await registrar.register_for_search(known.mrns, known.person))
+            except PatientRegistrationError as error:
                 log.debug("a patient whom another hospital has admitted gets no chart here: %s", error.code)
-                is_complete &= not error.is_passing
+                is_complete &= not error.is_transient
         return charts, is_complete
 
-    def _find_candidates(self, asked: Demographics, mrns: Sequence[str]) -> list[NamedPatient]:
+    def _find_candidates(self, queried: Demographics, mrns: Sequence[str]) -> list[PatientWithDemographics]:
         names = self._store.names
-        found = (*names.by_national_id(asked.national_id), *names.by_birth_date(asked.birth_date))
+        found = (*names.by_national_id(queried.national_id), *names.by_birth_date(queried.birth_date))
         return [
             each
             for each in (*filter(None, map(names.by_mrn, mrns)), *found)
-            if grade_match(asked, self._store.real_traits(each.person), has_mrn=bool({*mrns} & {*each.numbers})).grade
+            if grade_match(queried, self._store.real_traits(each.person), has_mrn=bool({*mrns} & {*each.mrns})).grade
         ]
 
     async def _grade(
-        self, chart: bytes, asked: Demographics | None, before: ChartLink | None, decided: LinkGrade | None
+        self, chart: bytes, queried: Demographics | None, before: ChartLink | None, decided: LinkGrade | None
     ) -> ChartLink | None:
         """Return the link to one of this hospital's charts. A match that stops fitting becomes possible."""
         if decided in ("distinct", "ended"):
@@ -154,14 +154,14 @@ class DiscoveryResponder:
             return before
         is_confirmed = decided == "match" or bool(before and before.grade == "match" and before.is_confirmed)
         link = ChartLink(chart, "match", by=before.by if before else "", is_confirmed_there=is_confirmed)
-        if asked is None or (own := await discoverable_person(self._store, chart)) is None:
+        if queried is None or (own := await discoverable_demographics(self._store, chart)) is None:
             return link if is_confirmed else before
-        has_mrn = bool({*self._own_mrns_in(asked)} & {*await in_thread(self._store.mrns_of, chart)})
+        has_mrn = bool({*self._own_mrns_in(queried)} & {*await in_thread(self._store.mrns_of, chart)})
         # If this hospital has the peer's MRN, only its own request has shown that.
         has_mrn |= bool(before and ("MRN", True) in before.traits)
-        grade, traits = grade_match(asked, own, has_mrn=has_mrn, is_confirmed=is_confirmed)
+        grade, traits = grade_match(queried, own, has_mrn=has_mrn, is_confirmed=is_confirmed)
         # A peer can claim a confirmation for any chart, and must not learn traits by guessing them one at a time.
-        link = replace(link, traits=(*traits.items(),) if grade_match(asked, own, has_mrn=has_mrn).grade else ())
+        link = replace(link, traits=(*traits.items(),) if grade_match(queried, own, has_mrn=has_mrn).grade else ())
         if grade == "match":
             return link
         if grade is None and (before is None or before.grade == "ended"):
@@ -192,7 +192,7 @@ class DiscoveryResponder:
         if before is None:
             found = await in_thread(self._store.mrns_of, link.chart) or (encode_did(link.chart),)
             entry = SearchLogEntry(time_ms=self._context.wall_ms(), who="admission", member=peer, found=found[:1])
-            await in_thread(self._search.notes.add, entry)
+            await in_thread(self._search.search_log.add, entry)
             await in_thread(self._search.log_discovery, link.chart, peer, None)
         elif link.grade == "possible":
             stored = (await in_thread(self._relations.relations, link.chart)).link_to(asking)

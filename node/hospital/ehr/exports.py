@@ -12,13 +12,13 @@ from node.formats.fhir.patient_matching import demographics_of
 from node.hospital.ehr.client import NAME, EhrClient, relative_reference_of
 from node.hospital.ehr.ingest import EhrIngester, SyncResult
 from node.hospital.ehr.inventories import ExportedResourceList, ExportReconciler
-from node.hospital.ehr.merges import MergeReconciler
+from node.hospital.ehr.merges import PatientMergeReconciler
 from node.hospital.ehr.patients import EhrPerson, is_replaced, merge_survivor_of
 from node.hospital.ehr.sync import ChartSynchroniser, run_ehr_request
 from node.hospital.member.threads import in_thread
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.protections import FORGOTTEN, PROTECTED, protection_flags_from_ehr
-from node.hospital.people.unclaimed import PatientRegistrar, RegistrationError
+from node.hospital.people.unclaimed import PatientRegistrar, PatientRegistrationError
 from node.hospital.records.ingest_request import EHR_SYSTEM
 from node.hospital.vault.data_keys import DataKeyStore
 
@@ -29,11 +29,11 @@ _MEDICATION = b"medicine at the source: "
 
 
 class ChartImportResult(NamedTuple):
-    """The result of importing one patient. Without a ``patient``, ``standing`` is the code of the reason."""
+    """The result of importing one patient. Without a ``patient``, ``status`` is the code of the reason."""
 
     patient: bytes | None
-    standing: str
-    tally: SyncResult
+    status: str
+    sync_result: SyncResult
 
 
 class BulkImporter:
@@ -44,16 +44,21 @@ class BulkImporter:
         ehr: EhrClient,
         system: str,
         data_keys: DataKeyStore,
-        numbers: MrnIndex,
+        mrn_index: MrnIndex,
         registrar: PatientRegistrar,
-        intake: EhrIngester,
-        pulls: ChartSynchroniser,
-        merges: MergeReconciler,
+        ingester: EhrIngester,
+        synchroniser: ChartSynchroniser,
+        merges: PatientMergeReconciler,
         inventories: ExportReconciler,
     ) -> None:
         """``system`` is the hospital's MRN system."""
         self._ehr, self._system, self._data_keys = ehr, system, data_keys
-        self._numbers, self._registrar, self._intake, self._pulls = numbers, registrar, intake, pulls
+        self._mrn_index, self._registrar, self._ingester, self._synchroniser = (
+            mrn_index,
+            registrar,
+            ingester,
+            synchroniser,
+        )
         self._merges = merges
         self.inventories = inventories
 
@@ -81,7 +86,7 @@ class BulkImporter:
         except (FhirError, ValueError, RecursionError):
             return ChartImportResult(None, "fhir.invalid", nothing)
         first = person._replace(resources=person.resources[:1])
-        if not (numbers := first.mrns(self._system)):
+        if not (mrns := first.mrns(self._system)):
             return ChartImportResult(None, "source.no_number" if person.ids else "source.no_patient", nothing)
         resource = person.resources[0]
         is_known = bool(chart := await self._owner(first))
@@ -89,20 +94,20 @@ class BulkImporter:
             return ChartImportResult(None, "patient.unknown", nothing)
         # A Patient that was only remembered has no labels.
         if (stated and len(person.ids) == 1) or "meta" in resource:
-            await self._registrar.protections.learn(numbers, protection_flags_from_ehr(person.resources))
-        if obstacle := await in_thread(self._obstacle, numbers, is_known):
+            await self._registrar.protections.learn(mrns, protection_flags_from_ehr(person.resources))
+        if obstacle := await in_thread(self._obstacle, mrns, is_known):
             return ChartImportResult(None, obstacle, nothing)
         try:
             if chart:
                 await self._merges.report_export(chart, first)
-            patient, is_new = await self._registrar.register(numbers, demographics_of([resource]))
-        except RegistrationError as error:
-            if error.is_passing:
+            patient, is_new = await self._registrar.register(mrns, demographics_of([resource]))
+        except PatientRegistrationError as error:
+            if error.is_transient:
                 raise
             return ChartImportResult(
                 None, "patient.unknown" if error.code == "registration.off" else error.code, nothing
             )
-        if obstacle := await self._pulls.why_blocked(patient):
+        if obstacle := await self._synchroniser.why_blocked(patient):
             return ChartImportResult(None, obstacle, nothing)
         if not resources:
             await in_thread(self._remember, person)
@@ -110,8 +115,8 @@ class BulkImporter:
         tally = await self.inventories.compare(patient, own, inventory) if inventory else nothing
         if resources:
             medicines = {} if self._ehr.base else await in_thread(self._medicines, resources)
-            filed = await self._pulls.ingest_export(patient, person, medicines | {**resources})
-            tally = SyncResult(tally.answers | filed.answers, filed.problems)
+            filed = await self._synchroniser.ingest_export(patient, person, medicines | {**resources})
+            tally = SyncResult(tally.outcomes | filed.outcomes, filed.problems)
         return ChartImportResult(patient, "registered" if is_new else "linked", tally)
 
     async def delete(self, names: Sequence[str], system: str) -> int:
@@ -125,8 +130,8 @@ class BulkImporter:
         origins, count = [(each, EHR_SYSTEM) for each in (self._ehr.base, UNKNOWN_SERVER) if each], 0
         for name in names:
             for server, sender in (*origins, *([("", system)] if system else ())):
-                for patient, record in await self._intake.find(name, server, sender):
-                    count += await self._pulls.apply_deletion(patient, name, record)
+                for patient, record in await self._ingester.find(name, server, sender):
+                    count += await self._synchroniser.apply_deletion(patient, name, record)
         return count
 
     async def _person(self, name: str, stated: bytes, survivor: bytes) -> EhrPerson:
@@ -145,20 +150,20 @@ class BulkImporter:
         before = await in_thread(self._data_keys.get_value, _PATIENT + name.encode())
         if before and (successor := merge_survivor_of(parse_resource(before))):
             survivor = await self._patient(successor, b"")
-            number = person.mrn_of(person.ids[0], self._system)
+            mrn = person.mrn_of(person.ids[0], self._system)
             patient = await self._owner(person._replace(resources=(survivor,))) if survivor else None
-            if patient and await self._pulls.numbers_of(patient) != (number,):
-                await self._merges.separate(patient, [number])
+            if patient and await self._synchroniser.mrns_of(patient) != (mrn,):
+                await self._merges.separate(patient, [mrn])
             await in_thread(self._data_keys.erase_value, _PATIENT + name.encode())
 
-    def _obstacle(self, numbers: Sequence[str], is_known: bool) -> str:
+    def _obstacle(self, mrns: Sequence[str], is_known: bool) -> str:
         """Return the code of the reason why an export must not register a patient, if any."""
-        if self._registrar.is_forgotten(numbers):
+        if self._registrar.is_forgotten(mrns):
             return FORGOTTEN
-        return "" if is_known or self._registrar.protections.policy_for(numbers) == "open" else PROTECTED
+        return "" if is_known or self._registrar.protections.policy_for(mrns) == "open" else PROTECTED
 
     async def _owner(self, person: EhrPerson) -> bytes | None:
-        return await in_thread(lambda: next(filter(None, map(self._numbers.owner, person.mrns(self._system))), None))
+        return await in_thread(lambda: next(filter(None, map(self._mrn_index.owner, person.mrns(self._system))), None))
 
     async def _patient(self, name: str, stated: bytes) -> dict[str, Any] | None:
         """Return a Patient. An export of changes lacks those that have not changed."""
@@ -192,8 +197,8 @@ class BulkImporter:
     def _remember(self, person: EhrPerson) -> None:
         """Store the MRNs of a patient, and of a duplicate also its survivor."""
         for own_id in person.ids:
-            numbers = person.without({*person.ids} - {own_id}).mrns(self._system)
-            identifiers = [{"system": self._system, "value": each.partition("|")[2]} for each in numbers]
+            mrns = person.without({*person.ids} - {own_id}).mrns(self._system)
+            identifiers = [{"system": self._system, "value": each.partition("|")[2]} for each in mrns]
             patient: dict[str, Any] = {"resourceType": "Patient", "id": own_id, "identifier": identifiers}
             if own_id != person.ids[0]:
                 patient["link"] = [{"type": "replaced-by", "other": {"reference": f"Patient/{person.ids[0]}"}}]

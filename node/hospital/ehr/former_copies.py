@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from caretrace.protocol.ids import IdKind
-from node.hospital.ehr.progress import COPIES, SyncedResourceIndex, read_index_row
+from node.hospital.ehr.progress import COPIES, SyncedResourceIndex, load_sync_row
 from node.hospital.ehr.visits import VisitHistoryStore
 from node.hospital.member.context import MemberContext
 from node.hospital.people.mrn_index import MrnIndex
@@ -27,10 +27,10 @@ def adopt_predecessor_sync_state(old: DataKeyStore, own: DataKeyStore, patients:
     for patient in {name for kind in (COPIES, _ADOPTED) for name, _ in old.rows(kind).items()}:
         _adopt(own, patient, _all_lists(old, patient))
     # A chart that nobody has read since it got an MRN is still indexed under the MRN's former chart.
-    numbers = MrnIndex(old)
+    mrn_index = MrnIndex(old)
     for patient in patients:
-        for number, source in numbers.former_charts(patient):
-            left = [replace(each, numbers=(*each.numbers, number)) for each in _all_lists(old, source)]
+        for mrn, source in mrn_index.former_charts(patient):
+            left = [replace(each, numbers=(*each.numbers, mrn)) for each in _all_lists(old, source)]
             _adopt(own, patient, [*_all_lists(old, patient), *left])
 
 
@@ -41,21 +41,21 @@ def _adopt(own: DataKeyStore, patient: bytes, lists: list[SyncedResourceIndex]) 
 
 def _all_lists(data_keys: DataKeyStore, patient: bytes) -> list[SyncedResourceIndex]:
     return [
-        *filter(None, [read_index_row(data_keys.rows(COPIES), patient, SyncedResourceIndex)]),
+        *filter(None, [load_sync_row(data_keys.rows(COPIES), patient, SyncedResourceIndex)]),
         *_adopted(data_keys, patient),
     ]
 
 
 def _adopted(data_keys: DataKeyStore, patient: bytes) -> list[SyncedResourceIndex]:
-    return read_index_row(data_keys.rows(_ADOPTED), patient, list[SyncedResourceIndex]) or []
+    return load_sync_row(data_keys.rows(_ADOPTED), patient, list[SyncedResourceIndex]) or []
 
 
 class InheritedSyncIndexes:
     """Completes a chart's copy index from the indexes of former charts and of predecessors."""
 
-    def __init__(self, context: MemberContext, data_keys: DataKeyStore, numbers: MrnIndex, server: str) -> None:
+    def __init__(self, context: MemberContext, data_keys: DataKeyStore, mrn_index: MrnIndex, server: str) -> None:
         """``server`` is the address of this hospital's EHR."""
-        self._context, self._data_keys, self._numbers, self._server = context, data_keys, numbers, server
+        self._context, self._data_keys, self._mrn_index, self._server = context, data_keys, mrn_index, server
 
     def add_to(self, patient: bytes, copies: SyncedResourceIndex) -> None:
         """Add the records that a chart has inherited from other indexes, and their data on the EHR's patients."""
@@ -71,12 +71,12 @@ class InheritedSyncIndexes:
                 copies.entries |= new
                 copies.patients = former.patients | copies.patients
                 copies.merged = [*copies.merged, *(each for each in former.merged if each not in copies.merged)]
-                separated = {number: each for number, each in former.separated.items() if number not in copies.numbers}
+                separated = {mrn: each for mrn, each in former.separated.items() if mrn not in copies.numbers}
                 copies.separated = separated | copies.separated
 
     def _lists(self, patient: bytes, own: SyncedResourceIndex) -> Iterator[SyncedResourceIndex]:
-        for did in dict.fromkeys((patient, *(source for _, source in self._numbers.former_charts(patient)))):
-            if did != patient and (left := read_index_row(self._data_keys.rows(COPIES), did, SyncedResourceIndex)):
+        for did in dict.fromkeys((patient, *(source for _, source in self._mrn_index.former_charts(patient)))):
+            if did != patient and (left := load_sync_row(self._data_keys.rows(COPIES), did, SyncedResourceIndex)):
                 yield left
             for adopted in _adopted(self._data_keys, did):
                 # Another EHR has other resources under the same ids.
@@ -91,6 +91,6 @@ class InheritedSyncIndexes:
             if entry.patient == patient:
                 return IdKind.RECORD.id(record)
             seen.add(record)
-            move = self._numbers.record_move(record)
+            move = self._mrn_index.record_move(record)
             record = load_versions(state, move.result)[0] if move and move.result else b""
         return ""

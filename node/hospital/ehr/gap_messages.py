@@ -57,10 +57,10 @@ class ChartSyncCoverage(Value, frozen=True, kw_only=True):
     is_rereading: bool = False
 
 
-def to_record_gap(member: str, lack: CoverageGap) -> RecordGap:
+def to_record_gap(member: str, gap: CoverageGap) -> RecordGap:
     """Convert a member's gap to the form in API responses."""
-    as_of = format_time_ms(lack.as_of_ms) if lack.as_of_ms else None
-    return RecordGap(member=member, cause=lack.cause, types=[*lack.kinds], as_of=as_of)
+    as_of = format_time_ms(gap.as_of_ms) if gap.as_of_ms else None
+    return RecordGap(member=member, cause=gap.cause, types=[*gap.kinds], as_of=as_of)
 
 
 def gaps_for_types(cause: str, kinds: Sequence[str], progress: ChartSyncState) -> list[CoverageGap]:

@@ -26,7 +26,7 @@ from node.hospital.ehr.gap_messages import (
 from node.hospital.ehr.sync_triggers import may_add_records
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
-from node.hospital.member.peer_service import PeerService
+from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
@@ -51,7 +51,7 @@ _SOURCES = b"members with a source"
 log = logging.getLogger("caretrace.source")
 
 
-class GapRequest(Value, frozen=True):
+class ChartCoverageRequest(Value, frozen=True):
     """Requests a chart's gaps. The requesting node has the blocks up to ``height``."""
 
     patient: Bytes32
@@ -59,15 +59,15 @@ class GapRequest(Value, frozen=True):
     question: SyncCoverageQuery
 
 
-class GapResponse(Value, frozen=True):
+class ChartCoverageResponse(Value, frozen=True):
     """The coverage; None without an EHR connection. All other records are registered up to ``height``."""
 
     height: Uint
     coverage: ChartSyncCoverage | None
 
 
-class GapRequestV1(Value, frozen=True):
-    """A ``GapRequest`` in release 0.6.0."""
+class ChartCoverageRequestV1(Value, frozen=True):
+    """A ``ChartCoverageRequest`` in release 0.6.0."""
 
     patient: Bytes32
     height: Uint
@@ -80,25 +80,25 @@ class CoverageGapV1(Value, frozen=True):
     kinds: Kinds
 
 
-class GapResponseV1(Value, frozen=True):
-    """A ``GapResponse`` in release 0.6.0."""
+class ChartCoverageResponseV1(Value, frozen=True):
+    """A ``ChartCoverageResponse`` in release 0.6.0."""
 
     has_source: bool
     height: Uint
     lacks: Annotated[tuple[CoverageGapV1, ...], msgspec.Meta(max_length=8)]
 
 
-GAPS_SERVICE: PeerService[GapRequest, GapResponse] = PeerService(
+GAPS_SERVICE: PeerRpcMethod[ChartCoverageRequest, ChartCoverageResponse] = PeerRpcMethod(
     "source.gaps/2",
-    Form(GapRequest, 8 << 10),
-    Form(GapResponse, 80 << 10),
+    Form(ChartCoverageRequest, 8 << 10),
+    Form(ChartCoverageResponse, 80 << 10),
     REQUEST_TIMEOUT_S,
     logger="caretrace.source",
 )
-GAPS_SERVICE_V1: PeerService[GapRequestV1, GapResponseV1] = PeerService(
+GAPS_SERVICE_V1: PeerRpcMethod[ChartCoverageRequestV1, ChartCoverageResponseV1] = PeerRpcMethod(
     "source.gaps",
-    Form(GapRequestV1, 64),
-    Form(GapResponseV1, 40 << 10),
+    Form(ChartCoverageRequestV1, 64),
+    Form(ChartCoverageResponseV1, 40 << 10),
     REQUEST_TIMEOUT_S,
     logger="caretrace.source",
 )
@@ -114,7 +114,7 @@ class ChartCompleteness(NamedTuple):
     ehr_copies: list[EhrCopy]
 
 
-class GapExchange:
+class ChartCoverageExchange:
     """Requests a chart's gaps from the other hospitals, and serves their requests.
 
     Attributes:
@@ -126,15 +126,15 @@ class GapExchange:
         self._context, self._data_keys = context, data_keys
         self.own: Callable[[bytes, SyncCoverageQuery], Awaitable[ChartSyncCoverage | None]] | None = None
         self._sources: set[str] | None = None
-        self._without_source: set[str] = set()
+        self._without_ehr: set[str] = set()
         self._skipped_until: dict[str, float] = {}
 
     def on_connected(self, member: str) -> None:
         """Stop skipping a member that has reconnected: it may have restarted with an EHR connection."""
-        self._without_source.discard(member)
+        self._without_ehr.discard(member)
         self._skipped_until.pop(member, None)
 
-    async def find(self, patient: bytes, question: SyncCoverageQuery = _DEFAULT_QUERY) -> ChartCompleteness:
+    async def find(self, patient: bytes, query: SyncCoverageQuery = _DEFAULT_QUERY) -> ChartCompleteness:
         """Return a chart's gaps. Call this before listing records: the ledger then has all that are not in a gap."""
         if self._sources is None:
             stored = await in_thread(self._data_keys.get_value, _SOURCES, reads_only=True)
@@ -142,16 +142,16 @@ class GapExchange:
         found, sources, now = dict[str, ChartSyncCoverage](), self._sources, trio.current_time()
         # A hospital can import its first export without a restart, so those of the patient are always asked.
         skipped = {member for member, until in self._skipped_until.items() if now < until}
-        before, unasked = {*sources}, (self._without_source | skipped) - self._hospitals_of(patient)
+        before, unasked = {*sources}, (self._without_ehr | skipped) - self._hospitals_of(patient)
 
         async def ask(member: str) -> None:
-            found[member] = await self._coverage_at(member, patient, question, sources)
+            found[member] = await self._coverage_at(member, patient, query, sources)
             while found[member].is_rereading and trio.current_time() < now + REREAD_S:
-                found[member] = await self._coverage_at(member, patient, replace(question, is_export=False), sources)
+                found[member] = await self._coverage_at(member, patient, replace(query, is_export=False), sources)
 
         async with trio.open_nursery() as nursery:
             for member in active_member_names(MEMBER_NAMES.get(self._context.state), self._context.state):
-                if member not in unasked and not (member in skipped and member in self._without_source):
+                if member not in unasked and not (member in skipped and member in self._without_ehr):
                     nursery.start_soon(ask, member)
         if sources != before:
             try:
@@ -161,52 +161,52 @@ class GapExchange:
         return _completeness(found)
 
     async def _coverage_at(
-        self, member: str, patient: bytes, question: SyncCoverageQuery, sources: set[str]
+        self, member: str, patient: bytes, query: SyncCoverageQuery, sources: set[str]
     ) -> ChartSyncCoverage:
         context = self._context
         if member == context.member:
-            return await self._own_coverage(patient, question) or ChartSyncCoverage()
-        answer = await self._ask(member, GapRequest(patient, context.ledger.head.height, question))
-        if answer is None:
+            return await self._own_coverage(patient, query) or ChartSyncCoverage()
+        response = await self._ask(member, ChartCoverageRequest(patient, context.ledger.head.height, query))
+        if response is None:
             may_copy = member in sources and may_add_records(context.state, patient, member, context.wall_ms())
-            if may_copy or (member not in self._without_source and member in self._hospitals_of(patient)):
+            if may_copy or (member not in self._without_ehr and member in self._hospitals_of(patient)):
                 return _UNREACHABLE
             self._skipped_until[member] = trio.current_time() + (0 if member in sources else SILENCE_S)
             return ChartSyncCoverage()
-        if answer.coverage is None:
+        if response.coverage is None:
             sources.discard(member)
-            self._without_source.add(member)
+            self._without_ehr.add(member)
             return ChartSyncCoverage()
         sources.add(member)
-        self._without_source.discard(member)
+        self._without_ehr.discard(member)
         with trio.move_on_after(REQUEST_TIMEOUT_S):
-            if await context.catch_up(answer.height):
-                return answer.coverage
+            if await context.catch_up(response.height):
+                return response.coverage
         if member in self._hospitals_of(patient):
             return ChartSyncCoverage(lacks=(CoverageGap("copying", ()),))
-        return ChartSyncCoverage(lacks=answer.coverage.lacks)
+        return ChartSyncCoverage(lacks=response.coverage.lacks)
 
-    async def _own_coverage(self, patient: bytes, question: SyncCoverageQuery) -> ChartSyncCoverage | None:
+    async def _own_coverage(self, patient: bytes, query: SyncCoverageQuery) -> ChartSyncCoverage | None:
         try:
-            return await self.own(patient, question) if self.own else None
+            return await self.own(patient, query) if self.own else None
         except VaultError as error:
             log.error("cannot determine the gaps in a patient's chart: %s", error)
             return _UNREACHABLE
 
-    async def _ask(self, member: str, request: GapRequest) -> GapResponse | None:
+    async def _ask(self, member: str, request: ChartCoverageRequest) -> ChartCoverageResponse | None:
         """Return a member's response, even from release 0.6.0. Earlier releases have no EHR connection."""
         peers, deadline = self._context.peers, trio.current_time() + REQUEST_TIMEOUT_S
-        if answer := await GAPS_SERVICE.try_request(peers, member, request):
-            return answer
-        left_s, asked = deadline - trio.current_time(), GapRequestV1(request.patient, request.height)
+        if response := await GAPS_SERVICE.try_request(peers, member, request):
+            return response
+        left_s, asked = deadline - trio.current_time(), ChartCoverageRequestV1(request.patient, request.height)
         if left_s <= 0:
             return None
         try:
             first = await GAPS_SERVICE_V1.request(peers, member, asked, left_s)
         except (PeerUnreachableError, DecodeError) as error:
-            return GapResponse(0, None) if str(error) == NO_SUCH_SERVICE else None
+            return ChartCoverageResponse(0, None) if str(error) == NO_SUCH_SERVICE else None
         coverage = ChartSyncCoverage(lacks=tuple(CoverageGap(each.cause, each.kinds) for each in first.lacks))
-        return GapResponse(first.height, coverage if first.has_source else None)
+        return ChartCoverageResponse(first.height, coverage if first.has_source else None)
 
     def _hospitals_of(self, patient: bytes) -> set[str]:
         """Return the members that the ledger connects with a patient."""
@@ -217,22 +217,22 @@ class GapExchange:
         return {current_member_name(name, state) for name in names}
 
     @GAPS_SERVICE.handler
-    async def on_request(self, peer: str, request: GapRequest) -> GapResponse:
+    async def on_request(self, peer: str, request: ChartCoverageRequest) -> ChartCoverageResponse:
         """Respond to any member. Reveal nothing about a patient unless the ledger lets somebody read their chart."""
         return await self._answer(peer, request)
 
     @GAPS_SERVICE_V1.handler
-    async def on_v1_request(self, peer: str, request: GapRequestV1) -> GapResponseV1:
+    async def on_v1_request(self, peer: str, request: ChartCoverageRequestV1) -> ChartCoverageResponseV1:
         """Answer a member with release 0.6.0."""
-        answer = await self._answer(
-            peer, GapRequest(request.patient, request.height, SyncCoverageQuery(fresh=FRESH_KINDS))
+        response = await self._answer(
+            peer, ChartCoverageRequest(request.patient, request.height, SyncCoverageQuery(fresh=FRESH_KINDS))
         )
-        lacks = answer.coverage.lacks if answer.coverage else ()
-        return GapResponseV1(answer.coverage is not None, answer.height, tuple(map(_as_v1, lacks)))
+        gaps = response.coverage.lacks if response.coverage else ()
+        return ChartCoverageResponseV1(response.coverage is not None, response.height, tuple(map(_as_v1, gaps)))
 
-    async def _answer(self, peer: str, request: GapRequest) -> GapResponse:
+    async def _answer(self, peer: str, request: ChartCoverageRequest) -> ChartCoverageResponse:
         if self.own is None:
-            return GapResponse(0, None)
+            return ChartCoverageResponse(0, None)
         context, patient, is_current = self._context, request.patient, False
         # Without the asker's blocks, this node may not know of the emergency yet.
         with trio.move_on_after(REQUEST_TIMEOUT_S / 2):
@@ -241,11 +241,11 @@ class GapExchange:
         # Attack: a member falsely claims that the patient is reading, so that a sync puts the chart's categories on the
         # ledger.
         is_believed = self._sponsors_patient_or_delegate(peer, patient)
-        question = request.question if is_believed else SyncCoverageQuery(fresh=request.question.fresh)
-        coverage = await self._own_coverage(patient, question) if is_current or not is_concerned else _UNREACHABLE
-        if coverage == ChartSyncCoverage() and is_concerned and question != request.question:
+        query = request.question if is_believed else SyncCoverageQuery(fresh=request.question.fresh)
+        coverage = await self._own_coverage(patient, query) if is_current or not is_concerned else _UNREACHABLE
+        if coverage == ChartSyncCoverage() and is_concerned and query != request.question:
             coverage = ChartSyncCoverage(lacks=(CoverageGap("not_copied", ()),))
-        return GapResponse(context.ledger.head.height, coverage)
+        return ChartCoverageResponse(context.ledger.head.height, coverage)
 
     def _sponsors_patient_or_delegate(self, member: str, patient: bytes) -> bool:
         state, now_s = self._context.state, self._context.now_s()
@@ -266,7 +266,7 @@ def _completeness(found: dict[str, ChartSyncCoverage]) -> ChartCompleteness:
     )
 
 
-def _as_v1(lack: CoverageGap) -> CoverageGapV1:
-    if lack.cause == "copying":
-        return CoverageGapV1("copying", lack.kinds)
-    return CoverageGapV1("unreachable" if lack.cause in ("unreachable", "outdated") else "refused", lack.kinds)
+def _as_v1(gap: CoverageGap) -> CoverageGapV1:
+    if gap.cause == "copying":
+        return CoverageGapV1("copying", gap.kinds)
+    return CoverageGapV1("unreachable" if gap.cause in ("unreachable", "outdated") else "refused", gap.kinds)

@@ -10,7 +10,7 @@ import msgspec
 
 from node.hospital.ehr.chart_locks import ChartLocks
 from node.hospital.ehr.gap_messages import ChartSyncCoverage, CoverageGap, gaps_from_problems
-from node.hospital.ehr.ingest import SyncResult, SyncTarget
+from node.hospital.ehr.ingest import ChartSyncTarget, SyncResult
 from node.hospital.ehr.patients import EhrPerson
 from node.hospital.ehr.progress import (
     EXPORT_FAILED,
@@ -63,9 +63,9 @@ class ExportReport(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 class ExportReconciler:
     """Compares one hospital's charts with its Bulk Data exports."""
 
-    def __init__(self, data_keys: DataKeyStore, targets: ChartLocks, progress: SyncStateStore) -> None:
+    def __init__(self, data_keys: DataKeyStore, chart_locks: ChartLocks, progress: SyncStateStore) -> None:
         """Compare nothing yet."""
-        self._data_keys, self._targets, self._progress = data_keys, targets, progress
+        self._data_keys, self._chart_locks, self._progress = data_keys, chart_locks, progress
         self._has_any: bool | None = None
 
     async def has_any(self) -> bool:
@@ -78,16 +78,16 @@ class ExportReconciler:
         """Return the gaps that exports have left in a chart, and the export time of each of ``kinds``."""
         own, exported = (await self._progress.of(patient)).problems, (await self._progress.copies(patient)).exported
         problems = (*own, *(await self._progress.of(HOSPITAL)).problems)
-        lacks = gaps_from_problems(each for each in own if each.code != NOT_EXPORTED)
+        gaps = gaps_from_problems(each for each in own if each.code != NOT_EXPORTED)
         for code, cause in ((EXPORT_FAILED, "refused"), (NOT_EXPORTED, "withheld")):
             if found := [each for each in problems if each.code == code]:
                 named = tuple(dict.fromkeys(each.kind for each in found))
-                lacks.append(
+                gaps.append(
                     CoverageGap(cause, () if WHOLE_CHART in named else named, min(each.time_ms for each in found))
                 )
-        unasked = tuple(kind for kind in kinds if kind not in exported and not any(e.concerns([kind]) for e in lacks))
-        lacks += [CoverageGap("not_copied", unasked)] if unasked else []
-        return ChartSyncCoverage(lacks=(*lacks,), read_ms=tuple(each for each in exported.items() if each[0] in kinds))
+        unasked = tuple(kind for kind in kinds if kind not in exported and not any(e.concerns([kind]) for e in gaps))
+        gaps += [CoverageGap("not_copied", unasked)] if unasked else []
+        return ChartSyncCoverage(lacks=(*gaps,), read_ms=tuple(each for each in exported.items() if each[0] in kinds))
 
     async def report(self, export: ExportReport) -> None:
         """Store the failures of an export. Drop the earlier ones whose types, patients and period it covers."""
@@ -108,20 +108,20 @@ class ExportReconciler:
             FilingError, LabelKeyError, VaultError: try again later.
         """
         await self._mark_imported()
-        async with self._targets.lock(patient, person, is_live=False) as target:
+        async with self._chart_locks.lock(patient, person, is_live=False) as target:
             tally = await self._compare(target, inventory)
         async with self._progress.change(patient) as progress:
-            settled = {(name, NOT_EXPORTED) for name, answer in tally.answers.items() if answer != "missing"}
+            settled = {(name, NOT_EXPORTED) for name, answer in tally.outcomes.items() if answer != "missing"}
             progress.problems = [each for each in progress.problems if (each.entry, each.code) not in settled]
             progress.replace_problems((), tally.problems)
-        return SyncResult(tally.answers, [])
+        return SyncResult(tally.outcomes, [])
 
     async def _mark_imported(self) -> None:
         if not await self.has_any():
             await in_thread(self._data_keys.put_value, _IMPORTED, b"1")
             self._has_any = True
 
-    async def _compare(self, target: SyncTarget, inventory: ExportedResourceList) -> SyncResult:
+    async def _compare(self, target: ChartSyncTarget, inventory: ExportedResourceList) -> SyncResult:
         tally, copies = SyncResult({}, []), target.copies
         skipped = {*inventory.failed, *(kind for kind, each in copies.exported.items() if each > inventory.time_ms)}
         if WHOLE_CHART not in inventory.failed:
@@ -135,10 +135,10 @@ class ExportReconciler:
         current = (name for name, each in copies.entries.items() if not each.is_withdrawn and each.patient in own)
         for name in _of_kinds({*current} - {*inventory.names}, inventory.kinds, skipped):
             if inventory.missing == "withdraw":
-                await self._targets.withdraw(target, name, copies.entries[name].record)
+                await self._chart_locks.withdraw(target, name, copies.entries[name].record)
             elif inventory.missing == "report":
                 tally.problems.append(make_sync_problem(name, NOT_EXPORTED, _MISSING, inventory.time_ms))
-            tally.answers[name] = {"withdraw": "withdrawn", "report": "missing", "keep": "kept"}[inventory.missing]
+            tally.outcomes[name] = {"withdraw": "withdrawn", "report": "missing", "keep": "kept"}[inventory.missing]
         return tally
 
 

@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable, Iterable
 from msgspec.structs import replace
 
 from caretrace.answers.gaps import RecordGap
-from node.hospital.ehr.discovery import hospital_of_chart, is_sponsor_or_custodian
-from node.hospital.ehr.discovery_messages import LINKS_MAX, MATCHES_SERVICE, ChartRequest
+from node.hospital.ehr.discovery import is_sponsor_or_custodian, sponsor_of_chart
+from node.hospital.ehr.discovery_messages import LINKS_MAX, MATCHES_SERVICE, ChartIdentityRequest
 from node.hospital.ehr.gap_messages import ChartSyncCoverage, CoverageGap, SyncCoverageQuery
 from node.hospital.ehr.patient_index import MasterPatientIndex
 from node.hospital.ehr.sync_triggers import SyncTriggers, may_add_records
@@ -50,16 +50,16 @@ class MatchedChartFinder:
         if not is_clinician(PEOPLE.get(context.state, reader)):
             return {}
         found = {context.member: await in_thread(self.known_matches, chart, reads_only=True)}
-        request = ChartRequest(chart, context.ledger.head.height, reader)
+        request = ChartIdentityRequest(chart, context.ledger.head.height, reader)
         for member in sorted({each.member for each in gaps if each.cause == LINKED} - {context.member}):
             if is_sponsor_or_custodian(context.state, member, chart):
                 named = await MATCHES_SERVICE.try_request(context.peers, member, request)
-                if named and all(hospital_of_chart(context.state, each) for each in named):
+                if named and all(sponsor_of_chart(context.state, each) for each in named):
                     found[member] = [each for each in named if each != chart]
         return found
 
     @MATCHES_SERVICE.handler
-    async def on_request(self, peer: str, request: ChartRequest) -> tuple[bytes, ...] | None:
+    async def on_request(self, peer: str, request: ChartIdentityRequest) -> tuple[bytes, ...] | None:
         """Answer for a clinician of the asking member who may read the chart."""
         if request.reader is None or not await self._context.catch_up(request.height):
             return None

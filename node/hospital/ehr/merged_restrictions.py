@@ -12,16 +12,16 @@ from node.hospital.people.unclaimed import PatientRegistrar
 class MrnRestrictionCopier:
     """Copies restrictions between MRNs, because such patients often have no chart. Each step is idempotent."""
 
-    def __init__(self, registrar: PatientRegistrar, forgetting: PatientErasureService) -> None:
-        """``forgetting`` has the other members keep each change."""
-        self._objections, self._protections, self._forgetting = registrar.objections, registrar.protections, forgetting
+    def __init__(self, registrar: PatientRegistrar, erasure: PatientErasureService) -> None:
+        """``erasure`` has the other members keep each change."""
+        self._objections, self._protections, self._erasure = registrar.objections, registrar.protections, erasure
 
     async def copy_restrictions(self, old: str, new: str, *, is_merge: bool) -> None:
         """Copy the restrictions of MRN ``old`` to ``new``. Without ``is_merge``, one patient has only changed MRN."""
         origin = normalise_mrn(old) if is_merge else ""
         if objection := await in_thread(self._objections.find, [old]):
             origin_of_objection = origin or objection.origin
-            await self._forgetting.record_objection(
+            await self._erasure.record_objection(
                 [new], objection.cause.by, is_withdrawn=False, origin=origin_of_objection
             )
         await self._protections.copy_flags(old, new, origin)
@@ -30,5 +30,5 @@ class MrnRestrictionCopier:
         """Remove the objections and protections that a merge copied between two sets of MRNs."""
         for old, new in (*product(one, other), *product(other, one)):
             if await in_thread(self._objections.find, [new]):
-                await self._forgetting.record_objection([new], "", is_withdrawn=True, origin=normalise_mrn(old))
+                await self._erasure.record_objection([new], "", is_withdrawn=True, origin=normalise_mrn(old))
             await self._protections.remove_copied_flags(new, normalise_mrn(old))

@@ -13,15 +13,15 @@ from msgspec.structs import replace
 
 from node.formats.fhir.patient_matching import IdentityTraits, NameTokens, demographics_of, traits_of
 from node.hospital.ehr.chart_locks import NOBODY, ChartLocks
-from node.hospital.ehr.ingest import NO_FILE, EhrIngester, SyncTarget
+from node.hospital.ehr.ingest import NO_FILE, ChartSyncTarget, EhrIngester
 from node.hospital.ehr.merged_restrictions import MrnRestrictionCopier
 from node.hospital.ehr.patient_index import MasterPatientIndex
 from node.hospital.ehr.patients import EhrPerson, PatientIdentityError, is_replaced
 from node.hospital.ehr.progress import WHOLE_CHART, SyncProblem, SyncStateStore
 from node.hospital.member.threads import in_thread
-from node.hospital.people.mpi import MrnsRelated
+from node.hospital.people.mpi import MrnRelationReported
 from node.hospital.people.mrn_index import DESK_SYSTEM
-from node.hospital.people.unclaimed import RegistrationError
+from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.ingest_planner import IngestError, IngestErrorKind
 
 STRANGER, UNMERGED = "source.stranger", "source.unmerged"
@@ -32,7 +32,7 @@ _JOIN = "If they are one person, join them with: caretrace patient move-number"
 log = logging.getLogger("caretrace.source")
 
 
-class MergeReconciler:
+class PatientMergeReconciler:
     """Compares the charts of one member with the patients of its EHR.
 
     Its methods may withdraw records, so they raise the errors of ``EhrIngester.withdraw``.
@@ -41,15 +41,15 @@ class MergeReconciler:
     def __init__(
         self,
         index: MasterPatientIndex,
-        intake: EhrIngester,
-        targets: ChartLocks,
+        ingester: EhrIngester,
+        chart_locks: ChartLocks,
         progress: SyncStateStore,
         restrictions: MrnRestrictionCopier,
     ) -> None:
         """Use a node's components."""
         self._index, store = index, index.store
-        self._system, self._numbers, self._names = store.system, store.numbers, store.names
-        self._intake, self._targets, self._progress = intake, targets, progress
+        self._system, self._mrn_index, self._names = store.system, store.mrn_index, store.names
+        self._ingester, self._chart_locks, self._progress = ingester, chart_locks, progress
         self.restrictions = restrictions
 
     async def identify(self, patient: bytes, found: EhrPerson) -> tuple[EhrPerson, list[SyncProblem]]:
@@ -63,7 +63,7 @@ class MergeReconciler:
         await self._require_no_hold(patient)
         if not (await self._without_matches(patient, found)).ids:
             return NOBODY, []
-        async with self._targets.lock(patient, found, is_live=True) as target:
+        async with self._chart_locks.lock(patient, found, is_live=True) as target:
             own, strangers = await self._sort(target)
             current = {each.patient for each in target.copies.entries.values() if not each.is_withdrawn}
             await self._withdraw_copies(target, current & {each for group in strangers for each in group.ids})
@@ -74,7 +74,7 @@ class MergeReconciler:
             if not (person := await self._without_matches(patient, person)).mrns(self._system):
                 return NOBODY, self._unchecked(target)
             target.copies.number = person.mrns(self._system)[0]
-            person, problems = await self._without_other_files(target, person)
+            person, problems = await self._without_other_charts(target, person)
             problems += [self._stranger(target, group) for group in strangers]
             await in_thread(self._names.record_death, patient, demographics_of(person.resources).death)
             return person, problems + self._unchecked(target)
@@ -90,7 +90,7 @@ class MergeReconciler:
 
     async def _report_to_index(self, patient: bytes, found: EhrPerson) -> None:
         """Report the demographics of a chart's current patient, and the merges of two charts that are new."""
-        index, own = self._index, await self._targets.mrns_of(patient)
+        index, own = self._index, await self._chart_locks.mrns_of(patient)
         current = {
             found.mrn_of(str(each["id"]), self._system): each for each in found.resources if not is_replaced(each)
         }
@@ -105,7 +105,7 @@ class MergeReconciler:
             other = await index.chart_of(duplicate)
             is_pair = chart and other and other != chart and len(found.groups()) == 1
             if chart and other and is_pair and not (await in_thread(index.relations.relations, chart)).link_to(other):
-                await index.apply(MrnsRelated(survivor, duplicate, "merge"))
+                await index.apply(MrnRelationReported(survivor, duplicate, "merge"))
 
     async def _require_no_hold(self, patient: bytes) -> None:
         if await in_thread(self._index.store.is_held, patient):
@@ -121,18 +121,18 @@ class MergeReconciler:
         mrns = {each: person.mrn_of(each, self._system) for each in person.ids}
         survivors = {mrns[str(each["id"])] for each in person.resources if not is_replaced(each)}
         if survivors and survivors.issubset(matched):
-            own = await self._targets.mrns_of(patient)
+            own = await self._chart_locks.mrns_of(patient)
             return person.without({each for each, mrn in mrns.items() if mrn not in own})
         return person.without({each for each, mrn in mrns.items() if mrn in matched})
 
     async def report_export(self, chart: bytes, person: EhrPerson) -> None:
         """Let the index take the real name of an exported patient whom it knows by a placeholder."""
         mrns, people = person.mrns(self._system), person.resources
-        is_changed = await self._numbers.differences(chart, mrns, traits_of(people))
+        is_changed = await self._mrn_index.differences(chart, mrns, traits_of(people))
         if is_changed and not await self._index.check_delivery(chart, mrns, people, is_update=False):
             await self._index.store_delivery(chart, mrns, people, is_confirmed=False)
 
-    async def require_own(self, target: SyncTarget) -> list[SyncProblem]:
+    async def require_own(self, target: ChartSyncTarget) -> list[SyncProblem]:
         """Check the patient of an export, and return the chart's open problems.
 
         Raises:
@@ -141,22 +141,22 @@ class MergeReconciler:
         if not target.person.ids:
             raise PatientIdentityError(UNMERGED, "this patient of the export was separated from the chart")
         await self._require_no_hold(target.patient)
-        await self._require_no_other_file(target, target.person)
+        await self._require_no_other_chart(target, target.person)
         if differences := await self._differences(target.patient, target.person, IdentityTraits()):
             raise _unconfirmed(differences)
         if death := demographics_of(target.person.resources).death:
             await in_thread(self._names.record_death, target.patient, death)
         return self._unchecked(target)
 
-    async def separate(self, patient: bytes, numbers: Collection[str], *, is_checked: bool = False) -> bool:
+    async def separate(self, patient: bytes, mrns: Collection[str], *, is_checked: bool = False) -> bool:
         """Remove the patient with these MRNs from a chart. Return False if the chart has no link to them.
 
         ``is_checked``: staff have checked the chart. The caller ensures that it keeps an MRN.
         """
-        async with self._targets.lock(patient, NOBODY, is_live=False) as target:
+        async with self._chart_locks.lock(patient, NOBODY, is_live=False) as target:
             copies = target.copies
-            known = [each for each in numbers if each in (*copies.numbers, *copies.patients.values())]
-            known += [each for each in numbers if each in copies.separated]
+            known = [each for each in mrns if each in (*copies.numbers, *copies.patients.values())]
+            known += [each for each in mrns if each in copies.separated]
             if not known:
                 return False
             await self._separate(target, known)
@@ -167,13 +167,13 @@ class MergeReconciler:
             progress.replace_problems((), problems)
         return True
 
-    async def _sort(self, target: SyncTarget) -> tuple[list[EhrPerson], list[EhrPerson]]:
+    async def _sort(self, target: ChartSyncTarget) -> tuple[list[EhrPerson], list[EhrPerson]]:
         """Return the groups of merged patients who match a chart, and the others. Separate former merges."""
-        own, strangers, numbers = list[EhrPerson](), list[EhrPerson](), target.copies.numbers
-        groups = sorted(target.person.groups(), key=lambda each: each.rank(self._system, numbers))
+        own, strangers, mrns = list[EhrPerson](), list[EhrPerson](), target.copies.numbers
+        groups = sorted(target.person.groups(), key=lambda each: each.rank(self._system, mrns))
         for group in groups:
             first = traits_of(own[0].resources) if own else IdentityTraits()
-            is_findable = bool(own) or not {*numbers}.isdisjoint(group.mrns(self._system))
+            is_findable = bool(own) or not {*mrns}.isdisjoint(group.mrns(self._system))
             fits = is_findable and not await self._differences(target.patient, group, first)
             (own if fits else strangers).append(group)
         if not own:
@@ -181,7 +181,7 @@ class MergeReconciler:
         for group in (*own[1:], *strangers):
             others = [each for each in own if each is not group]
             if any(_were_merged(target, group, each) for each in others):
-                kept = {number for each in others for number in each.mrns(self._system)[:1]}
+                kept = {mrn for each in others for mrn in each.mrns(self._system)[:1]}
                 labels = {*group.mrns(self._system), *(target.copies.patients[each] for each in group.ids)}
                 await self._separate(target, labels - kept, group.ids)
                 (own if group in own else strangers).remove(group)
@@ -189,99 +189,101 @@ class MergeReconciler:
 
     async def _differences(self, patient: bytes, group: EhrPerson, first: IdentityTraits) -> list[str]:
         """Return why nobody in a group matches a chart. ``first`` supplies the traits that the chart lacks."""
-        numbers = await in_thread(self._numbers.mrns_of, patient, reads_only=True)
-        known, differences = await self._numbers.differences(patient, numbers, _ANYBODY_ELSE), list[str]()
+        mrns = await in_thread(self._mrn_index.mrns_of, patient, reads_only=True)
+        known, differences = await self._mrn_index.differences(patient, mrns, _ANYBODY_ELSE), list[str]()
         for traits in group.fullest_traits():
-            differences = await self._numbers.differences(patient, numbers, traits)
+            differences = await self._mrn_index.differences(patient, mrns, traits)
             differences += [each for each in first.differences(traits) if each not in known]
             if not differences:
                 break
         return differences
 
-    async def _without_other_files(self, target: SyncTarget, person: EhrPerson) -> tuple[EhrPerson, list[SyncProblem]]:
+    async def _without_other_charts(
+        self, target: ChartSyncTarget, person: EhrPerson
+    ) -> tuple[EhrPerson, list[SyncProblem]]:
         """Skip duplicates that still have their own chart. Only staff can merge two charts."""
         rest, problems = [], []
         for each in person.resources:
-            numbers = EhrPerson((each,), person.server).mrns(self._system)
-            is_duplicate = is_replaced(each) and {*numbers}.isdisjoint(target.copies.numbers)
-            if is_duplicate and await self._numbers.compare(target.patient, numbers) == "another":
-                detail = f"the EHR has merged the patient {_value(numbers[0])}, who has another chart here. {_JOIN}"
-                problems.append(self._intake.problem(_entry(numbers[0]), "patient.another", detail))
+            mrns = EhrPerson((each,), person.server).mrns(self._system)
+            is_duplicate = is_replaced(each) and {*mrns}.isdisjoint(target.copies.numbers)
+            if is_duplicate and await self._mrn_index.compare(target.patient, mrns) == "another":
+                detail = f"the EHR has merged the patient {_value(mrns[0])}, who has another chart here. {_JOIN}"
+                problems.append(self._ingester.problem(_entry(mrns[0]), "patient.another", detail))
             else:
                 rest.append(each)
         person = person._replace(resources=tuple(rest))
-        await self._require_no_other_file(target, person)
+        await self._require_no_other_chart(target, person)
         return person, problems
 
-    async def _require_no_other_file(self, target: SyncTarget, person: EhrPerson) -> None:
+    async def _require_no_other_chart(self, target: ChartSyncTarget, person: EhrPerson) -> None:
         matched = await in_thread(self._index.matched_mrns, target.patient)
-        if await self._numbers.compare(target.patient, [*{*person.mrns(self._system)} - {*matched}]) == "another":
+        if await self._mrn_index.compare(target.patient, [*{*person.mrns(self._system)} - {*matched}]) == "another":
             detail = f"the EHR's patient also has an MRN of another patient here. {_JOIN}"
             raise PatientIdentityError("patient.another", detail)
 
-    async def _separate(self, target: SyncTarget, numbers: Collection[str], ids: Collection[str] = ()) -> None:
+    async def _separate(self, target: ChartSyncTarget, mrns: Collection[str], ids: Collection[str] = ()) -> None:
         """Withdraw what came from a patient, and then take their MRNs away. So an interrupted call is repeated."""
         copies = target.copies
-        gone = {*ids, *(each for each, number in copies.patients.items() if number in numbers)}
+        gone = {*ids, *(each for each, mrn in copies.patients.items() if mrn in mrns)}
         await self._withdraw_copies(target, gone)
-        leaving = await in_thread(self._with_companions, target.patient, numbers)
-        delivered = await self._intake.delivered_by(target.patient, leaving)
+        leaving = await in_thread(self._with_companions, target.patient, mrns)
+        delivered = await self._ingester.delivered_by(target.patient, leaving)
         for record in delivered:
-            await self._intake.withdraw(target.patient, record, NO_FILE)
-        await self.restrictions.undo_merge(numbers, {*copies.numbers} - {*numbers})
+            await self._ingester.withdraw(target.patient, record, NO_FILE)
+        await self.restrictions.undo_merge(mrns, {*copies.numbers} - {*mrns})
         await in_thread(self._unlink, leaving)
         with _as_ingest_errors():
-            await self._index.undo_merge(target.patient, numbers, delivered)
-        copies.numbers = await self._targets.mrns_of(target.patient)
+            await self._index.undo_merge(target.patient, mrns, delivered)
+        copies.numbers = await self._chart_locks.mrns_of(target.patient)
         copies.merged = [[each for each in group if each not in gone] for group in copies.merged]
-        if new := [each for each in numbers if each not in copies.separated]:
+        if new := [each for each in mrns if each not in copies.separated]:
             copies.separated |= dict.fromkeys(sorted(new), False)
             log.warning("a patient of the EHR was removed from another person's chart; see: caretrace source problems")
 
-    async def _withdraw_copies(self, target: SyncTarget, ids: Collection[str]) -> None:
+    async def _withdraw_copies(self, target: ChartSyncTarget, ids: Collection[str]) -> None:
         """Close what came from some of the EHR's patients, also what the EHR has deleted since."""
         for name, each in [*target.copies.entries.items()]:
             if each.patient in ids:
-                owner = await self._targets.other_chart(target, [target.copies.patients.get(each.patient, "")])
-                await self._targets.withdraw(target, name, each.record, owner)
+                owner = await self._chart_locks.other_chart(target, [target.copies.patients.get(each.patient, "")])
+                await self._chart_locks.withdraw(target, name, each.record, owner)
 
-    def _with_companions(self, patient: bytes, numbers: Collection[str]) -> list[str]:
+    def _with_companions(self, patient: bytes, mrns: Collection[str]) -> list[str]:
         """Return a chart's spellings of these MRNs, and the identifiers that came only with them. Blocking."""
-        listed, spellings = self._numbers.mrns_of(patient), {f"{DESK_SYSTEM}|{_value(each)}" for each in numbers}
-        leaving = [each for each in listed if each in numbers or each in spellings]
+        listed, spellings = self._mrn_index.mrns_of(patient), {f"{DESK_SYSTEM}|{_value(each)}" for each in mrns}
+        leaving = [each for each in listed if each in mrns or each in spellings]
         staying = [
             each for each in listed if each.startswith((f"{self._system}|", DESK_SYSTEM)) and each not in leaving
         ]
-        kept = {*staying, *self._numbers.companions(staying, only_ids=False)}
-        return [*(each for each in self._numbers.companions(leaving, only_ids=False) if each not in kept), *leaving]
+        kept = {*staying, *self._mrn_index.companions(staying, only_ids=False)}
+        return [*(each for each in self._mrn_index.companions(leaving, only_ids=False) if each not in kept), *leaving]
 
-    def _unlink(self, numbers: Sequence[str]) -> None:
+    def _unlink(self, mrns: Sequence[str]) -> None:
         # The name under these MRNs may be that of the chart's person.
-        self._names.forget(numbers)
-        for each in numbers:
-            self._numbers.unlink(each)
+        self._names.forget(mrns)
+        for each in mrns:
+            self._mrn_index.unlink(each)
 
-    def _stranger(self, target: SyncTarget, group: EhrPerson) -> SyncProblem:
-        numbers = [each for each in group.mrns(self._system) if each in target.copies.numbers]
-        number = numbers[0] if numbers else target.copies.patients[group.ids[0]]
+    def _stranger(self, target: ChartSyncTarget, group: EhrPerson) -> SyncProblem:
+        mrns = [each for each in group.mrns(self._system) if each in target.copies.numbers]
+        mrn = mrns[0] if mrns else target.copies.patients[group.ids[0]]
         detail = (
-            f"the EHR's patient {_value(number)} has another name or birth date, so their records are left out. "
+            f"the EHR's patient {_value(mrn)} has another name or birth date, so their records are left out. "
             f"If it is the same person, confirm their name with: caretrace patient name. If not, run: "
-            f"{_command(target, number)}"
+            f"{_command(target, mrn)}"
         )
-        return self._intake.problem(_entry(number), STRANGER, detail)
+        return self._ingester.problem(_entry(mrn), STRANGER, detail)
 
-    def _unchecked(self, target: SyncTarget) -> list[SyncProblem]:
+    def _unchecked(self, target: ChartSyncTarget) -> list[SyncProblem]:
         """Return a problem for each separated patient. Its candidates are the records that were withdrawn."""
         copies, problems = target.copies, []
-        for number in (each for each, is_checked in copies.separated.items() if not is_checked):
-            theirs = (each for each in copies.entries.values() if copies.patients.get(each.patient) == number)
+        for mrn in (each for each, is_checked in copies.separated.items() if not is_checked):
+            theirs = (each for each in copies.entries.values() if copies.patients.get(each.patient) == mrn)
             records = [each.record for each in theirs if each.is_withdrawn]
             detail = (
-                f"the EHR has undone the merge with the patient {_value(number)}, and the node has withdrawn their "
-                f"records. Check the chart for records that came without an MRN, then run: {_command(target, number)}"
+                f"the EHR has undone the merge with the patient {_value(mrn)}, and the node has withdrawn their "
+                f"records. Check the chart for records that came without an MRN, then run: {_command(target, mrn)}"
             )
-            problems.append(self._intake.problem(_entry(number), UNMERGED, detail, records))
+            problems.append(self._ingester.problem(_entry(mrn), UNMERGED, detail, records))
         return problems
 
 
@@ -290,11 +292,11 @@ def _as_ingest_errors() -> Iterator[None]:
     """A sync is tried again if the ledger has not taken the change of a treatment."""
     try:
         yield
-    except RegistrationError as error:
+    except PatientRegistrationError as error:
         raise IngestError(IngestErrorKind.BUSY, error.code, str(error)) from None
 
 
-def _were_merged(target: SyncTarget, one: EhrPerson, other: EhrPerson) -> bool:
+def _were_merged(target: ChartSyncTarget, one: EhrPerson, other: EhrPerson) -> bool:
     return any({*group} & {*one.ids} and {*group} & {*other.ids} for group in target.copies.merged)
 
 
@@ -306,14 +308,14 @@ def _unconfirmed(differences: Sequence[str]) -> PatientIdentityError:
     return PatientIdentityError("patient.unconfirmed", detail)
 
 
-def _command(target: SyncTarget, number: str) -> str:
-    own = next((each for each in target.copies.numbers if each != number), number)
-    return f"caretrace source pull {quote(_value(own))} --other-person {quote(_value(number))}"
+def _command(target: ChartSyncTarget, mrn: str) -> str:
+    own = next((each for each in target.copies.numbers if each != mrn), mrn)
+    return f"caretrace source pull {quote(_value(own))} --other-person {quote(_value(mrn))}"
 
 
-def _entry(number: str) -> str:
-    return f"{WHOLE_CHART}/{_value(number)}"
+def _entry(mrn: str) -> str:
+    return f"{WHOLE_CHART}/{_value(mrn)}"
 
 
-def _value(number: str) -> str:
-    return number.partition("|")[2]
+def _value(mrn: str) -> str:
+    return mrn.partition("|")[2]

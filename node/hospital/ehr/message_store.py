@@ -25,13 +25,13 @@ from node.hospital.ehr.sync import ChartSynchroniser
 from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.people import mpi
-from node.hospital.people.unclaimed import RegistrationError
+from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.chart_view import IngestRecordLookup
 from node.hospital.records.ingest import IngestService
 from node.hospital.records.ingest_executor import COMMIT_S
 from node.hospital.records.ingest_planner import DeliveredContent, IngestEntryError, IngestError, IngestErrorKind
 from node.hospital.records.ingest_request import IMPORT, IngestComponents, IngestEntry, IngestOptions
-from node.hospital.records.labels import LabelError, LabelKeyError
+from node.hospital.records.labels import InvalidLabelError, LabelKeyUnavailableError
 from node.hospital.records.release_policy import FROZEN
 from node.hospital.records.uploads import RecordMetadata, UploadError
 
@@ -57,14 +57,18 @@ class Hl7MessageStore:
     def __init__(
         self,
         settings: EhrSettings,
-        parts: IngestComponents,
+        components: IngestComponents,
         index: MasterPatientIndex,
-        pulls: ChartSynchroniser,
+        synchroniser: ChartSynchroniser,
         progress: SyncStateStore,
     ) -> None:
         """Store the types in ``settings.mllp_store``."""
-        self._settings, self._parts, self._index, self._pulls = settings, parts, index, pulls
-        self._progress, self._data_keys, self._ingest = progress, parts.known.data_keys, IngestService(parts)
+        self._settings, self._components, self._index, self._synchroniser = settings, components, index, synchroniser
+        self._progress, self._data_keys, self._ingest = (
+            progress,
+            components.fact_store.data_keys,
+            IngestService(components),
+        )
         self._noting = trio.Lock()
         self.counts = Counter[str]()
 
@@ -88,7 +92,7 @@ class Hl7MessageStore:
 
     async def _discard(self, kind: str) -> str:
         detail = f'clinical messages are acknowledged, but not stored. Add "{kind:.8}" to source.mllp_store'
-        problem = make_sync_problem(f"Messages/{kind:.8}", DISCARDED, detail, self._parts.wall_ms())
+        problem = make_sync_problem(f"Messages/{kind:.8}", DISCARDED, detail, self._components.wall_ms())
         async with self._progress.change(HOSPITAL) as progress:
             progress.replace_problems([problem.entry], [problem])
         return "discarded"
@@ -103,9 +107,9 @@ class Hl7MessageStore:
             raise Hl7MessageError(
                 "patient.unknown", "no chart has the MRN in PID-3; register the patient, and send it again"
             )
-        obstacle = await self._pulls.why_blocked(chart)
+        obstacle = await self._synchroniser.why_blocked(chart)
         if obstacle == FROZEN or (not obstacle and await in_thread(self._index.store.is_held, chart)):
-            detail = "the patient's identity is in doubt; send it again when the desk has decided"
+            detail = "the patient's identity is in doubt; resend the message after the registration desk's review"
             raise Hl7MessageError("patient.unconfirmed", detail)
         if bool(obstacle) or await in_thread(self._is_erased, chart, name):
             return "withheld"
@@ -120,7 +124,7 @@ class Hl7MessageStore:
         if store.registrar.why_unavailable() or not (report.real.family and report.real.birth_date):
             return None
         if store.registrar.protections.policy != "open":
-            await self._pulls.find_labels([*mrns])
+            await self._synchroniser.find_labels([*mrns])
         if await in_thread(self._must_have_no_chart, mrns):
             return None
         if (person := (await in_thread(store.load, report.mrn)).person) == mpi.NOBODY:
@@ -128,8 +132,8 @@ class Hl7MessageStore:
             person = report.person
         try:
             chart, _ = await store.registrar.register(mrns, person)
-        except RegistrationError as error:
-            raise Hl7MessageError(error.code, str(error), is_passing=error.is_passing) from None
+        except PatientRegistrationError as error:
+            raise Hl7MessageError(error.code, str(error), is_transient=error.is_transient) from None
         await self._index.run_effects([mpi.RematchChart(chart, was_held=False)])
         return chart
 
@@ -139,8 +143,8 @@ class Hl7MessageStore:
         return is_protected or bool(registrar.objections.find(mrns)) or registrar.is_forgotten(mrns)
 
     def _is_erased(self, patient: bytes, name: str) -> bool:
-        chart = IngestRecordLookup(self._parts.known, patient)
-        return any(map(self._parts.known.is_erased, chart.ids(chart.named(name))[-1:]))
+        chart = IngestRecordLookup(self._components.fact_store, patient)
+        return any(map(self._components.fact_store.is_erased, chart.ids(chart.named(name))[-1:]))
 
     async def _ingest_message(self, message: bytes, name: str, chart: bytes, mrns: Sequence[str]) -> str:
         about = RecordMetadata(patient=chart, categories=())
@@ -155,24 +159,26 @@ class Hl7MessageStore:
         )
         try:
             (made,) = await self._ingest.ingest(
-                [IngestEntry(delivery, IMPORT, converts=True)], IngestOptions(named_by=mrns)
+                [IngestEntry(delivery, IMPORT, converts=True)], IngestOptions(patient_mrns=mrns)
             )
         except IngestError as error:
             if error.code == "record.erased":
                 return "withheld"
-            is_passing = error.obstacle in (IngestErrorKind.BUSY, IngestErrorKind.TIMED_OUT)
-            raise Hl7MessageError(error.code, str(error), is_passing=is_passing) from None
-        except (IngestEntryError, UploadError, LabelKeyError) as error:
-            raise Hl7MessageError(error.code, str(error), is_passing=error.code != "labels.not_permitted") from None
-        except (FhirError, LabelError) as error:
+            is_passing = error.kind in (IngestErrorKind.BUSY, IngestErrorKind.TIMED_OUT)
+            raise Hl7MessageError(error.code, str(error), is_transient=is_passing) from None
+        except (IngestEntryError, UploadError, LabelKeyUnavailableError) as error:
+            raise Hl7MessageError(error.code, str(error), is_transient=error.code != "labels.not_permitted") from None
+        except (FhirError, InvalidLabelError) as error:
             raise Hl7MessageError(error.code, str(error)) from None
         transaction = made.deposited.transaction if made.deposited else None
         if transaction and (
-            refusal := await await_acceptance_or_refusal(self._parts.ledger, self._parts.commits, transaction, COMMIT_S)
+            refusal := await await_acceptance_or_refusal(
+                self._components.ledger, self._components.commits, transaction, COMMIT_S
+            )
         ):
             if refusal[0] == "record.not_permitted":
                 return "withheld"
-            raise Hl7MessageError(*refusal, is_passing=refusal[0].startswith("tx."))
+            raise Hl7MessageError(*refusal, is_transient=refusal[0].startswith("tx."))
         return "repeated" if made.answer in ("same", "older") else "stored"
 
     # --- Gaps ---------------------------------------------------------------------------------------------------------
@@ -184,9 +190,13 @@ class Hl7MessageStore:
         found = await coverage(chart, query)
         if self._settings.mllp == "off" or (found is not None and not self._settings.mllp_store):
             return found  # Searches or exports bring the facts, and report their own gaps.
-        lists = [await in_thread(self._missing, each, reads_only=True) for each in await self._pulls.numbers_of(chart)]
+        lists = [
+            await in_thread(self._missing, each, reads_only=True) for each in await self._synchroniser.mrns_of(chart)
+        ]
         types = {each for missing in lists for some in missing.values() for each in some}
-        is_read = types and (query.is_own or self._pulls.occasions.of(chart, is_requested=False, with_demands=False))
+        is_read = types and (
+            query.is_own or self._synchroniser.triggers.of(chart, is_requested=False, with_demands=False)
+        )
         if not is_read:
             return found
         found, gap = (

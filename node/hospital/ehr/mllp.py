@@ -25,12 +25,12 @@ class FramingError(Exception):
 
 
 class Hl7MessageError(Exception):
-    """A message is not carried out. With ``is_passing``, the sender should send it again."""
+    """A message is not carried out. With ``is_transient``, the sender should send it again."""
 
-    def __init__(self, code: str, detail: str, *, is_passing: bool = False) -> None:
+    def __init__(self, code: str, detail: str, *, is_transient: bool = False) -> None:
         """Give the stable code and the reason."""
         super().__init__(detail)
-        self.code, self.is_passing = code, is_passing
+        self.code, self.is_transient = code, is_transient
 
 
 class MllpFrame(NamedTuple):
@@ -46,16 +46,16 @@ class MllpListener:
     def __init__(
         self,
         senders: Sequence[str],
-        answer: Callable[[bytes, str], Awaitable[bytes]],
+        handle_message: Callable[[bytes, str], Awaitable[bytes]],
         report: Callable[[str, str], Awaitable[None]],
     ) -> None:
         """``senders`` are addresses or networks; without any, only this machine may send.
 
-        ``answer`` returns the acknowledgement of a frame, or nothing. ``report`` gets a sender and why it was
+        ``handle_message`` returns the acknowledgement of a frame, or nothing. ``report`` gets a sender and why it was
         disconnected.
         """
         self._senders = [ipaddress.ip_network(each, strict=False) for each in senders or ("127.0.0.0/8", "::1")]
-        self._answer, self._report = answer, report
+        self._handle_message, self._report = handle_message, report
         self._connections = 0
 
     async def run(self, listener: socket.socket, sustain: Callable[..., Awaitable[None]]) -> None:
@@ -85,7 +85,7 @@ class MllpListener:
         try:
             async with aclosing(read_mllp_frames(stream)) as messages:
                 async for message in messages:
-                    if answer := await self._answer(*message):
+                    if answer := await self._handle_message(*message):
                         await stream.send_all(START + answer + END)
         finally:
             self._connections -= 1

@@ -66,10 +66,10 @@ def issue_message(issue: Json) -> str:
     )
 
 
-def format_error_suffix(answer: Json) -> str:
+def format_error_suffix(response: Json) -> str:
     """Return the messages of an OperationOutcome or of an OAuth error, as the end of a sentence."""
-    oauth = map(sanitise_text, _texts(answer, "error", "error_description", "detailedmessage"))
-    words = [*filter(None, dict.fromkeys((*oauth, *map(issue_message, issues_of(answer)))))]
+    oauth = map(sanitise_text, _texts(response, "error", "error_description", "detailedmessage"))
+    words = [*filter(None, dict.fromkeys((*oauth, *map(issue_message, issues_of(response)))))]
     return f": {'; '.join(words[:MESSAGES_MAX])}" if words else ""
 
 

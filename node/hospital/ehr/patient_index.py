@@ -5,7 +5,7 @@ from typing import Any, assert_never
 
 from caretrace.protocol.treatment import Reason
 from node.formats.fhir.patient_matching import Demographics, IdentityTraits, traits_of
-from node.hospital.ehr.discovery import DiscoveryWorker
+from node.hospital.ehr.discovery import PatientDiscoveryWorker
 from node.hospital.ehr.merged_restrictions import MrnRestrictionCopier
 from node.hospital.ehr.sync_triggers import may_add_records
 from node.hospital.ehr.treatments import VisitTreatmentDeclarer
@@ -15,9 +15,9 @@ from node.hospital.member.threads import in_thread
 from node.hospital.people import mpi
 from node.hospital.people.linked_charts import ChartLink, ChartRelationStore, LinkGrade
 from node.hospital.people.mpi_store import MpiStore, find_chart_by_mrns, mrn_without_hospital_system
-from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.protections import protection_flags_from_delivery
-from node.hospital.people.unclaimed import OBJECTED, RegistrationError
+from node.hospital.people.unclaimed import OBJECTED, PatientRegistrationError
 from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, is_member_or_successor
 from node.ledger.contracts.signers import is_unclaimed
 
@@ -31,7 +31,7 @@ def _rests_on_merge(link: ChartLink) -> bool:
 
 
 class MasterPatientIndex:
-    """One hospital's index. Its methods raise ``RegistrationError`` and ``VaultError``; they can be repeated.
+    """One hospital's index. Its methods raise ``PatientRegistrationError`` and ``VaultError``; they can be repeated.
 
     Attributes:
         resync: has a chart copied from the EHR again.
@@ -48,11 +48,11 @@ class MasterPatientIndex:
         relations: ChartRelationStore,
         restrictions: MrnRestrictionCopier,
         treatments: VisitTreatmentDeclarer,
-        discovery: DiscoveryWorker,
+        discovery: PatientDiscoveryWorker,
         visits: VisitHistoryStore,
     ) -> None:
         """Use a node's components."""
-        self._context, self._registrar, self._numbers = context, store.registrar, store.numbers
+        self._context, self._registrar, self._mrn_index = context, store.registrar, store.mrn_index
         self.store, self.relations, self.treatments = store, relations, treatments
         self._restrictions, self.discovery, self._visits = restrictions, discovery, visits
 
@@ -64,9 +64,9 @@ class MasterPatientIndex:
         """Carry out the effects of a stored event."""
         for effect in effects:
             match effect:
-                case mpi.OpenVisit(admission):
+                case mpi.StartTreatmentEffect(admission):
                     await self._open_visit(admission)
-                case mpi.CloseVisit(chart, reason, has_died):
+                case mpi.EndTreatmentEffect(chart, reason, has_died):
                     await self.treatments.discharge(chart, reason, has_died=has_died)
                 case mpi.RematchChart(chart, was_held):
                     await self.rematch_chart(chart)
@@ -89,34 +89,34 @@ class MasterPatientIndex:
             await self.discovery.request(chart, is_visit=self.treatments.current(chart) is not None)
 
     async def check_delivery(
-        self, chart: bytes, numbers: Sequence[str], people: Sequence[dict[str, Any]], *, is_update: bool
+        self, chart: bytes, mrns: Sequence[str], people: Sequence[dict[str, Any]], *, is_update: bool
     ) -> list[str]:
         """Return the traits in which Patients from the gateway or from a file cannot be a chart's person."""
-        unfamiliar = await self._numbers.differences(chart, numbers, traits_of(people))
-        report = await in_thread(self.store.report_of_delivery, chart, numbers, people)
+        unfamiliar = await self._mrn_index.differences(chart, mrns, traits_of(people))
+        report = await in_thread(self.store.report_of_delivery, chart, mrns, people)
         return await in_thread(lambda: self.store.check_delivery(report, unfamiliar, is_update=is_update))
 
     async def store_delivery(
-        self, chart: bytes, numbers: Sequence[str], people: Sequence[dict[str, Any]], *, is_confirmed: bool
+        self, chart: bytes, mrns: Sequence[str], people: Sequence[dict[str, Any]], *, is_confirmed: bool
     ) -> None:
         """Store Patients that have passed ``check_delivery``, or that somebody has confirmed."""
         names, traits = self.store.names, traits_of(people)
-        report = await in_thread(self.store.report_of_delivery, chart, numbers, people)
+        report = await in_thread(self.store.report_of_delivery, chart, mrns, people)
         if flags := protection_flags_from_delivery(people):
-            await self._registrar.protections.learn(await in_thread(self._numbers.mrns_of, chart), flags)
-        if report.mrn and not is_confirmed and await self._numbers.differences(chart, numbers, traits):
+            await self._registrar.protections.learn(await in_thread(self._mrn_index.mrns_of, chart), flags)
+        if report.mrn and not is_confirmed and await self._mrn_index.differences(chart, mrns, traits):
             await self.apply(report)
         before = await in_thread(names.by_did, chart)
-        await self._numbers.learn(chart, numbers, traits)
-        await in_thread(names.learn, chart, numbers, report.person)
-        for number in numbers if is_confirmed and people else ():
-            await self.confirm_person(number, report.person)
+        await self._mrn_index.learn(chart, mrns, traits)
+        await in_thread(names.learn, chart, mrns, report.person)
+        for mrn in mrns if is_confirmed and people else ():
+            await self.confirm_person(mrn, report.person)
         if await in_thread(names.by_did, chart) != before:
             await self.rematch_chart(chart)
 
     async def chart_of(self, *mrns: str) -> bytes | None:
         """Return the chart with one of these MRNs."""
-        return await in_thread(find_chart_by_mrns, self._numbers, mrns)
+        return await in_thread(find_chart_by_mrns, self._mrn_index, mrns)
 
     def matched_mrns(self, chart: bytes) -> list[str]:
         """Return the MRNs of this hospital's other charts of the same person. This blocks."""
@@ -140,7 +140,7 @@ class MasterPatientIndex:
         link = ChartLink(other, grade, by=by, is_review=grade == "possible")
         await self.discovery.store_link(chart, link)
         for each in (chart, other):
-            identifiers = await in_thread(self._numbers.mrns_of, each)
+            identifiers = await in_thread(self._mrn_index.mrns_of, each)
             if identifiers and self.store.system:
                 await self.discovery.request(each, is_visit=False)
                 await self.resync(each)
@@ -191,7 +191,9 @@ class MasterPatientIndex:
             if other and (await in_thread(self.relations.relations, chart)).grade_of(other) in ("match", "possible"):
                 await self.link_charts(chart, other, "distinct")
             if withdrawn and own and self.store.own_mrn(mrn):
-                await self.apply(mpi.ReviewChanged(mrn, mpi.MrnReview("unmerge", own[0], (*withdrawn,)), is_open=True))
+                await self.apply(
+                    mpi.MrnReviewChanged(mrn, mpi.MrnReview("unmerge", own[0], (*withdrawn,)), is_open=True)
+                )
 
     async def follow_move(self, numbers: Iterable[str], source: bytes, target: bytes) -> None:
         """Let visits and links follow the MRNs that staff have moved to another chart."""
@@ -223,7 +225,7 @@ class MasterPatientIndex:
             return
         try:
             chart, _ = await self._registrar.register(stated, person, is_admitted=True)
-        except RegistrationError as error:
+        except PatientRegistrationError as error:
             if error.code in ("registration.off", OBJECTED):
                 return
             raise
@@ -244,24 +246,24 @@ class MasterPatientIndex:
         objection = await in_thread(registrar.objections.find, [mrn])
         if has_withdrawn or objection or await registrar.is_closed(chart):
             return chart
-        own, numbers = await registrar.register_second_chart(mrn, person), await in_thread(self._numbers.mrns_of, chart)
+        own, mrns = await registrar.register_second_chart(mrn, person), await in_thread(self._mrn_index.mrns_of, chart)
         await self.discovery.store_link(own, ChartLink(chart, "match", by="the registration desk"))
-        await in_thread(self.store.names.learn, chart, numbers, person)
-        cause = ChangeCause(self._context.wall_ms(), "admission", "this hospital writes a chart of its own")
-        await self._numbers.link(own, numbers, cause)
+        await in_thread(self.store.names.learn, chart, mrns, person)
+        cause = ChangeAttribution(self._context.wall_ms(), "admission", "this hospital writes a chart of its own")
+        await self._mrn_index.link(own, mrns, cause)
         await registrar.register([mrn], person, is_admitted=True)
         return own
 
     async def _attach_mrn(self, effect: mpi.AttachMrn) -> None:
         chart, mrn, known, role = effect
-        await self._numbers.link(chart, [mrn])
-        await self._numbers.learn(chart, [mrn, known, mrn_without_hospital_system(known)], IdentityTraits())
+        await self._mrn_index.link(chart, [mrn])
+        await self._mrn_index.learn(chart, [mrn, known, mrn_without_hospital_system(known)], IdentityTraits())
         if role == "renumbered":
-            await in_thread(self._numbers.record_renumbering, known, mrn)
+            await in_thread(self._mrn_index.record_renumbering, known, mrn)
         elif role == "duplicate":
-            await in_thread(self._numbers.record_merge, mrn, known)
+            await in_thread(self._mrn_index.record_merge, mrn, known)
         elif role == "survivor":
-            await in_thread(self._numbers.record_merge, known, mrn)
+            await in_thread(self._mrn_index.record_merge, known, mrn)
 
     async def _link_merged(self, effect: mpi.LinkCharts) -> None:
         """Link the charts of a merge. A merge that contradicts the desk opens a review."""

@@ -56,9 +56,9 @@ class EhrPerson(NamedTuple):
     def names(self) -> PatientReferenceMatcher:
         """All names by which a resource may refer to the person."""
         ids = frozenset(self.ids).union(*map(merged_ids, self.resources)) - self.strangers
-        numbers = frozenset[tuple[str, str]]().union(*map(identifier_pairs_of, self.resources))
+        mrns = frozenset[tuple[str, str]]().union(*map(identifier_pairs_of, self.resources))
         # Without addresses, a reference by the whole address counts too: EHRs behind a proxy write their inner one.
-        return PatientReferenceMatcher(ids, identifiers=numbers)
+        return PatientReferenceMatcher(ids, identifiers=mrns)
 
     def mrns(self, system: str) -> list[str]:
         """Return the person's MRNs, as ``system|value``: first those that are in use."""
@@ -73,10 +73,10 @@ class EhrPerson(NamedTuple):
         alone = self.without({*self.ids} - {own_id})
         return next(iter(alone.mrns(system)), f"|Patient/{own_id}")
 
-    def rank(self, system: str, numbers: Sequence[str]) -> int:
+    def rank(self, system: str, mrns: Sequence[str]) -> int:
         """Return the person's position among a chart's MRNs. A current MRN ranks before a former one."""
         in_use = {self.mrn_of(each, system) for each in self.ids}
-        listed = [*(each in in_use for each in numbers), *(each in self.mrns(system) for each in numbers), True]
+        listed = [*(each in in_use for each in mrns), *(each in self.mrns(system) for each in mrns), True]
         return listed.index(True)
 
     def without(self, ids: Collection[str]) -> "EhrPerson":
@@ -90,11 +90,9 @@ class EhrPerson(NamedTuple):
         A patient who is still in use, and has no link, is not merged just because another one claims to replace them.
         """
         replaced = [each for each in self.resources if is_replaced(each)]
-        ids, numbers = {*chain(*map(merged_ids, replaced))}, {*chain(*map(merged_identifiers, replaced))}
+        ids, mrns = {*chain(*map(merged_ids, replaced))}, {*chain(*map(merged_identifiers, replaced))}
         unlinked = (each for each in self.resources if _is_unmerged(each))
-        alone = [
-            each for each in unlinked if str(each["id"]) not in ids and numbers.isdisjoint(identifier_pairs_of(each))
-        ]
+        alone = [each for each in unlinked if str(each["id"]) not in ids and mrns.isdisjoint(identifier_pairs_of(each))]
         linked = [each for each in self.resources if each not in alone]
         groups = [[linked[place] for place in places] for places in group_same_people([(each, ()) for each in linked])]
         return [EhrPerson(tuple(group), self.server) for group in (*groups, *([each] for each in alone))]
@@ -119,14 +117,14 @@ class EhrPerson(NamedTuple):
                 return str(each["id"])
         return ""
 
-    def require_one(self, numbers: Sequence[str]) -> None:
+    def require_one(self, mrns: Sequence[str]) -> None:
         """Check that each MRN belongs to one person at most.
 
         Raises:
             PatientIdentityError: patients who are not merged share an MRN.
         """
         people = group_same_people([(each, ()) for each in self.resources])
-        for system, _, value in (each.partition("|") for each in numbers):
+        for system, _, value in (each.partition("|") for each in mrns):
             count = sum(
                 any((system, value) in identifier_pairs_of(self.resources[at]) for at in each) for each in people
             )
@@ -145,19 +143,19 @@ def merge_survivor_of(patient: Json) -> str:
     return next(iter(_linked(patient, "replaced-by")), "")
 
 
-def find_person_by_mrns(ehr: EhrClient, numbers: Sequence[str]) -> EhrPerson:
+def find_person_by_mrns(ehr: EhrClient, mrns: Sequence[str]) -> EhrPerson:
     """Return the patient who has one of these MRNs, with the patients that are merged with them.
 
     Raises:
         PatientIdentityError: the EHR has nobody with these MRNs, or several people with one of them.
         EhrError: it does not answer.
     """
-    person = find_patient_candidates(ehr, numbers)
-    person.require_one(numbers)
+    person = find_patient_candidates(ehr, mrns)
+    person.require_one(mrns)
     return person
 
 
-def find_patient_candidates(ehr: EhrClient, numbers: Sequence[str], merged: Iterable[Sequence[str]] = ()) -> EhrPerson:
+def find_patient_candidates(ehr: EhrClient, mrns: Sequence[str], merged: Iterable[Sequence[str]] = ()) -> EhrPerson:
     """Return all patients that MRNs and links lead to. They may be several people.
 
     ``merged`` are groups of ids that were merged before. Their members come too, so that an undone merge shows.
@@ -166,9 +164,9 @@ def find_patient_candidates(ehr: EhrClient, numbers: Sequence[str], merged: Iter
         PatientIdentityError: the EHR has nobody with these MRNs, or too many.
         EhrError: it does not answer.
     """
-    found = {str(each["id"]): each for number in numbers for each in _with_mrn(ehr, number)}
+    found = {str(each["id"]): each for mrn in mrns for each in _with_mrn(ehr, mrn)}
     if not found:
-        values = " or ".join(each.partition("|")[2] for each in numbers)
+        values = " or ".join(each.partition("|")[2] for each in mrns)
         raise PatientIdentityError("source.no_patient", f"the EHR has no patient with the MRN {values}")
     waiting = [*found.values()]
     for each in waiting:
@@ -185,12 +183,12 @@ def find_patient_candidates(ehr: EhrClient, numbers: Sequence[str], merged: Iter
     return EhrPerson(tuple(found.values()), ehr.base)
 
 
-def _with_mrn(ehr: EhrClient, number: str) -> list[Json]:
-    system, _, value = number.partition("|")
+def _with_mrn(ehr: EhrClient, mrn: str) -> list[Json]:
+    system, _, value = mrn.partition("|")
     # Some servers ignore a parameter that they do not know, or compare only its beginning.
     return [
         each
-        for each in _patients(ehr, identifier_query("Patient", number))
+        for each in _patients(ehr, identifier_query("Patient", mrn))
         if (system, value) in identifier_pairs_of(each)
     ]
 
@@ -220,8 +218,8 @@ def _is_unmerged(patient: Json) -> bool:
 
 def _patients(ehr: EhrClient, query: str) -> list[Json]:
     matches = ehr.search(query)
-    if matches.doubt:
-        raise (EhrError if matches.has_failed else EhrRefusedError)(matches.doubt)
+    if matches.warning:
+        raise (EhrError if matches.has_failed else EhrRefusedError)(matches.warning)
     return [*map(_parsed, matches.resources.values())]
 
 

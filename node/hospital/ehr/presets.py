@@ -15,7 +15,7 @@ BirthSearch = Literal["birthdate", "given and family", "family", "name"]
 """What a search for a patient states: the birth date alone, or with parts of the name."""
 
 
-class SearchConditions(NamedTuple):
+class ResourceTypeSearchFilters(NamedTuple):
     """The searches that together find all resources of a type. An EHR may not know the values of the ``rare`` ones."""
 
     usual: tuple[str, ...]
@@ -31,13 +31,13 @@ _RARE_OBSERVATIONS = (
     "treatment-intervention-preference care-experience-preference"
 )
 _RARE_INTENTS = "proposal,original-order,reflex-order,filler-order,instance-order,option"
-US_CORE: Mapping[str, SearchConditions] = {
-    "AllergyIntolerance": SearchConditions(("clinical-status=active,inactive,resolved",)),
-    "MedicationRequest": SearchConditions(("intent=order", "intent=plan"), (f"intent={_RARE_INTENTS}",)),
-    "Condition": SearchConditions(_categories("problem-list-item encounter-diagnosis health-concern")),
-    "DiagnosticReport": SearchConditions(_categories("LAB"), _categories("RAD LP29684-5 LP29708-2 LP7839-6")),
-    "DocumentReference": SearchConditions(_categories("clinical-note")),
-    "Observation": SearchConditions(
+US_CORE: Mapping[str, ResourceTypeSearchFilters] = {
+    "AllergyIntolerance": ResourceTypeSearchFilters(("clinical-status=active,inactive,resolved",)),
+    "MedicationRequest": ResourceTypeSearchFilters(("intent=order", "intent=plan"), (f"intent={_RARE_INTENTS}",)),
+    "Condition": ResourceTypeSearchFilters(_categories("problem-list-item encounter-diagnosis health-concern")),
+    "DiagnosticReport": ResourceTypeSearchFilters(_categories("LAB"), _categories("RAD LP29684-5 LP29708-2 LP7839-6")),
+    "DocumentReference": ResourceTypeSearchFilters(_categories("clinical-note")),
+    "Observation": ResourceTypeSearchFilters(
         _categories("laboratory vital-signs social-history"), _categories(f"survey {_RARE_OBSERVATIONS}")
     ),
 }
@@ -60,7 +60,7 @@ class EhrVendorPreset:
     """
 
     absent: tuple[str, ...] = ()
-    required: Mapping[str, SearchConditions] = field(default_factory=dict)
+    required: Mapping[str, ResourceTypeSearchFilters] = field(default_factory=dict)
     births: tuple[BirthSearch, ...] = ("birthdate", "given and family", "family", "name")
     permissions: tuple[str, ...] = ("read", "rs")
     page_length: int = 200
@@ -73,7 +73,7 @@ PRESETS: Mapping[str, EhrVendorPreset] = {
     "epic": EhrVendorPreset(
         absent=("MedicationStatement",),
         required={
-            "Observation": SearchConditions(
+            "Observation": ResourceTypeSearchFilters(
                 _categories("laboratory vital-signs social-history core-characteristics survey"),
                 _categories(f"{_RARE_OBSERVATIONS} LDA labor-delivery obstetrics-gynecology smartdata"),
             )
@@ -90,7 +90,7 @@ PRESETS: Mapping[str, EhrVendorPreset] = {
     ),
     "athenahealth": EhrVendorPreset(
         absent=BEYOND_US_CORE,
-        required={"MedicationRequest": SearchConditions((f"intent=order,plan,{_RARE_INTENTS}",))},
+        required={"MedicationRequest": ResourceTypeSearchFilters((f"intent=order,plan,{_RARE_INTENTS}",))},
         births=("family",),
         permissions=("rs", "read"),
         page_length=0,

@@ -260,7 +260,7 @@ class SyncStateStore:
                 self.idle_count += 1
 
     async def _read_idle(self, patient: bytes) -> ChartSyncState | None:
-        return await in_thread(read_index_row, self._idle_rows, patient, ChartSyncState, reads_only=True)
+        return await in_thread(load_sync_row, self._idle_rows, patient, ChartSyncState, reads_only=True)
 
     def _write(self, patient: bytes, state: ChartSyncState | None, kept: EncryptedRows) -> None:
         with kept.store.transaction():
@@ -273,7 +273,7 @@ class SyncStateStore:
     async def copies(self, patient: bytes) -> SyncedResourceIndex:
         """Return a chart's copy index."""
         return (
-            await in_thread(read_index_row, self._copies, patient, SyncedResourceIndex, reads_only=True)
+            await in_thread(load_sync_row, self._copies, patient, SyncedResourceIndex, reads_only=True)
             or SyncedResourceIndex()
         )
 
@@ -285,7 +285,7 @@ class SyncStateStore:
         return {patient: msgspec.msgpack.decode(row, type=ChartSyncState) for patient, row in self._rows.items()}
 
 
-def read_index_row(rows: EncryptedRows, patient: bytes, form: type[T]) -> T | None:
+def load_sync_row(rows: EncryptedRows, patient: bytes, form: type[T]) -> T | None:
     """Return a stored copy index or sync state; None if there is none, or it is damaged. This blocks."""
     try:
         row = rows.get(patient)

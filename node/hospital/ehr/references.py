@@ -23,7 +23,7 @@ from node.hospital.ehr.client import (
     EhrTransientError,
     identifier_query,
     referenced_resource_ids,
-    type_of,
+    resource_type_of,
 )
 from node.hospital.ehr.progress import FAILED, STAY_UNREAD, SyncProblem, make_sync_problem
 from node.hospital.ehr.searches import search_resource_type
@@ -36,7 +36,7 @@ FAILING_MS_MAX = 60_000
 """Once failed reads have taken this long, the others are deferred: more types and charts are waiting."""
 
 
-class ReferenceReader:
+class ReferencedResourceFetcher:
     """Reads single resources during the sync of one type, and lists each failure as a problem.
 
     Attributes:
@@ -85,7 +85,7 @@ class ReferenceReader:
                 self._defer(name, f"it waits for {part}: {error}", resources)
             except EhrError as error:
                 self._report(name, FAILED, f"{part} cannot be read: {error}")
-            waiting += [found[part]] if part in found and type_of(part) == "Medication" else []
+            waiting += [found[part]] if part in found and resource_type_of(part) == "Medication" else []
         return found
 
     def read_stays(

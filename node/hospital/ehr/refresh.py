@@ -9,7 +9,7 @@ from typing_extensions import override
 
 from node.hospital.ehr.gap_messages import REREAD_S
 from node.hospital.ehr.progress import ChartSyncState
-from node.hospital.ehr.sync import ChartSynchroniser, PullOutcome
+from node.hospital.ehr.sync import ChartSynchroniser, ChartSyncOutcome
 from node.hospital.member.context import MemberContext
 from node.hospital.member.workers import SingleJobWorker
 from node.hospital.vault.errors import VaultError
@@ -39,10 +39,10 @@ class OnReadRefresher(SingleJobWorker):
     name = "source_reread"
     follows_blocks = False
 
-    def __init__(self, context: MemberContext, pulls: ChartSynchroniser, fresh_seconds: int) -> None:
+    def __init__(self, context: MemberContext, synchroniser: ChartSynchroniser, fresh_seconds: int) -> None:
         """A copy counts as current for ``fresh_seconds``."""
         super().__init__(context)
-        self._pulls, self._fresh_ms = pulls, fresh_seconds * 1000
+        self._synchroniser, self._fresh_ms = synchroniser, fresh_seconds * 1000
         self._rereads: dict[bytes, _Refresh] = {}
         self._unstarted: list[bytes] = []
         self._running = 0
@@ -112,8 +112,10 @@ class OnReadRefresher(SingleJobWorker):
         reread = self._rereads[patient]
         try:
             async with self._limit:
-                with self._pulls.occasions.rereading(patient, reread.kinds, reread.began_ms):
-                    reread.has_failed = await self._pulls.pull(patient, reread.kinds) is not PullOutcome.DONE
+                with self._synchroniser.triggers.rereading(patient, reread.kinds, reread.began_ms):
+                    reread.has_failed = (
+                        await self._synchroniser.pull(patient, reread.kinds) is not ChartSyncOutcome.DONE
+                    )
         except VaultError as error:
             log.error("a patient's allergies and medicines cannot be read from the EHR again: %s", error)
         finally:

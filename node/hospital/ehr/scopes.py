@@ -30,8 +30,8 @@ def _lets_search(scope: re.Match[str]) -> bool:
     return (scope["context"] or "").lower() != "patient" and (acts in ("*", "read", "search") or acts.endswith("s"))
 
 
-def _is_covered(asked: dict[str, set[str]], limits: list[dict[str, set[str]]]) -> bool:
-    return any(all(name in asked and asked[name] <= values for name, values in each.items()) for each in limits)
+def _is_covered(requested: dict[str, set[str]], limits: list[dict[str, set[str]]]) -> bool:
+    return any(all(name in requested and requested[name] <= values for name, values in each.items()) for each in limits)
 
 
 def _values(query: str) -> dict[str, set[str]]:

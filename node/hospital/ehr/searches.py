@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from node.hospital.ehr.client import EhrClient, EhrDownError, EhrError, EhrRefusedError, EhrSearchResult
-from node.hospital.ehr.presets import BEYOND_US_CORE, US_CORE, SearchConditions
+from node.hospital.ehr.presets import BEYOND_US_CORE, US_CORE, ResourceTypeSearchFilters
 
 _MAY_LACK_PARAMETER = (400, 403, 422)
 """athenahealth answers 403 if a parameter is missing."""
@@ -30,7 +30,9 @@ def search_resource_type(ehr: EhrClient, kind: str, patient: str, condition: str
         if kind not in US_CORE or refusal.status not in _MAY_LACK_PARAMETER or "too-costly" in refusal.issues:
             raise
         return _search_each(ehr, kind, patient, US_CORE[kind])
-    return EhrSearchResult({}, "") if found.doubt and not found.resources and is_type_unsupported(ehr, kind) else found
+    return (
+        EhrSearchResult({}, "") if found.warning and not found.resources and is_type_unsupported(ehr, kind) else found
+    )
 
 
 def is_type_unsupported(ehr: EhrClient, kind: str) -> bool:
@@ -42,28 +44,28 @@ def is_type_unsupported(ehr: EhrClient, kind: str) -> bool:
     return kind in BEYOND_US_CORE and (offered := ehr.supported_types()) is not None and kind not in offered
 
 
-def _search_each(ehr: EhrClient, kind: str, patient: str, conditions: SearchConditions) -> EhrSearchResult:
-    answers, refusals = list[EhrSearchResult](), list[EhrRefusedError]()
+def _search_each(ehr: EhrClient, kind: str, patient: str, conditions: ResourceTypeSearchFilters) -> EhrSearchResult:
+    results, refusals = list[EhrSearchResult](), list[EhrRefusedError]()
     for condition in (*conditions.usual, *conditions.rare):
         is_rare = condition in conditions.rare
         if is_rare and len(refusals) == len(conditions.usual):
             break
         try:
-            answers.append(ehr.search_patient(kind, patient, condition))
+            results.append(ehr.search_patient(kind, patient, condition))
         except EhrRefusedError as error:
             if not is_rare:
                 refusals.append(error)
             if not is_rare or not error.issues & _UNKNOWN_VALUE:
-                answers.append(EhrSearchResult({}, f"{condition}: {error}"))
+                results.append(EhrSearchResult({}, f"{condition}: {error}"))
         except EhrDownError:
             raise
         except EhrError as error:
-            answers.append(EhrSearchResult({}, f"{condition}: {error}", has_failed=True))
-            if sum(each.has_failed for each in answers) == _FAILURES_MAX:
+            results.append(EhrSearchResult({}, f"{condition}: {error}", has_failed=True))
+            if sum(each.has_failed for each in results) == _FAILURES_MAX:
                 break
     if len(refusals) == len(conditions.usual):
         raise refusals[0]
-    return merge_search_results(answers)
+    return merge_search_results(results)
 
 
 def merge_search_results(answers: Iterable[EhrSearchResult]) -> EhrSearchResult:
@@ -71,7 +73,7 @@ def merge_search_results(answers: Iterable[EhrSearchResult]) -> EhrSearchResult:
     results = [*answers]
     return EhrSearchResult(
         {name: content for each in results for name, content in each.resources.items()},
-        "; ".join(dict.fromkeys(each.doubt for each in results if each.doubt)),
+        "; ".join(dict.fromkeys(each.warning for each in results if each.warning)),
         any(each.has_failed for each in results),
         any(each.is_restricted for each in results),
     )

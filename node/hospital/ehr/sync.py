@@ -28,13 +28,13 @@ from node.hospital.ehr.client import (
     EhrError,
     EhrRefusedError,
     referenced_resource_ids,
-    type_of,
+    resource_type_of,
 )
-from node.hospital.ehr.ingest import NO_FILE, NOT_PERMITTED, EhrIngester, SyncResult, SyncTarget, resource_digest
-from node.hospital.ehr.merges import MergeReconciler
+from node.hospital.ehr.ingest import NO_FILE, NOT_PERMITTED, ChartSyncTarget, EhrIngester, SyncResult, resource_digest
+from node.hospital.ehr.merges import PatientMergeReconciler
 from node.hospital.ehr.patients import EhrPerson, PatientIdentityError, find_patient_candidates
 from node.hospital.ehr.progress import FAILED, RETRY_MS_MIN, WHOLE_CHART, SyncProblem, SyncStateStore, SyncWatermark
-from node.hospital.ehr.references import STAYS, ReferenceReader
+from node.hospital.ehr.references import STAYS, ReferencedResourceFetcher
 from node.hospital.ehr.searches import search_resource_type
 from node.hospital.ehr.sync_triggers import RequiredFreshness, SyncTriggers, may_add_records, outdated_types
 from node.hospital.member.context import MemberContext
@@ -42,7 +42,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.people.protections import FORGOTTEN, protection_flags_from_ehr
 from node.hospital.people.unclaimed import OBJECTED, PatientRegistrar
 from node.hospital.records.ingest_planner import IngestError
-from node.hospital.records.labels import LabelKeyError
+from node.hospital.records.labels import LabelKeyUnavailableError
 from node.hospital.records.release_policy import FROZEN
 from node.ledger.contracts.entries import PEOPLE, former_hospitals, is_member_or_successor
 from node.ledger.contracts.signers import is_unclaimed
@@ -69,8 +69,8 @@ async def run_ehr_request(function: Callable[[*Arguments], T], *arguments: *Argu
     return await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True)  # type: ignore[call-arg]
 
 
-class PullOutcome(Enum):
-    """How a pull has ended."""
+class ChartSyncOutcome(Enum):
+    """How a chart's synchronisation has ended."""
 
     DONE = auto()
     SEARCH_FAILED = auto()
@@ -88,22 +88,22 @@ class ChartSynchroniser:
         settings: EhrSettings,
         ehr: EhrClient,
         registrar: PatientRegistrar,
-        intake: EhrIngester,
-        targets: ChartLocks,
-        merges: MergeReconciler,
+        ingester: EhrIngester,
+        chart_locks: ChartLocks,
+        merges: PatientMergeReconciler,
         progress: SyncStateStore,
     ) -> None:
         """Copy nothing yet."""
         self._context, self._ehr, self._registrar = context, ehr, registrar
         self.refresh_ms = settings.refresh_minutes * 60_000
-        self._intake, self._targets, self._merges, self._progress = intake, targets, merges, progress
-        self.numbers_of = targets.mrns_of
+        self._ingester, self._chart_locks, self._merges, self._progress = ingester, chart_locks, merges, progress
+        self.mrns_of = chart_locks.mrns_of
         stated = ehr.plan.kinds if settings.fhir else []
         self.kinds = [
             *dict.fromkeys((*(each for each in (*FIRST_KINDS, STAYS[0], *RESULTS) if each in stated), *stated))
         ]
         """The types that are searched, in their order."""
-        self.occasions = SyncTriggers(context, self.kinds)
+        self.triggers = SyncTriggers(context, self.kinds)
         self.failures: dict[bytes, str] = {}
         """Why the last pull of a patient has failed."""
 
@@ -113,9 +113,9 @@ class ChartSynchroniser:
             return NOT_PERMITTED
         if await self._registrar.has_objected(patient):
             return OBJECTED
-        if await self._intake.is_frozen(patient):
+        if await self._ingester.is_frozen(patient):
             return FROZEN
-        is_forgotten = await in_thread(self._registrar.is_forgotten, await self.numbers_of(patient), reads_only=True)
+        is_forgotten = await in_thread(self._registrar.is_forgotten, await self.mrns_of(patient), reads_only=True)
         return FORGOTTEN if is_forgotten else ""
 
     async def why_unsynced(self, patient: bytes, *, is_own_look: bool = False) -> str:
@@ -139,26 +139,26 @@ class ChartSynchroniser:
         if obstacle:
             return "not_copied" if is_own or (await self._progress.copies(patient)).entries else ""
         # The registration desk has not entered the MRN, or it was lost in a restore.
-        return "identity" if is_own and not await self.numbers_of(patient) else ""
+        return "identity" if is_own and not await self.mrns_of(patient) else ""
 
-    async def find_labels(self, numbers: Sequence[str]) -> None:
+    async def find_labels(self, mrns: Sequence[str]) -> None:
         """Ask the EHR whether it protects a patient. If it does not answer now, the first pull learns that."""
         with suppress(EhrError, PatientIdentityError), trio.move_on_after(LABELS_S):
             if self._ehr.base and not self._ehr.outage:
-                await self._store_labels(numbers, await run_ehr_request(find_patient_candidates, self._ehr, numbers))
+                await self._store_labels(mrns, await run_ehr_request(find_patient_candidates, self._ehr, mrns))
 
-    async def _store_labels(self, numbers: Sequence[str], person: EhrPerson) -> None:
-        await self._registrar.protections.learn(numbers, protection_flags_from_ehr(person.resources))
+    async def _store_labels(self, mrns: Sequence[str], person: EhrPerson) -> None:
+        await self._registrar.protections.learn(mrns, protection_flags_from_ehr(person.resources))
 
     async def wanted_types(self, patient: bytes, *, with_demands: bool = True) -> dict[str, RequiredFreshness]:
         """Return the types that somebody may read, and this hospital may copy. See ``SyncTriggers``."""
         is_requested = (await self._progress.of(patient)).is_requested
-        found = self.occasions.of(patient, is_requested=is_requested, with_demands=with_demands)
-        return found if found and await self.numbers_of(patient) and not await self.why_blocked(patient) else {}
+        found = self.triggers.of(patient, is_requested=is_requested, with_demands=with_demands)
+        return found if found and await self.mrns_of(patient) and not await self.why_blocked(patient) else {}
 
     async def due_types(self, patient: bytes) -> list[str] | None:
         """Return the types to search now. Return None if the chart is not synchronised."""
-        if not (wanted := self.occasions.with_rereads(patient, await self.wanted_types(patient))):
+        if not (wanted := self.triggers.with_rereads(patient, await self.wanted_types(patient))):
             return None
         progress, now_ms = await self._progress.of(patient), self._context.wall_ms()
         due = {kind for kind, retry_ms in progress.retry_times_ms().items() if kind in wanted and retry_ms <= now_ms}
@@ -173,19 +173,19 @@ class ChartSynchroniser:
         """Return the time some ``periods`` of ``refresh_minutes`` ago."""
         return self._context.wall_ms() - periods * self.refresh_ms
 
-    async def pull(self, patient: bytes, kinds: Sequence[str]) -> PullOutcome:
+    async def pull(self, patient: bytes, kinds: Sequence[str]) -> ChartSyncOutcome:
         """Search those of some types that are due."""
-        outcome = PullOutcome.INTERRUPTED
+        outcome = ChartSyncOutcome.INTERRUPTED
         try:
             if await self._registrar.lacks_tombstones():
                 failure = "since its start, this node has not yet asked all members for objections and moved MRNs"
             else:
-                failure, outcome = await self._pull(patient, kinds), PullOutcome.SEARCH_FAILED
-        except (EhrError, IngestError, LabelKeyError) as error:
+                failure, outcome = await self._pull(patient, kinds), ChartSyncOutcome.SEARCH_FAILED
+        except (EhrError, IngestError, LabelKeyUnavailableError) as error:
             failure = str(error)
         if not failure:
             self.failures.pop(patient, None)
-            return PullOutcome.DONE
+            return ChartSyncOutcome.DONE
         if failure not in self.failures.values():
             log.warning("a patient's chart cannot be copied from the EHR now; the node retries: %s", failure)
         self.failures[patient] = failure
@@ -197,28 +197,32 @@ class ChartSynchroniser:
         Raises:
             EhrError, FilingError, LabelKeyError, VaultError: try again later.
         """
-        async with self._targets.lock(patient, person, is_live=False) as target:
+        async with self._chart_locks.lock(patient, person, is_live=False) as target:
             try:
                 questions = await self._merges.require_own(target)
-                records = {name: each for name, each in resources.items() if type_of(name) not in INLINED_TYPES}
+                records = {
+                    name: each for name, each in resources.items() if resource_type_of(name) not in INLINED_TYPES
+                }
                 changed = {name: each for name, each in records.items() if _has_changed(target, name, each)}
-                tally = SyncResult(dict.fromkeys(records.keys() - changed, "same"), questions)
-                reader = ReferenceReader(self._ehr, self._context.wall_ms, tally.problems)
-                await self._ingest(target, reader, changed, tally, resources)
+                sync_result = SyncResult(dict.fromkeys(records.keys() - changed, "same"), questions)
+                reader = ReferencedResourceFetcher(self._ehr, self._context.wall_ms, sync_result.problems)
+                await self._ingest(target, reader, changed, sync_result, resources)
                 for name in records.keys() - changed:
                     if not resources.keys().isdisjoint(self._part_names(records[name])):
-                        await self._compare_parts(target, reader, name, records[name], tally, resources)
+                        await self._compare_parts(target, reader, name, records[name], sync_result, resources)
             except PatientIdentityError as error:
-                tally = SyncResult({}, [self._intake.problem(WHOLE_CHART, error.code, error)])
+                sync_result = SyncResult({}, [self._ingester.problem(WHOLE_CHART, error.code, error)])
         async with self._progress.change(patient) as progress:
-            progress.replace_problems((WHOLE_CHART, *tally.answers), tally.problems)
-            progress.answers = {name: each for name, each in progress.answers.items() if name not in tally.answers}
-        return tally
+            progress.replace_problems((WHOLE_CHART, *sync_result.outcomes), sync_result.problems)
+            progress.answers = {
+                name: each for name, each in progress.answers.items() if name not in sync_result.outcomes
+            }
+        return sync_result
 
     async def apply_deletion(self, patient: bytes, name: str, record: str) -> bool:
         """Withdraw a record that an export reports as deleted. Return False if it was not current."""
-        async with self._targets.lock(patient, NOBODY, is_live=False) as target:
-            was_current = await self._targets.withdraw(target, name, record)
+        async with self._chart_locks.lock(patient, NOBODY, is_live=False) as target:
+            was_current = await self._chart_locks.withdraw(target, name, record)
         async with self._progress.change(patient) as progress:
             progress.replace_problems([name], ())
         return was_current
@@ -236,7 +240,7 @@ class ChartSynchroniser:
         except EhrDownError:
             raise
         except EhrError as error:
-            await self._record_failure(patient, kinds, [self._intake.problem(WHOLE_CHART, FAILED, error)])
+            await self._record_failure(patient, kinds, [self._ingester.problem(WHOLE_CHART, FAILED, error)])
             return f"{WHOLE_CHART}: {error}"
         failure, failed = "", (await self._progress.of(patient)).failed_searches()
         # A search that has failed before may take until its timeout again.
@@ -249,12 +253,12 @@ class ChartSynchroniser:
         """Identify a chart's person in the EHR, and store any identity problems. None: nothing may be copied."""
         readings, merged = await self._readings(patient, self.kinds), (await self._progress.copies(patient)).merged
         try:
-            found = await run_ehr_request(find_patient_candidates, self._ehr, await self.numbers_of(patient), merged)
+            found = await run_ehr_request(find_patient_candidates, self._ehr, await self.mrns_of(patient), merged)
             person, questions = await self._merges.identify(patient, found)
-            await self._store_labels(await self.numbers_of(patient), person)
+            await self._store_labels(await self.mrns_of(patient), person)
         except (PatientIdentityError, EhrRefusedError) as error:
             is_retired = error.code == "source.no_patient" and await self._merges.is_merged_away(patient)
-            person, questions = NOBODY, [] if is_retired else [self._intake.problem(WHOLE_CHART, error.code, error)]
+            person, questions = NOBODY, [] if is_retired else [self._ingester.problem(WHOLE_CHART, error.code, error)]
         async with self._progress.change(patient) as progress:
             ids = tuple(sorted(person.ids))
             if ids and ids != progress.searched_ids:
@@ -265,51 +269,53 @@ class ChartSynchroniser:
 
     async def _pull_group(self, patient: bytes, person: EhrPerson, group: Sequence[str]) -> str:
         """Synchronise types that belong together. Return why a search has failed; empty if none has."""
-        async with self._targets.lock(patient, person, is_live=True) as target:
+        async with self._chart_locks.lock(patient, person, is_live=True) as target:
             # Another task may have done it while this one waited for the lock.
             if {*group}.isdisjoint(await self.due_types(patient) or ()):
                 return ""
             kinds = [kind for kind in group if kind in self.kinds]
-            readings, tally = await self._readings(patient, kinds), SyncResult({}, [])
-            reader = ReferenceReader(self._ehr, self._context.wall_ms, tally.problems)
-            found = await self._search_group(target, kinds, tally)
-            failures = {each.kind: each for each in tally.problems if each.is_failed_search}
+            readings, sync_result = await self._readings(patient, kinds), SyncResult({}, [])
+            reader = ReferencedResourceFetcher(self._ehr, self._context.wall_ms, sync_result.problems)
+            found = await self._search_group(target, kinds, sync_result)
+            failures = {each.kind: each for each in sync_result.problems if each.is_failed_search}
             readings = {kind: each for kind, each in readings.items() if kind not in failures}
-            failed = {each.entry for each in tally.problems if each.code != PARTIAL}
-            partial = {each.entry for each in tally.problems}
+            failed = {each.entry for each in sync_result.problems if each.code != PARTIAL}
+            partial = {each.entry for each in sync_result.problems}
             copied = (name for name, each in target.copies.entries.items() if not each.is_withdrawn)
-            for name in [name for name in copied if name not in found and type_of(name) in {*kinds} - failed]:
-                found |= await self._read_missing(target, reader, name, tally, may_hide=type_of(name) in partial)
+            for name in [name for name in copied if name not in found and resource_type_of(name) in {*kinds} - failed]:
+                found |= await self._read_missing(
+                    target, reader, name, sync_result, may_hide=resource_type_of(name) in partial
+                )
             changed = {name: each for name, each in found.items() if _has_changed(target, name, each)}
             if (await self._progress.of(patient)).is_requested:
                 unchanged = [name for name in found if name not in changed]
-                changed |= {name: found[name] for name in await self._intake.unreadable(target, unchanged)}
-            await self._ingest(target, reader, changed, tally, {})
+                changed |= {name: found[name] for name in await self._ingester.unreadable(target, unchanged)}
+            await self._ingest(target, reader, changed, sync_result, {})
             await self._refresh_parts(
-                target, reader, readings, {k: each for k, each in found.items() if k not in changed}, tally
+                target, reader, readings, {k: each for k, each in found.items() if k not in changed}, sync_result
             )
-            if not tally.problems and (erased := await self._intake.lost_erasures(patient)):
+            if not sync_result.problems and (erased := await self._ingester.lost_erasures(patient)):
                 target.copies.ruled_out = target.copies.ruled_out | dict.fromkeys(kinds, erased)
-            await self._finish(patient, readings, tally)
+            await self._finish(patient, readings, sync_result)
             await self._record_failure(patient, [*failures], ())
             return "; ".join(f"{kind}: {each.detail}" for kind, each in failures.items())
 
     async def _refresh_parts(
         self,
-        target: SyncTarget,
-        reader: ReferenceReader,
+        target: ChartSyncTarget,
+        reader: ReferencedResourceFetcher,
         readings: Mapping[str, SyncWatermark],
         unchanged: Mapping[str, bytes],
-        tally: SyncResult,
+        sync_result: SyncResult,
     ) -> None:
         """Compare the Binaries and Medications of unchanged resources: after a correction, on request, or daily."""
         before = await self._progress.of(target.patient)
         read_ms = {} if before.is_requested else before.parts_read_ms
         due = {kind for kind, each in readings.items() if read_ms.get(kind, 0) < each.time_ms - PARTS_FRESH_MS}
         for name, content in unchanged.items():
-            if type_of(name) in due:
-                await self._compare_parts(target, reader, name, content, tally, {})
-        if done := due - {each.kind for each in tally.problems if each.code == PART_UNREAD}:
+            if resource_type_of(name) in due:
+                await self._compare_parts(target, reader, name, content, sync_result, {})
+        if done := due - {each.kind for each in sync_result.problems if each.code == PART_UNREAD}:
             async with self._progress.change(target.patient) as progress:
                 # A notice that came meanwhile may be about a part that was read before it.
                 done = {kind for kind in done if progress.notices.get(kind, 0) == readings[kind].notices}
@@ -317,11 +323,11 @@ class ChartSynchroniser:
 
     async def _compare_parts(
         self,
-        target: SyncTarget,
-        reader: ReferenceReader,
+        target: ChartSyncTarget,
+        reader: ReferencedResourceFetcher,
         name: str,
         content: bytes,
-        tally: SyncResult,
+        sync_result: SyncResult,
         given: Mapping[str, bytes],
     ) -> None:
         """Ingest an unchanged resource again if one of its Binaries or Medications has changed."""
@@ -333,9 +339,9 @@ class ChartSynchroniser:
             return
         if named - parts.keys():
             detail = "its document or its medicine cannot be read again, so its record may be outdated"
-            tally.problems.append(self._intake.problem(name, PART_UNREAD, detail))
+            sync_result.problems.append(self._ingester.problem(name, PART_UNREAD, detail))
         else:
-            await self._ingest(target, reader, {name: content}, tally, parts)
+            await self._ingest(target, reader, {name: content}, sync_result, parts)
 
     def _part_names(self, content: bytes) -> set[str]:
         return {*referenced_resource_ids(self._ehr.base, content, INLINED_TYPES)}
@@ -344,16 +350,20 @@ class ChartSynchroniser:
         digests = [resource_digest(parts.get(name, b"")) for name in sorted(self._part_names(content))]
         return resource_digest("".join(digests).encode()) if digests else ""
 
-    async def _search_group(self, target: SyncTarget, kinds: Sequence[str], tally: SyncResult) -> dict[str, bytes]:
+    async def _search_group(
+        self, target: ChartSyncTarget, kinds: Sequence[str], sync_result: SyncResult
+    ) -> dict[str, bytes]:
         found = dict[str, bytes]()
         for kind in kinds:
-            if any(each.is_failed_search for each in tally.problems):
-                tally.problems.append(self._intake.problem(kind, FAILED, f"it waits for the labels of {kinds[0]}"))
+            if any(each.is_failed_search for each in sync_result.problems):
+                sync_result.problems.append(
+                    self._ingester.problem(kind, FAILED, f"it waits for the labels of {kinds[0]}")
+                )
             else:
-                found |= await self._search(target, kind, tally)
+                found |= await self._search(target, kind, sync_result)
         return found
 
-    async def _search(self, target: SyncTarget, kind: str, tally: SyncResult) -> dict[str, bytes]:
+    async def _search(self, target: ChartSyncTarget, kind: str, sync_result: SyncResult) -> dict[str, bytes]:
         found, is_restricted = dict[str, bytes](), False
         conditions = self._ehr.plan.conditions.get(kind, [""])
         for own_id, condition in ((one, other) for one in target.person.ids for other in conditions):
@@ -362,20 +372,26 @@ class ChartSynchroniser:
             except EhrDownError:
                 raise
             except EhrError as error:
-                tally.problems.append(self._intake.problem(kind, error.code, error))
+                sync_result.problems.append(self._ingester.problem(kind, error.code, error))
                 continue
             found |= matches.resources
             is_restricted |= matches.is_restricted
-            if matches.doubt:
-                tally.problems.append(
-                    self._intake.problem(kind, FAILED if matches.has_failed else PARTIAL, matches.doubt)
+            if matches.warning:
+                sync_result.problems.append(
+                    self._ingester.problem(kind, FAILED if matches.has_failed else PARTIAL, matches.warning)
                 )
-        if is_restricted or all(each.code == PARTIAL for each in tally.problems if each.entry == kind):
+        if is_restricted or all(each.code == PARTIAL for each in sync_result.problems if each.entry == kind):
             await self._registrar.protections.learn(target.copies.numbers, {f"restricted {kind}": is_restricted})
         return found
 
     async def _read_missing(
-        self, target: SyncTarget, reader: ReferenceReader, name: str, tally: SyncResult, *, may_hide: bool
+        self,
+        target: ChartSyncTarget,
+        reader: ReferencedResourceFetcher,
+        name: str,
+        sync_result: SyncResult,
+        *,
+        may_hide: bool,
     ) -> dict[str, bytes]:
         """Read a resource that the search has left out. Return it, or withdraw its record.
 
@@ -386,22 +402,22 @@ class ChartSynchroniser:
         except EhrError as error:
             detail = f"the search no longer lists it, and its record may be outdated: {error}"
             code = error.code if isinstance(error, EhrRefusedError) else FAILED
-            tally.problems.append(self._intake.problem(name, code, detail))
+            sync_result.problems.append(self._ingester.problem(name, code, detail))
             return {}
         if content is not None and not _is_anothers(target.person, content):
             return {name: content}
-        await self._targets.withdraw(target, name, target.copies.entries[name].record, NO_FILE if content else None)
+        await self._chart_locks.withdraw(target, name, target.copies.entries[name].record, NO_FILE if content else None)
         if content:
             await self._merges.resync_merged_charts(target.patient)
-        tally.answers[name] = "withdrawn"
+        sync_result.outcomes[name] = "withdrawn"
         return {}
 
     async def _ingest(
         self,
-        target: SyncTarget,
-        reader: ReferenceReader,
+        target: ChartSyncTarget,
+        reader: ReferencedResourceFetcher,
         changed: Mapping[str, bytes],
-        tally: SyncResult,
+        sync_result: SyncResult,
         given: Mapping[str, bytes],
     ) -> None:
         """Ingest resources and what they refer to, in batches that fit into memory. ``given`` are not read again."""
@@ -410,7 +426,7 @@ class ChartSynchroniser:
             stays = await run_ehr_request(reader.read_stays, target.person.ids, resources, target.copies.entries)
             resources = {name: each for name, each in stays.items() if _has_changed(target, name, each)} | resources
         batch, size_bytes = dict[str, bytes](), 0
-        known = ChainMap(batch, {name: each for name, each in given.items() if type_of(name) in INLINED_TYPES})
+        known = ChainMap(batch, {name: each for name, each in given.items() if resource_type_of(name) in INLINED_TYPES})
         for name, content in resources.items():
             new = {name: content}
             if name not in reader.deferred and self._part_names(content):
@@ -419,19 +435,19 @@ class ChartSynchroniser:
                 size_bytes += sum(len(each) for key, each in new.items() if key not in batch)
                 batch |= new
             if size_bytes > BATCH_BYTES_MAX:
-                await self._ingest_batch(target, batch, tally)
+                await self._ingest_batch(target, batch, sync_result)
                 batch.clear()
                 size_bytes = 0
         if batch:
-            await self._ingest_batch(target, batch, tally)
-        for name in {each.entry for each in tally.problems} & tally.answers.keys() & changed.keys():
+            await self._ingest_batch(target, batch, sync_result)
+        for name in {each.entry for each in sync_result.problems} & sync_result.outcomes.keys() & changed.keys():
             target.copies.entries[name] = replace(target.copies.entries[name], digest="")
 
-    async def _ingest_batch(self, target: SyncTarget, batch: Mapping[str, bytes], tally: SyncResult) -> None:
-        done = await self._intake.ingest(target, batch)
-        tally.answers.update(done.answers)
-        tally.problems.extend(done.problems)
-        for name in done.answers:
+    async def _ingest_batch(self, target: ChartSyncTarget, batch: Mapping[str, bytes], sync_result: SyncResult) -> None:
+        done = await self._ingester.ingest(target, batch)
+        sync_result.outcomes.update(done.outcomes)
+        sync_result.problems.extend(done.problems)
+        for name in done.outcomes:
             digest = self._parts_digest(batch[name], batch)
             target.copies.entries[name] = replace(target.copies.entries[name], parts=digest)
 
@@ -440,7 +456,7 @@ class ChartSynchroniser:
         return {kind: SyncWatermark(height, self._context.wall_ms(), notices.get(kind, 0)) for kind in kinds}
 
     async def _finish(
-        self, patient: bytes, readings: Mapping[str, SyncWatermark], tally: SyncResult, *checked: str
+        self, patient: bytes, readings: Mapping[str, SyncWatermark], sync_result: SyncResult, *checked: str
     ) -> None:
         """Store that some types were searched. Their problems, and those of the ``checked`` types, are replaced."""
         async with self._progress.change(patient) as progress:
@@ -449,12 +465,14 @@ class ChartSynchroniser:
             progress.readings = {
                 kind: each for kind, each in (progress.readings | {**readings}).items() if kind not in unused
             }
-            progress.replace_problems((*checked, *readings, *unused), tally.problems)
-            failed = {each.kind for each in tally.problems if each.code == FAILED}
+            progress.replace_problems((*checked, *readings, *unused), sync_result.problems)
+            failed = {each.kind for each in sync_result.problems if each.code == FAILED}
             progress.failed_ms = {
                 kind: each for kind, each in progress.failed_ms.items() if kind in self.kinds and kind not in readings
             } | dict.fromkeys(sorted(failed), self._context.wall_ms())
-            progress.answers = {name: each for name, each in progress.answers.items() if name not in tally.answers}
+            progress.answers = {
+                name: each for name, each in progress.answers.items() if name not in sync_result.outcomes
+            }
             progress.is_requested &= bool(progress.outdated(self.kinds, 0, 0))
             codes = Counter(each.code for each in progress.problems if each not in before)
         if codes:
@@ -483,11 +501,11 @@ def _in_order_of_attempt(resources: Mapping[str, bytes], failed_ms: Mapping[str,
     if not failed_ms:
         return {**resources}
     salt = max(failed_ms.values())
-    names = sorted(resources, key=lambda name: (type_of(name), resource_digest(f"{salt}{name}".encode())))
+    names = sorted(resources, key=lambda name: (resource_type_of(name), resource_digest(f"{salt}{name}".encode())))
     return {name: resources[name] for name in names}
 
 
-def _has_changed(target: SyncTarget, name: str, content: bytes) -> bool:
+def _has_changed(target: ChartSyncTarget, name: str, content: bytes) -> bool:
     before = target.copies.entries.get(name)
     return before is None or before.digest != resource_digest(content)
 

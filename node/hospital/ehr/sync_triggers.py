@@ -14,7 +14,7 @@ from node.config import EHR_SEARCHES
 from node.hospital.ehr.progress import ChartSyncState
 from node.hospital.member.context import MemberContext
 from node.hospital.member.workers import CommittedBlock
-from node.ledger.contracts.emergency import CASE_COUNTS, CASES, emergency_permits_reads, load_emergency_id_at
+from node.ledger.contracts.emergency import CASE_COUNTS, CASES, emergency_permits_reads, load_nth_emergency_id
 from node.ledger.contracts.entries import (
     CONSENTS,
     MEMBER_NAMES,
@@ -230,7 +230,7 @@ def _heights(state: StateReader, patient: bytes, now_ms: int) -> Iterator[int]:
         if treatment := load_treatment(state, patient, name, now_ms // 1000):
             yield treatment.height
     for number in reversed(range(CASE_COUNTS.get(state, patient))):
-        if (case := CASES.get(state, load_emergency_id_at(state, patient, number))) and emergency_permits_reads(
+        if (case := CASES.get(state, load_nth_emergency_id(state, patient, number))) and emergency_permits_reads(
             case, now_ms
         ):
             yield case.height

@@ -13,7 +13,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.people.linked_charts import ChartRelations, ChartRelationStore
-from node.hospital.people.unclaimed import RegistrationError
+from node.hospital.people.unclaimed import PatientRegistrationError
 from node.ledger.contracts.entries import member_and_predecessors
 from node.ledger.contracts.treatment import TREATMENT_GROUND, TreatmentEntry, load_treatment
 
@@ -22,7 +22,7 @@ DAY_S = 86_400
 
 
 class VisitTreatmentDeclarer:
-    """The treatments of one hospital. Methods raise ``RegistrationError`` if the ledger does not take a transaction."""
+    """The treatments of one hospital. Methods raise ``PatientRegistrationError`` if the ledger does not take one."""
 
     def __init__(self, context: MemberContext, relations: ChartRelationStore, days: int, follow_up_days: int) -> None:
         """An admission declares a treatment of some ``days``; none with 0. It outlasts its visit by the others."""
@@ -121,7 +121,7 @@ class VisitTreatmentDeclarer:
         context = self._context
         sent = await context.send(payload, context.now_s() + LIFETIME_S)
         if not isinstance(sent, bytes):
-            raise RegistrationError(sent.code, sent.detail, is_passing=True)
+            raise PatientRegistrationError(sent.code, sent.detail, is_transient=True)
         refusal = await await_acceptance_or_refusal(context.ledger, context.commits, sent)
         if refusal and refusal[0] != unchanged:
-            raise RegistrationError(*refusal, is_passing=refusal[0].startswith("tx."))
+            raise PatientRegistrationError(*refusal, is_transient=refusal[0].startswith("tx."))

@@ -16,14 +16,14 @@ from node.ledger.contracts.signers import active_member_name
 
 
 async def gaps_of_departed_members(
-    state: StateReader, patient: bytes, is_seen: Callable[[bytes], Awaitable[bool]]
+    state: StateReader, patient: bytes, is_visible: Callable[[bytes], Awaitable[bool]]
 ) -> list[RecordGap]:
     """Return a gap for each hospital with such records, among those that the reader may know of."""
     if all(active_member_name(name, state) for name in CUSTODIANS.get(state, patient)):
         return []
     records, categories = defaultdict[str, list[str]](list), defaultdict[str, set[str]](set)
     for record, member, names in await in_thread(_unserved, state, patient, reads_only=True):
-        if await is_seen(record):
+        if await is_visible(record):
             records[member].append(IdKind.RECORD.id(record))
             categories[member].update(names)
     return [

@@ -152,12 +152,12 @@ class VisitHistoryStore:
             max(each.protected_s for each in found),
         )
 
-    def store(self, numbers: Sequence[str], history: VisitHistory) -> None:
+    def store(self, mrns: Sequence[str], history: VisitHistory) -> None:
         """Store a history under a person's MRNs."""
         visits, messages = [*history.visits.items()][-KEPT_MAX:], [*history.messages.items()][-KEPT_MAX:]
         newest = VisitHistory(dict(visits), dict(messages), history.protected_s)
         with self._rows.store.transaction():
-            for each in numbers:
+            for each in mrns:
                 self._rows.put(self._digest(each).encode(), msgspec.msgpack.encode(newest))
 
     def expire(self, now_ms: int) -> None:

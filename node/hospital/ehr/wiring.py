@@ -11,16 +11,16 @@ from node.hospital.ehr.chart_locks import ChartLocks
 from node.hospital.ehr.client import EhrClient, sleep_blocking
 from node.hospital.ehr.coverage import SyncGapReporter
 from node.hospital.ehr.directory import EhrPatientDirectory
-from node.hospital.ehr.discovery import DiscoveryWorker
+from node.hospital.ehr.discovery import PatientDiscoveryWorker
 from node.hospital.ehr.discovery_responder import DiscoveryResponder
 from node.hospital.ehr.exports import UNKNOWN_SERVER, BulkImporter
 from node.hospital.ehr.former_copies import InheritedSyncIndexes
-from node.hospital.ehr.gaps import GapExchange
+from node.hospital.ehr.gaps import ChartCoverageExchange
 from node.hospital.ehr.ingest import EhrIngester
 from node.hospital.ehr.inventories import ExportReconciler
 from node.hospital.ehr.matched_charts import MatchedChartFinder
 from node.hospital.ehr.merged_restrictions import MrnRestrictionCopier
-from node.hospital.ehr.merges import MergeReconciler
+from node.hospital.ehr.merges import PatientMergeReconciler
 from node.hospital.ehr.message_store import Hl7MessageStore
 from node.hospital.ehr.mllp import MllpListener
 from node.hospital.ehr.patient_index import MasterPatientIndex
@@ -32,7 +32,7 @@ from node.hospital.ehr.worklist import IdentityReviewWorklist
 from node.hospital.member.context import MemberContext
 from node.hospital.member.workers import Worker
 from node.hospital.people.linked_charts import ChartRelationStore
-from node.hospital.people.lost_mrns import LostMrnScanner
+from node.hospital.people.lost_mrns import ChartsMissingMrnScanner
 from node.hospital.people.mpi_store import MpiStore
 from node.hospital.people.patient_erasure import PatientErasureService
 from node.hospital.people.patient_search import PatientSearch
@@ -65,12 +65,12 @@ class EhrConnector:
         registrar: PatientRegistrar,
         forgetting: PatientErasureService,
         notices: UnclaimedChartMatchWorker,
-        gaps: GapExchange,
+        gaps: ChartCoverageExchange,
         sleep: Callable[[float], object] = sleep_blocking,
     ) -> None:
         """Connect the components, and let ``search`` and ``gaps`` ask them. Nothing runs yet."""
         self.settings, self.system = settings, system = config.source, config.patient_number_system
-        data_keys, numbers, intake = filing.known.data_keys, filing.patient_numbers, EhrIngester(filing)
+        data_keys, numbers, intake = filing.fact_store.data_keys, filing.mrn_index, EhrIngester(filing)
         self.ehr = ehr = EhrClient(home, settings, context.wall_ms, sleep)
         self.progress = progress = SyncStateStore(data_keys)
         former = InheritedSyncIndexes(context, data_keys, numbers, ehr.base or UNKNOWN_SERVER)
@@ -80,11 +80,11 @@ class EhrConnector:
         entries = MpiStore(context, config, data_keys, numbers, search.names, registrar)
         relations = ChartRelationStore(data_keys)
         treatments = VisitTreatmentDeclarer(context, relations, settings.treatment_days, settings.follow_up_days)
-        self.discovery = DiscoveryWorker(context, config, data_keys, entries, treatments, notices, forgetting)
+        self.discovery = PatientDiscoveryWorker(context, config, data_keys, entries, treatments, notices, forgetting)
         self.index = index = MasterPatientIndex(
             context, entries, relations, restrictions, treatments, self.discovery, progress.histories
         )
-        self.merges = merges = MergeReconciler(index, intake, targets, progress, restrictions)
+        self.merges = merges = PatientMergeReconciler(index, intake, targets, progress, restrictions)
         self.pulls = pulls = ChartSynchroniser(context, settings, ehr, registrar, intake, targets, merges, progress)
         self.files = FullSyncWorker(context, data_keys, pulls)
         self.first = PrioritySyncWorker(context, pulls, self.files)
@@ -93,8 +93,8 @@ class EhrConnector:
         self.coverage = SyncGapReporter(context, settings, ehr, pulls, progress, self.first, self.files, inventories)
         self.upkeep = AdtCleanupWorker(context, progress, index, () if settings.fhir else (EXPORT_FAILED,))
         self._copying: list[Worker[bytes]] = [self.first, self.files, self.refreshes] if settings.fhir else []
-        self.followers: list[Worker[Any]] = [*self._copying, *([self.upkeep] if system else ())]
-        self.followers += [self.coverage.rereads] if settings.fhir else []
+        self.workers: list[Worker[Any]] = [*self._copying, *([self.upkeep] if system else ())]
+        self.workers += [self.coverage.rereads] if settings.fhir else []
         self.exports = BulkImporter(ehr, system, data_keys, numbers, registrar, intake, pulls, merges, inventories)
         self.messages = Hl7MessageStore(settings, filing, index, pulls, progress)
         self.admissions = AdtHandler(context, config, index, pulls, progress, self._want, self.messages)
@@ -103,21 +103,23 @@ class EhrConnector:
         )
         self._connect_index(context, config, search, gaps)
 
-    def _connect_index(self, context: MemberContext, config: Config, search: PatientSearch, gaps: GapExchange) -> None:
+    def _connect_index(
+        self, context: MemberContext, config: Config, search: PatientSearch, gaps: ChartCoverageExchange
+    ) -> None:
         """Let the desk, readers and other hospitals use the master patient index."""
         index, registrar = self.index, self.index.store.registrar
         index.resync, index.separate_records = self._resync, self.merges.separate
         directory = EhrPatientDirectory(context, self.ehr, index) if self.settings.fhir else None
-        self.lost_mrns = LostMrnScanner(context, registrar.lost_mrns)
+        self.lost_mrns = ChartsMissingMrnScanner(context, registrar.lost_mrns)
         self.worklist = IdentityReviewWorklist(context, index, self.merges, self.progress, self.lost_mrns)
-        self.matches = MatchedChartFinder(context, index, self.pulls.occasions)
+        self.matches = MatchedChartFinder(context, index, self.pulls.triggers)
         self.answering = (self.matches, DiscoveryResponder(context, config, index, self.discovery, search, directory))
         if self.system:
             coverage = self.coverage.of if self.settings.fhir else self.coverage.of_exports
             gaps.own = partial(self.matches.add_identity_gaps, partial(self.messages.add_message_gaps, coverage))
-            self.followers += [self.discovery, *([self.discovery.consenting] if registrar.is_on else ())]
+            self.workers += [self.discovery, *([self.discovery.consenting] if registrar.is_on else ())]
         if registrar.is_on:
-            self.followers.append(self.lost_mrns)
+            self.workers.append(self.lost_mrns)
             search.look_up = directory.look_up if directory else None
 
     async def _resync(self, patient: bytes) -> None:

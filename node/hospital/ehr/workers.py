@@ -7,10 +7,10 @@ from typing_extensions import override
 
 from node.hospital.ehr.client import PROBE_MRN, EhrClient, EhrError, identifier_query
 from node.hospital.ehr.progress import RETRY_MS_MAX, RETRY_MS_MIN, WHOLE_CHART, ChartSyncState, SyncStateStore
-from node.hospital.ehr.sync import FIRST_KINDS, ChartSynchroniser, PullOutcome, run_ehr_request
+from node.hospital.ehr.sync import FIRST_KINDS, ChartSynchroniser, ChartSyncOutcome, run_ehr_request
 from node.hospital.ehr.sync_triggers import emergency_patients_in, patients_to_sync_in
 from node.hospital.member.context import MemberContext
-from node.hospital.member.patient_worker import PatientWorker
+from node.hospital.member.patient_worker import PersistentPatientWorker
 from node.hospital.member.workers import CommittedBlock, Worker, run_jobs_concurrently
 from node.hospital.vault.data_keys import DataKeyStore
 
@@ -24,9 +24,11 @@ CHECK_S = 60.0
 class SyncScheduler:
     """Picks a few charts for each round of a worker. Failed charts go last, so that they block no other."""
 
-    def __init__(self, follower: Worker[bytes], sync: Callable[[bytes], Awaitable[PullOutcome]], at_once: int) -> None:
+    def __init__(
+        self, worker: Worker[bytes], sync: Callable[[bytes], Awaitable[ChartSyncOutcome]], at_once: int
+    ) -> None:
         """Schedule the jobs of one worker."""
-        self._follower, self._sync, self._at_once = follower, sync, at_once
+        self._worker, self._sync, self._at_once = worker, sync, at_once
         self.interruptions: dict[bytes, int] = {}
         """How often in a row the sync of each unfinished chart was interrupted."""
         self.urgent: set[bytes] = set()
@@ -46,24 +48,24 @@ class SyncScheduler:
                 self.urgent.discard(each)
         others = [each for each in patients if each not in chosen]
         if len(failed) < len(chosen):
-            self._follower.enqueue(*others)
+            self._worker.enqueue(*others)
         return [*failed, *others]
 
     async def _finish(self, patient: bytes) -> bool:
-        return await self._sync(patient) is not PullOutcome.INTERRUPTED
+        return await self._sync(patient) is not ChartSyncOutcome.INTERRUPTED
 
 
-class FullSyncWorker(PatientWorker):
+class FullSyncWorker(PersistentPatientWorker):
     """Synchronises a whole chart after a consent, a treatment or an emergency, after a message, and for a reader."""
 
     name = "source_files"
     stored_as = b"patients for the source"
     needs_current_ledger = True
 
-    def __init__(self, context: MemberContext, data_keys: DataKeyStore, pulls: ChartSynchroniser) -> None:
+    def __init__(self, context: MemberContext, data_keys: DataKeyStore, synchroniser: ChartSynchroniser) -> None:
         """Do nothing before ``run``."""
         super().__init__(context, data_keys)
-        self.turns = SyncScheduler(self, lambda patient: pulls.pull(patient, pulls.kinds), CHARTS_AT_ONCE)
+        self.turns = SyncScheduler(self, lambda patient: synchroniser.pull(patient, synchroniser.kinds), CHARTS_AT_ONCE)
 
     @override
     def jobs_in_block(self, block: CommittedBlock) -> list[bytes]:
@@ -81,10 +83,10 @@ class PrioritySyncWorker(Worker[bytes]):
 
     name = "source_first"
 
-    def __init__(self, context: MemberContext, pulls: ChartSynchroniser, files: FullSyncWorker) -> None:
-        """``files`` does the rest of each chart."""
+    def __init__(self, context: MemberContext, synchroniser: ChartSynchroniser, full_sync: FullSyncWorker) -> None:
+        """``full_sync`` does the rest of each chart."""
         super().__init__(context)
-        self._pulls, self._files = pulls, files
+        self._synchroniser, self._full_sync = synchroniser, full_sync
 
     @override
     def jobs_in_block(self, block: CommittedBlock) -> list[bytes]:
@@ -99,17 +101,17 @@ class PrioritySyncWorker(Worker[bytes]):
     @override
     async def work(self, keys: Sequence[bytes]) -> list[bytes]:
         """Copy the next type of each patient. So a second emergency waits for one search, not for four."""
-        self._files.turns.urgent.update(keys)
+        self._full_sync.turns.urgent.update(keys)
         return await run_jobs_concurrently(keys, self._advance)
 
     async def _advance(self, patient: bytes) -> bool:
-        first = {*FIRST_KINDS} - await self._pulls.just_failed_types(patient)
-        due = [kind for kind in await self._pulls.due_types(patient) or () if kind in first]
-        if due and await self._pulls.pull(patient, due[:1]) is PullOutcome.DONE:
+        first = {*FIRST_KINDS} - await self._synchroniser.just_failed_types(patient)
+        due = [kind for kind in await self._synchroniser.due_types(patient) or () if kind in first]
+        if due and await self._synchroniser.pull(patient, due[:1]) is ChartSyncOutcome.DONE:
             self.enqueue(patient)
         else:
             # After a failure too: the other worker goes on with the other types, and retries this one.
-            self._files.enqueue(patient)
+            self._full_sync.enqueue(patient)
         return True
 
 
@@ -124,11 +126,16 @@ class PeriodicSyncWorker(Worker[bytes]):
     needs_current_ledger = True
 
     def __init__(
-        self, context: MemberContext, pulls: ChartSynchroniser, progress: SyncStateStore, ehr: EhrClient, system: str
+        self,
+        context: MemberContext,
+        synchroniser: ChartSynchroniser,
+        progress: SyncStateStore,
+        ehr: EhrClient,
+        system: str,
     ) -> None:
         """``system`` is the hospital's MRN system."""
         super().__init__(context)
-        self._pulls, self._progress, self._ehr, self._system = pulls, progress, ehr, system
+        self._synchroniser, self._progress, self._ehr, self._system = synchroniser, progress, ehr, system
         self._turns = SyncScheduler(self, self._refresh, REFRESHES_AT_ONCE)
         self._due_ms: dict[bytes, int] = {}
         self._queue: list[tuple[int, bytes]] = []
@@ -166,12 +173,12 @@ class PeriodicSyncWorker(Worker[bytes]):
             except EhrError as error:
                 self._ehr.outage = str(error)
 
-    async def _refresh(self, patient: bytes) -> PullOutcome:
-        state, is_kept_current = await self._progress.of(patient), self._pulls.occasions.is_kept_current(patient)
-        now_ms, due = self._context.wall_ms(), await self._pulls.due_types(patient)
-        since_ms = self._pulls.fresh_since_ms() if is_kept_current else 0
+    async def _refresh(self, patient: bytes) -> ChartSyncOutcome:
+        state, is_kept_current = await self._progress.of(patient), self._synchroniser.triggers.is_kept_current(patient)
+        now_ms, due = self._context.wall_ms(), await self._synchroniser.due_types(patient)
+        since_ms = self._synchroniser.fresh_since_ms() if is_kept_current else 0
         kinds = [kind for kind in due or () if _needs_search(state, kind, since_ms, now_ms)]
-        outcome = await self._pulls.pull(patient, kinds) if kinds or due is None else PullOutcome.DONE
+        outcome = await self._synchroniser.pull(patient, kinds) if kinds or due is None else ChartSyncOutcome.DONE
         if due and not (kinds or is_kept_current or state.problems):
             await self._progress.mark_idle(patient, state)
         self._schedule(patient, now_ms)
@@ -180,7 +187,7 @@ class PeriodicSyncWorker(Worker[bytes]):
     def _schedule(self, patient: bytes, checked_ms: int = 0) -> None:
         """Plan the next check of a chart: when a copy gets old, or a failed request is to be repeated."""
         if (state := self._progress.files.get(patient)) and _is_followed(state):
-            checked_ms, period_ms = checked_ms or self._context.wall_ms(), self._pulls.refresh_ms
+            checked_ms, period_ms = checked_ms or self._context.wall_ms(), self._synchroniser.refresh_ms
             times = (
                 *(each.time_ms + period_ms + 1 for each in state.readings.values()),
                 *state.retry_times_ms().values(),

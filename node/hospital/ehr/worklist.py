@@ -12,16 +12,16 @@ from caretrace.answers.worklist import Worklist, WorklistPerson, WorklistTask
 from caretrace.keys.did import encode_did
 from caretrace.operations.worklist import Decision
 from node.formats.fhir.patient_matching import Demographics
-from node.hospital.ehr.discovery import hospital_of_chart
-from node.hospital.ehr.discovery_messages import TRAITS_SERVICE, ChartRequest
-from node.hospital.ehr.merges import UNMERGED, MergeReconciler
+from node.hospital.ehr.discovery import sponsor_of_chart
+from node.hospital.ehr.discovery_messages import TRAITS_SERVICE, ChartIdentityRequest
+from node.hospital.ehr.merges import UNMERGED, PatientMergeReconciler
 from node.hospital.ehr.patient_index import MasterPatientIndex
 from node.hospital.ehr.progress import SyncStateStore
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.people import mpi
 from node.hospital.people.identity_rules import Trait, compare_traits
-from node.hospital.people.lost_mrns import LostMrnScanner
+from node.hospital.people.lost_mrns import ChartsMissingMrnScanner
 from node.ledger.contracts.signers import is_unclaimed
 
 TASKS_SHOWN = 100
@@ -44,8 +44,8 @@ class _Task:
     """Two entries, and the action for each possible decision. Another hospital's entry has only its chart."""
 
     kind: str
-    first: mpi.IndexEntry
-    second: mpi.IndexEntry | None = None
+    first: mpi.MpiEntry
+    second: mpi.MpiEntry | None = None
     traits: Mapping[Trait, bool] = field(default_factory=dict)
     records: tuple[str, ...] = ()
     actions: Mapping[Decision, Callable[[], Awaitable[object]]]
@@ -58,9 +58,9 @@ class IdentityReviewWorklist:
         self,
         context: MemberContext,
         index: MasterPatientIndex,
-        merges: MergeReconciler,
+        merges: PatientMergeReconciler,
         progress: SyncStateStore,
-        lost: LostMrnScanner,
+        lost: ChartsMissingMrnScanner,
     ) -> None:
         """Use a node's components."""
         self._context, self._index, self._store = context, index, index.store
@@ -120,7 +120,7 @@ class IdentityReviewWorklist:
 
     def _task_id(self, task: _Task) -> str:
         sides = [(each.mrn, each.chart, each.person.version) for each in (task.first, task.second) if each]
-        (digest,) = self._store.numbers.digests([repr((task.kind, sides))])
+        (digest,) = self._store.mrn_index.digests([repr((task.kind, sides))])
         return digest[:10]
 
     def _mrn_tasks(self, by: str) -> Iterator[_Task]:
@@ -129,11 +129,11 @@ class IdentityReviewWorklist:
             if hold := entry.state.hold:
                 same = partial(index.confirm_person, entry.mrn, hold.person)
                 repaired = partial(index.apply, mpi.IdentityConfirmedAtDesk(entry.mrn, None))
-                reported = mpi.IndexEntry(mrn=entry.mrn, person=hold.person)
+                reported = mpi.MpiEntry(mrn=entry.mrn, person=hold.person)
                 yield _Task(kind="overlay", first=entry, second=reported, actions={"same": same, "different": repaired})
             for review in entry.state.reviews:
                 other = self._store.load(review.other)
-                close = partial(index.apply, mpi.ReviewChanged(entry.mrn, review, is_open=False))
+                close = partial(index.apply, mpi.MrnReviewChanged(entry.mrn, review, is_open=False))
                 merge = partial(self._merge_linked, entry, other, review, by)
                 yield _Task(
                     kind=review.kind,
@@ -143,11 +143,11 @@ class IdentityReviewWorklist:
                     actions={"same": merge, "different": close} if review.kind == "link" else {"done": close},
                 )
 
-    async def _merge_linked(self, entry: mpi.IndexEntry, other: mpi.IndexEntry, review: mpi.MrnReview, by: str) -> None:
-        await self._index.apply(mpi.MrnsRelated(entry.mrn, other.mrn, "merge"))
+    async def _merge_linked(self, entry: mpi.MpiEntry, other: mpi.MpiEntry, review: mpi.MrnReview, by: str) -> None:
+        await self._index.apply(mpi.MrnRelationReported(entry.mrn, other.mrn, "merge"))
         if entry.chart and other.chart and entry.chart != other.chart and not (entry.has_key and other.has_key):
             await self._index.link_charts(other.chart, entry.chart, "match", by)
-        await self._index.apply(mpi.ReviewChanged(entry.mrn, review, is_open=False))
+        await self._index.apply(mpi.MrnReviewChanged(entry.mrn, review, is_open=False))
 
     def _link_tasks(self, by: str) -> Iterator[_Task]:
         for chart, link in self._index.relations.links_to_review():
@@ -175,16 +175,16 @@ class IdentityReviewWorklist:
 
         return _Task(kind="lost_mrn", first=self._entry_of(patient), actions={"done": dismiss})
 
-    def _entry_of(self, chart: bytes) -> mpi.IndexEntry:
+    def _entry_of(self, chart: bytes) -> mpi.MpiEntry:
         if mrns := self._store.mrns_of(chart):
             return self._store.load(mrns[0])
-        return mpi.IndexEntry(mrn="", chart=chart, has_key=not is_unclaimed(self._context.state, chart))
+        return mpi.MpiEntry(mrn="", chart=chart, has_key=not is_unclaimed(self._context.state, chart))
 
-    async def _show_person(self, entry: mpi.IndexEntry, silent: set[str]) -> WorklistPerson:
+    async def _show_person(self, entry: mpi.MpiEntry, silent: set[str]) -> WorklistPerson:
         context, person = self._context, entry.person
-        member = hospital_of_chart(context.state, entry.chart) if entry.chart and not entry.mrn else context.member
+        member = sponsor_of_chart(context.state, entry.chart) if entry.chart and not entry.mrn else context.member
         if entry.chart and member not in (context.member, *silent):
-            request = ChartRequest(entry.chart, context.ledger.head.height)
+            request = ChartIdentityRequest(entry.chart, context.ledger.head.height)
             traits = await TRAITS_SERVICE.try_request(context.peers, member, request)
             silent.update(() if traits else (member,))
             person = traits.to_demographics() if traits else Demographics()

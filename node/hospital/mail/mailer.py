@@ -31,11 +31,11 @@ from caretrace.protocol.emergency import EmergencyOpened
 from caretrace.protocol.people import DelegationMade, GuardianAppointed, KeyRotated, RecoveryStarted
 from node.hospital.mail.messages import (
     MailError,
-    MailServer,
     MessageRefusedError,
     NotificationItem,
     NotificationKind,
     OutgoingMail,
+    SmtpMailSender,
     format_code_or_test_mail,
     format_notification_mail,
     parse_email_address,
@@ -51,7 +51,7 @@ from node.hospital.vault.small_files import sqlite_transaction, vacuum_database
 from node.hospital.vault.store import ROWS_AT_ONCE, CustodyStore, ErasableRows
 from node.ledger.contracts.entries import ACCESSES, PEOPLE, Practitioner, is_member_or_successor
 from node.ledger.contracts.signers import DELEGATES, may_act_for_patient
-from node.ledger.views.delegates import excluded_delegate
+from node.ledger.views.delegates import find_delegate_restrictions
 from node.ledger.views.disclosure import StateWithDisclosures
 from node.metrics import Metrics
 from storage.database import HistoryIncompleteError
@@ -79,7 +79,7 @@ _KEYED = b"keyed:"
 """The prefix of an entry that is encrypted with its person's key. Release 0.5.0 used only the member's key."""
 
 
-class Mailbox(msgspec.Struct, frozen=True, kw_only=True):
+class NotificationAddress(msgspec.Struct, frozen=True, kw_only=True):
     """An address, and what its owner has chosen. ``id`` is random, and ``key`` is the signing key that chose it."""
 
     id: str
@@ -99,8 +99,8 @@ class Subscriber(msgspec.Struct, frozen=True):
     ``changes`` has the signing key and the time of each recent change that sent a message.
     """
 
-    confirmed: Mailbox | None = None
-    pending: Mailbox | None = None
+    confirmed: NotificationAddress | None = None
+    pending: NotificationAddress | None = None
     since_height: int = 0
     changes: tuple[tuple[bytes, int], ...] = ()
 
@@ -109,7 +109,7 @@ class QueuedNotification(msgspec.Struct, frozen=True):
     """One unsent notification. It has its own copy of the address, so that a thief cannot redirect it."""
 
     person: bytes
-    to: Mailbox
+    to: NotificationAddress
     kind: NotificationKind
     time_ms: int
     patient: bytes
@@ -128,7 +128,7 @@ class NotificationBatch(NamedTuple):
 
     mailbox: str
     last: int
-    notes: list[QueuedNotification]
+    notifications: list[QueuedNotification]
 
 
 class MailStore:
@@ -167,7 +167,7 @@ class MailStore:
         self,
         person: bytes,
         entry: Subscriber,
-        notes: Sequence[QueuedNotification],
+        notifications: Sequence[QueuedNotification],
         progress: BlockScanProgress,
         now_ms: int,
     ) -> None:
@@ -175,21 +175,34 @@ class MailStore:
         with self._opened() as file:
             file.execute("BEGIN IMMEDIATE")
             file.execute("REPLACE INTO people VALUES (?, ?)", (person, self._seal(entry, person)))
-            self._queue(file, notes, progress, now_ms)
+            self._queue(file, notifications, progress, now_ms)
 
-    def queue(self, notes: Sequence[QueuedNotification], progress: BlockScanProgress, now_ms: int) -> None:
+    def queue(self, notifications: Sequence[QueuedNotification], progress: BlockScanProgress, now_ms: int) -> None:
         """Queue the news of some blocks, without readers whom the person was told of within 30 days."""
         with self._opened() as file:
             file.execute("DELETE FROM readers WHERE time_ms < ?", (now_ms - 2 * QUIET_MS,))
-            new = [note for note in notes if note.kind != "read" or _is_new_reader(file, note)]
+            new = [
+                notification
+                for notification in notifications
+                if notification.kind != "read" or _is_new_reader(file, notification)
+            ]
             self._queue(file, new, progress, now_ms)
 
     def _queue(
-        self, file: sqlite3.Connection, notes: Sequence[QueuedNotification], progress: BlockScanProgress, now_ms: int
+        self,
+        connection: sqlite3.Connection,
+        notifications: Sequence[QueuedNotification],
+        progress: BlockScanProgress,
+        now_ms: int,
     ) -> None:
-        rows = [(note.person, _mailbox_of(note), now_ms, self._seal(note, note.person)) for note in notes]
-        file.executemany("INSERT INTO notes (person, mailbox, queued_ms, due_ms, sealed) VALUES (?, ?, ?, 0, ?)", rows)
-        file.execute("REPLACE INTO progress VALUES (0, ?)", (msgspec.msgpack.encode(progress),))
+        rows = [
+            (notification.person, _mailbox_of(notification), now_ms, self._seal(notification, notification.person))
+            for notification in notifications
+        ]
+        connection.executemany(
+            "INSERT INTO notes (person, mailbox, queued_ms, due_ms, sealed) VALUES (?, ?, ?, 0, ?)", rows
+        )
+        connection.execute("REPLACE INTO progress VALUES (0, ?)", (msgspec.msgpack.encode(progress),))
 
     def due(self, now_ms: int, limit: int) -> list[NotificationBatch]:
         """Return the notifications of some mailboxes that are not postponed, the oldest first."""
@@ -202,21 +215,25 @@ class MailStore:
             NotificationBatch(
                 mailbox,
                 rows[-1][0],
-                [note for _, who, sealed in rows if (note := self._open(sealed, who, QueuedNotification))],
+                [
+                    notification
+                    for _, who, encrypted in rows
+                    if (notification := self._open(encrypted, who, QueuedNotification))
+                ],
             )
             for mailbox, rows in found.items()
             if rows
         ]
 
-    def remove(self, bundle: NotificationBatch) -> None:
+    def remove(self, batch: NotificationBatch) -> None:
         """Remove notifications that were sent, or never will be."""
         with self._opened() as file:
-            file.execute("DELETE FROM notes WHERE mailbox = ? AND id <= ?", (bundle.mailbox, bundle.last))
+            file.execute("DELETE FROM notes WHERE mailbox = ? AND id <= ?", (batch.mailbox, batch.last))
 
-    def postpone(self, bundle: NotificationBatch, due_ms: int) -> None:
+    def postpone(self, batch: NotificationBatch, due_ms: int) -> None:
         """Let a mailbox wait, so that the others get their messages."""
         with self._opened() as file:
-            file.execute("UPDATE notes SET due_ms = ? WHERE mailbox = ?", (due_ms, bundle.mailbox))
+            file.execute("UPDATE notes SET due_ms = ? WHERE mailbox = ?", (due_ms, batch.mailbox))
 
     def expire(self, before_ms: int) -> int:
         """Remove the notifications that were queued before a time. Return the number of their mailboxes."""
@@ -267,16 +284,16 @@ class MailStore:
             file.execute("BEGIN IMMEDIATE")
             for table in ("people", "notes"):
                 query = f"SELECT rowid, person, sealed FROM {table} WHERE substr(sealed, 1, 6) {is_keyed} ? LIMIT ?"  # noqa: S608
-                for row, person, sealed in file.execute(query, (_KEYED, ROWS_AT_ONCE)).fetchall():
-                    file.execute(f"UPDATE {table} SET sealed = ? WHERE rowid = ?", (convert(sealed, person), row))  # noqa: S608
+                for row, person, encrypted in file.execute(query, (_KEYED, ROWS_AT_ONCE)).fetchall():
+                    file.execute(f"UPDATE {table} SET sealed = ? WHERE rowid = ?", (convert(encrypted, person), row))  # noqa: S608
                     count += 1
         return count > 0
 
-    def _encrypt(self, sealed: bytes, person: bytes) -> bytes:
+    def _encrypt(self, encrypted: bytes, person: bytes) -> bytes:
         """Call it in a transaction that writes, so that no other thread makes a key for this person."""
         if (key := self._keys.get(person)) is None:
             self._keys.put(person, key := secrets.token_bytes(Aead.KEY_SIZE))
-        return _KEYED + Aead(key).encrypt(sealed)
+        return _KEYED + Aead(key).encrypt(encrypted)
 
     def _decrypt(self, stored: bytes, person: bytes) -> bytes:
         """Remove the per-person encryption. The result is invalid if the person was forgotten, or the row damaged."""
@@ -291,28 +308,30 @@ class MailStore:
         return sqlite_transaction(self._path, _TABLES)
 
     def _seal(self, value: Subscriber | QueuedNotification, person: bytes) -> bytes:
-        sealed = seal_at_rest(self._custodian.encryption_key, msgspec.msgpack.encode(value), b"mail" + person)
-        return self._encrypt(sealed, person)
+        encrypted = seal_at_rest(self._custodian.encryption_key, msgspec.msgpack.encode(value), b"mail" + person)
+        return self._encrypt(encrypted, person)
 
-    def _open(self, sealed: bytes, person: bytes, form: type[T]) -> T | None:
+    def _open(self, encrypted: bytes, person: bytes, form: type[T]) -> T | None:
         try:
-            content = open_at_rest(self._custodian.encryption_secrets, self._decrypt(sealed, person), b"mail" + person)
+            content = open_at_rest(
+                self._custodian.encryption_secrets, self._decrypt(encrypted, person), b"mail" + person
+            )
             return msgspec.msgpack.decode(content, type=form)
         except (SealError, msgspec.DecodeError):
             log.error("an entry of %s is damaged and is skipped; restore the file from a backup", self._path.name)
             return None
 
 
-def _mailbox_of(note: QueuedNotification) -> str:
-    return f"{note.to.id}.code" if note.kind == "code" else note.to.id
+def _mailbox_of(notification: QueuedNotification) -> str:
+    return f"{notification.to.id}.code" if notification.kind == "code" else notification.to.id
 
 
-def _is_new_reader(file: sqlite3.Connection, note: QueuedNotification) -> bool:
-    key = (note.person, note.patient, note.actor)
-    told = file.execute("SELECT time_ms FROM readers WHERE (person, patient, reader) = (?, ?, ?)", key).fetchone()
-    if told and note.time_ms < told[0] + QUIET_MS:
+def _is_new_reader(connection: sqlite3.Connection, notification: QueuedNotification) -> bool:
+    key = (notification.person, notification.patient, notification.actor)
+    told = connection.execute("SELECT time_ms FROM readers WHERE (person, patient, reader) = (?, ?, ?)", key).fetchone()
+    if told and notification.time_ms < told[0] + QUIET_MS:
         return False
-    file.execute("REPLACE INTO readers VALUES (?, ?, ?, ?)", (*key, note.time_ms))
+    connection.execute("REPLACE INTO readers VALUES (?, ?, ?, ?)", (*key, notification.time_ms))
     return True
 
 
@@ -381,7 +400,7 @@ def _audience(state: StateReader, news: NotifiableEvent, time_s: int) -> Iterato
     if news.kind == "read" and (news.actor == news.patient or (access is not None and access.case is not None)):
         return
     for person in (news.patient, *DELEGATES.get(state, news.patient)):
-        delegate = excluded_delegate(state, news.patient, person, time_s)
+        delegate = find_delegate_restrictions(state, news.patient, person, time_s)
         if access and delegate and (access.study or not delegate.sees_record(state, access.record, None)):
             continue
         if person != news.actor and _may_know(state, person, news.kind, news.patient, time_s):
@@ -461,7 +480,7 @@ class MailSubscriptions:
                 pending = replace(entry.pending, language=language, names=names, asked_ms=now_ms, is_refused=False)
             else:
                 code = f"{secrets.randbelow(10**CODE_DIGITS):0{CODE_DIGITS}}"
-                pending = Mailbox(
+                pending = NotificationAddress(
                     id=secrets.token_hex(16),
                     address=address,
                     language=language,
@@ -503,8 +522,8 @@ class MailSubscriptions:
             entry = await self._current(person)
             if not (entry.confirmed or entry.pending):
                 return entry
-            notes = [self._note(person, entry.confirmed, "removed")] if entry.confirmed else []
-            return await self._keep(person, Subscriber(changes=entry.changes), notes)
+            notifications = [self._note(person, entry.confirmed, "removed")] if entry.confirmed else []
+            return await self._keep(person, Subscriber(changes=entry.changes), notifications)
 
     async def forget(self, person: bytes) -> bool:
         """Remove a person's addresses and unsent messages, without a message. Return whether there was an entry."""
@@ -535,8 +554,8 @@ class MailSubscriptions:
         async with self._lock:
             entry = await self._current(person)
             if entry.confirmed and self.is_on:
-                note = QueuedNotification(person, entry.confirmed, "message", self._context.wall_ms(), patient)
-                await self._keep(person, entry, [note])
+                notification = QueuedNotification(person, entry.confirmed, "message", self._context.wall_ms(), patient)
+                await self._keep(person, entry, [notification])
 
     async def collect(self) -> None:
         """Queue the news in all blocks that were not searched yet."""
@@ -579,7 +598,7 @@ class MailSubscriptions:
         )
 
     async def _search(self, heights: range, progress: BlockScanProgress) -> None:
-        notes, now_ms = [], self._context.wall_ms()
+        notifications, now_ms = [], self._context.wall_ms()
         entries: dict[bytes, Subscriber] = {}
         state = StateWithDisclosures(self._context.ledger)
         for start in range(0, len(heights), BLOCKS_AT_ONCE):
@@ -588,12 +607,16 @@ class MailSubscriptions:
                 for person in (self._people or set()) & set(_audience(state, news, now_ms // 1000)):
                     entry = entries[person] = entries.get(person) or await self.show(person)
                     if entry.confirmed and height > entry.since_height and not await self._is_closed(person, news):
-                        notes.append(
+                        notifications.append(
                             QueuedNotification(person, entry.confirmed, news.kind, time_ms, news.patient, news.actor)
                         )
         # Blocks without news may be searched again after a restart, so most need no write.
-        if notes or progress.gaps != self._saved.gaps or progress.height > self._saved.height + UNSAVED_BLOCKS_MAX:
-            await in_thread(self._store.queue, notes, progress, now_ms)
+        if (
+            notifications
+            or progress.gaps != self._saved.gaps
+            or progress.height > self._saved.height + UNSAVED_BLOCKS_MAX
+        ):
+            await in_thread(self._store.queue, notifications, progress, now_ms)
             self._saved = progress
             self._on_queued()
         self._progress = progress
@@ -603,23 +626,23 @@ class MailSubscriptions:
         access = ACCESSES.get(StateWithDisclosures(self._context.ledger), news.access) if news.kind == "read" else None
         return access is not None and access.record in (await self._limits.hidden_from(person, news.patient)).records
 
-    async def _keep(self, person: bytes, entry: Subscriber, notes: list[QueuedNotification]) -> Subscriber:
+    async def _keep(self, person: bytes, entry: Subscriber, notifications: list[QueuedNotification]) -> Subscriber:
         assert self._people is not None, "the store was loaded"
-        await in_thread(self._store.keep, person, entry, notes, self._progress, self._context.wall_ms())
+        await in_thread(self._store.keep, person, entry, notifications, self._progress, self._context.wall_ms())
         self._people.add(person)
         self._saved = self._progress
-        if notes:
+        if notifications:
             self._on_queued()
         return entry
 
-    def _note(self, person: bytes, to: Mailbox, kind: NotificationKind) -> QueuedNotification:
+    def _note(self, person: bytes, to: NotificationAddress, kind: NotificationKind) -> QueuedNotification:
         return QueuedNotification(person, to, kind, self._context.wall_ms(), person)
 
     def _key_of(self, person: bytes) -> bytes:
         entry = PEOPLE.get(self._context.state, person)
         if entry is None or not is_member_or_successor(self.member, entry.member, self._context.state):
             where = f"their own hospital, {entry.member}" if entry else "the hospital that has registered them"
-            raise MailError("mail.other_hospital", f"people get their messages from {where}")
+            raise MailError("mail.other_hospital", f"people must set up e-mail notifications at {where}")
         return entry.signing_key
 
 
@@ -688,7 +711,7 @@ class Mailer:
         self,
         context: MemberContext,
         store: MailStore,
-        server: MailServer,
+        server: SmtpMailSender,
         staff: StaffListService,
         metrics: Metrics,
         limits: GuardianLimits,
@@ -753,64 +776,71 @@ class Mailer:
 
     async def _send(self, bundles: Sequence[NotificationBatch]) -> None:
         messages = []
-        for bundle in bundles:
-            if message := await self._message(bundle):
-                messages.append((bundle, message))
+        for batch in bundles:
+            if message := await self._message(batch):
+                messages.append((batch, message))
             else:
-                await in_thread(self._store.remove, bundle)
+                await in_thread(self._store.remove, batch)
         ended: list[tuple[QueuedNotification, bool]] = []
         if messages:
             await trio.to_thread.run_sync(  # type: ignore[call-arg]  # The types are of an older trio.
                 self._deliver, messages, ended, limiter=self._thread, abandon_on_cancel=True
             )
-        for note, is_refused in ended:
-            if is_refused or note.to.is_refused:
-                await self.subscriptions.record_delivery(note.person, note.to.id, is_refused=is_refused)
+        for notification, is_refused in ended:
+            if is_refused or notification.to.is_refused:
+                await self.subscriptions.record_delivery(notification.person, notification.to.id, is_refused=is_refused)
 
     def _deliver(
         self, messages: Sequence[tuple[NotificationBatch, OutgoingMail]], ended: list[tuple[QueuedNotification, bool]]
     ) -> None:
         """Send over one connection, and remove each message from the queue as soon as the server has it."""
         with self._server.connected() as send:
-            for bundle, message in messages:
-                note, is_refused = bundle.notes[-1], False
+            for batch, message in messages:
+                notification, is_refused = batch.notifications[-1], False
                 try:
                     send(message)
                     self._metrics.mail_sent.inc()
                 except MessageRefusedError as error:
-                    is_refused = error.is_unknown_address or (error.is_permanent and note.kind == "code")
+                    is_refused = error.is_unknown_address or (error.is_permanent and notification.kind == "code")
                     if not is_refused:
                         self._report(str(error))
-                        self._store.postpone(bundle, self._context.wall_ms() + POSTPONED_MS)
+                        self._store.postpone(batch, self._context.wall_ms() + POSTPONED_MS)
                         continue
                     self._give_up(1, str(error))
-                self._store.remove(bundle)
-                ended.append((note, is_refused))
+                self._store.remove(batch)
+                ended.append((notification, is_refused))
 
-    async def _message(self, bundle: NotificationBatch) -> OutgoingMail | None:
+    async def _message(self, batch: NotificationBatch) -> OutgoingMail | None:
         """Write the message for a mailbox; None if its code or its delegations have ended meanwhile."""
         state, now_s = self._context.state, self._context.wall_ms() // 1000
-        notes = [each for each in bundle.notes if _may_know(state, each.person, each.kind, each.patient, now_s)]
-        if not notes:
+        notifications = [
+            each for each in batch.notifications if _may_know(state, each.person, each.kind, each.patient, now_s)
+        ]
+        if not notifications:
             return None
-        to, entry = notes[-1].to, await self.subscriptions.show(notes[-1].person)
-        if notes[-1].kind == "code":
+        to, entry = notifications[-1].to, await self.subscriptions.show(notifications[-1].person)
+        if notifications[-1].kind == "code":
             if entry.pending is None or entry.pending.id != to.id:
                 return None
             text = format_code_or_test_mail(to.language, "code", code=f"{to.code[:4]} {to.code[4:]}")
         else:
             now = entry.confirmed if entry.confirmed and entry.confirmed.id == to.id else to
-            lines = [self._line(each, names=each.to.names and now.names) for each in notes]
+            lines = [self._line(each, names=each.to.names and now.names) for each in notifications]
             text = format_notification_mail(to.language, lines, self.pages)
         # A restored backup uses the row ids of notifications again, so the time is part of the id.
-        name = sha256(f"{bundle.mailbox} {bundle.last} {notes[-1].time_ms}".encode()).hexdigest()[:32]
+        name = sha256(f"{batch.mailbox} {batch.last} {notifications[-1].time_ms}".encode()).hexdigest()[:32]
         return OutgoingMail(name, to.address, to.language, *text)
 
-    def _line(self, note: QueuedNotification, *, names: bool) -> NotificationItem:
-        actor = PEOPLE.get(self._context.state, note.actor) if names and note.actor else None
-        who = self._staff.name_of(note.actor, actor.member) if isinstance(actor, Practitioner) else None
-        other = encode_did(note.patient)[-CODE_END:] if names else ""
-        return NotificationItem(note.kind, note.time_ms, who or "", None if note.patient == note.person else other)
+    def _line(self, notification: QueuedNotification, *, names: bool) -> NotificationItem:
+        actor = PEOPLE.get(self._context.state, notification.actor) if names and notification.actor else None
+        who = self._staff.name_of(notification.actor, actor.member) if isinstance(actor, Practitioner) else None
+        other = encode_did(notification.patient)[-CODE_END:] if names else ""
+        return NotificationItem(
+            notification.kind,
+            notification.time_ms,
+            who or "",
+            None if notification.patient == notification.person else other,
+        )
 
     async def _count(self) -> None:
         self.waiting, self._oldest_ms = await in_thread(self._store.backlog, reads_only=True)

@@ -119,19 +119,19 @@ class NotificationItem(NamedTuple):
     other: str | None = None
 
 
-def format_notification_mail(language: Language, lines: Sequence[NotificationItem], pages: str) -> tuple[str, str]:
-    """Return the subject and the text of one message about several events. ``pages`` is the address to sign in."""
+def format_notification_mail(language: Language, items: Sequence[NotificationItem], portal_url: str) -> tuple[str, str]:
+    """Return the subject and the text of one message about several events. ``portal_url`` is the address to sign in."""
     words = _WORDS[language]
-    ordered = sorted(lines, key=lambda line: (get_args(NotificationKind).index(line.kind), -line.time_ms))
-    parts = [_paragraph(language, line) for line in ordered[:LINES_MAX]]
+    ordered = sorted(items, key=lambda item: (get_args(NotificationKind).index(item.kind), -item.time_ms))
+    parts = [_paragraph(language, item) for item in ordered[:LINES_MAX]]
     if len(ordered) > LINES_MAX:
         parts.append(words["more"].format(count=len(ordered) - LINES_MAX))
     first = ordered[0]
     page = {"request": "allowed", "exclusion": "allowed", "delegate": "helpers"}
     page |= dict.fromkeys(("replaced", "removed", "changed"), "mail")
     target = page.get(first.kind, "seen") if first.other is None else "acting"
-    link = f"{pages}/#{'messages' if first.kind == 'message' else target}"
-    parts += [words["look"].format(link=link) if pages else words["look.plain"], words["end"]]
+    link = f"{portal_url}/#{'messages' if first.kind == 'message' else target}"
+    parts += [words["look"].format(link=link) if portal_url else words["look.plain"], words["end"]]
     return words["subject"], "\n\n".join(parts) + "\n"
 
 
@@ -140,11 +140,11 @@ def format_code_or_test_mail(language: Language, kind: Literal["code", "test"], 
     return _WORDS[language][f"{kind}.subject"], _WORDS[language][kind].format(**places) + "\n"
 
 
-def _paragraph(language: Language, line: NotificationItem) -> str:
-    words, is_other = _WORDS[language], line.other is not None
-    about = words["for"].format(code=f" (…{line.other})" if line.other else "") if is_other else ""
-    sentence = words[line.kind].format(who=line.who or words["who"], **_PRONOUNS[language][is_other])
-    return f"{datetime.fromtimestamp(line.time_ms // 1000, UTC):%Y-%m-%d %H:%M} UTC\n{about}{sentence}"
+def _paragraph(language: Language, item: NotificationItem) -> str:
+    words, is_other = _WORDS[language], item.other is not None
+    about = words["for"].format(code=f" (…{item.other})" if item.other else "") if is_other else ""
+    sentence = words[item.kind].format(who=item.who or words["who"], **_PRONOUNS[language][is_other])
+    return f"{datetime.fromtimestamp(item.time_ms // 1000, UTC):%Y-%m-%d %H:%M} UTC\n{about}{sentence}"
 
 
 # --- Messages and addresses -------------------------------------------------------------------------------------------
@@ -168,14 +168,14 @@ class MailError(Exception):
 
 
 class MessageRefusedError(MailError):
-    """The server refused one message. ``answer`` has its SMTP reply, which may name the recipient."""
+    """The server refused one message. ``reply`` has its SMTP reply, which may name the recipient."""
 
-    def __init__(self, number: int, answer: bytes) -> None:
+    def __init__(self, smtp_code: int, reply: bytes) -> None:
         """Read the server's SMTP reply."""
-        self.answer = answer.decode(errors="replace")
+        self.answer = reply.decode(errors="replace")
         status = found[0] if (found := _STATUS.match(self.answer)) else ""
-        super().__init__("mail.refused", f"the mail server refused a message with {number} {status}".strip())
-        self.is_permanent = number >= 500
+        super().__init__("mail.refused", f"the mail server refused a message with {smtp_code} {status}".strip())
+        self.is_permanent = smtp_code >= 500
         # Other permanent refusals, such as "relaying denied", end when the operator repairs something (RFC 3463).
         self.is_unknown_address = status in ("5.1.1", "5.1.2", "5.1.3", "5.1.6", "5.1.10", "5.2.1")
 
@@ -251,7 +251,7 @@ def format_email_address(address: str) -> str:
 # Sending blocks on the network.
 
 
-class MailServer:
+class SmtpMailSender:
     """The server that the settings name. A node of a test network that has none writes its messages to files."""
 
     def __init__(self, home: Home, settings: MailSettings, timeout_s: float = TIMEOUT_S) -> None:
@@ -319,9 +319,9 @@ class MailServer:
             return
         # smtplib encodes only ASCII, but PLAIN is defined for UTF-8 (RFC 4616).
         plain = b64encode(f"\0{settings.user}\0{password}".encode()).decode()
-        number, answer = server.docmd("AUTH", f"PLAIN {plain}")
+        number, reply = server.docmd("AUTH", f"PLAIN {plain}")
         if number != 235:
-            raise smtplib.SMTPAuthenticationError(number, answer)
+            raise smtplib.SMTPAuthenticationError(number, reply)
 
     def _password(self) -> str:
         path = self._home.resolve(self._settings.password_file)
@@ -341,8 +341,8 @@ class MailServer:
         except smtplib.SMTPRecipientsRefused as error:
             raise MessageRefusedError(*error.recipients[message.to]) from None
         except smtplib.SMTPDataError as error:
-            answer = error.smtp_error
-            raise MessageRefusedError(error.smtp_code, answer if isinstance(answer, bytes) else b"") from None
+            reply = error.smtp_error
+            raise MessageRefusedError(error.smtp_code, reply if isinstance(reply, bytes) else b"") from None
 
     def _write(self, message: OutgoingMail) -> None:
         folder = self._home.test_mail_folder

@@ -90,14 +90,14 @@ class _Group(Generic[Name, T]):
     def __init__(self) -> None:
         self.names: dict[Name, None] = {}
         self.answered = trio.Event()
-        self.answers: Mapping[Name, T] | Exception | None = None
+        self.results: Mapping[Name, T] | Exception | None = None
 
 
 class _BatchQueue(Generic[Name, T]):
     """The requests with one key: the group that still accepts names, and a limit for those that are running."""
 
-    def __init__(self, at_once: int) -> None:
-        self.turns = trio.Semaphore(at_once)
+    def __init__(self, concurrency: int) -> None:
+        self.turns = trio.Semaphore(concurrency)
         self.open: _Group[Name, T] | None = None
         self.users = 0
 
@@ -108,12 +108,12 @@ class RequestBatcher(Generic[Name, T]):
     Each result comes from a request that was sent after its caller had asked, so it is never stale.
     """
 
-    def __init__(self, at_once: int = 1, names_max: int = READS_MAX, wait_s: float = math.inf) -> None:
-        """Run up to ``at_once`` requests with the same key at a time, and more if a group has waited for ``wait_s``."""
+    def __init__(self, concurrency: int = 1, names_max: int = READS_MAX, wait_s: float = math.inf) -> None:
+        """Run up to ``concurrency`` requests with the same key at a time, and more if a group waits ``wait_s``."""
         self._names_max = names_max
         self._wait_s = wait_s
-        self._at_once = at_once
-        self._lines: dict[Hashable, _BatchQueue[Name, T]] = {}
+        self._at_once = concurrency
+        self._queues: dict[Hashable, _BatchQueue[Name, T]] = {}
 
     async def ask(self, key: Hashable, name: Name, send: Send[Name, T]) -> T:
         """Return the result for a name. ``send`` requests several names that were asked for with the same ``key``.
@@ -122,48 +122,48 @@ class RequestBatcher(Generic[Name, T]):
             Exception: the error of ``send``, for all names in its request.
             LookupError: its results do not contain the name.
         """
-        line = self._lines.setdefault(key, _BatchQueue(self._at_once))
-        line.users += 1
+        queue = self._queues.setdefault(key, _BatchQueue(self._at_once))
+        queue.users += 1
         try:
-            answers = None
-            while answers is None:
-                answers = await self._join(line, name, send)
+            results = None
+            while results is None:
+                results = await self._join(queue, name, send)
         finally:
-            line.users -= 1
-            if not line.users:
-                del self._lines[key]
-        if isinstance(answers, Exception):
-            raise answers
-        if name not in answers:
+            queue.users -= 1
+            if not queue.users:
+                del self._queues[key]
+        if isinstance(results, Exception):
+            raise results
+        if name not in results:
             raise LookupError(name)
-        return answers[name]
+        return results[name]
 
     async def _join(
-        self, line: _BatchQueue[Name, T], name: Name, send: Send[Name, T]
+        self, queue: _BatchQueue[Name, T], name: Name, send: Send[Name, T]
     ) -> Mapping[Name, T] | Exception | None:
         """Return the results of the open group, or of a new one; None if the task that was to send it was cancelled."""
-        group = line.open
+        group = queue.open
         if group is not None and (name in group.names or len(group.names) < self._names_max):
             group.names[name] = None
             await group.answered.wait()
-            return group.answers
-        line.open = group = _Group()
+            return group.results
+        queue.open = group = _Group()
         group.names[name] = None
         has_turn = False
         try:
             with trio.move_on_after(self._wait_s):
-                await line.turns.acquire()
+                await queue.turns.acquire()
                 has_turn = True
-            if line.open is group:
-                line.open = None
-            group.answers = await _send_group(send, tuple(group.names))
+            if queue.open is group:
+                queue.open = None
+            group.results = await _send_group(send, tuple(group.names))
         finally:
             if has_turn:
-                line.turns.release()
-            if line.open is group:
-                line.open = None
+                queue.turns.release()
+            if queue.open is group:
+                queue.open = None
             group.answered.set()
-        return group.answers
+        return group.results
 
 
 async def _send_group(send: Send[Name, T], names: Sequence[Name]) -> Mapping[Name, T] | Exception:

@@ -45,11 +45,11 @@ class MemberContext:
         """Return the time of the newest block or of this machine, whichever is later."""
         return max(self.ledger.head.header.time_ms, self.wall_ms()) // 1000
 
-    async def send(self, call: Value, not_after_s: int) -> bytes | TransactionRejection:
+    async def send(self, payload: Value, not_after_s: int) -> bytes | TransactionRejection:
         """Sign a payload with the service key, and submit it. Return the transaction's id, or the rejection."""
-        _, envelope = self.custodian.sign(not_after_s, DECLARED[type(call)].name, call)
-        (answer,) = await self.submit((envelope,))
-        return answer
+        _, envelope = self.custodian.sign(not_after_s, DECLARED[type(payload)].name, payload)
+        (result,) = await self.submit((envelope,))
+        return result
 
     async def catch_up(self, height: int) -> bool:
         """Wait up to 5 s for a block that another node already has. Return whether it is here."""

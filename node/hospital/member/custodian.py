@@ -130,7 +130,7 @@ class PeerRefusal(Value, frozen=True, tag="withheld"):
     detail: Detail
 
 
-class WithheldError(Exception):
+class ReleaseRefusedError(Exception):
     """The custodian refuses to release something, and why."""
 
     def __init__(self, code: str, detail: str) -> None:
@@ -139,7 +139,7 @@ class WithheldError(Exception):
         self.code = code
 
 
-def to_peer_refusal(error: WithheldError | DecodeError) -> PeerRefusal:
+def to_peer_refusal(error: ReleaseRefusedError | DecodeError) -> PeerRefusal:
     """Return the response that tells a peer why its request is refused."""
     return PeerRefusal(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
 

@@ -27,7 +27,7 @@ class _Writer(msgspec.Struct, frozen=True):
     last_ms: int
 
 
-class OlderClientCounter:
+class OutdatedClientCounter:
     """Counts the callers that have recently written with a client that does not state the newest protocol version.
 
     A person counts once, until they write with a current client. Callers on the node's own socket cannot be told
@@ -57,7 +57,7 @@ class OlderClientCounter:
         """Return how many callers of the last 30 days do not support a version."""
         return sum(each.version < min(version, FORM) and _is_counted(each, now_ms) for each in self._writers.values())
 
-    def saving(self, now_ms: int) -> Callable[[], None] | None:
+    def prepare_save(self, now_ms: int) -> Callable[[], None] | None:
         """Forget old callers, and return a blocking function that stores the others; None if nothing has changed."""
         self._writers = {name: each for name, each in self._writers.items() if _is_counted(each, now_ms)}
         file, writers = self._file, dict(self._writers)

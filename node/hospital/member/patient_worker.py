@@ -36,7 +36,7 @@ _PATIENTS: Form[tuple[bytes, ...]] = Form(tuple[Bytes32, ...], 16 << 20)
 _POSITION: Form[_Position] = Form(_Position, 32 * RANGES_MAX)
 
 
-class PatientWorker(Worker[bytes]):
+class PersistentPatientWorker(Worker[bytes]):
     """Stores its unfinished patients and its position in the chain beside the data keys, so backups have both.
 
     A start reads the blocks after that position again, and blocks that a snapshot has skipped when they arrive. It

@@ -41,7 +41,7 @@ def optional_codec(form: Form[T]) -> MessageCodec[T | None]:
 
 
 @dataclass(frozen=True, slots=True)
-class PeerService(Generic[Request, Answer]):
+class PeerRpcMethod(Generic[Request, Answer]):
     """One type of request between members' nodes, with its codecs and timeout.
 
     Attributes:
@@ -49,8 +49,8 @@ class PeerService(Generic[Request, Answer]):
     """
 
     name: str
-    request_form: Form[Request] | MessageCodec[Request]
-    answer_form: Form[Answer] | MessageCodec[Answer]
+    request_codec: Form[Request] | MessageCodec[Request]
+    response_codec: Form[Answer] | MessageCodec[Answer]
     timeout_s: float
     if_malformed: Callable[[DecodeError], Answer] | None = None
     logger: str = "caretrace.custody"
@@ -61,9 +61,9 @@ class PeerService(Generic[Request, Answer]):
         Raises:
             PeerUnreachableError, DecodeError: it did not respond, or its response is malformed.
         """
-        payload = _encode(self.request_form, request)
-        answer = await peers.request(member, self.name, payload, self.timeout_s if timeout_s is None else timeout_s)
-        return self.answer_form.decode(answer)
+        payload = _encode(self.request_codec, request)
+        response = await peers.request(member, self.name, payload, self.timeout_s if timeout_s is None else timeout_s)
+        return self.response_codec.decode(response)
 
     async def try_request(
         self, peers: Peers, member: str, request: Request, timeout_s: float | None = None
@@ -85,24 +85,24 @@ class PeerService(Generic[Request, Answer]):
         @wraps(method)
         async def handle(part: Part, peer: str, payload: bytes) -> bytes:
             try:
-                request = self.request_form.decode(payload)
+                request = self.request_codec.decode(payload)
             except DecodeError as error:
                 logging.getLogger(self.logger).warning("%s sent a malformed request to %s: %s", peer, self.name, error)
-                return b"" if self.if_malformed is None else _encode(self.answer_form, self.if_malformed(error))
-            return _encode(self.answer_form, await method(part, peer, request))
+                return b"" if self.if_malformed is None else _encode(self.response_codec, self.if_malformed(error))
+            return _encode(self.response_codec, await method(part, peer, request))
 
         vars(handle)["service"] = self
         return handle
 
 
-def collect_peer_handlers(*parts: object) -> dict[str, Handler]:
+def collect_peer_handlers(*components: object) -> dict[str, Handler]:
     """Return the decorated methods of a node's components, by the name of their service."""
     return {
-        method.service.name: getattr(part, name)
-        for part in parts
-        for kind in type(part).__mro__
+        method.service.name: getattr(component, name)
+        for component in components
+        for kind in type(component).__mro__
         for name, method in vars(kind).items()
-        if isinstance(getattr(method, "service", None), PeerService)
+        if isinstance(getattr(method, "service", None), PeerRpcMethod)
     }
 
 

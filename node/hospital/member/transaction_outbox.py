@@ -58,20 +58,20 @@ class TransactionOutbox(Worker[Path]):
         self._seed_for = seed_for
         self._changing = trio.Lock()
 
-    async def submit(self, call: Value, seed: bytes) -> Transaction | TransactionRejection:
+    async def submit(self, payload: Value, seed: bytes) -> Transaction | TransactionRejection:
         """Sign, store and submit a payload. If the same payload is still pending, submit its transaction again."""
-        path = self._path(call, public_key_of(seed))
+        path = self._path(payload, public_key_of(seed))
         try:
-            return await self._submit_first(path, call, seed)
+            return await self._submit_first(path, payload, seed)
         finally:
             self.enqueue(path)
 
-    async def store(self, calls: Sequence[tuple[Value, bytes]]) -> list[Transaction]:
+    async def store(self, payloads: Sequence[tuple[Value, bytes]]) -> list[Transaction]:
         """Sign payloads with their seeds, and store them. The next round submits those that no block has by then.
 
         Nobody waits for them, so they are not synced.
         """
-        signed = [self._signed(call, seed) for call, seed in calls]
+        signed = [self._signed(payload, seed) for payload, seed in payloads]
         paths = [self._path(each.arguments, each.body.signers[0]) for each in signed]
         if signed:
             async with self._changing:
@@ -79,21 +79,21 @@ class TransactionOutbox(Worker[Path]):
         self.enqueue(*paths)
         return signed
 
-    def _path(self, call: Value, signer: bytes) -> Path:
-        return self._folder / sha256(encode((DECLARED[type(call)].name, signer, call))).hexdigest()
+    def _path(self, payload: Value, signer: bytes) -> Path:
+        return self._folder / sha256(encode((DECLARED[type(payload)].name, signer, payload))).hexdigest()
 
-    async def _submit_first(self, path: Path, call: Value, seed: bytes) -> Transaction | TransactionRejection:
+    async def _submit_first(self, path: Path, payload: Value, seed: bytes) -> Transaction | TransactionRejection:
         async with self._changing:
             signed = self._read(path)
-            was_owed = signed is not None and not self._context.ledger.contains(signed.id)
-            if signed is None or not was_owed or self._has_expired(signed):
-                signed = await self._sign(path, call, seed)
-        (answer,) = await self._context.submit([signed.envelope])
-        if isinstance(answer, bytes) or answer.code == "tx.replayed":
+            was_pending = signed is not None and not self._context.ledger.contains(signed.id)
+            if signed is None or not was_pending or self._has_expired(signed):
+                signed = await self._sign(path, payload, seed)
+        (result,) = await self._context.submit([signed.envelope])
+        if isinstance(result, bytes) or result.code == "tx.replayed":
             return signed
-        if not was_owed:  # Otherwise an earlier caller was told that it is accepted.
+        if not was_pending:  # Otherwise an earlier caller was told that it is accepted.
             await self._forget(path, signed)
-        return answer
+        return result
 
     @override
     async def pending_jobs(self) -> list[Path]:
@@ -138,34 +138,34 @@ class TransactionOutbox(Worker[Path]):
                     return
                 expired, signed = signed, await self._sign(path, signed.arguments, seed)
                 log.info("%s %s has expired; it is now %s", signed.method.name, expired.id.hex(), signed.id.hex())
-        (answer,) = await self._context.submit([signed.envelope])
+        (result,) = await self._context.submit([signed.envelope])
         # A key that was replaced meanwhile is refused too. On expiry, that transaction is signed with the new key.
-        if seed is not None and not isinstance(answer, bytes) and answer.code not in _TRANSIENT:
-            log.error("%s %s has failed: %s", signed.method.name, signed.id.hex(), answer.detail)
+        if seed is not None and not isinstance(result, bytes) and result.code not in _TRANSIENT:
+            log.error("%s %s has failed: %s", signed.method.name, signed.id.hex(), result.detail)
             await self._forget(path, signed)
 
     def _has_expired(self, signed: Transaction) -> bool:
         return signed.body.not_after_s < self._context.now_s()
 
-    async def _sign(self, path: Path, call: Value, seed: bytes) -> Transaction:
-        signed = self._signed(call, seed)
+    async def _sign(self, path: Path, payload: Value, seed: bytes) -> Transaction:
+        signed = self._signed(payload, seed)
         await in_thread(self._write, {path: signed})
         return signed
 
-    def _signed(self, call: Value, seed: bytes) -> Transaction:
-        until_s = self._context.now_s() + (LASTING_S if is_lasting(call) else LIFETIME_S)
+    def _signed(self, payload: Value, seed: bytes) -> Transaction:
+        until_s = self._context.now_s() + (LASTING_S if is_lasting(payload) else LIFETIME_S)
         signers = [public_key_of(seed)]
         payer = payer_for(self._context.custodian, signers, self._context.state)
         about = (self._context.custodian.chain_id, random(NONCE_BYTES), until_s, payer, signers)
-        body = encode_body(*about, DECLARED[type(call)].name, call)
+        body = encode_body(*about, DECLARED[type(payload)].name, payload)
         return decode_transaction(encode_envelope(body, [sign_body(body, seed)]))
 
-    def _write(self, calls: Mapping[Path, Transaction], *, is_durable: bool = True) -> None:
+    def _write(self, transactions: Mapping[Path, Transaction], *, is_durable: bool = True) -> None:
         try:
             if not self._folder.is_dir():
                 self._folder.mkdir(mode=0o700)
                 sync_folder(self._folder.parent)
-            for path, signed in calls.items():
+            for path, signed in transactions.items():
                 write_private(path, signed.envelope, replace=True, is_durable=is_durable)
         except OSError as error:
             # A full disk must not prevent a recall.

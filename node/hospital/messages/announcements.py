@@ -12,7 +12,7 @@ from typing_extensions import override
 
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from node.hospital.member.context import MemberContext
-from node.hospital.member.peer_service import PeerService
+from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, Worker
 from node.hospital.messages.store import MessageStore
@@ -43,7 +43,7 @@ class MemberWithMessages(msgspec.Struct, frozen=True):
     mailed_ms: int
 
 
-ANNOUNCEMENT_SERVICE: PeerService[MessageAnnouncement, bool] = PeerService(
+ANNOUNCEMENT_SERVICE: PeerRpcMethod[MessageAnnouncement, bool] = PeerRpcMethod(
     "custody.message-waits", Form(MessageAnnouncement, 256), Form(bool, 8), 10.0, lambda _: False
 )
 

@@ -15,7 +15,7 @@ from caretrace.keys.request_text import request_preimage
 from caretrace.protocol.codec import Bytes16, Bytes32, Bytes64, Form, MemberName, Uint, Value
 from caretrace.protocol.signatures import SignatureError, verify_signature
 from node.hospital.member.context import MemberContext
-from node.hospital.member.peer_service import PeerService, optional_codec
+from node.hospital.member.peer_service import PeerRpcMethod, optional_codec
 from node.hospital.messages.store import MessageDetails, MessageStore, StoredMessage
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import PEOPLE, RECORDS, is_member_or_successor
@@ -98,7 +98,7 @@ class MessagePage(Value, frozen=True):
     more: Uint
 
 
-REQUEST_SERVICE: PeerService[SignedPatientRequest, str] = PeerService(
+REQUEST_SERVICE: PeerRpcMethod[SignedPatientRequest, str] = PeerRpcMethod(
     "custody.request",
     Form(SignedPatientRequest, 2 * SEALED_BYTES_MAX),
     Form(str, 128),
@@ -106,7 +106,7 @@ REQUEST_SERVICE: PeerService[SignedPatientRequest, str] = PeerService(
     lambda _: "message.invalid",
 )
 """The response is the code of a refusal; empty if the request is stored."""
-MESSAGES_SERVICE: PeerService[MessageQuery, MessagePage | None] = PeerService(
+MESSAGES_SERVICE: PeerRpcMethod[MessageQuery, MessagePage | None] = PeerRpcMethod(
     "custody.messages", Form(MessageQuery, 16 * 1024), optional_codec(Form(MessagePage, 4 << 20)), 8.0
 )
 
@@ -115,7 +115,7 @@ class RequestRefusedError(Exception):
     """A hospital rejects a patient's request. The argument is the error code."""
 
 
-class MessageExchange:
+class PatientMessageExchange:
     """Both ends of the exchange: the node that a person uses, and the hospital that has the messages."""
 
     def __init__(self, context: MemberContext, store: MessageStore) -> None:

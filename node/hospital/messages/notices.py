@@ -14,7 +14,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, SingleJobWorker, Worker
 from node.hospital.messages.store import MessageDetails, MessageStore, StoredMessage
-from node.ledger.contracts.emergency import CASE_COUNTS, CASES, load_emergency_id_at
+from node.ledger.contracts.emergency import CASE_COUNTS, CASES, load_nth_emergency_id
 from node.ledger.contracts.entries import MEMBERS
 from node.ledger.views.rendering import format_time_ms
 
@@ -29,7 +29,7 @@ def build_notice(kind: str, details: MessageDetails, time_ms: int, *subject: obj
     return StoredMessage(id=digest[:16], kind=kind, time_ms=time_ms, details=details)
 
 
-class VerdictNoticeWorker(Worker[bytes]):
+class UnjustifiedAccessNoticeWorker(Worker[bytes]):
     """Tells a patient that this member has found a break-glass access unjustified. A job is that access's id."""
 
     name = "verdict_notices"
@@ -55,18 +55,18 @@ class VerdictNoticeWorker(Worker[bytes]):
         if (member := MEMBERS.get(state, self._context.member)) is None:
             return []
         key = member.organisation_key
-        cases = (load_emergency_id_at(state, key, number) for number in range(CASE_COUNTS.get(state, key)))
-        return [case for case in cases if self._news(case)]
+        cases = (load_nth_emergency_id(state, key, number) for number in range(CASE_COUNTS.get(state, key)))
+        return [emergency_id for emergency_id in cases if self._news(emergency_id)]
 
-    def _news(self, case: bytes) -> tuple[bytes, StoredMessage] | None:
+    def _news(self, emergency_id: bytes) -> tuple[bytes, StoredMessage] | None:
         """Return the patient and the notice, if this member owes one."""
-        context, entry = self._context, CASES.get(self._context.state, case)
+        context, entry = self._context, CASES.get(self._context.state, emergency_id)
         if entry is None or (entry.verdict, entry.reviewer) != ("unjustified", context.member):
             return None
         if (entry.reviewed_ms or 0) < context.wall_ms() - _VERDICT_NEWS_MS:
             return None
         return entry.patient, build_notice(
-            "unjustified", MessageDetails(time=format_time_ms(entry.time_ms)), context.wall_ms(), case
+            "unjustified", MessageDetails(time=format_time_ms(entry.time_ms)), context.wall_ms(), emergency_id
         )
 
     @override
@@ -96,9 +96,9 @@ class RecallNoticeWorker(SingleJobWorker):
         """Schedule a run after a recall, and after a pack that was dispensed during an outage."""
         return [
             None
-            for call, event in block.events("product.")
+            for payload, event in block.events("product.")
             if isinstance(event, LotRecalled | UnusableDispensed)
-            or (isinstance(event, UnitDispensed) and call.method.name == "product.dispense/2")
+            or (isinstance(event, UnitDispensed) and payload.method.name == "product.dispense/2")
         ]
 
     @override

@@ -11,7 +11,7 @@ import msgspec
 from caretrace.answers.messages import RecalledProduct, RecalledProducts
 from caretrace.protocol.codec import Form
 from node.hospital.member.context import MemberContext
-from node.hospital.member.peer_service import PeerService
+from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.workers import run_jobs_concurrently
 from node.hospital.messages.store import MessageStore
 from node.hospital.records.record_search import RecordSearchService, RelevanceRequest
@@ -24,12 +24,12 @@ log = logging.getLogger("caretrace.custody")
 RECALLS_MAX = 100
 _Text = Annotated[str, msgspec.Meta(max_length=512)]
 _Recalls = Annotated[tuple[tuple[_Text, _Text, bool], ...], msgspec.Meta(max_length=RECALLS_MAX)] | None
-RECALLS_SERVICE: PeerService[RelevanceRequest, _Recalls] = PeerService(
+RECALLS_SERVICE: PeerRpcMethod[RelevanceRequest, _Recalls] = PeerRpcMethod(
     "custody.recalls", Form(RelevanceRequest, 1024), Form(_Recalls, RECALLS_MAX * 4200), 8.0, lambda _: None
 )
 
 
-class RecallLookup:
+class PatientRecallNoticeLookup:
     """Asks a patient's custodians for their recall notices, and responds to such requests."""
 
     def __init__(self, context: MemberContext, store: MessageStore, records: RecordSearchService) -> None:

@@ -13,7 +13,7 @@ from node.hospital.records.chart_holds import ChartHolds
 from node.hospital.records.guardian_limits import NOTHING_CLOSED, GuardianLimits
 from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.signers import DELEGATES, reads_as_patient
-from node.ledger.views.delegates import excluded_delegate
+from node.ledger.views.delegates import find_delegate_restrictions
 
 WORDS_MAX = 4000
 DUE_MS = 28 * 86_400_000
@@ -92,14 +92,14 @@ class MessageStore:
     """
 
     def __init__(
-        self, context: MemberContext, data_keys: DataKeyStore, limits: GuardianLimits, closures: ChartHolds
+        self, context: MemberContext, data_keys: DataKeyStore, limits: GuardianLimits, chart_holds: ChartHolds
     ) -> None:
-        """``limits`` and ``closures`` say who must not get a patient's notices."""
+        """``limits`` and ``chart_holds`` say who must not get a patient's notices."""
         self.on_change: Callable[[bytes], None] = lambda _: None
         self._context = context
         self._rows = data_keys.rows(_KIND)
         self._limits = limits
-        self._closures = closures
+        self._chart_holds = chart_holds
         self._changing = trio.Lock()
         self._open_counts: dict[bytes, int] | None = None
 
@@ -170,12 +170,14 @@ class MessageStore:
         only one's own requests.
         """
         messages = await self.of(patient) if reader in self.readers(patient) else []
-        freezes = await in_thread(self._closures.freezes, patient, reads_only=True)
+        freezes = await in_thread(self._chart_holds.freezes, patient, reads_only=True)
         if freezes or not messages:
             return [each for each in messages if each.author == reader]
         if reader == patient:
             return messages
-        is_excluded = excluded_delegate(self._context.state, patient, reader, self._context.now_s()) is not None
+        is_excluded = (
+            find_delegate_restrictions(self._context.state, patient, reader, self._context.now_s()) is not None
+        )
         is_limited = is_excluded or await self._limits.hidden_from(reader, patient) != NOTHING_CLOSED
         return [each for each in messages if each.author == reader or not (each.author or is_limited)]
 

@@ -3,9 +3,9 @@
 from node.hospital.mail.mailer import MailSubscriptions
 from node.hospital.member.context import MemberContext
 from node.hospital.messages.announcements import AnnouncementWorker
-from node.hospital.messages.exchange import MessageExchange
-from node.hospital.messages.notices import ListRecalls, RecallNoticeWorker, VerdictNoticeWorker, build_notice
-from node.hospital.messages.recall_lookup import RecallLookup
+from node.hospital.messages.exchange import PatientMessageExchange
+from node.hospital.messages.notices import ListRecalls, RecallNoticeWorker, UnjustifiedAccessNoticeWorker, build_notice
+from node.hospital.messages.recall_lookup import PatientRecallNoticeLookup
 from node.hospital.messages.store import MessageDetails, MessageStore
 from node.hospital.messages.withdrawn_corrections import WithdrawnCorrectionLookup
 from node.hospital.records.chart_holds import ChartHolds
@@ -26,7 +26,7 @@ class MessagingComponents:
         context: MemberContext,
         data_keys: DataKeyStore,
         limits: GuardianLimits,
-        closures: ChartHolds,
+        chart_holds: ChartHolds,
         mail: MailSubscriptions,
         list_recalls: ListRecalls,
         *,
@@ -35,12 +35,12 @@ class MessagingComponents:
         """Connect the components; nothing is read or sent yet."""
         self._context = context
         self._mail = mail
-        self.store = MessageStore(context, data_keys, limits, closures)
-        self.exchange = MessageExchange(context, self.store)
+        self.store = MessageStore(context, data_keys, limits, chart_holds)
+        self.exchange = PatientMessageExchange(context, self.store)
         self.announcements = AnnouncementWorker(context, data_keys, self.store, mail.announce_message)
         self.recall_notices = RecallNoticeWorker(context, self.store, list_recalls)
-        self.verdict_notices = VerdictNoticeWorker(context, self.store)
-        self.recall_lookup = RecallLookup(context, self.store, records)
+        self.verdict_notices = UnjustifiedAccessNoticeWorker(context, self.store)
+        self.recall_lookup = PatientRecallNoticeLookup(context, self.store, records)
         self.withdrawn_corrections = WithdrawnCorrectionLookup(context, self.store)
         self.answering = (self.exchange, self.announcements, self.recall_lookup, self.withdrawn_corrections)
 

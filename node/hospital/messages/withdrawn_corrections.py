@@ -9,7 +9,7 @@ import trio
 
 from caretrace.protocol.codec import Bytes32, Form, Value
 from node.hospital.member.context import MemberContext
-from node.hospital.member.peer_service import PeerService
+from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.messages.store import MessageStore
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import RECORDS, current_member_name
@@ -25,7 +25,7 @@ class _Request(Value, frozen=True):
 
 
 _Records = Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=WITHDRAWN_MAX)] | None
-WITHDRAWN_SERVICE: PeerService[_Request, _Records] = PeerService(
+WITHDRAWN_SERVICE: PeerRpcMethod[_Request, _Records] = PeerRpcMethod(
     "custody.withdrawn-corrections", Form(_Request, 64), Form(_Records, WITHDRAWN_MAX * 40), 3.0, lambda _: None
 )
 

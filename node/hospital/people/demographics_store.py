@@ -29,17 +29,17 @@ _PATTERNS = b"patterns of numbers"
 _PATTERNED = re.compile(r"(.+\|[^0-9|]{0,3})([0-9]{1,20})")
 
 
-class NamedPatient(NamedTuple):
+class PatientWithDemographics(NamedTuple):
     """A patient of this hospital. ``did`` is None if they have no key; ``person`` is empty if no name is known."""
 
     did: bytes | None
-    numbers: tuple[str, ...]
+    mrns: tuple[str, ...]
     person: Demographics
 
     @property
     def number(self) -> str:
         """The MRN that lists show."""
-        return preferred_mrn(self.numbers)
+        return preferred_mrn(self.mrns)
 
 
 class _Entry(msgspec.Struct, frozen=True):
@@ -74,44 +74,44 @@ class DemographicsStore:
     are_withheld = False
     additions = removals = 0
 
-    def __init__(self, data_keys: DataKeyStore, numbers: MrnIndex, system: str = "") -> None:
+    def __init__(self, data_keys: DataKeyStore, mrn_index: MrnIndex, system: str = "") -> None:
         """``system`` is that of the MRNs which people type without one."""
         self._data_keys = data_keys
-        self._numbers = numbers
+        self._mrn_index = mrn_index
         self._system = system
         self._changing = RLock()
         self._batch = _Batch()
 
-    def by_mrn(self, number: str) -> NamedPatient | None:
+    def by_mrn(self, mrn: str) -> PatientWithDemographics | None:
         """Return the patient with a ``system|value``; None if this hospital does not know the MRN."""
-        if did := self._numbers.owner(number):
-            numbers = tuple(dict.fromkeys((number, *self._numbers.mrns_of(did))))
-            return NamedPatient(did, numbers, self._newest(numbers).person)
-        entry = self._entry(number)
-        return None if entry is None else NamedPatient(None, (number,), entry.person)
+        if did := self._mrn_index.owner(mrn):
+            mrns = tuple(dict.fromkeys((mrn, *self._mrn_index.mrns_of(did))))
+            return PatientWithDemographics(did, mrns, self._newest(mrns).person)
+        entry = self._entry(mrn)
+        return None if entry is None else PatientWithDemographics(None, (mrn,), entry.person)
 
-    def by_did(self, did: bytes) -> NamedPatient | None:
+    def by_did(self, did: bytes) -> PatientWithDemographics | None:
         """Return the patient with a DID; None if they have no MRN here."""
-        numbers = self._numbers.mrns_of(did)
-        return NamedPatient(did, tuple(numbers), self._newest(numbers).person) if numbers else None
+        mrns = self._mrn_index.mrns_of(did)
+        return PatientWithDemographics(did, tuple(mrns), self._newest(mrns).person) if mrns else None
 
-    def by_typed_mrn(self, typed: str) -> list[NamedPatient]:
+    def by_typed_mrn(self, typed: str) -> list[PatientWithDemographics]:
         """Return the patients with an MRN. It needs no system; case, separators and leading zeros do not count."""
         return self._patients([typed] if "|" in typed else self._with_value(typed))
 
-    def by_birth_date(self, day: str) -> list[NamedPatient]:
+    def by_birth_date(self, day: str) -> list[PatientWithDemographics]:
         """Return the patients who were born on a day, and those of whom only its month or year is known."""
         dates = (day, day[:7], day[:4])
-        numbers = [number for each in dates for number in self._listed(_index("born", each))]
-        found = self._patients(sorted(numbers, key=lambda each: not each.startswith(f"{self._system}|")))
+        mrns = [mrn for each in dates for mrn in self._listed(_index("born", each))]
+        found = self._patients(sorted(mrns, key=lambda each: not each.startswith(f"{self._system}|")))
         return [each for each in found if any(version.birth_date in dates for version in each.person.versions)]
 
-    def by_national_id(self, national_id: str) -> list[NamedPatient]:
+    def by_national_id(self, national_id: str) -> list[PatientWithDemographics]:
         """Return the patients with a national identifier. Letter case and separators do not count."""
         index = _index("national", normalise_identifier(national_id))
         return [each for each in self._patients(self._listed(index)) if index in _indexes(each.person)]
 
-    def by_family_word(self, word: str) -> list[NamedPatient]:
+    def by_family_word(self, word: str) -> list[PatientWithDemographics]:
         """Return the patients who have or had a family name, given as one of ``Demographics.family_tokens``."""
         found = self._patients(self._listed(_index("named", word)))
         return [each for each in found if word in each.person.family_tokens]
@@ -124,20 +124,20 @@ class DemographicsStore:
         own = [each for each in known if not self._system or each.startswith(f"{self._system}|")]
         return own[0] if len(own) == 1 else f"{self._system or DESK_SYSTEM}|{typed}"
 
-    def is_typed(self, number: str) -> bool:
+    def is_manually_entered(self, mrn: str) -> bool:
         """Tell whether an MRN was typed for its patient, and no file has confirmed it."""
-        entry = self._entry(number)
+        entry = self._entry(mrn)
         return bool(entry and entry.typed_for)
 
-    def learn(self, did: bytes, numbers: Sequence[str], stated: Demographics) -> None:
+    def learn(self, did: bytes, mrns: Sequence[str], stated: Demographics) -> None:
         """Add what a file says of a patient, under those of its MRNs that are theirs."""
         with self._changing:
-            own = [each for each in numbers if self._numbers.owner(each) == did]
-            newest = self._newest(self._numbers.mrns_of(did) + own)
+            own = [each for each in mrns if self._mrn_index.owner(each) == did]
+            newest = self._newest(self._mrn_index.mrns_of(did) + own)
             person = newest.person.updated(stated)
             entry = _Entry(person, newest.revision + (person != newest.person))
-            for number in own:
-                self._keep(number, entry)
+            for mrn in own:
+                self._keep(mrn, entry)
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
@@ -145,27 +145,27 @@ class DemographicsStore:
         with self._changing, self._data_keys.store.transaction():
             yield
 
-    def store_reported(self, number: str, person: Demographics) -> None:
+    def store_reported(self, mrn: str, person: Demographics) -> None:
         """Store what the master patient index has accepted. An empty person yields to the chart's other MRNs."""
         with self.transaction():
-            known = self.by_mrn(number)
-            revision = self._newest(known.numbers if known else ()).revision + 1
-            self._keep(number, _Entry(person, 0 if person == Demographics() else revision))
+            known = self.by_mrn(mrn)
+            revision = self._newest(known.mrns if known else ()).revision + 1
+            self._keep(mrn, _Entry(person, 0 if person == Demographics() else revision))
 
     def record_death(self, did: bytes, death: str) -> None:
         """Store what the EHR says now of a patient's death. Nothing is stored of one whose name is forgotten."""
         with self._changing:
             known = self.by_did(did)
             if known and known.person.name and death != known.person.death and (death or known.person.has_died):
-                self.learn(did, known.numbers, replace(known.person, death=death or "no"))
+                self.learn(did, known.mrns, replace(known.person, death=death or "no"))
 
-    def store_typed(self, number: str, person: Demographics, *, is_new_link: bool = False) -> None:
+    def store_manually_entered(self, mrn: str, person: Demographics, *, is_new_link: bool = False) -> None:
         """Store what somebody has typed. It replaces what was known of the patient."""
         with self._changing, self._data_keys.store.transaction():
-            known = self.by_mrn(number)
-            newest = self._newest(known.numbers if known else ())
-            typed_for = known.did if known and (is_new_link or self.is_typed(number)) else None
-            self._keep(number, _Entry(person, newest.revision + 1, typed_for or b""))
+            known = self.by_mrn(mrn)
+            newest = self._newest(known.mrns if known else ())
+            typed_for = known.did if known and (is_new_link or self.is_manually_entered(mrn)) else None
+            self._keep(mrn, _Entry(person, newest.revision + 1, typed_for or b""))
 
     def import_all(self, rows: Sequence[tuple[str, Demographics]]) -> list[str]:
         """Add what a table says of some MRNs, in one transaction. Return those that are known as other people's."""
@@ -173,62 +173,62 @@ class DemographicsStore:
             lists = self._batch.lists = {}
             self._batch.changed = set()
             try:
-                refused = [number for number, person in rows if not self._import(number, person)]
+                refused = [mrn for mrn, person in rows if not self._import(mrn, person)]
             finally:
                 self._batch.lists = None
             for index in self._batch.changed:
                 self._keep_list(index, lists[index])
         return refused
 
-    def _import(self, number: str, stated: Demographics) -> bool:
+    def _import(self, mrn: str, stated: Demographics) -> bool:
         self.require_current()
         # Most rows are of patients without a key, and new or unchanged. Two reads decide that.
-        before, is_keyless = self._stored(number), self._numbers.owner(number) is None
+        before, is_keyless = self._stored(mrn), self._mrn_index.owner(mrn) is None
         if is_keyless and (before is None or before.typed_for):
-            self._replace(number, before, _Entry(stated, 1))
+            self._replace(mrn, before, _Entry(stated, 1))
         elif is_keyless and before and before.person == stated:
             return True
-        elif (known := self.by_mrn(number)) and stated != known.person:
+        elif (known := self.by_mrn(mrn)) and stated != known.person:
             if traits_of([known.person.resource()]).differences(traits_of([stated.resource()])):
                 return False
             if (person := known.person.updated(stated)) != known.person:
-                self.store_typed(number, person)
+                self.store_manually_entered(mrn, person)
         return True
 
-    def mrns_to_forget(self, did: bytes, numbers: Iterable[str]) -> list[str]:
+    def mrns_to_forget(self, did: bytes, mrns: Iterable[str]) -> list[str]:
         """Return a patient's MRNs, with the given ones. In an older backup, one of those may be somebody else's."""
-        own = self._numbers.mrns_of(did) if did else []
-        return [*{*own, *(each for each in numbers if self._numbers.owner(each) in (None, did))}]
+        own = self._mrn_index.mrns_of(did) if did else []
+        return [*{*own, *(each for each in mrns if self._mrn_index.owner(each) in (None, did))}]
 
-    def stored(self, numbers: Iterable[str]) -> list[Demographics]:
+    def stored(self, mrns: Iterable[str]) -> list[Demographics]:
         """Return what ``forget`` would remove."""
-        return [each.person for each in map(self._stored, numbers) if each]
+        return [each.person for each in map(self._stored, mrns) if each]
 
-    def forget(self, numbers: Iterable[str]) -> None:
+    def forget(self, mrns: Iterable[str]) -> None:
         """Remove the names, birth dates and addresses under these MRNs, and their digests."""
         with self._changing:
-            for number in numbers:
-                if entry := self._stored(number):
+            for mrn in mrns:
+                if entry := self._stored(mrn):
                     for index in _indexes(entry.person):
-                        self._unlist(index, number)
-                self._numbers.forget_traits(number)
-                self._data_keys.erase_value(_index("person", number))
-                self._data_keys.erase_value(mrn_state_name(number))
-                if self._numbers.owner(number) is None:
-                    self._unlist(_value_index(number), number)
+                        self._unlist(index, mrn)
+                self._mrn_index.forget_traits(mrn)
+                self._data_keys.erase_value(_index("person", mrn))
+                self._data_keys.erase_value(mrn_state_storage_key(mrn))
+                if self._mrn_index.owner(mrn) is None:
+                    self._unlist(_value_index(mrn), mrn)
                 self.removals += 1
 
-    def adopted_mrn(self, old: "DemographicsStore", member: str, number: str) -> str:
+    def adopted_mrn(self, old: "DemographicsStore", member: str, mrn: str) -> str:
         """Return what an MRN of the predecessor ``member`` is called here.
 
         It gets the member's name if it has no system of its own, or if it belongs to somebody else here.
         """
-        system, _, value = number.rpartition("|")
+        system, _, value = mrn.rpartition("|")
         if system in ("", DESK_SYSTEM):
             return f"{DESK_SYSTEM}:{member}{'' if system else ':id'}|{value}"
-        here, there = self.by_mrn(number), old.by_mrn(number)
+        here, there = self.by_mrn(mrn), old.by_mrn(mrn)
         is_same = here and there and (here.did == there.did if here.did and there.did else here.person == there.person)
-        return number if here is None or is_same else f"{DESK_SYSTEM}:{member}:{number}"
+        return mrn if here is None or is_same else f"{DESK_SYSTEM}:{member}:{mrn}"
 
     def adopt_patient(self, old: "DemographicsStore", member: str, did: bytes) -> None:
         """Add a patient's MRNs and name from a predecessor. A name that is known here stays."""
@@ -242,14 +242,14 @@ class DemographicsStore:
                 if found.did is None:
                     self._adopt(old, member, found)
 
-    def _adopt(self, old: "DemographicsStore", member: str, found: NamedPatient) -> None:
+    def _adopt(self, old: "DemographicsStore", member: str, found: PatientWithDemographics) -> None:
         with self._changing:
-            names = {number: self.adopted_mrn(old, member, number) for number in found.numbers}
-            for number, renamed in names.items():
+            names = {mrn: self.adopted_mrn(old, member, mrn) for mrn in found.mrns}
+            for mrn, renamed in names.items():
                 if found.did:
-                    self._numbers.adopt(old._numbers, found.did, number, names, traits_of([found.person.resource()]))
+                    self._mrn_index.adopt(old._mrn_index, found.did, mrn, names, traits_of([found.person.resource()]))
                 known = self.by_mrn(renamed)
-                newest = self._newest(known.numbers if known else ())
+                newest = self._newest(known.mrns if known else ())
                 if self._entry(renamed) is None:
                     self._keep(renamed, newest if newest.person != Demographics() else _Entry(found.person, 1))
 
@@ -261,15 +261,15 @@ class DemographicsStore:
         by_pattern = (each for p in self._listed(_PATTERNS) if normalise_mrn(each := _in_pattern(p, plain)) == plain)
         return list(dict.fromkeys((*exact, *self._listed(_value_index(typed)), *by_pattern)))
 
-    def _patients(self, numbers: Iterable[str]) -> list[NamedPatient]:
-        found: dict[bytes | str, NamedPatient] = {}
-        for number in numbers:
-            if self._numbers.owner(number) not in found and (patient := self.by_mrn(number)):
-                found[patient.did or number] = patient
+    def _patients(self, mrns: Iterable[str]) -> list[PatientWithDemographics]:
+        found: dict[bytes | str, PatientWithDemographics] = {}
+        for mrn in mrns:
+            if self._mrn_index.owner(mrn) not in found and (patient := self.by_mrn(mrn)):
+                found[patient.did or mrn] = patient
         return list(found.values())
 
-    def _newest(self, numbers: Iterable[str]) -> _Entry:
-        entries = filter(None, map(self._entry, numbers))
+    def _newest(self, mrns: Iterable[str]) -> _Entry:
+        entries = filter(None, map(self._entry, mrns))
         return max(entries, key=lambda each: each.revision, default=_Entry(Demographics(), 0))
 
     def require_current(self) -> None:
@@ -279,41 +279,41 @@ class DemographicsStore:
                 "this node was restored, and shows no names until it has fetched its patient erasures from its peers"
             )
 
-    def _stored(self, number: str) -> _Entry | None:
-        return load_patient_value(self._data_keys, _index("person", number), _Entry)
+    def _stored(self, mrn: str) -> _Entry | None:
+        return load_patient_value(self._data_keys, _index("person", mrn), _Entry)
 
-    def _entry(self, number: str) -> _Entry | None:
+    def _entry(self, mrn: str) -> _Entry | None:
         self.require_current()
-        entry = self._stored(number)
-        return None if entry and entry.typed_for not in (b"", self._numbers.owner(number)) else entry
+        entry = self._stored(mrn)
+        return None if entry and entry.typed_for not in (b"", self._mrn_index.owner(mrn)) else entry
 
-    def _keep(self, number: str, entry: _Entry) -> None:
-        self._replace(number, self._stored(number), entry)
+    def _keep(self, mrn: str, entry: _Entry) -> None:
+        self._replace(mrn, self._stored(mrn), entry)
 
-    def _replace(self, number: str, before: _Entry | None, entry: _Entry) -> None:
+    def _replace(self, mrn: str, before: _Entry | None, entry: _Entry) -> None:
         if entry == before:
             return
         self.additions += 1
-        if system := number.rpartition("|")[0]:
-            self._index_value(number)
+        if system := mrn.rpartition("|")[0]:
+            self._index_value(mrn)
             if len(self._listed(_SYSTEMS)) < _SYSTEMS_MAX:
                 self._list(_SYSTEMS, system)
         indexes = _indexes(entry.person)
         for index in indexes:
-            self._list(index, number)
+            self._list(index, mrn)
         if before or entry.person != Demographics():
-            self._data_keys.put_value(_index("person", number), msgspec.msgpack.encode(entry))
+            self._data_keys.put_value(_index("person", mrn), msgspec.msgpack.encode(entry))
         for index in _indexes(before.person) - indexes if before else ():
-            self._unlist(index, number)
+            self._unlist(index, mrn)
 
-    def _index_value(self, number: str) -> None:
+    def _index_value(self, mrn: str) -> None:
         """Index an MRN for typed searches. A table's MRNs share a few patterns, which saves a row for each."""
-        if self._batch.lists is not None and (found := _PATTERNED.fullmatch(number)):
+        if self._batch.lists is not None and (found := _PATTERNED.fullmatch(mrn)):
             pattern, known = found[1] + "0" * len(found[2]), self._listed(_PATTERNS)
             if pattern in known or len(known) < _PATTERNS_MAX:
                 self._list(_PATTERNS, pattern)
                 return
-        self._list(_value_index(number), number)
+        self._list(_value_index(mrn), mrn)
 
     def _listed(self, index: bytes) -> list[str]:
         lists = {} if self._batch.lists is None else self._batch.lists
@@ -349,14 +349,14 @@ def _index(kind: str, text: str) -> bytes:
     return f"{kind} {text}".encode()
 
 
-def mrn_state_name(number: str) -> bytes:
+def mrn_state_storage_key(mrn: str) -> bytes:
     """Return the name of the value with an MRN's state in the master patient index. It is erased with the name."""
-    return _index("state", number)
+    return _index("state", mrn)
 
 
-def normalise_mrn(number: str) -> str:
+def normalise_mrn(mrn: str) -> str:
     """Return an MRN without its system, letter case, separators and leading zeros."""
-    return re.sub(r"[\W_]", "", number.rpartition("|")[2].casefold()).lstrip("0")
+    return re.sub(r"[\W_]", "", mrn.rpartition("|")[2].casefold()).lstrip("0")
 
 
 def _in_pattern(pattern: str, plain: str) -> str:
@@ -364,8 +364,8 @@ def _in_pattern(pattern: str, plain: str) -> str:
     return start + plain.removeprefix(normalise_mrn(start)).zfill(len(pattern) - len(start))
 
 
-def _value_index(number: str) -> bytes:
-    return _index("value", normalise_mrn(number))
+def _value_index(mrn: str) -> bytes:
+    return _index("value", normalise_mrn(mrn))
 
 
 def _indexes(person: Demographics) -> set[bytes]:

@@ -13,12 +13,12 @@ from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from caretrace.protocol.declaring import StateReader
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import Custodian
-from node.hospital.member.peer_service import PeerService
+from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.people.patient_search import REQUEST_TIMEOUT_S
 from node.ledger.contracts.emergency import CASES, EmergencyEntry, emergency_permits_reads
 from node.ledger.contracts.entries import PEOPLE, current_member_name, is_member_or_successor
-from node.ledger.contracts.people import LINKS, LinkEntry
+from node.ledger.contracts.people import LINKS, IdentityLinkEntry
 from node.ledger.contracts.signers import load_signing_keys
 
 
@@ -29,7 +29,7 @@ class LinkedChartsRequest(Value, frozen=True):
     height: Uint
 
 
-LINKED_SERVICE: PeerService[LinkedChartsRequest, tuple[bytes, ...] | None] = PeerService(
+LINKED_SERVICE: PeerRpcMethod[LinkedChartsRequest, tuple[bytes, ...] | None] = PeerRpcMethod(
     "custody.linked",
     Form(LinkedChartsRequest, 64),
     Form(tuple[Bytes32, ...] | None, 1024),
@@ -38,20 +38,20 @@ LINKED_SERVICE: PeerService[LinkedChartsRequest, tuple[bytes, ...] | None] = Pee
 )
 
 
-class DecryptedLink(NamedTuple):
+class DecryptedChartLink(NamedTuple):
     """An active link, with the other DID if this member can decrypt the link and the other DID has signed it."""
 
-    entry: LinkEntry
+    entry: IdentityLinkEntry
     other: bytes | None
 
 
-def decrypt_chart_links(custodian: Custodian, state: StateReader, patient: bytes) -> Iterator[DecryptedLink]:
+def decrypt_chart_links(custodian: Custodian, state: StateReader, patient: bytes) -> Iterator[DecryptedChartLink]:
     """Yield a patient's links. Only those encrypted to this member show the other DID."""
     for entry in LINKS.get(state, patient):
         found = read_link(custodian.encryption_secrets, entry.sealed, custodian.chain_id, patient)
         # Attack: a patient says that somebody else's DID is theirs, and signs it with a key of their own.
         is_signed = found is not None and found[1] in load_signing_keys(state, found[0])
-        yield DecryptedLink(entry, found[0] if found is not None and is_signed else None)
+        yield DecryptedChartLink(entry, found[0] if found is not None and is_signed else None)
 
 
 class LinkedChartFinder:
@@ -63,7 +63,7 @@ class LinkedChartFinder:
         self.matches: Callable[[bytes], list[bytes]] = lambda _: []
         """Returns the charts that the master patient index has matched with one. It blocks."""
 
-    async def find(self, case: bytes, entry: EmergencyEntry) -> tuple[list[bytes], list[str]]:
+    async def find(self, emergency_id: bytes, entry: EmergencyEntry) -> tuple[list[bytes], list[str]]:
         """Return the DIDs of the patient's other charts, and the name of the member that did not answer, if any."""
         found = await self._known(entry.patient)
         patient = PEOPLE.get(self._context.state, entry.patient)
@@ -72,7 +72,7 @@ class LinkedChartFinder:
         if hospital == member or not is_member_or_successor(member, entry.member, self._context.state):
             return found, []
         others = await LINKED_SERVICE.try_request(
-            self._context.peers, hospital, LinkedChartsRequest(case, entry.height)
+            self._context.peers, hospital, LinkedChartsRequest(emergency_id, entry.height)
         )
         return list(dict.fromkeys([*found, *(others or ())])), [hospital] if others is None else []
 

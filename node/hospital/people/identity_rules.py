@@ -72,7 +72,7 @@ def conflicting_traits(one: Demographics, other: Demographics) -> list[Trait]:
     return [trait for trait in lasting if compared.get(trait) is False]
 
 
-def similar_dates(date: str) -> list[str]:
+def mistyped_date_variants(date: str) -> list[str]:
     """Return a date, and those with another day, another month, or both swapped."""
     if len(parts := date.split("-")) != 3:
         return [date]
@@ -89,23 +89,23 @@ def is_mistyped_date(one: str, other: str) -> bool:
     return sum(a != b for a, b in zip(first, second, strict=True)) == 1 or first == [second[0], second[2], second[1]]
 
 
-def fill_blanks(known: Demographics, new: Demographics) -> Demographics:
-    """Return the lasting traits of ``known``, with those of ``new`` where it has none."""
+def fill_missing_traits(current: Demographics, new: Demographics) -> Demographics:
+    """Return the lasting traits of ``current``, with those of ``new`` where it has none."""
     return Demographics(
-        given=known.given if name_tokens(known.given) else new.given,
-        birth_date=new.birth_date if new.birth_date.startswith(known.birth_date) else known.birth_date,
-        birth_order=known.birth_order or new.birth_order,
-        national_id=known.national_id or new.national_id,
+        given=current.given if name_tokens(current.given) else new.given,
+        birth_date=new.birth_date if new.birth_date.startswith(current.birth_date) else current.birth_date,
+        birth_order=current.birth_order or new.birth_order,
+        national_id=current.national_id or new.national_id,
     )
 
 
-def apply_update(known: Demographics, new: Demographics) -> Demographics:
+def apply_demographics_update(current: Demographics, new: Demographics) -> Demographics:
     """Return demographics after an accepted update. The replaced name and birth date still find the patient."""
-    person = replace(known, former=(), earlier=()).updated(new)
+    person = replace(current, former=(), earlier=()).updated(new)
     # "Baby Girl" has no tokens, and is replaced only by a name.
-    person = replace(person, given=person.given or (known.given if new.family in ("", known.family) else ""))
-    former = (each for each in (*known.former, *person.former) if each != person.family)
-    earlier = (each for each in (*known.earlier, known.version) if each != person.version and each[2])
+    person = replace(person, given=person.given or (current.given if new.family in ("", current.family) else ""))
+    former = (each for each in (*current.former, *person.former) if each != person.family)
+    earlier = (each for each in (*current.earlier, current.version) if each != person.version and each[2])
     return replace(person, former=(*dict.fromkeys(former),)[-KEPT_MAX:], earlier=(*dict.fromkeys(earlier),)[-KEPT_MAX:])
 
 

@@ -28,7 +28,7 @@ from caretrace.protocol.codec import Bytes32, Bytes64, DecodeError, Form, Member
 from caretrace.protocol.signatures import SignatureError, verify_signature
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
-from node.hospital.member.peer_service import RAW, PeerService, optional_codec
+from node.hospital.member.peer_service import RAW, PeerRpcMethod, optional_codec
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker, run_jobs_concurrently
 from node.hospital.vault.errors import VaultError
@@ -134,10 +134,15 @@ class WrappedKeyBackupStore:
                 raise _PlaceTakenError from None
             self._rows.put(patient, msgspec.msgpack.encode(row))
 
-    def _index(self, file: sqlite3.Connection, patient: bytes, row: _Row, if_taken: str) -> None:
-        self._delete(file, patient)
-        file.execute("INSERT INTO lists VALUES (?, ?, ?, NULL)", (patient, row.partner, sha256(row.signed).digest()))
-        file.executemany(f"INSERT OR {if_taken} INTO places VALUES (?, ?)", [(each, patient) for each in row.places])  # noqa: S608
+    def _index(self, connection: sqlite3.Connection, patient: bytes, row: _Row, if_taken: str) -> None:
+        self._delete(connection, patient)
+        connection.execute(
+            "INSERT INTO lists VALUES (?, ?, ?, NULL)", (patient, row.partner, sha256(row.signed).digest())
+        )
+        connection.executemany(
+            f"INSERT OR {if_taken} INTO places VALUES (?, ?)",  # noqa: S608
+            [(each, patient) for each in row.places],
+        )
 
     def uses(self, patient: bytes) -> dict[bytes, WrappedKeyBackupUsage]:
         """Return the usage of a patient's boxes, by their places."""
@@ -247,10 +252,10 @@ class WrappedKeyBackupStore:
         content = self._rows.get(patient)
         return msgspec.msgpack.decode(content, type=_Row) if content else None
 
-    def _delete(self, file: sqlite3.Connection, patient: bytes) -> None:
-        file.execute("DELETE FROM lists WHERE patient = ?", (patient,))
-        file.execute("DELETE FROM places WHERE patient = ?", (patient,))
-        file.execute("DELETE FROM missed WHERE patient = ?", (patient,))
+    def _delete(self, connection: sqlite3.Connection, patient: bytes) -> None:
+        connection.execute("DELETE FROM lists WHERE patient = ?", (patient,))
+        connection.execute("DELETE FROM places WHERE patient = ?", (patient,))
+        connection.execute("DELETE FROM missed WHERE patient = ?", (patient,))
 
     def _select(self, query: str, *values: bytes | str | int) -> list[tuple[bytes, ...]]:
         if not self.path.exists():
@@ -335,10 +340,10 @@ class _MissedChanges(Value, frozen=True):
 _MISSED: Form[_MissedChanges] = Form(_MissedChanges, 2 * LIST_BYTES_MAX)
 _LIST: Form[KeyBoxList] = Form(KeyBoxList, LIST_BYTES_MAX)
 _SIGNED: Form[_SignedList] = Form(_SignedList, LIST_BYTES_MAX)
-BOXES_SERVICE: PeerService[_Offer, bytes] = PeerService(
+BOXES_SERVICE: PeerRpcMethod[_Offer, bytes] = PeerRpcMethod(
     "custody.key-boxes", Form(_Offer, LIST_BYTES_MAX + 64), RAW, timeout_s=3.0
 )
-INVENTORY_SERVICE: PeerService[bytes, _Inventory | None] = PeerService(
+INVENTORY_SERVICE: PeerRpcMethod[bytes, _Inventory | None] = PeerRpcMethod(
     "custody.key-box-inventory", RAW, optional_codec(Form(_Inventory, 128 * INVENTORY_PAGE)), timeout_s=20.0
 )
 
@@ -538,7 +543,7 @@ class KeyBackupService(Worker[str]):
         entry, offered = self._patient(patient), self._checked(patient, signed)
         content = offered.content
         if offered.age:
-            raise KeyBackupError("key_box.invalid", "the list is signed with a replaced key")
+            raise KeyBackupError("key_box.invalid", "the key backup list is signed with a replaced key")
         if (
             not content.previous_ms
             < content.time_ms
@@ -552,12 +557,12 @@ class KeyBackupService(Worker[str]):
         async with self._changing:
             kept = await self._load(patient)
             if kept is None and entry.member != self._member:
-                raise KeyBackupError("key_box.other_hospital", f"send the list to {entry.member}")
+                raise KeyBackupError("key_box.other_hospital", f"send the key backup list to {entry.member}")
             if kept is None or kept.signed != signed:
                 expected = (kept.content.time_ms if kept else 0, self._keeper(patient, kept))
                 if (content.previous_ms, content.keeper) != expected:
                     raise KeyBackupError(
-                        "key_box.changed", "the list or its second hospital has changed; fetch it again"
+                        "key_box.changed", "the key backup list or its second hospital has changed; fetch it again"
                     )
                 known = {box.place for box in await self._boxes(kept.content)} if kept else set()
                 await self._keep(offered, await self._carried(kept, offered))
@@ -653,11 +658,11 @@ class KeyBackupService(Worker[str]):
         kept = await self._load(patient)
         signed = kept.signed if kept and kept.is_between(self._member, peer) else b""
         offer = _Offer(patient, self._context.ledger.head.header.height, signed)
-        answer = await BOXES_SERVICE.request(self._context.peers, peer, offer)
-        if not answer or answer == signed:
-            return bool(answer)
+        response = await BOXES_SERVICE.request(self._context.peers, peer, offer)
+        if not response or response == signed:
+            return bool(response)
         try:
-            return await self._keep_if_newer(self._checked(patient, answer))
+            return await self._keep_if_newer(self._checked(patient, response))
         except KeyBackupError as error:
             log.warning("a list of key backups from %s is not stored: %s", peer, error)
             return False
@@ -716,7 +721,7 @@ class KeyBackupService(Worker[str]):
         except (DecodeError, SignatureError) as error:
             raise KeyBackupError("key_box.invalid", f"not a signed list of key backups: {error}") from None
         if (content.chain_id, content.patient) != (self._chain_id, patient) or statement.signer not in keys:
-            raise KeyBackupError("key_box.invalid", "the list belongs to another patient or network")
+            raise KeyBackupError("key_box.invalid", "the key backup list belongs to another patient or network")
         if max(Counter(box.key for box in content.boxes if box.sealed).values(), default=0) > BOXES_MAX:
             raise KeyBackupError("key_box.too_many", f"a key has at most {BOXES_MAX} backups")
         return _VerifiedList(signed, content, keys.index(statement.signer), hospital, self._former(patient))

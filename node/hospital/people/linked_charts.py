@@ -15,7 +15,7 @@ import msgspec
 from caretrace.protocol.codec import Bytes32, Value
 from caretrace.protocol.declaring import StateReader
 from node.hospital.people.identity_rules import Trait
-from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.patient_search import PatientQuery
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
@@ -56,7 +56,7 @@ class ChartLink(msgspec.Struct, frozen=True, omit_defaults=True):
         return self.grade == "match" and not (self.is_confirmed_there or self.traits)
 
 
-class ProvenLink(Value, frozen=True):
+class SignedChartLink(Value, frozen=True):
     """A patient's link with its decrypted content: the other DID, its key, and that key's signature."""
 
     patient: Bytes32
@@ -100,9 +100,9 @@ class ChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
         follows_restore: it was registered while ``lost_mrns`` listed patients.
     """
 
-    links: tuple[ProvenLink, ...] = ()
+    links: tuple[SignedChartLink, ...] = ()
     namesakes: tuple[bytes, ...] = ()
-    separated: tuple[tuple[bytes, ChangeCause], ...] = ()
+    separated: tuple[tuple[bytes, ChangeAttribution], ...] = ()
     moved: tuple[tuple[bytes, bytes], ...] = ()
     search: PendingMatchSearch | None = None
     compared_by: frozenset[str] = frozenset()
@@ -141,9 +141,9 @@ class ChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
         graded = (*(each for each in self.graded if each.chart != link.chart), link)
         if not restricts:
             return msgspec.structs.replace(self, graded=graded)
-        namesakes = tuple(dict.fromkeys((*self.namesakes, link.chart)))
+        possible_matches = tuple(dict.fromkeys((*self.namesakes, link.chart)))
         separated = tuple(each for each in self.separated if each[0] != link.chart)
-        return msgspec.structs.replace(self, graded=graded, namesakes=namesakes, separated=separated)
+        return msgspec.structs.replace(self, graded=graded, namesakes=possible_matches, separated=separated)
 
     @property
     def possible_charts(self) -> list[bytes]:
@@ -232,7 +232,7 @@ class ChartRelationStore:
         """Return the links that the desk must decide, each with this hospital's chart."""
         return [(did, each) for did in self.unsettled_charts() for each in self.relations(did).graded if each.is_review]
 
-    def add_link(self, link: ProvenLink) -> None:
+    def add_link(self, link: SignedChartLink) -> None:
         """Store a link under both of its charts."""
 
         def added(known: ChartRelations) -> ChartRelations:
@@ -245,8 +245,8 @@ class ChartRelationStore:
         """Store that a chart has got the MRN of another one that may be the same person's, or records of it."""
 
         def added(known: ChartRelations) -> ChartRelations:
-            namesakes = tuple(dict.fromkeys((*known.namesakes, source)))
-            return msgspec.structs.replace(known, namesakes=namesakes, moved=(*known.moved, *moved))
+            possible_matches = tuple(dict.fromkeys((*known.namesakes, source)))
+            return msgspec.structs.replace(known, namesakes=possible_matches, moved=(*known.moved, *moved))
 
         self.change(patient, added)
 
@@ -257,9 +257,11 @@ class ChartRelationStore:
         hospitals = old.told_of | {person.member for each in others if (person := PEOPLE.get(state, each))}
 
         def added(known: ChartRelations) -> ChartRelations:
-            namesakes = tuple(dict.fromkeys((*known.namesakes, *others)))
+            possible_matches = tuple(dict.fromkeys((*known.namesakes, *others)))
             former = known.former | old.former | {(source, each) for each in hospitals}
-            return msgspec.structs.replace(known, namesakes=namesakes, former=former, search=known.search or old.search)
+            return msgspec.structs.replace(
+                known, namesakes=possible_matches, former=former, search=known.search or old.search
+            )
 
         self.change(target, added)
 
@@ -277,14 +279,14 @@ class ChartRelationStore:
                 self.add_source(did, other)
         return sorted(stored - given)
 
-    def linked(self, state: StateReader, patient: bytes) -> tuple[list[bytes], list[ProvenLink]]:
+    def linked(self, state: StateReader, patient: bytes) -> tuple[list[bytes], list[SignedChartLink]]:
         """Return a chart and then all that active links join with it, directly or not; and these links."""
-        files, links = [patient], dict[ProvenLink, None]()
-        for did in files:
+        charts, links = [patient], dict[SignedChartLink, None]()
+        for did in charts:
             for link in (each for each in self.relations(did).links if each.is_active(state)):
                 links[link] = None
-                files += [each for each in link.charts if each not in files]
-        return files, [*links]
+                charts += [each for each in link.charts if each not in charts]
+        return charts, [*links]
 
     def related_charts(self, state: StateReader, patient: bytes) -> RelatedCharts:
         """Return the other charts whose exclusions apply to a chart."""
@@ -292,7 +294,7 @@ class ChartRelationStore:
         if own is _NONE:
             return RelatedCharts()
         linked, _ = self.linked(state, patient)
-        possible = {did for namesake in own.possible_charts for did in self.linked(state, namesake)[0]}
+        possible = {did for possible_match in own.possible_charts for did in self.linked(state, possible_match)[0]}
         undiscovered = own.to_ask - own.discovered_at if is_unclaimed(state, patient) else frozenset()
         return RelatedCharts(tuple(linked[1:]), tuple(possible - {*linked}), own.unanswered | undiscovered, own.moved)
 
@@ -302,7 +304,7 @@ class ChartRelationStore:
         return (*related.linked, *related.possible)
 
 
-def has_exclusion(state: StateReader, patient: bytes) -> bool:
+def has_active_exclusion(state: StateReader, patient: bytes) -> bool:
     """Tell whether a patient has an exclusion that nobody has ended."""
     person = PEOPLE.get(state, patient)
     rules = walk_linked_list(

@@ -18,11 +18,11 @@ from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.people import IdentityLinked
 from caretrace.protocol.signatures import SignatureError
 from node.hospital.member.context import MemberContext
-from node.hospital.member.patient_worker import PatientWorker
-from node.hospital.member.peer_service import PeerService
+from node.hospital.member.patient_worker import PersistentPatientWorker
+from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
-from node.hospital.people.linked_charts import ChartRelationStore, ProvenLink, has_exclusion
+from node.hospital.people.linked_charts import ChartRelationStore, SignedChartLink, has_active_exclusion
 from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, Patient, former_hospitals, is_member_or_successor
 from node.ledger.contracts.people import LINKS
@@ -41,28 +41,28 @@ _SCANNED = b"the links of earlier releases are opened"
 class ChartLinkNotice(Value, frozen=True):
     """Links between one person's charts, which are on the ledger at ``height``."""
 
-    links: Annotated[tuple[ProvenLink, ...], msgspec.Meta(max_length=LINKS_TOLD_MAX)]
+    links: Annotated[tuple[SignedChartLink, ...], msgspec.Meta(max_length=LINKS_TOLD_MAX)]
     height: Uint
 
 
-LINKS_SERVICE: PeerService[ChartLinkNotice, bool] = PeerService(
+LINKS_SERVICE: PeerRpcMethod[ChartLinkNotice, bool] = PeerRpcMethod(
     "custody.links", Form(ChartLinkNotice, LINKS_TOLD_MAX * 256), Form(bool, 8), 10.0, lambda _: False
 )
 """The response says whether the links are stored."""
 
 
-class ChartLinkNotifier(PatientWorker):
+class ChartLinkNotifier(PersistentPatientWorker):
     """Decrypts the links of this hospital's patients, passes them on, and stores those of other hospitals."""
 
     name = "link_notices"
     stored_as = b"patients with untold links"
 
-    def __init__(self, context: MemberContext, data_keys: DataKeyStore, files: ChartRelationStore) -> None:
-        """Store links in ``files``."""
+    def __init__(self, context: MemberContext, data_keys: DataKeyStore, relation_store: ChartRelationStore) -> None:
+        """Store links in ``relation_store``."""
         super().__init__(context, data_keys)
-        self._files = files
+        self._relation_store = relation_store
         self._linked: set[bytes] | None = None
-        self._told = set[tuple[str, ProvenLink]]()
+        self._told = set[tuple[str, SignedChartLink]]()
 
     @override
     def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
@@ -79,7 +79,9 @@ class ChartLinkNotifier(PatientWorker):
     async def pending_jobs(self) -> set[bytes]:
         """Return the unfinished charts. After a start, add all with links, also those that earlier releases saw."""
         if self._linked is None:
-            stored = await in_thread(lambda: {did for did, each in self._files.all() if each.links}, reads_only=True)
+            stored = await in_thread(
+                lambda: {did for did, each in self._relation_store.all() if each.links}, reads_only=True
+            )
             self._linked = stored
             self.enqueue(*stored)
         is_scanned = await in_thread(self._data_keys.get_value, _SCANNED, reads_only=True)
@@ -106,10 +108,10 @@ class ChartLinkNotifier(PatientWorker):
 
     async def _pass_on(self, patient: bytes, silent: set[str]) -> bool:
         context = self._context
-        files, links = await in_thread(self._opened, patient)
-        self._linked = (self._linked or set()) | ({*files} if links else set())
+        charts, links = await in_thread(self._opened, patient)
+        self._linked = (self._linked or set()) | ({*charts} if links else set())
         own = tuple(each for each in links if _keeps_links(context.state, context.member, each.patient))
-        members = await in_thread(_holders_to_tell, context.state, files, reads_only=True) if own else set()
+        members = await in_thread(_holders_to_tell, context.state, charts, reads_only=True) if own else set()
 
         async def tell(member: str) -> bool:
             notice = ChartLinkNotice(own[:LINKS_TOLD_MAX], context.ledger.head.height)
@@ -123,14 +125,14 @@ class ChartLinkNotifier(PatientWorker):
         silent.update(left)
         return not left
 
-    def _opened(self, patient: bytes) -> tuple[list[bytes], list[ProvenLink]]:
+    def _opened(self, patient: bytes) -> tuple[list[bytes], list[SignedChartLink]]:
         """Store a chart's links that are encrypted to this member. Return its linked charts and their links."""
         custodian = self._context.custodian
         for entry in LINKS.get(self._context.state, patient):
             said = open_link(custodian.encryption_secrets, entry.sealed, custodian.chain_id, patient)
-            if said and self._is_signed(link := ProvenLink(patient, entry.link, said)):
-                self._files.add_link(link)
-        return self._files.linked(self._context.state, patient)
+            if said and self._is_signed(link := SignedChartLink(patient, entry.link, said)):
+                self._relation_store.add_link(link)
+        return self._relation_store.linked(self._context.state, patient)
 
     @LINKS_SERVICE.handler
     async def on_notice(self, peer: str, notice: ChartLinkNotice) -> bool:
@@ -140,12 +142,12 @@ class ChartLinkNotifier(PatientWorker):
         for link in notice.links:
             state = self._context.state
             if _keeps_links(state, peer, link.patient) and link.is_active(state) and self._is_signed(link):
-                await in_thread(self._files.add_link, link)
+                await in_thread(self._relation_store.add_link, link)
                 # One of these charts may have further links that only this member can decrypt.
                 self.enqueue(*link.charts)
         return True
 
-    def _is_signed(self, link: ProvenLink) -> bool:
+    def _is_signed(self, link: SignedChartLink) -> bool:
         """Attack: a hospital links a stranger's chart with one that excludes everybody."""
         try:
             other, key = signer_of_link(link.said, self._context.custodian.chain_id, link.patient)
@@ -162,10 +164,10 @@ def _keeps_links(state: StateReader, member: str, patient: bytes) -> bool:
     return any(is_member_or_successor(member, each, state) for each in hospitals)
 
 
-def _holders_to_tell(state: StateReader, files: Sequence[bytes]) -> set[str]:
+def _holders_to_tell(state: StateReader, charts: Sequence[bytes]) -> set[str]:
     """Return the members that hold records of one chart, or may soon, while another chart has an exclusion."""
-    people = {did: person for did in files if isinstance(person := PEOPLE.get(state, did), Patient)}
-    excluding, members = {did for did in people if has_exclusion(state, did)}, set[str]()
+    people = {did: person for did in charts if isinstance(person := PEOPLE.get(state, did), Patient)}
+    excluding, members = {did for did in people if has_active_exclusion(state, did)}, set[str]()
     for did, person in people.items():
         if excluding - {did}:
             members.update(active_member_names((person.member, *CUSTODIANS.get(state, did)), state))

@@ -16,7 +16,7 @@ from caretrace.protocol.people import PatientRegistered
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import SingleJobWorker
-from node.hospital.people.linked_charts import ChartRelationStore, has_exclusion
+from node.hospital.people.linked_charts import ChartRelationStore, has_active_exclusion
 from node.hospital.people.mrn_index import MrnIndex, load_patient_value
 from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import is_member_or_successor
@@ -34,14 +34,18 @@ class _LostMrns(msgspec.Struct, frozen=True):
     patients: tuple[bytes, ...] = ()
 
 
-class LostMrnStore:
+class ChartsMissingMrnStore:
     """The list of one hospital. All methods block on the disk."""
 
     _changing = Lock()
 
     def __init__(self, data_keys: DataKeyStore) -> None:
         """Store it with the data keys, so that the next backup has it."""
-        self._data_keys, self._numbers, self._relations = data_keys, MrnIndex(data_keys), ChartRelationStore(data_keys)
+        self._data_keys, self._mrn_index, self._relations = (
+            data_keys,
+            MrnIndex(data_keys),
+            ChartRelationStore(data_keys),
+        )
 
     def patients(self) -> list[bytes]:
         """Return those for whom the desk has not answered."""
@@ -49,7 +53,7 @@ class LostMrnStore:
 
     def has_mrn(self, patient: bytes) -> bool:
         """Tell whether a chart, or one that is matched with it, has an MRN here."""
-        return any(map(self._numbers.mrns_of, (patient, *self._relations.relations(patient).matched)))
+        return any(map(self._mrn_index.mrns_of, (patient, *self._relations.relations(patient).matched)))
 
     def is_open(self) -> bool:
         """Tell whether a new unclaimed chart may belong to one of these patients."""
@@ -57,7 +61,7 @@ class LostMrnStore:
 
     def hides_exclusions(self, state: StateReader) -> bool:
         """Tell whether one of these patients may have an exclusion."""
-        return not self._load().is_scanned or any(has_exclusion(state, each) for each in self.patients())
+        return not self._load().is_scanned or any(has_active_exclusion(state, each) for each in self.patients())
 
     def dismiss(self, patient: bytes) -> None:
         """Store that a patient has no MRN at this hospital."""
@@ -82,7 +86,7 @@ class LostMrnStore:
             self._data_keys.put_value(_NAME, msgspec.msgpack.encode(changed(self._load())))
 
 
-class LostMrnScanner(SingleJobWorker):
+class ChartsMissingMrnScanner(SingleJobWorker):
     """Makes the list once a restored node has the whole ledger, and counts it for ``caretrace health``.
 
     Attributes:
@@ -94,7 +98,7 @@ class LostMrnScanner(SingleJobWorker):
     retry_s = 1.0
     rescan_s = 300.0
 
-    def __init__(self, context: MemberContext, store: LostMrnStore) -> None:
+    def __init__(self, context: MemberContext, store: ChartsMissingMrnStore) -> None:
         """Do nothing before ``run``."""
         super().__init__(context)
         self._store, self._count, self.backup_ms = store, 0, 0
@@ -120,7 +124,7 @@ class LostMrnScanner(SingleJobWorker):
         for did, patient in all_patients(self._context.ledger):
             is_own = is_member_or_successor(member, patient.member, state) and not is_unclaimed(state, did)
             lacks_mrn = is_own and not self._store.has_mrn(did)
-            if lacks_mrn and (has_exclusion(state, did) or not self._is_older(did, backup_ms)):
+            if lacks_mrn and (has_active_exclusion(state, did) or not self._is_older(did, backup_ms)):
                 yield did
 
     def _is_older(self, patient: bytes, time_ms: int) -> bool:

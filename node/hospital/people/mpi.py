@@ -13,10 +13,10 @@ from msgspec.structs import replace
 from caretrace.protocol.treatment import Reason
 from node.formats.fhir.patient_matching import Demographics, name_tokens
 from node.hospital.people.identity_rules import (
-    apply_update,
+    apply_demographics_update,
     compare_traits,
     conflicting_traits,
-    fill_blanks,
+    fill_missing_traits,
     is_mistyped_date,
 )
 from node.hospital.people.linked_charts import LinkGrade
@@ -62,7 +62,7 @@ class MrnState(Struct, frozen=True, kw_only=True, omit_defaults=True):
     reviews: tuple[MrnReview, ...] = ()
 
 
-class IndexEntry(Struct, frozen=True, kw_only=True):
+class MpiEntry(Struct, frozen=True, kw_only=True):
     """One MRN with its chart and its person. Unless it ``may_store``, no demographics are kept for it."""
 
     mrn: str
@@ -72,7 +72,7 @@ class IndexEntry(Struct, frozen=True, kw_only=True):
     person: Demographics = NOBODY
     state: MrnState = MrnState()
 
-    def changed(self, **state: object) -> "IndexEntry":
+    def changed(self, **state: object) -> "MpiEntry":
         """Return the entry with other fields in its state."""
         return replace(self, state=replace(self.state, **state))
 
@@ -124,7 +124,7 @@ class IdentityConfirmedAtDesk(Struct, frozen=True):
     real: Demographics = NOBODY
 
 
-class ReviewChanged(Struct, frozen=True):
+class MrnReviewChanged(Struct, frozen=True):
     """A review of an MRN is opened, or the desk has done it."""
 
     mrn: str
@@ -132,7 +132,7 @@ class ReviewChanged(Struct, frozen=True):
     is_open: bool
 
 
-class MrnsRelated(Struct, frozen=True):
+class MrnRelationReported(Struct, frozen=True):
     """The EHR merges ``other`` into ``mrn``, renumbers it, links both, or says that they are two people.
 
     ``misfits`` are those of both MRNs whose patient does not fit their present chart.
@@ -146,19 +146,24 @@ class MrnsRelated(Struct, frozen=True):
 
 
 IndexEvent = (
-    DemographicsReceived | PatientAdmitted | PatientDischarged | IdentityConfirmedAtDesk | ReviewChanged | MrnsRelated
+    DemographicsReceived
+    | PatientAdmitted
+    | PatientDischarged
+    | IdentityConfirmedAtDesk
+    | MrnReviewChanged
+    | MrnRelationReported
 )
 
 # --- Effects ----------------------------------------------------------------------------------------------------------
 
 
-class OpenVisit(NamedTuple):
+class StartTreatmentEffect(NamedTuple):
     """Give the MRN a chart that this hospital can write, declare the treatment, and look for other charts."""
 
     admission: PatientAdmitted
 
 
-class CloseVisit(NamedTuple):
+class EndTreatmentEffect(NamedTuple):
     """End the treatment on a chart and on its matches."""
 
     chart: bytes
@@ -182,11 +187,11 @@ class CopyRestrictions(NamedTuple):
 
 
 class AttachMrn(NamedTuple):
-    """Add an MRN to the chart that has the ``known`` one."""
+    """Add an MRN to the chart that has the ``existing_mrn`` one."""
 
     chart: bytes
     mrn: str
-    known: str
+    existing_mrn: str
     role: Literal["survivor", "duplicate", "renumbered"]
 
 
@@ -206,20 +211,22 @@ class SeparateMrns(NamedTuple):
     misfits: tuple[str, ...]
 
 
-IndexEffect = OpenVisit | CloseVisit | RematchChart | CopyRestrictions | AttachMrn | LinkCharts | SeparateMrns
+IndexEffect = (
+    StartTreatmentEffect | EndTreatmentEffect | RematchChart | CopyRestrictions | AttachMrn | LinkCharts | SeparateMrns
+)
 
 
-class IndexTransition(NamedTuple):
+class MpiTransition(NamedTuple):
     """The entries to store, and what to do afterwards."""
 
-    entries: tuple[IndexEntry, ...] = ()
+    entries: tuple[MpiEntry, ...] = ()
     effects: tuple[IndexEffect, ...] = ()
 
 
 # --- Rules ------------------------------------------------------------------------------------------------------------
 
 
-def apply_mpi_event(entries: Mapping[str, IndexEntry], event: IndexEvent) -> IndexTransition:
+def apply_mpi_event(entries: Mapping[str, MpiEntry], event: IndexEvent) -> MpiTransition:
     """Apply an event to the entries of the MRNs that it names."""
     entry = entries[event.mrn]
     match event:
@@ -229,39 +236,41 @@ def apply_mpi_event(entries: Mapping[str, IndexEntry], event: IndexEvent) -> Ind
             return _follow_visit(entry, event)
         case IdentityConfirmedAtDesk():
             return _confirm_patient(entry, event)
-        case ReviewChanged(review=review, is_open=is_open):
+        case MrnReviewChanged(review=review, is_open=is_open):
             others = [each for each in entry.state.reviews if (each.kind, each.other) != (review.kind, review.other)]
-            return IndexTransition((entry.changed(reviews=(*others, *[review] * is_open)),))
-        case MrnsRelated():
+            return MpiTransition((entry.changed(reviews=(*others, *[review] * is_open)),))
+        case MrnRelationReported():
             return _relate_mrns(entry, entries[event.other], event)
         case _:
             assert_never(event)
 
 
-def _report_patient(entry: IndexEntry, event: DemographicsReceived) -> IndexTransition:
+def _report_patient(entry: MpiEntry, event: DemographicsReceived) -> MpiTransition:
     state, real = entry.state, event.real
     if not entry.may_store or event.person == NOBODY or 0 < event.event_s < state.updated_s:
-        return IndexTransition()
+        return MpiTransition()
     is_overlay = _is_overlay(entry, event)
     if is_overlay and entry.chart and event.on_file != "known":
-        return _hold_mrn(entry, event) if event.may_hold else IndexTransition()
+        return _hold_mrn(entry, event) if event.may_hold else MpiTransition()
     has_no_baseline = entry.chart and entry.person == NOBODY and not event.may_hold
     if has_no_baseline or (state.hold and not (state.hold.is_read and event.is_read)):
-        return IndexTransition()
+        return MpiTransition()
     if entry.person == NOBODY or (is_overlay and not entry.chart):
         person, baseline = event.person, NOBODY
     elif is_overlay or (event.is_read and event.person.version in entry.person.earlier):
         return _release_mrn(entry)
     else:
-        person, baseline = apply_update(entry.person, real), state.baseline
+        person, baseline = apply_demographics_update(entry.person, real), state.baseline
     # Without a birth date, a name may be an alias that no list has.
-    baseline = fill_blanks(baseline, real if real.birth_date or baseline.birth_date else replace(real, given=""))
+    baseline = fill_missing_traits(
+        baseline, real if real.birth_date or baseline.birth_date else replace(real, given="")
+    )
     updated = entry.changed(baseline=baseline, is_reported=True, updated_s=max(state.updated_s, event.event_s))
     has_changed = replace(person, address="") != replace(entry.person, address="")
     return _release_mrn(replace(updated, person=person), has_changed=has_changed)
 
 
-def _is_overlay(entry: IndexEntry, event: DemographicsReceived) -> bool:
+def _is_overlay(entry: MpiEntry, event: DemographicsReceived) -> bool:
     """Tell whether a report describes another person than the entry. An overlay keeps the EHR's Patient id."""
     baseline, real = entry.state.baseline, event.real
     if event.on_file == "contradicted" and not (entry.person.given or entry.state.is_reported):
@@ -276,8 +285,8 @@ def _is_overlay(entry: IndexEntry, event: DemographicsReceived) -> bool:
     return is_doubtful or has_other_name or not is_mistyped_date(baseline.birth_date, real.birth_date)
 
 
-def find_delivery_conflicts(
-    entry: IndexEntry, event: DemographicsReceived, unfamiliar: Sequence[str], *, is_update: bool
+def find_demographic_conflicts(
+    entry: MpiEntry, event: DemographicsReceived, unfamiliar: Sequence[str], *, is_update: bool
 ) -> list[str]:
     """Return the traits for which a delivered Patient is refused. Its sender can be asked, so the MRN is not held.
 
@@ -302,66 +311,66 @@ def find_delivery_conflicts(
     return [] if is_comparable and not is_overlay and "birth order" not in unfamiliar else [*unfamiliar]
 
 
-def _hold_mrn(entry: IndexEntry, event: DemographicsReceived) -> IndexTransition:
+def _hold_mrn(entry: MpiEntry, event: DemographicsReceived) -> MpiTransition:
     before = entry.state.hold or SuspectedOverlayHold(NOBODY, is_read=True)
     hold = replace(before, person=event.person, is_read=before.is_read and event.is_read)
-    return IndexTransition((entry.changed(hold=hold),))
+    return MpiTransition((entry.changed(hold=hold),))
 
 
-def _release_mrn(entry: IndexEntry, *, has_changed: bool = False) -> IndexTransition:
+def _release_mrn(entry: MpiEntry, *, has_changed: bool = False) -> MpiTransition:
     hold, effects = entry.state.hold, list[IndexEffect]()
     if hold and hold.admission:
-        effects.append(OpenVisit(PatientAdmitted(entry.mrn, hold.admission)))
+        effects.append(StartTreatmentEffect(PatientAdmitted(entry.mrn, hold.admission)))
     if entry.chart and (hold or has_changed):
         effects.append(RematchChart(entry.chart, was_held=hold is not None))
-    return IndexTransition((entry.changed(hold=None),), tuple(effects))
+    return MpiTransition((entry.changed(hold=None),), tuple(effects))
 
 
-def _confirm_patient(entry: IndexEntry, event: IdentityConfirmedAtDesk) -> IndexTransition:
+def _confirm_patient(entry: MpiEntry, event: IdentityConfirmedAtDesk) -> MpiTransition:
     if event.person is None:
         # The admission that waits was the other person's.
         return _release_mrn(entry.changed(hold=entry.state.hold and replace(entry.state.hold, admission=None)))
-    confirmed = entry.changed(baseline=fill_blanks(event.real, entry.state.baseline))
-    return _release_mrn(replace(confirmed, person=apply_update(entry.person, event.person)), has_changed=True)
-
-
-def _follow_visit(entry: IndexEntry, event: PatientAdmitted | PatientDischarged) -> IndexTransition:
-    hold, is_admission = entry.state.hold, isinstance(event, PatientAdmitted)
-    if hold and (is_admission or hold.admission):
-        return IndexTransition((entry.changed(hold=replace(hold, admission=event.reason if is_admission else None)),))
-    if isinstance(event, PatientAdmitted):
-        return IndexTransition(effects=(OpenVisit(event),))
-    return IndexTransition(
-        effects=(CloseVisit(entry.chart, event.reason, entry.person.has_died),) if entry.chart else ()
+    confirmed = entry.changed(baseline=fill_missing_traits(event.real, entry.state.baseline))
+    return _release_mrn(
+        replace(confirmed, person=apply_demographics_update(entry.person, event.person)), has_changed=True
     )
 
 
-def _relate_mrns(survivor: IndexEntry, duplicate: IndexEntry, event: MrnsRelated) -> IndexTransition:
+def _follow_visit(entry: MpiEntry, event: PatientAdmitted | PatientDischarged) -> MpiTransition:
+    hold, is_admission = entry.state.hold, isinstance(event, PatientAdmitted)
+    if hold and (is_admission or hold.admission):
+        return MpiTransition((entry.changed(hold=replace(hold, admission=event.reason if is_admission else None)),))
+    if isinstance(event, PatientAdmitted):
+        return MpiTransition(effects=(StartTreatmentEffect(event),))
+    return MpiTransition(
+        effects=(EndTreatmentEffect(entry.chart, event.reason, entry.person.has_died),) if entry.chart else ()
+    )
+
+
+def _relate_mrns(survivor: MpiEntry, duplicate: MpiEntry, event: MrnRelationReported) -> MpiTransition:
     pairs = (survivor, duplicate.mrn), (duplicate, survivor.mrn)
     newest_s = max(entry.state.linked_s.get(other, 0) for entry, other in pairs)
     if survivor.mrn == duplicate.mrn or 0 < event.event_s < newest_s:
-        return IndexTransition()
+        return MpiTransition()
     survivor, duplicate = (
         entry.changed(linked_s=entry.state.linked_s | {other: max(newest_s, event.event_s)}) for entry, other in pairs
     )
     if event.how == "unlink":
-        return IndexTransition((survivor, duplicate), (SeparateMrns(survivor.mrn, duplicate.mrn, event.misfits),))
+        return MpiTransition((survivor, duplicate), (SeparateMrns(survivor.mrn, duplicate.mrn, event.misfits),))
     traits = compare_traits(survivor.state.baseline, duplicate.state.baseline)
     if event.how == "link" and not (traits.get("given name") and traits.get("birth date") and all(traits.values())):
         # Some EHRs link a mother with her baby, or twins.
-        review = ReviewChanged(survivor.mrn, MrnReview("link", duplicate.mrn), is_open=True)
+        review = MrnReviewChanged(survivor.mrn, MrnReview("link", duplicate.mrn), is_open=True)
         return (
-            apply_mpi_event({survivor.mrn: survivor}, review)
-            if survivor.chart or duplicate.chart
-            else IndexTransition()
+            apply_mpi_event({survivor.mrn: survivor}, review) if survivor.chart or duplicate.chart else MpiTransition()
         )
     has_two_ids = traits.get("national identifier") is False
     return _merge_entries(survivor, duplicate, is_renumbering=event.how == "renumber", has_two_ids=has_two_ids)
 
 
 def _merge_entries(
-    survivor: IndexEntry, duplicate: IndexEntry, *, is_renumbering: bool, has_two_ids: bool
-) -> IndexTransition:
+    survivor: MpiEntry, duplicate: MpiEntry, *, is_renumbering: bool, has_two_ids: bool
+) -> MpiTransition:
     effects: list[IndexEffect] = [CopyRestrictions(duplicate.mrn, survivor.mrn, not is_renumbering)]
     if duplicate.chart and not survivor.chart:
         effects += [
@@ -380,10 +389,10 @@ def _merge_entries(
         if survivor.person == NOBODY and survivor.may_store and not survivor.chart:
             survivor = replace(survivor, person=duplicate.person)
         duplicate = replace(duplicate, person=NOBODY)
-    return IndexTransition((survivor, duplicate), tuple(effects))
+    return MpiTransition((survivor, duplicate), tuple(effects))
 
 
-def _join_chart(new: IndexEntry, known: IndexEntry, *, is_held: bool) -> IndexEntry:
+def _join_chart(new: MpiEntry, known: MpiEntry, *, is_held: bool) -> MpiEntry:
     """Return an entry that has joined a chart. Later uses of its MRN must fit the chart's person."""
     hold = SuspectedOverlayHold(new.person, is_read=False) if is_held else None
     joined = new.changed(baseline=known.state.baseline, is_reported=known.state.is_reported, hold=hold)

@@ -22,23 +22,23 @@ from node.formats.fhir.patient_matching import (
     traits_of,
 )
 from node.hospital.member.context import MemberContext
-from node.hospital.people.demographics_store import DemographicsStore, mrn_state_name
+from node.hospital.people.demographics_store import DemographicsStore, mrn_state_storage_key
 from node.hospital.people.identity_rules import (
     compare_traits,
-    fill_blanks,
-    similar_dates,
+    fill_missing_traits,
+    mistyped_date_variants,
     without_placeholders,
 )
 from node.hospital.people.mpi import (
     NOBODY,
     DemographicsReceived,
     IndexEffect,
-    IndexEntry,
     IndexEvent,
-    MrnsRelated,
+    MpiEntry,
+    MrnRelationReported,
     MrnState,
     apply_mpi_event,
-    find_delivery_conflicts,
+    find_demographic_conflicts,
 )
 from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex, load_patient_value
 from node.hospital.people.unclaimed import PatientRegistrar
@@ -49,9 +49,9 @@ MRN_TYPE = {"coding": [{"code": "MR"}]}
 """The type of an Identifier that is some hospital's MRN."""
 
 
-def find_chart_by_mrns(known: MrnIndex, numbers: Sequence[str]) -> bytes | None:
+def find_chart_by_mrns(mrn_index: MrnIndex, mrns: Sequence[str]) -> bytes | None:
     """Return the chart with one of these MRNs, even if it was entered without its system."""
-    return next(filter(None, map(known.owner, (*numbers, *map(mrn_without_hospital_system, numbers)))), None)
+    return next(filter(None, map(mrn_index.owner, (*mrns, *map(mrn_without_hospital_system, mrns)))), None)
 
 
 def mrn_without_hospital_system(mrn: str) -> str:
@@ -67,20 +67,20 @@ class MpiStore:
         context: MemberContext,
         config: Config,
         data_keys: DataKeyStore,
-        numbers: MrnIndex,
+        mrn_index: MrnIndex,
         names: DemographicsStore,
         registrar: PatientRegistrar,
     ) -> None:
         """Store them with the data keys, so that every backup has them."""
         self._context, self._config, self._data_keys = context, config, data_keys
-        self.numbers, self.names, self.registrar = numbers, names, registrar
+        self.mrn_index, self.names, self.registrar = mrn_index, names, registrar
         self.system = config.patient_number_system
         self._with_tasks = data_keys.rows("mrntasks")
 
     def apply(self, event: IndexEvent) -> tuple[IndexEffect, ...]:
         """Store what an event changes, in one transaction. Return its effects."""
         with self.names.transaction():
-            mrns = (event.mrn, event.other) if isinstance(event, MrnsRelated) else (event.mrn,)
+            mrns = (event.mrn, event.other) if isinstance(event, MrnRelationReported) else (event.mrn,)
             before = {mrn: self.load(mrn) for mrn in mrns}
             if isinstance(event, DemographicsReceived):
                 event = self._with_stored_facts(before[event.mrn], event)
@@ -89,44 +89,44 @@ class MpiStore:
                 self._save(before[entry.mrn], entry)
         return effects
 
-    def load(self, mrn: str) -> IndexEntry:
+    def load(self, mrn: str) -> MpiEntry:
         """Return the entry of an MRN. It is empty if the MRN is unknown."""
         known = self.names.by_mrn(self._stored_spelling(mrn))
         chart, person = (known.did, known.person) if known else (None, NOBODY)
         real = self.real_traits(person)
         is_alias = bool(person.birth_date) and not real.birth_date
-        return IndexEntry(
+        return MpiEntry(
             mrn=mrn,
             chart=chart,
             has_key=chart is not None and not is_unclaimed(self._context.state, chart),
             may_store=not self.registrar.is_forgotten([mrn]) and (known is not None or self._may_register(mrn)),
             person=person,
-            state=self.state_of(mrn) or MrnState(baseline=NOBODY if is_alias else fill_blanks(NOBODY, real)),
+            state=self.state_of(mrn) or MrnState(baseline=NOBODY if is_alias else fill_missing_traits(NOBODY, real)),
         )
 
     def state_of(self, mrn: str) -> MrnState | None:
         """Return the stored state of an MRN."""
-        return load_patient_value(self._data_keys, mrn_state_name(self._stored_spelling(mrn)), MrnState)
+        return load_patient_value(self._data_keys, mrn_state_storage_key(self._stored_spelling(mrn)), MrnState)
 
     def reset_state(self, mrn: str) -> None:
         """Take the baseline of an MRN that has moved to another chart from that chart."""
-        self._data_keys.erase_value(mrn_state_name(self._stored_spelling(mrn)))
+        self._data_keys.erase_value(mrn_state_storage_key(self._stored_spelling(mrn)))
 
-    def own_mrn(self, number: str) -> str:
+    def own_mrn(self, mrn: str) -> str:
         """Return an identifier as an MRN of this index; empty if it is of another system."""
-        system, _, value = number.rpartition("|")
-        is_own = self.system and system in (self.system, DESK_SYSTEM) and self.numbers.may_identify(number)
+        system, _, value = mrn.rpartition("|")
+        is_own = self.system and system in (self.system, DESK_SYSTEM) and self.mrn_index.may_identify(mrn)
         return f"{self.system}|{value}" if is_own else ""
 
     def mrns_of(self, chart: bytes) -> tuple[str, ...]:
         """Return a chart's MRNs in the EHR."""
-        return tuple(dict.fromkeys(filter(None, map(self.own_mrn, self.numbers.mrns_of(chart)))))
+        return tuple(dict.fromkeys(filter(None, map(self.own_mrn, self.mrn_index.mrns_of(chart)))))
 
     def is_held(self, chart: bytes) -> bool:
         """Tell whether one of a chart's MRNs seems overlaid with another person."""
         return any(state and state.hold for state in map(self.state_of, self.mrns_of(chart)))
 
-    def entries_with_tasks(self) -> Iterator[IndexEntry]:
+    def entries_with_tasks(self) -> Iterator[MpiEntry]:
         """Yield the entries that may have a hold or a review."""
         return (self.load(mrn.decode()) for _, mrn in self._with_tasks.items())
 
@@ -151,30 +151,32 @@ class MpiStore:
         return DemographicsReceived(mrn=mrn, person=person, real=self.real_traits(person))
 
     def report_of_delivery(
-        self, chart: bytes, numbers: Sequence[str], people: Sequence[dict[str, Any]]
+        self, chart: bytes, mrns: Sequence[str], people: Sequence[dict[str, Any]]
     ) -> DemographicsReceived:
         """Return the event for delivered Patients with some identifiers. It has no MRN if none is the chart's."""
         prefix = f"{self._config.national_identifier_system}|"
-        national = (each for each in numbers if prefix != "|" and each.startswith(prefix))
+        national = (each for each in mrns if prefix != "|" and each.startswith(prefix))
         national_id = next((each.removeprefix(prefix) for each in national if not is_placeholder_identifier(each)), "")
         person = replace(demographics_of(people), national_id=sanitise_text(national_id))
-        known = (each for each in self.numbers.identifying(numbers) if self.numbers.owner(each) == chart)
+        known = (each for each in self.mrn_index.identifying_mrns(mrns) if self.mrn_index.owner(each) == chart)
         mrn = min(known, key=lambda each: (not self.own_mrn(each), each.startswith("|")), default="")
         return DemographicsReceived(mrn=mrn, person=person, real=self.real_traits(person), may_hold=False)
 
     def check_delivery(self, report: DemographicsReceived, unfamiliar: Sequence[str], *, is_update: bool) -> list[str]:
-        """Apply ``find_delivery_conflicts`` to the stored entry. While names are withheld, only digests compare."""
+        """Apply ``find_demographic_conflicts`` to the stored entry. While names are withheld, only digests compare."""
         if not report.mrn or self.names.are_withheld:
             return [*unfamiliar]
         entry = self.load(report.mrn)
         # The desk, a table or a delivery may have filled a blank since the last event.
-        entry = entry.changed(baseline=fill_blanks(entry.state.baseline, self.real_traits(entry.person)))
-        return find_delivery_conflicts(entry, self._with_stored_facts(entry, report), unfamiliar, is_update=is_update)
+        entry = entry.changed(baseline=fill_missing_traits(entry.state.baseline, self.real_traits(entry.person)))
+        return find_demographic_conflicts(
+            entry, self._with_stored_facts(entry, report), unfamiliar, is_update=is_update
+        )
 
     def _stored_spelling(self, mrn: str) -> str:
         return (
             mrn_without_hospital_system(mrn)
-            if not self.numbers.owner(mrn) and self.numbers.owner(mrn_without_hospital_system(mrn))
+            if not self.mrn_index.owner(mrn) and self.mrn_index.owner(mrn_without_hospital_system(mrn))
             else mrn
         )
 
@@ -183,15 +185,17 @@ class MpiStore:
         is_closed = registrar.protections.policy_for([mrn]) == "closed" or registrar.objections.find([mrn])
         return registrar.is_on and not is_closed
 
-    def _with_stored_facts(self, entry: IndexEntry, event: DemographicsReceived) -> DemographicsReceived:
+    def _with_stored_facts(self, entry: MpiEntry, event: DemographicsReceived) -> DemographicsReceived:
         real = event.real
         if entry.chart is None or event.person.version == entry.person.version:
             return event
-        if entry.person == NOBODY and (restored := self.numbers.restored_mrns(entry.chart)):
+        if entry.person == NOBODY and (restored := self.mrn_index.restored_mrns(entry.chart)):
             if self.registrar.is_forgotten(restored):
                 return replace(event, person=NOBODY)
             # The restore has lost the baseline, and perhaps a hold.
-            people = (replace(event.person, birth_date=each) for each in similar_dates(event.person.birth_date))
+            people = (
+                replace(event.person, birth_date=each) for each in mistyped_date_variants(event.person.birth_date)
+            )
             fits = any(self.registrar.is_derived_from(entry.chart, mrn, each) for each in people for mrn in restored)
             return replace(event, may_hold=True, on_file="known" if fits else "contradicted")
         is_new_date = real.birth_date not in ("", entry.person.birth_date)
@@ -199,19 +203,19 @@ class MpiStore:
         others = (compare_traits(each.person, real) for each in born if each.did != entry.chart)
         return replace(
             event,
-            on_file=self.numbers.check_traits(entry.chart, entry.mrn, traits_of([real.resource()])),
+            on_file=self.mrn_index.check_traits(entry.chart, entry.mrn, traits_of([real.resource()])),
             describes_another=any(each.get("given name") and each.get("family name") for each in others),
         )
 
-    def _save(self, before: IndexEntry, entry: IndexEntry) -> None:
+    def _save(self, before: MpiEntry, entry: MpiEntry) -> None:
         if entry == before:
             return
         spelling, state = self._stored_spelling(entry.mrn), entry.state
         if entry.person != before.person:
             self.names.store_reported(spelling, entry.person)
             if entry.chart:
-                self.numbers.store_traits(entry.chart, [spelling], traits_of([entry.person.resource()]))
-        self._data_keys.put_value(mrn_state_name(spelling), msgspec.msgpack.encode(state))
+                self.mrn_index.store_traits(entry.chart, [spelling], traits_of([entry.person.resource()]))
+        self._data_keys.put_value(mrn_state_storage_key(spelling), msgspec.msgpack.encode(state))
         name = self._data_keys.digest(entry.mrn).encode()
         if state.hold or state.reviews:
             self._with_tasks.put(name, entry.mrn.encode())

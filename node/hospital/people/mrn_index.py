@@ -52,11 +52,11 @@ class IndexedPatient(NamedTuple):
     """
 
     did: bytes
-    numbers: tuple[str, ...]
+    mrns: tuple[str, ...]
     id: str
 
 
-class ChangeCause(msgspec.Struct, frozen=True):
+class ChangeAttribution(msgspec.Struct, frozen=True):
     """When a link was confirmed or corrected, by whom, and why."""
 
     time_ms: int
@@ -69,14 +69,14 @@ class MrnMove(msgspec.Struct, frozen=True):
 
     source: bytes
     target: bytes
-    cause: ChangeCause
+    cause: ChangeAttribution
 
 
 class MrnMoveInTombstone(NamedTuple):
     """A move of an MRN, as its tombstone has it. A registration has the new chart as ``source`` and ``target``."""
 
     time_ms: int
-    number: str
+    mrn: str
     source: bytes
     target: bytes
     by: str
@@ -133,47 +133,47 @@ class MrnIndex:
         self._move_count = 0
         self.on_move: Callable[[], None] = lambda: None
 
-    def may_identify(self, number: str) -> bool:
+    def may_identify(self, mrn: str) -> bool:
         """Tell whether an MRN can identify a patient. Ids and the MRNs that people have typed always can."""
-        if _is_local(number):
+        if _is_local(mrn):
             return True
-        return not is_placeholder_identifier(number) and (not self._is_strict or self._is_named(number))
+        return not is_placeholder_identifier(mrn) and (not self._is_strict or self._is_named(mrn))
 
-    def identifying(self, numbers: Sequence[str]) -> list[str]:
+    def identifying_mrns(self, mrns: Sequence[str]) -> list[str]:
         """Return those of a person's MRNs that say who it is. Beside one of a named system, others do not."""
-        usable = [*filter(self.may_identify, numbers)]
+        usable = [*filter(self.may_identify, mrns)]
         has_named = any(map(self._is_named, usable))
         return [each for each in usable if not has_named or self._is_named(each) or _is_local(each)]
 
-    def _is_named(self, number: str) -> bool:
-        return number.rpartition("|")[0] in self.named_systems
+    def _is_named(self, mrn: str) -> bool:
+        return mrn.rpartition("|")[0] in self.named_systems
 
-    async def compare(self, patient: bytes, numbers: Sequence[str], *, is_confirmed: bool = False) -> MrnMatch:
+    async def compare(self, patient: bytes, mrns: Sequence[str], *, is_confirmed: bool = False) -> MrnMatch:
         """Tell whether MRNs from a file belong to a patient (a DID).
 
         Returns ``first`` if no MRN of the patient is known yet, and ``unfamiliar`` if only other MRNs are known.
         With ``is_confirmed``, somebody has confirmed whose MRNs these are. Then only confirmed MRNs count.
         """
-        return await in_thread(self._compare, patient, numbers, is_confirmed)
+        return await in_thread(self._compare, patient, mrns, is_confirmed)
 
-    async def differences(self, patient: bytes, numbers: Sequence[str], traits: IdentityTraits) -> list[str]:
+    async def differences(self, patient: bytes, mrns: Sequence[str], traits: IdentityTraits) -> list[str]:
         """Return which traits in a file contradict those that came with the patient's MRNs before."""
         if traits == _NO_TRAITS:
             return []
-        return await in_thread(lambda: self._traits(patient, numbers).differences(self._hidden(traits)))
+        return await in_thread(lambda: self._traits(patient, mrns).differences(self._hidden(traits)))
 
-    async def link(self, patient: bytes, numbers: Sequence[str], confirmation: ChangeCause | None = None) -> None:
+    async def link(self, patient: bytes, mrns: Sequence[str], confirmation: ChangeAttribution | None = None) -> None:
         """Store that these MRNs belong to a patient, one after the other.
 
         Only a confirmation takes an MRN from another patient. The old link then stays as a trace.
         """
         with self._reporting_moves():
-            await in_thread(self._link, patient, numbers, confirmation)
+            await in_thread(self._link, patient, mrns, confirmation)
 
-    async def remember(self, patient: bytes, numbers: Sequence[str], confirmation: ChangeCause | None) -> None:
+    async def remember(self, patient: bytes, mrns: Sequence[str], confirmation: ChangeAttribution | None) -> None:
         """Link the MRNs in a delivered file. If one that did not count is another patient's, it becomes nobody's."""
         with self._reporting_moves():
-            await in_thread(self._remember, patient, numbers, confirmation)
+            await in_thread(self._remember, patient, mrns, confirmation)
 
     @contextmanager
     def _reporting_moves(self) -> Iterator[None]:
@@ -184,39 +184,39 @@ class MrnIndex:
             if self._move_count != before:
                 self.on_move()
 
-    async def learn(self, patient: bytes, numbers: Sequence[str], traits: IdentityTraits) -> None:
+    async def learn(self, patient: bytes, mrns: Sequence[str], traits: IdentityTraits) -> None:
         """Store the traits of a patient with those of the MRNs that are theirs."""
-        await in_thread(self.store_traits, patient, numbers, traits)
+        await in_thread(self.store_traits, patient, mrns, traits)
 
-    async def find_patient(self, *, number: str = "", patient_id: str = "", did: bytes = b"") -> IndexedPatient | None:
+    async def find_patient(self, *, mrn: str = "", patient_id: str = "", did: bytes = b"") -> IndexedPatient | None:
         """Return a patient by MRN, id or DID; None if no MRN of the patient is known here.
 
         MRNs that an earlier release has stored also find their patient, but are not in the list of numbers.
         """
-        return await in_thread(self._find_patient, number, patient_id, did)
+        return await in_thread(self._find_patient, mrn, patient_id, did)
 
-    async def record_delivery(self, records: Sequence[bytes], numbers: Sequence[str]) -> None:
+    async def record_delivery(self, records: Sequence[bytes], mrns: Sequence[str]) -> None:
         """Store by which MRNs the patient of new records was named."""
-        if numbers:
-            await in_thread(self.keep_delivery, records, numbers)
+        if mrns:
+            await in_thread(self.keep_delivery, records, mrns)
 
     # The methods below block on the disk.
 
-    def keep_delivery(self, records: Sequence[bytes], numbers: Sequence[str]) -> None:
+    def keep_delivery(self, records: Sequence[bytes], mrns: Sequence[str]) -> None:
         """Do what ``record_delivery`` does, as a part of this thread's transaction."""
-        if records and numbers:
-            self._keep(_DELIVERY + records[0], _Delivery(tuple(records), self.digests(numbers)))
+        if records and mrns:
+            self._keep(_DELIVERY + records[0], _Delivery(tuple(records), self.digests(mrns)))
 
-    def check_traits(self, patient: bytes, number: str, traits: IdentityTraits) -> Literal["", "known", "contradicted"]:
+    def check_traits(self, patient: bytes, mrn: str, traits: IdentityTraits) -> Literal["", "known", "contradicted"]:
         """Tell whether exactly this name and birth date came with an MRN before, or contradict all that did."""
-        stored, stated = self._traits(patient, [number]), self._hidden(traits)
+        stored, stated = self._traits(patient, [mrn]), self._hidden(traits)
         if stored.differences(stated):
             return "contradicted"
         return "known" if {*stated.names} & {*stored.names} and {*stated.births} & {*stored.births} else ""
 
-    def owner(self, number: str) -> bytes | None:
+    def owner(self, mrn: str) -> bytes | None:
         """Return the patient that an MRN belongs to."""
-        return self._data_keys.get_value(_number(number))
+        return self._data_keys.get_value(_number(mrn))
 
     def mrns_of(self, patient: bytes) -> list[str]:
         """Return the MRNs that belong to a patient now, the oldest first."""
@@ -226,39 +226,41 @@ class MrnIndex:
         """Return the MRNs that were linked to a patient, but identify nobody."""
         return [each for each in self._listed(patient) if not self.may_identify(each) or self._about(each).is_shared]
 
-    def moves(self, number: str) -> tuple[MrnMove, ...]:
+    def moves(self, mrn: str) -> tuple[MrnMove, ...]:
         """Return how an MRN was moved between patients, the oldest move first."""
-        return self._about(number).moves
+        return self._about(mrn).moves
 
     def former_charts(self, patient: bytes) -> list[tuple[str, bytes]]:
         """Return a patient's MRNs that other charts had before, with each of these charts."""
-        moves = ((number, each.source) for number in self.mrns_of(patient) for each in self.moves(number))
-        return [(number, source) for number, source in moves if source != patient]
+        moves = ((mrn, each.source) for mrn in self.mrns_of(patient) for each in self.moves(mrn))
+        return [(mrn, source) for mrn, source in moves if source != patient]
 
-    def merge_moves(self, told: Iterable[MrnMoveInTombstone]) -> list[MrnMoveInTombstone]:
+    def merge_moves(self, reported_moves: Iterable[MrnMoveInTombstone]) -> list[MrnMoveInTombstone]:
         """Repeat the moves that this store has missed, each once. Return the stored moves that are not among them."""
         with self._changing:
             given, stored = (
-                {*told},
+                {*reported_moves},
                 {msgspec.msgpack.decode(row, type=MrnMoveInTombstone) for _, row in self._moved.items()},
             )
-            newest_ms = {each.number: each.time_ms for each in sorted(stored)}
+            newest_ms = {each.mrn: each.time_ms for each in sorted(stored)}
             for move in sorted(given - stored):
                 if move.source == move.target:
                     self._repeat_registration(move)
-                elif move.time_ms >= newest_ms.get(move.number, 0) and self.owner(move.number) == move.source:
+                elif move.time_ms >= newest_ms.get(move.mrn, 0) and self.owner(move.mrn) == move.source:
                     self._link(
-                        move.target, [move.number], ChangeCause(move.time_ms, move.by, "repeated after a restoration")
+                        move.target,
+                        [move.mrn],
+                        ChangeAttribution(move.time_ms, move.by, "repeated after a restoration"),
                     )
                 else:
                     self._note_move(move)
         return sorted(stored - given)
 
     def _repeat_registration(self, move: MrnMoveInTombstone) -> None:
-        if not (self.owner(move.number) or self._is_linked(move.target)):
+        if not (self.owner(move.mrn) or self._is_linked(move.target)):
             with self._moved.store.transaction():
-                self._link(move.target, [move.number], None)
-                self._keep(_ABOUT + _number(move.number), _MrnInfo(is_restored=True))
+                self._link(move.target, [move.mrn], None)
+                self._keep(_ABOUT + _number(move.mrn), _MrnInfo(is_restored=True))
 
     def restored_mrns(self, patient: bytes) -> list[str]:
         """Return the MRNs that a chart has got back from a tombstone, and with which no name has come since."""
@@ -269,9 +271,9 @@ class MrnIndex:
         self._moved.put(bytes.fromhex(self._data_keys.digest(row.hex())), row)
         self._move_count += 1
 
-    def digests(self, numbers: Collection[str]) -> frozenset[str]:
+    def digests(self, mrns: Collection[str]) -> frozenset[str]:
         """Return MRNs in the form in which ``deliveries`` has them."""
-        return frozenset(map(self._data_keys.digest, numbers))
+        return frozenset(map(self._data_keys.digest, mrns))
 
     def deliveries(self, records: Collection[bytes]) -> dict[bytes, frozenset[str]]:
         """Return the digests of the MRNs that each record came by, if known. Give all records of a patient."""
@@ -279,22 +281,22 @@ class MrnIndex:
         return {record: each.numbers for each in found if each for record in each.records}
 
     def adopt(
-        self, old: "MrnIndex", patient: bytes, number: str, names: Mapping[str, str], traits: IdentityTraits
+        self, old: "MrnIndex", patient: bytes, mrn: str, names: Mapping[str, str], traits: IdentityTraits
     ) -> None:
-        """Link a predecessor's ``number`` of a patient with some traits. ``names`` has their MRNs as written here."""
-        renamed = names[number]
+        """Link a predecessor's ``mrn`` of a patient with some traits. ``names`` has their MRNs as written here."""
+        renamed = names[mrn]
         with self._changing:
             is_new = self.owner(renamed) is None
             self._link(patient, [renamed], None)
             if is_new:
-                came_with = tuple(names[each] for each in old._about(number).came_with if each in names)
+                came_with = tuple(names[each] for each in old._about(mrn).came_with if each in names)
                 self._keep(_ABOUT + _number(renamed), _MrnInfo(came_with=came_with))
             self.store_traits(patient, [renamed], traits)
-            if renamed == number and (former := old._about(number).replaces):
-                self.record_renumbering(former, number)
-            if renamed == number and (survivor := old._about(number).merged_into):
-                self.record_merge(number, survivor)
-            if old._is_confirmed(number) and self.owner(renamed) == patient and not self._is_confirmed(renamed):
+            if renamed == mrn and (former := old._about(mrn).replaces):
+                self.record_renumbering(former, mrn)
+            if renamed == mrn and (survivor := old._about(mrn).merged_into):
+                self.record_merge(mrn, survivor)
+            if old._is_confirmed(mrn) and self.owner(renamed) == patient and not self._is_confirmed(renamed):
                 self._data_keys.put_value(_CONFIRMED + _number(renamed), b"\x01")
 
     def record_renumbering(self, old: str, new: str) -> None:
@@ -307,33 +309,33 @@ class MrnIndex:
         with self._changing:
             self._keep(_ABOUT + _number(duplicate), replace(self._about(duplicate), merged_into=survivor))
 
-    def renumberings(self, numbers: Collection[str], patient: bytes) -> list[str]:
+    def renumberings(self, mrns: Collection[str], patient: bytes) -> list[str]:
         """Return a patient's other MRNs that have replaced these or were replaced by them, directly or not.
 
         A duplicate follows its survivor, but not the other way round: moving it may undo a wrong merge.
         """
-        own, found = self.mrns_of(patient), [*numbers]
-        about = {each: self._about(each) for each in (*own, *numbers)}
+        own, found = self.mrns_of(patient), [*mrns]
+        about = {each: self._about(each) for each in (*own, *mrns)}
 
         def follows(one: str, other: str) -> bool:
             pairs = (about[one].replaces, other), (about[other].replaces, one), (about[one].merged_into, other)
-            return any(number in (named, f"{DESK_SYSTEM}|{named.rpartition('|')[2]}") for named, number in pairs)
+            return any(mrn in (named, f"{DESK_SYSTEM}|{named.rpartition('|')[2]}") for named, mrn in pairs)
 
-        for number in found:
-            found += [each for each in own if each not in found and follows(each, number)]
-        return found[len(numbers) :]
+        for mrn in found:
+            found += [each for each in own if each not in found and follows(each, mrn)]
+        return found[len(mrns) :]
 
-    def unlink(self, number: str) -> None:
+    def unlink(self, mrn: str) -> None:
         """Remove an MRN that was typed by mistake, so that its real patient can get it."""
         with self._changing:
             for prefix in (_CONFIRMED, _ABOUT, b""):
-                self._data_keys.erase_value(prefix + _number(number))
+                self._data_keys.erase_value(prefix + _number(mrn))
 
-    def forget_traits(self, number: str) -> None:
+    def forget_traits(self, mrn: str) -> None:
         """Remove the digests of the names and birth dates that came with an MRN."""
         with self._changing:
-            if (about := self._about(number)).traits != _NO_TRAITS:
-                self._keep(_ABOUT + _number(number), msgspec.structs.replace(about, traits=_NO_TRAITS))
+            if (about := self._about(mrn)).traits != _NO_TRAITS:
+                self._keep(_ABOUT + _number(mrn), msgspec.structs.replace(about, traits=_NO_TRAITS))
 
     def record_move(self, record: bytes) -> RecordMove | None:
         """Return how far a record has moved with an MRN; None if it has not. Give its first version."""
@@ -343,160 +345,162 @@ class MrnIndex:
         """Store how far a record has moved."""
         self._keep(_MOVE + record, move)
 
-    def companions(self, numbers: Sequence[str], *, only_ids: bool) -> list[str]:
+    def companions(self, mrns: Sequence[str], *, only_ids: bool) -> list[str]:
         """Return the other MRNs of the same patient that came with these, and that the patient did not have before.
 
         Another MRN of the same system is left out, because it may be another person's.
         """
         found = []
-        for number in numbers:
-            owner, (system, _, value) = self.owner(number), number.rpartition("|")
+        for mrn in mrns:
+            owner, (system, _, value) = self.owner(mrn), mrn.rpartition("|")
             for other in self.mrns_of(owner) if owner else ():
                 other_system = other.rpartition("|")[0]
                 is_wanted = not other_system or (other_system != system and not only_ids)
-                if is_wanted and (number in self._about(other).came_with or other == f"|{value}"):
+                if is_wanted and (mrn in self._about(other).came_with or other == f"|{value}"):
                     found.append(other)
-        return [each for each in dict.fromkeys(found) if each not in numbers]
+        return [each for each in dict.fromkeys(found) if each not in mrns]
 
-    def _compare(self, patient: bytes, numbers: Sequence[str], is_confirmed: bool) -> MrnMatch:
-        owners = set(self._owners(numbers, is_confirmed).values())
+    def _compare(self, patient: bytes, mrns: Sequence[str], is_confirmed: bool) -> MrnMatch:
+        owners = set(self._owners(mrns, is_confirmed).values())
         if owners - {patient}:
             return "another"
-        if owners or self._typed(patient, numbers):
+        if owners or self._typed(patient, mrns):
             return "known"
         # A patient whose only number was moved away has none.
         has_others = self.mrns_of(patient) or (self._is_linked(patient) and not any(self._listed(patient)))
         return "unfamiliar" if has_others else "first"
 
-    def _typed(self, patient: bytes, numbers: Sequence[str]) -> list[str]:
+    def _typed(self, patient: bytes, mrns: Sequence[str]) -> list[str]:
         """Return the numbers that the desk has typed for a patient without a system, and that are among these."""
         typed = (
-            f"{DESK_SYSTEM}|{each.rpartition('|')[2]}" for each in self.identifying(numbers) if not each.startswith("|")
+            f"{DESK_SYSTEM}|{each.rpartition('|')[2]}"
+            for each in self.identifying_mrns(mrns)
+            if not each.startswith("|")
         )
         return [each for each in typed if self.owner(each) == patient]
 
-    def _owners(self, numbers: Sequence[str], is_confirmed: bool) -> dict[str, bytes]:
+    def _owners(self, mrns: Sequence[str], is_confirmed: bool) -> dict[str, bytes]:
         """Return the patients of the known numbers."""
 
         def owners(asked: Sequence[str]) -> dict[str, bytes]:
             counting = [each for each in asked if not is_confirmed or self._is_confirmed(each)]
             return {each: owner for each in counting if (owner := self.owner(each))}
 
-        numbers = self.identifying(numbers)
-        of_systems = [number for number in numbers if not number.startswith("|")]
+        mrns = self.identifying_mrns(mrns)
+        of_systems = [mrn for mrn in mrns if not mrn.startswith("|")]
         found = owners(of_systems)
         # Two systems may use the same id for different patients. So use ids only if no number with a system is known.
-        return found if found or (is_confirmed and of_systems) else owners(numbers)
+        return found if found or (is_confirmed and of_systems) else owners(mrns)
 
-    def _traits(self, patient: bytes, numbers: Sequence[str]) -> IdentityTraits:
-        own = [each for each, owner in self._owners(numbers, is_confirmed=False).items() if owner == patient]
-        own = own or self._typed(patient, numbers)
+    def _traits(self, patient: bytes, mrns: Sequence[str]) -> IdentityTraits:
+        own = [each for each, owner in self._owners(mrns, is_confirmed=False).items() if owner == patient]
+        own = own or self._typed(patient, mrns)
         return reduce(IdentityTraits.joined, (self._about(each).traits for each in own), _NO_TRAITS)
 
     def _hidden(self, traits: IdentityTraits) -> IdentityTraits:
         return traits.blinded(self._data_keys.digest)
 
-    def store_traits(self, patient: bytes, numbers: Sequence[str], traits: IdentityTraits) -> None:
+    def store_traits(self, patient: bytes, mrns: Sequence[str], traits: IdentityTraits) -> None:
         """Do what ``learn`` does, as a part of this thread's transaction."""
         with self._changing:
-            known = self._traits(patient, numbers).joined(self._hidden(traits))
-            for number in numbers:
-                about = self._about(number)
-                if self.owner(number) == patient and (joined := about.traits.joined(known)) != about.traits:
-                    self._keep(_ABOUT + _number(number), replace(about, traits=joined, is_restored=False))
+            known = self._traits(patient, mrns).joined(self._hidden(traits))
+            for mrn in mrns:
+                about = self._about(mrn)
+                if self.owner(mrn) == patient and (joined := about.traits.joined(known)) != about.traits:
+                    self._keep(_ABOUT + _number(mrn), replace(about, traits=joined, is_restored=False))
 
-    def _remember(self, patient: bytes, numbers: Sequence[str], confirmation: ChangeCause | None) -> None:
+    def _remember(self, patient: bytes, mrns: Sequence[str], confirmation: ChangeAttribution | None) -> None:
         with self._changing:
-            deciding, own = self.identifying(numbers), list[str]()
-            for number in filter(self.may_identify, numbers):
-                about, owner = self._about(number), self.owner(number)
-                if number not in deciding and owner not in (None, patient):
-                    self._keep(_ABOUT + _number(number), msgspec.structs.replace(about, is_shared=True))
+            deciding, own = self.identifying_mrns(mrns), list[str]()
+            for mrn in filter(self.may_identify, mrns):
+                about, owner = self._about(mrn), self.owner(mrn)
+                if mrn not in deciding and owner not in (None, patient):
+                    self._keep(_ABOUT + _number(mrn), msgspec.structs.replace(about, is_shared=True))
                     for prefix in (_CONFIRMED, b""):
-                        self._data_keys.erase_value(prefix + _number(number))
+                        self._data_keys.erase_value(prefix + _number(mrn))
                 elif not about.is_shared:
-                    own.append(number)
+                    own.append(mrn)
             if own:
                 self._link(patient, own, confirmation)
 
-    def _link(self, patient: bytes, numbers: Sequence[str], confirmation: ChangeCause | None) -> None:
+    def _link(self, patient: bytes, mrns: Sequence[str], confirmation: ChangeAttribution | None) -> None:
         with self._changing:
-            self._list(patient, numbers)
-            for number in numbers:
-                if self.owner(number) is None:
-                    others = tuple(each for each in numbers if each != number)
-                    self._keep(_ABOUT + _number(number), _MrnInfo(came_with=others))
-                    self._data_keys.put_value(_number(number), patient)
+            self._list(patient, mrns)
+            for mrn in mrns:
+                if self.owner(mrn) is None:
+                    others = tuple(each for each in mrns if each != mrn)
+                    self._keep(_ABOUT + _number(mrn), _MrnInfo(came_with=others))
+                    self._data_keys.put_value(_number(mrn), patient)
                 if confirmation:
-                    self._confirm(number, patient, confirmation)
+                    self._confirm(mrn, patient, confirmation)
 
-    def _confirm(self, number: str, patient: bytes, cause: ChangeCause) -> None:
-        owner = self.owner(number)
+    def _confirm(self, mrn: str, patient: bytes, cause: ChangeAttribution) -> None:
+        owner = self.owner(mrn)
         if owner and owner != patient:
-            about = self._about(number)
+            about = self._about(mrn)
             # After a crash, the trace may have this move although it did not happen.
             before = about.moves[:-1] if about.moves and about.moves[-1].target != owner else about.moves
             moves = (*before, MrnMove(owner, patient, cause))
-            self._keep(_ABOUT + _number(number), msgspec.structs.replace(about, moves=moves))
-        if not self._is_confirmed(number):
-            self._data_keys.put_value(_CONFIRMED + _number(number), b"\x01")
+            self._keep(_ABOUT + _number(mrn), msgspec.structs.replace(about, moves=moves))
+        if not self._is_confirmed(mrn):
+            self._data_keys.put_value(_CONFIRMED + _number(mrn), b"\x01")
         if owner != patient:
-            self._data_keys.put_value(_number(number), patient)
+            self._data_keys.put_value(_number(mrn), patient)
             if owner:
-                self._note_move(MrnMoveInTombstone(cause.time_ms, number, owner, patient, cause.by))
+                self._note_move(MrnMoveInTombstone(cause.time_ms, mrn, owner, patient, cause.by))
 
-    def _list(self, patient: bytes, numbers: Sequence[str]) -> None:
+    def _list(self, patient: bytes, mrns: Sequence[str]) -> None:
         if not self._is_linked(patient):
             self._data_keys.put_value(b"patient " + patient, b"\x01")
         listed = list(self._listed(patient))
-        for place, number in enumerate((each for each in dict.fromkeys(numbers) if each not in listed), len(listed)):
-            self._data_keys.put_value(_place(patient, place), number.encode())
+        for place, mrn in enumerate((each for each in dict.fromkeys(mrns) if each not in listed), len(listed)):
+            self._data_keys.put_value(_place(patient, place), mrn.encode())
 
     def _listed(self, patient: bytes) -> Iterator[str]:
         """Yield all numbers that were ever stored for a patient, the oldest first."""
         for place in count():
-            number = self._data_keys.get_value(_place(patient, place))
-            if number is None:
+            mrn = self._data_keys.get_value(_place(patient, place))
+            if mrn is None:
                 return
-            yield number.decode()
+            yield mrn.decode()
 
     def _is_linked(self, patient: bytes) -> bool:
         return self._data_keys.get_value(b"patient " + patient) is not None
 
-    def _is_confirmed(self, number: str) -> bool:
-        return self._data_keys.get_value(_CONFIRMED + _number(number)) is not None
+    def _is_confirmed(self, mrn: str) -> bool:
+        return self._data_keys.get_value(_CONFIRMED + _number(mrn)) is not None
 
-    def _find_patient(self, number: str, patient_id: str, did: bytes) -> IndexedPatient | None:
+    def _find_patient(self, mrn: str, patient_id: str, did: bytes) -> IndexedPatient | None:
         find = self._data_keys.get_value
-        if number and not self.may_identify(number):
+        if mrn and not self.may_identify(mrn):
             return None
-        found = self.owner(number) if number else find(_ID + patient_id.encode()) if patient_id else did
+        found = self.owner(mrn) if mrn else find(_ID + patient_id.encode()) if patient_id else did
         if not found or not self._is_linked(found):
             return None
-        numbers = self.mrns_of(found)
-        if number and number not in numbers:
-            numbers.append(number)
+        mrns = self.mrns_of(found)
+        if mrn and mrn not in mrns:
+            mrns.append(mrn)
         with self._changing:
             known_id = find(_ID_OF + found)
             if known_id is None:
                 known_id = token_hex(16).encode()
                 self._data_keys.put_value(_ID + known_id, found)
                 self._data_keys.put_value(_ID_OF + found, known_id)
-        return IndexedPatient(found, tuple(numbers), known_id.decode())
+        return IndexedPatient(found, tuple(mrns), known_id.decode())
 
-    def _about(self, number: str) -> _MrnInfo:
-        return load_patient_value(self._data_keys, _ABOUT + _number(number), _MrnInfo) or _MrnInfo()
+    def _about(self, mrn: str) -> _MrnInfo:
+        return load_patient_value(self._data_keys, _ABOUT + _number(mrn), _MrnInfo) or _MrnInfo()
 
     def _keep(self, name: bytes, value: msgspec.Struct) -> None:
         self._data_keys.put_value(name, msgspec.msgpack.encode(value))
 
 
-def _is_local(number: str) -> bool:
-    return number.startswith(("|", DESK_SYSTEM))
+def _is_local(mrn: str) -> bool:
+    return mrn.startswith(("|", DESK_SYSTEM))
 
 
-def _number(number: str) -> bytes:
-    return b"number " + number.encode()
+def _number(mrn: str) -> bytes:
+    return b"number " + mrn.encode()
 
 
 def _place(patient: bytes, place: int) -> bytes:

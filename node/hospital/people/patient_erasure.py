@@ -30,11 +30,11 @@ from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker
 from node.hospital.people.demographics_store import DemographicsStore, normalise_mrn
 from node.hospital.people.linked_charts import ChartRelationStore
-from node.hospital.people.mrn_index import ChangeCause, MrnIndex, MrnMoveInTombstone
+from node.hospital.people.mrn_index import ChangeAttribution, MrnIndex, MrnMoveInTombstone
 from node.hospital.people.protections import PatientProtections, ProtectionFlag
 from node.hospital.people.search_log import PatientSearchLog, SearchLogEntry
 from node.hospital.people.tombstone_exchange import MEMBER_BYTES_MAX, TombstoneExchange
-from node.hospital.people.unclaimed import ChartOptOutStore, Objection
+from node.hospital.people.unclaimed import ChartOptOut, ChartOptOutStore
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.tombstones import TombstoneFile, tombstone_id
@@ -59,8 +59,8 @@ class Tombstone(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
     """What was erased about whom, and when. ``numbers`` are MRNs. ``did`` is empty without a key.
 
     ``by`` says who has recorded an objection, or which label or field has protected the patient. A ``namesake``
-    (possible match) has the other chart's DID in place of an MRN. ``origin`` is as in ``Objection``, or the chart that
-    a ``move`` has left.
+    (possible match) has the other chart's DID in place of an MRN. ``origin`` is as in ``ChartOptOut``, or the chart
+    that a ``move`` has left.
     """
 
     subject: TombstoneKind
@@ -96,9 +96,9 @@ class PatientDataStores(NamedTuple):
     """Where one home has data about patients. Both functions say what they have found."""
 
     data_keys: DataKeyStore
-    numbers: MrnIndex
+    mrn_index: MrnIndex
     names: DemographicsStore
-    notes: PatientSearchLog
+    search_log: PatientSearchLog
     forget_mail: Callable[[bytes], Awaitable[bool]]
     forget_in_log: Callable[[Collection[str]], int]
 
@@ -109,12 +109,12 @@ class PatientErasureResult(NamedTuple):
     Attributes:
         found: the number of e-mail addresses, or of ids in the access log, that were removed.
         kept_by: the other members that have the tombstone.
-        are_notes_done: False if the node is still working on the search log.
+        is_search_log_redacted: False if the node is still working on the search log.
     """
 
     found: int
     kept_by: list[str]
-    are_notes_done: bool
+    is_search_log_redacted: bool
 
 
 def _restrictions_among(tombstones: Iterable[Tombstone]) -> list[Tombstone]:
@@ -173,7 +173,7 @@ class _Eraser:
         ]
         opened = [*filter(None, decrypted.values())]
         self._restrictions = _restrictions_among(opened)
-        merges = (self._merge_objections, self._merge_protections, self._merge_namesakes, self._merge_moves)
+        merges = (self._merge_objections, self._merge_protections, self._merge_possible_matches, self._merge_moves)
         return [missing for merge in merges for missing in merge(opened)]
 
     def merge_restrictions(self) -> list[Tombstone] | None:
@@ -187,17 +187,17 @@ class _Eraser:
             self._restrictions.extend(_restrictions_among(tombstones))
 
     def _merge_moves(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
-        lacking = self._data.numbers.merge_moves(
+        lacking = self._data.mrn_index.merge_moves(
             MrnMoveInTombstone(each.time_ms, each.numbers[0], parse_did(each.origin), each.did, each.by)
             for each in tombstones
             if each.subject == "move"
         )
         return [
-            Tombstone("move", each.time_ms, each.target, (each.number,), each.by, encode_did(each.source))
+            Tombstone("move", each.time_ms, each.target, (each.mrn,), each.by, encode_did(each.source))
             for each in lacking
         ]
 
-    def _merge_namesakes(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
+    def _merge_possible_matches(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
         told = ((each.did, parse_did(each.numbers[0])) for each in tombstones if each.subject == "namesake")
         lacking = ChartRelationStore(self._data.data_keys).merge_possible_matches(told)
         return [Tombstone("namesake", 0, did, (encode_did(other),)) for did, other in lacking]
@@ -209,16 +209,16 @@ class _Eraser:
             if each.subject in _OF_PROTECTIONS
         )
         return [
-            Tombstone("protection" if each.is_set else "release", each.time_ms, b"", (each.number,), each.reason)
+            Tombstone("protection" if each.is_set else "release", each.time_ms, b"", (each.mrn,), each.reason)
             for each in lacking
         ]
 
     def _merge_objections(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
-        found = {subject: list[Objection]() for subject in _OF_OBJECTIONS}
+        found = {subject: list[ChartOptOut]() for subject in _OF_OBJECTIONS}
         for each in tombstones:
             if each.subject in found:
-                cause = ChangeCause(each.time_ms, each.by, "")
-                found[each.subject] += [Objection(number, cause, each.origin) for number in each.numbers]
+                cause = ChangeAttribution(each.time_ms, each.by, "")
+                found[each.subject] += [ChartOptOut(mrn, cause, each.origin) for mrn in each.numbers]
                 self.newest_objection_ms = max(self.newest_objection_ms, each.time_ms)
         lacking = self._objections.merge(found["objection"], found["withdrawal"])
         self.newest_objection_ms = max([self.newest_objection_ms, *(each.cause.time_ms for each in lacking)])
@@ -230,18 +230,18 @@ class _Eraser:
     async def remove(self, name: bytes, tombstone: Tombstone) -> int:
         """Remove everything but the search log's entries. Return how many addresses or ids there were."""
         data, found = self._data, 0
-        numbers = await in_thread(data.names.mrns_to_forget, tombstone.did, tombstone.numbers)
+        mrns = await in_thread(data.names.mrns_to_forget, tombstone.did, tombstone.numbers)
         if tombstone.subject == "names":
-            await in_thread(self._protections.mark_forgotten, numbers)
+            await in_thread(self._protections.mark_forgotten, mrns)
         if (progress := await in_thread(self._load, name)) is None:
-            people = await in_thread(data.names.stored, numbers) if tombstone.subject == "names" else []
+            people = await in_thread(data.names.stored, mrns) if tombstone.subject == "names" else []
             await in_thread(self._keep, name, progress := _Progress("begun", tuple(people)))
         if progress.step == "begun":
             if tombstone.subject == "log":
                 found = await in_thread(data.forget_in_log, tombstone.ids)
             else:
                 found = await data.forget_mail(tombstone.did) if tombstone.did else 0
-                await in_thread(data.names.forget, numbers)
+                await in_thread(data.names.forget, mrns)
             await in_thread(self._keep, name, replace(progress, step="removed"))
         return found
 
@@ -250,9 +250,11 @@ class _Eraser:
         if not tombstones:
             return
         progress = await in_thread(lambda: [self._load(name) for name in tombstones])
-        wishes = [(each, step.people if step else ()) for each, step in zip(tombstones.values(), progress, strict=True)]
-        for path in await in_thread(self._data.notes.files):
-            await in_thread(self._data.notes.rewrite, path, partial(_without, wishes))
+        redactions = [
+            (each, step.people if step else ()) for each, step in zip(tombstones.values(), progress, strict=True)
+        ]
+        for path in await in_thread(self._data.search_log.files):
+            await in_thread(self._data.search_log.rewrite, path, partial(_without, redactions))
         await in_thread(self._finish, tombstones)
 
     def _finish(self, names: Iterable[bytes]) -> None:
@@ -269,20 +271,22 @@ class _Eraser:
         self._progress.put(name, msgspec.msgpack.encode(progress))
 
 
-def _without(wishes: Sequence[tuple[Tombstone, Sequence[Demographics]]], note: SearchLogEntry) -> SearchLogEntry:
+def _without(redactions: Sequence[tuple[Tombstone, Sequence[Demographics]]], entry: SearchLogEntry) -> SearchLogEntry:
     """Return a search log entry without the erased data. It still says who has searched, and when."""
-    for tombstone, people in wishes:
-        if note.time_ms > tombstone.time_ms:
+    for tombstone, people in redactions:
+        if entry.time_ms > tombstone.time_ms:
             continue
         ids = tombstone.ids
-        is_typed = bool(note.number) and normalise_mrn(note.number) in map(normalise_mrn, tombstone.numbers)
+        is_typed = bool(entry.number) and normalise_mrn(entry.number) in map(normalise_mrn, tombstone.numbers)
         # A search with a wrong birth date has found nobody, and still has the name.
-        is_named = bool(note.name) and any(name_edit_distance(note.name, each) is not None for each in people)
-        if ids & {note.patient, *note.found} or ((is_typed or is_named) and not note.found):
-            note = replace(note, name="", birth_date="", forgotten=True)
+        is_named = bool(entry.name) and any(name_edit_distance(entry.name, each) is not None for each in people)
+        if ids & {entry.patient, *entry.found} or ((is_typed or is_named) and not entry.found):
+            entry = replace(entry, name="", birth_date="", forgotten=True)
             if tombstone.subject == "log":
-                note = replace(note, number="", patient="", found=tuple(each for each in note.found if each not in ids))
-    return note
+                entry = replace(
+                    entry, number="", patient="", found=tuple(each for each in entry.found if each not in ids)
+                )
+    return entry
 
 
 class PatientErasureService(Worker[str]):
@@ -298,11 +302,11 @@ class PatientErasureService(Worker[str]):
     rescan_s = 24 * 3600.0
 
     def __init__(
-        self, context: MemberContext, file: TombstoneFile, data: PatientDataStores, *, is_restored: bool
+        self, context: MemberContext, tombstone_file: TombstoneFile, data: PatientDataStores, *, is_restored: bool
     ) -> None:
         """If the home ``is_restored`` from a backup, no name is served until the other members were asked."""
         super().__init__(context)
-        self._file = file
+        self._tombstone_file = tombstone_file
         self._names = data.names
         # Attack: somebody has a replaced encryption key, and makes tombstones with it.
         self._eraser = _Eraser(data, context.custodian.encryption_secrets[:1])
@@ -311,24 +315,24 @@ class PatientErasureService(Worker[str]):
         self._has_warned_of_quota = False
         self.replayed = trio.Event()
         data.names.are_withheld = is_restored
-        data.numbers.on_move = self.replay_soon
+        data.mrn_index.on_move = self.replay_soon
         self.exchange = TombstoneExchange(
-            context, file, lambda each: bool(self._eraser.decrypt(each)), self.replay_soon
+            context, tombstone_file, lambda each: bool(self._eraser.decrypt(each)), self.replay_soon
         )
 
-    async def forget(self, subject: TombstoneKind, did: bytes, numbers: Sequence[str]) -> PatientErasureResult:
+    async def forget(self, subject: TombstoneKind, did: bytes, mrns: Sequence[str]) -> PatientErasureResult:
         """Erase a patient's demographics, or their ids in the access log.
 
         Raises:
             VaultError: a disk is full or missing. If the tombstone is stored, the node finishes the work later.
         """
-        now_ms, starts = self._context.wall_ms(), range(0, len(numbers) or 1, _NUMBERS_MAX)
-        made = [Tombstone(subject, now_ms, did, tuple(numbers[at : at + _NUMBERS_MAX])) for at in starts]
+        now_ms, starts = self._context.wall_ms(), range(0, len(mrns) or 1, _NUMBERS_MAX)
+        made = [Tombstone(subject, now_ms, did, tuple(mrns[at : at + _NUMBERS_MAX])) for at in starts]
         encrypted = await in_thread(lambda: [*map(self._eraser.encrypt, made)])
         tombstones, are_notes_done = dict(zip(map(tombstone_id, encrypted), made, strict=True)), False
         try:
             async with self._removing:
-                await in_thread(self._file.add, self._context.member, encrypted)
+                await in_thread(self._tombstone_file.add, self._context.member, encrypted)
                 found = sum([await self._eraser.remove(*each) for each in tombstones.items()])
             kept_by = await self.exchange.announce(encrypted)
             with trio.move_on_after(NOTES_WAIT_S):
@@ -340,7 +344,7 @@ class PatientErasureService(Worker[str]):
         return PatientErasureResult(found, kept_by, are_notes_done)
 
     async def record_objection(
-        self, numbers: Sequence[str], by: str, *, is_withdrawn: bool, origin: str = ""
+        self, mrns: Sequence[str], by: str, *, is_withdrawn: bool, origin: str = ""
     ) -> list[str]:
         """Store an objection of the patient with these MRNs, or its end. Return the other members that keep it.
 
@@ -354,7 +358,7 @@ class PatientErasureService(Worker[str]):
                 # The later one wins, also if the clock was set back.
                 time_ms = max(self._context.wall_ms(), self._eraser.newest_objection_ms + 1)
                 made += await in_thread(
-                    self._store, [Tombstone(subject, time_ms, b"", (each,), by, origin) for each in numbers]
+                    self._store, [Tombstone(subject, time_ms, b"", (each,), by, origin) for each in mrns]
                 )
                 made += await in_thread(self._merge_restrictions)
         except VaultError:
@@ -377,7 +381,7 @@ class PatientErasureService(Worker[str]):
 
     def _merge(self) -> list[bytes]:
         """Carry out the tombstones that need no row. Return the tombstones that were missing."""
-        return self._store(self._eraser.merge(self._file.of(self._context.member)))
+        return self._store(self._eraser.merge(self._tombstone_file.of(self._context.member)))
 
     def _merge_restrictions(self) -> list[bytes]:
         """Do the same for objections and protections alone. Matches between charts are far more numerous."""
@@ -387,12 +391,12 @@ class PatientErasureService(Worker[str]):
     def _store(self, tombstones: Sequence[Tombstone]) -> list[bytes]:
         encrypted = [self._eraser.encrypt(each) for each in tombstones if not each.is_routine]
         encrypted += self._encrypt_within_quota(each for each in tombstones if each.is_routine)
-        self._file.add(self._context.member, encrypted)
+        self._tombstone_file.add(self._context.member, encrypted)
         self._eraser.remember_stored(tombstones)
         return encrypted
 
     def _encrypt_within_quota(self, routine: Iterable[Tombstone]) -> Iterator[bytes]:
-        size_bytes = self._file.size_bytes(self._context.member)
+        size_bytes = self._tombstone_file.size_bytes(self._context.member)
         for encrypted in map(self._eraser.encrypt, routine):
             size_bytes += len(encrypted)
             if size_bytes > ROUTINE_BYTES_MAX:

@@ -28,9 +28,9 @@ from node.formats.fhir.patient_matching import (
     sanitise_text,
 )
 from node.hospital.member.context import MemberContext
-from node.hospital.member.peer_service import PeerService
+from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
-from node.hospital.people.demographics_store import DemographicsStore, NamedPatient
+from node.hospital.people.demographics_store import DemographicsStore, PatientWithDemographics
 from node.hospital.people.search_log import PatientSearchLog, SearchLogEntry
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import (
@@ -83,7 +83,7 @@ class MatchedPatient(msgspec.Struct, frozen=True, kw_only=True):
     sex: str = ""
 
 
-class EmergencyRegistrar(Protocol):
+class EmergencyChartRegistrar(Protocol):
     """Registers charts for the patients without a key whom an emergency search finds (``unclaimed``)."""
 
     is_on: bool
@@ -118,26 +118,26 @@ class _Request(Value, frozen=True):
 
 _Named = tuple[Bytes32, NameText, NameText, bool]
 _Answer = Annotated[tuple[_Named, ...], msgspec.Meta(max_length=PATIENTS_MAX)] | None
-NAMES_SERVICE: PeerService[_Request, _Answer] = PeerService(
+NAMES_SERVICE: PeerRpcMethod[_Request, _Answer] = PeerRpcMethod(
     "custody.names", Form(_Request, 8192), Form(_Answer, PATIENTS_MAX * 2048), REQUEST_TIMEOUT_S, lambda _: None
 )
 _Details = Annotated[tuple[tuple[Bytes32, NameText, NameText], ...], msgspec.Meta(max_length=PATIENTS_MAX)] | None
 """The DID, sex and MRN of each patient."""
-DETAILS_SERVICE: PeerService[_Request, _Details] = PeerService(
+DETAILS_SERVICE: PeerRpcMethod[_Request, _Details] = PeerRpcMethod(
     "custody.details", Form(_Request, 8192), Form(_Details, PATIENTS_MAX * 2048), REQUEST_TIMEOUT_S, lambda _: None
 )
 _Deaths = Annotated[tuple[tuple[Bytes32, NameText], ...], msgspec.Meta(max_length=PATIENTS_MAX)] | None
 """The DID of each patient who has died, and the day if it is known."""
-DEATHS_SERVICE: PeerService[_Request, _Deaths] = PeerService(
+DEATHS_SERVICE: PeerRpcMethod[_Request, _Deaths] = PeerRpcMethod(
     "custody.deaths", Form(_Request, 8192), Form(_Deaths, PATIENTS_MAX * 1024), REQUEST_TIMEOUT_S, lambda _: None
 )
 
 
 _Contacts = Annotated[tuple[tuple[NameText, NameText, NameText], ...], msgspec.Meta(max_length=CONTACTS_MAX)] | None
-CONTACTS_SERVICE: PeerService[_Request, _Contacts] = PeerService(
+CONTACTS_SERVICE: PeerRpcMethod[_Request, _Contacts] = PeerRpcMethod(
     "custody.contacts", Form(_Request, 8192), Form(_Contacts, CONTACTS_MAX * 4096), REQUEST_TIMEOUT_S, lambda _: None
 )
-DISCOVERY_SERVICE: PeerService[_Request, _Answer] = PeerService(
+DISCOVERY_SERVICE: PeerRpcMethod[_Request, _Answer] = PeerRpcMethod(
     "custody.discovery", Form(_Request, 8192), Form(_Answer, PATIENTS_MAX * 2048), REQUEST_TIMEOUT_S, lambda _: None
 )
 
@@ -154,19 +154,19 @@ class PatientSearch:
         self,
         context: MemberContext,
         names: DemographicsStore,
-        notes: PatientSearchLog,
+        search_log: PatientSearchLog,
         treats: Treats,
-        files: EmergencyRegistrar,
+        registrar: EmergencyChartRegistrar,
         restricting_charts: Callable[[StateReader, bytes], Iterable[bytes]],
         log_discovery: Callable[[bytes, str, bytes | None], None],
     ) -> None:
-        """Search ``names``, and log each search in ``notes``. ``log_discovery`` tells a patient who has found them."""
+        """Search ``names``, and log each search. ``log_discovery`` tells a patient who has found them."""
         self.log_discovery = log_discovery
         self._context = context
         self.names = names
-        self.notes = notes
+        self.search_log = search_log
         self._treats = treats
-        self._files = files
+        self._registrar = registrar
         self._restricting_charts = restricting_charts
         self.look_up: Callable[[PatientQuery], Awaitable[bool]] | None = None
         """Stores the names of the EHR's patients who fit an emergency's search, and tells whether it has finished."""
@@ -240,7 +240,7 @@ class PatientSearch:
     ) -> tuple[list[MatchedPatient], bool]:
         """Return this hospital's patients with their charts, and whether the result is complete."""
         is_looked_up = await self.look_up(query) if self.look_up else True
-        found, is_finished = await self._files.for_emergency(await in_thread(self._matches, query, is_for_others))
+        found, is_finished = await self._registrar.for_emergency(await in_thread(self._matches, query, is_for_others))
         if self.on_emergency:
             await self.on_emergency(query, who, found)
         # An EHR that is down must not hide a patient whom the node knows.
@@ -276,7 +276,7 @@ class PatientSearch:
 
     def _matches(self, query: PatientQuery, is_for_others: bool) -> list[MatchedPatient]:
         days = parse_birth_dates(query.birth_date, self.today)
-        ranked: list[tuple[int, NamedPatient]] = []
+        ranked: list[tuple[int, PatientWithDemographics]] = []
         for each in self.names.by_typed_mrn(query.number) if query.number else ():
             if not days or each.person.birth_date in {day[:end] for day in days for end in (4, 7, 10)}:
                 differs = query.name and name_edit_distance(query.name, each.person) != 0
@@ -289,11 +289,11 @@ class PatientSearch:
                 if wrong is not None and (is_whole or name_edit_distance(query.name, person, needs_given=True) == 0):
                     ranked.append((wrong + (not is_whole or person is not each.person), each))
         ranked.sort(key=lambda each: each[0])
-        needs_did = is_for_others and not self._files.is_on
+        needs_did = is_for_others and not self._registrar.is_on
         matches = (self._match(each, is_exact=wrong <= 0) for wrong, each in ranked if each.did or not needs_did)
         return _once(matches)[:FOUND_MAX]
 
-    def _match(self, patient: NamedPatient, *, is_exact: bool = True) -> MatchedPatient:
+    def _match(self, patient: PatientWithDemographics, *, is_exact: bool = True) -> MatchedPatient:
         person = patient.person
         return MatchedPatient(
             did=patient.did,
@@ -337,30 +337,30 @@ class PatientSearch:
     async def deaths(self, patients: Sequence[bytes], who: bytes) -> list[tuple[bytes, str, str]]:
         """Return DID, hospital and day for each death that a hospital tells the clinician who treats the patient."""
         treated = await in_thread(self._treated, who, patients)
-        answers = {self._context.member: await in_thread(self._own_deaths, treated)}
+        responses = {self._context.member: await in_thread(self._own_deaths, treated)}
 
         async def ask(member: str, request: _Request) -> None:
-            answers[member] = await DEATHS_SERVICE.try_request(self._context.peers, member, request) or ()
+            responses[member] = await DEATHS_SERVICE.try_request(self._context.peers, member, request) or ()
 
         async with trio.open_nursery() as nursery:
             for member, request in self._requests(who, treated).items():
                 nursery.start_soon(ask, member, request)
-        told = ((did, member, sanitise_text(day)) for member, answer in answers.items() for did, day in answer)
+        told = ((did, member, sanitise_text(day)) for member, response in responses.items() for did, day in response)
         return sorted(each for each in told if each[0] in treated)
 
     async def contacts(self, patient: bytes, who: bytes) -> list[PhoneContact]:
         """Return whom to telephone, as all hospitals tell the clinician who treats the patient."""
         treated = await in_thread(self._treated_now, who, [patient])
-        answers = {"": await in_thread(self.own_contacts, treated)}
+        responses = {"": await in_thread(self.own_contacts, treated)}
 
         async def ask(member: str, request: _Request) -> None:
             told = await CONTACTS_SERVICE.try_request(self._context.peers, member, request)
-            answers[member] = tuple(PhoneContact(*map(sanitise_text, each)) for each in told or ())
+            responses[member] = tuple(PhoneContact(*map(sanitise_text, each)) for each in told or ())
 
         async with trio.open_nursery() as nursery:
             for member, request in self._requests(who, treated).items():
                 nursery.start_soon(ask, member, request)
-        return [*dict.fromkeys(each for member in sorted(answers) for each in answers[member])]
+        return [*dict.fromkeys(each for member in sorted(responses) for each in responses[member])]
 
     def own_contacts(self, patients: Iterable[bytes]) -> tuple[PhoneContact, ...]:
         """Return the telephone numbers that this hospital has for some patients. This blocks on the disk."""
@@ -376,15 +376,17 @@ class PatientSearch:
 
         async def ask(member: str) -> None:
             dids = tuple(each.did for each in matches if each.did and each.member == member)
-            answer = await DETAILS_SERVICE.try_request(self._context.peers, member, _Request(who, height, "", "", dids))
-            for did, sex, number in answer or ():
-                known[member, did] = sex if sex in SEXES else "", sanitise_text(number)
+            response = await DETAILS_SERVICE.try_request(
+                self._context.peers, member, _Request(who, height, "", "", dids)
+            )
+            for did, sex, mrn in response or ():
+                known[member, did] = sex if sex in SEXES else "", sanitise_text(mrn)
 
         async with trio.open_nursery() as nursery:
             for member in {each.member for each in matches} - {self._context.member}:
                 nursery.start_soon(ask, member)
         told = ((each, known.get((each.member, each.did), (each.sex, each.number))) for each in matches)
-        return [replace(each, sex=sex, number=number) for each, (sex, number) in told]
+        return [replace(each, sex=sex, number=mrn) for each, (sex, mrn) in told]
 
     def _own(self, patients: Iterable[bytes]) -> list[MatchedPatient]:
         return [self._match(each) for each in map(self.names.by_did, patients) if each and each.person.name]
@@ -440,7 +442,7 @@ class PatientSearch:
             member=member,
             found=shown,
         )
-        await in_thread(self.notes.add, msgspec.structs.replace(note, **asked))
+        await in_thread(self.search_log.add, msgspec.structs.replace(note, **asked))
 
     def hospitals(self) -> list[str]:
         """Return the other members that treat patients. Before they vote on that, go by their roles and staff."""
@@ -454,15 +456,15 @@ class PatientSearch:
         return [name for name in MEMBER_NAMES.get(state) if name != self._context.member and treats(name)]
 
     async def _ask(
-        self, requests: Mapping[str, _Request], service: PeerService[_Request, _Answer] = NAMES_SERVICE
+        self, requests: Mapping[str, _Request], service: PeerRpcMethod[_Request, _Answer] = NAMES_SERVICE
     ) -> tuple[list[MatchedPatient], list[str]]:
-        answers: dict[str, _Answer] = dict.fromkeys(sorted(requests))
+        responses: dict[str, _Answer] = dict.fromkeys(sorted(requests))
         unknown: list[str] = []
 
         async def ask(member: str) -> None:
-            answers[member] = await service.try_request(self._context.peers, member, requests[member])
+            responses[member] = await service.try_request(self._context.peers, member, requests[member])
             # That hospital may have registered a patient for this search, in a block that this node still lacks.
-            if not await self._await_people([did for did, *_ in answers[member] or ()]):
+            if not await self._await_people([did for did, *_ in responses[member] or ()]):
                 unknown.append(member)
 
         async with trio.open_nursery() as nursery:
@@ -473,11 +475,11 @@ class PatientSearch:
             MatchedPatient(
                 did=did, member=member, name=sanitise_text(name), birth_date=sanitise_text(born), is_exact=is_exact
             )
-            for member, answer in answers.items()
-            for did, name, born, is_exact in answer or ()
+            for member, response in responses.items()
+            for did, name, born, is_exact in response or ()
             if PEOPLE.get(state, did) is not None
         ]
-        return found, [member for member, answer in answers.items() if answer is None or member in unknown]
+        return found, [member for member, response in responses.items() if response is None or member in unknown]
 
     async def _await_people(self, dids: Sequence[bytes]) -> bool:
         """Wait up to 3 s until this node's ledger has these people. Return whether it has."""
@@ -534,7 +536,7 @@ class PatientSearch:
             return None
         try:
             treated = await in_thread(self._treated_now, request.practitioner, request.patients[:1])
-            return await in_thread(self.own_contacts, [did for did in treated if await self._files.is_listed(did)])
+            return await in_thread(self.own_contacts, [did for did in treated if await self._registrar.is_listed(did)])
         except VaultError as error:
             log.error("cannot answer the request of %s for a patient's contacts: %s", peer, error)
             return None
@@ -554,7 +556,7 @@ class PatientSearch:
                 each.did: each
                 for each in await in_thread(self.close_matches, PatientQuery("", name, born))
                 if each.is_exact and each.did and self._can_answer_requests(each.did)
-                if await self._files.is_listed(each.did)
+                if await self._registrar.is_listed(each.did)
                 if not await in_thread(self._is_blocked, request.practitioner, each.did)
             }
             await self._note(request.practitioner, peer, [*found.values()], name=name, birth_date=born)

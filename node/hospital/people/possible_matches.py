@@ -16,7 +16,7 @@ from caretrace.operations.patient_names import NameText
 from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
-from node.hospital.member.peer_service import PeerService
+from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker, run_jobs_concurrently
 from node.hospital.people.linked_charts import ChartRelations, ChartRelationStore, PendingMatchSearch
@@ -56,7 +56,7 @@ class UnclaimedChartMatchResponse(Value, frozen=True):
     height: Uint
 
 
-NAMESAKES_SERVICE: PeerService[UnclaimedChartMatchRequest, UnclaimedChartMatchResponse | None] = PeerService(
+NAMESAKES_SERVICE: PeerRpcMethod[UnclaimedChartMatchRequest, UnclaimedChartMatchResponse | None] = PeerRpcMethod(
     "custody.namesakes",
     Form(UnclaimedChartMatchRequest, 4096),
     Form(UnclaimedChartMatchResponse | None, 1024),
@@ -73,7 +73,7 @@ class MrnMoveNotice(Value, frozen=True):
     height: Uint
 
 
-MOVES_SERVICE: PeerService[MrnMoveNotice, bool] = PeerService(
+MOVES_SERVICE: PeerRpcMethod[MrnMoveNotice, bool] = PeerRpcMethod(
     "custody.namesake-moved", Form(MrnMoveNotice, 128), Form(bool, 8), 3 * REQUEST_TIMEOUT_S, lambda _: False
 )
 
@@ -91,15 +91,15 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
     def __init__(
         self,
         context: MemberContext,
-        files: ChartRelationStore,
+        relation_store: ChartRelationStore,
         search: PatientSearch,
-        tell: Callable[[bytes, str], None],
+        notify_patient: Callable[[bytes, str], None],
     ) -> None:
-        """``tell`` writes into a patient's list that a member has a chart that may be theirs. It blocks."""
+        """``notify_patient`` writes into a patient's list that a member has a chart that may be theirs. It blocks."""
         super().__init__(context)
-        self._files = files
+        self._relation_store = relation_store
         self._search = search
-        self._tell = tell
+        self._notify_patient = notify_patient
         self.send_notice: Callable[[bytes, str], Awaitable[None]] | None = None
         self.on_found: Callable[[], None] = lambda: None
         search.on_emergency, search.on_move = self.on_emergency, self._on_move
@@ -123,7 +123,7 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
             # A clinician's own hospital also shows patients who fit only by their family name.
             fitting = [each.did for each in self._search.close_matches(typed) if each.did and each.did in keyless]
             for did in fitting:
-                self._files.change(did, partial(replace, search=search))
+                self._relation_store.change(did, partial(replace, search=search))
             return fitting
 
         self.enqueue(*await in_thread(note))
@@ -132,7 +132,7 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
     async def pending_jobs(self) -> list[bytes]:
         """Return the charts that a hospital has not compared yet, or of whose move it must learn."""
         return await in_thread(
-            lambda: [did for did, each in self._files.all() if each.search or each.former - each.announced],
+            lambda: [did for did, each in self._relation_store.all() if each.search or each.former - each.announced],
             reads_only=True,
         )
 
@@ -150,7 +150,7 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
 
     async def _announce(self, patient: bytes) -> bool:
         """Announce the chart that replaces a possible match. Return whether all hospitals have stored that."""
-        context, known = self._context, await in_thread(self._files.relations, patient, reads_only=True)
+        context, relations = self._context, await in_thread(self._relation_store.relations, patient, reads_only=True)
 
         async def tell(former: tuple[bytes, str]) -> bool:
             member, notice = (
@@ -161,8 +161,8 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
                 return await self._note_move(notice)
             return not member or bool(await MOVES_SERVICE.try_request(context.peers, member, notice))
 
-        left = await run_jobs_concurrently(known.former - known.announced, tell)
-        await in_thread(self._files.change, patient, partial(replace, announced=known.former - {*left}))
+        left = await run_jobs_concurrently(relations.former - relations.announced, tell)
+        await in_thread(self._relation_store.change, patient, partial(replace, announced=relations.former - {*left}))
         return not left
 
     @MOVES_SERVICE.handler
@@ -174,7 +174,7 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
 
     async def _note_move(self, notice: MrnMoveNotice) -> bool:
         try:
-            await in_thread(self._files.record_move, notice.old, notice.new)
+            await in_thread(self._relation_store.record_move, notice.old, notice.new)
         except VaultError as error:
             log.error("the new chart of a possible patient match cannot be stored: %s", error)
             return False
@@ -183,24 +183,26 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
 
     async def _compare(self, patient: bytes, silent: set[str]) -> bool:
         """Ask about one chart, except the hospitals that were ``silent`` in this round. Return whether all answered."""
-        search = (await in_thread(self._files.relations, patient, reads_only=True)).search
+        search = (await in_thread(self._relation_store.relations, patient, reads_only=True)).search
         if search is None:
             return True
-        known = await in_thread(self._search.names.by_did, patient, reads_only=True)
+        relations = await in_thread(self._search.names.by_did, patient, reads_only=True)
         # The name of a patient who was forgotten must not stay here, or travel.
-        members = {self._context.member, *self._search.hospitals()} if known and known.person.name else set()
+        members = {self._context.member, *self._search.hospitals()} if relations and relations.person.name else set()
         height = self._context.ledger.head.height
         request = UnclaimedChartMatchRequest(
             search.practitioner, patient, height, search.query.name, search.query.birth_date
         )
 
         async def ask(member: str) -> bool:
-            files = None if member in silent else await self._ask(member, request)
-            if files is not None:
-                await in_thread(self._files.change, patient, partial(_with_answer, member, {*files} - {patient}))
-            if files:
+            charts = None if member in silent else await self._ask(member, request)
+            if charts is not None:
+                await in_thread(
+                    self._relation_store.change, patient, partial(_with_response, member, {*charts} - {patient})
+                )
+            if charts:
                 self.on_found()
-            return files is not None
+            return charts is not None
 
         left = frozenset(await run_jobs_concurrently(search.members & members, ask))
         silent |= left
@@ -208,7 +210,7 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
         def settled(now: ChartRelations) -> ChartRelations:
             return replace(now, search=replace(search, members=left) if left else None) if now.search == search else now
 
-        await in_thread(self._files.change, patient, settled)
+        await in_thread(self._relation_store.change, patient, settled)
         return not left
 
     async def _ask(self, member: str, request: UnclaimedChartMatchRequest) -> Sequence[bytes] | None:
@@ -216,16 +218,16 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
         context = self._context
         try:
             if member == context.member:
-                answer = await self._answer(member, request)
+                response = await self._answer(member, request)
             else:
-                answer = await NAMESAKES_SERVICE.request(context.peers, member, request)
+                response = await NAMESAKES_SERVICE.request(context.peers, member, request)
         except (PeerUnreachableError, DecodeError) as error:
             log.debug("%s has not compared an unclaimed chart: %s", member, error)
             # Release 0.6.0 cannot compare. It must not keep all sensitive records of such charts blocked.
             return () if str(error) == NO_SUCH_SERVICE else None
-        if answer is None or not await context.catch_up(answer.height):
+        if response is None or not await context.catch_up(response.height):
             return None
-        return [did for did in answer.files if isinstance(PEOPLE.get(context.state, did), Patient)]
+        return [did for did in response.files if isinstance(PEOPLE.get(context.state, did), Patient)]
 
     @NAMESAKES_SERVICE.handler
     async def on_request(self, peer: str, request: UnclaimedChartMatchRequest) -> UnclaimedChartMatchResponse | None:
@@ -243,7 +245,7 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
             if found and peer != self._context.member:
                 # Attack: a hospital looks up DIDs by name in this way, and the privacy officer does not see it.
                 await self._search.log_disclosure(peer, request.practitioner, query, found)
-            await in_thread(self._note_namesake, [each.did for each in found if each.did], peer, request.file)
+            await in_thread(self._record_possible_match, [each.did for each in found if each.did], peer, request.file)
             for did in (each.did for each in found if each.did and not is_unclaimed(self._context.state, each.did)):
                 if self.send_notice:
                     await self.send_notice(did, peer)
@@ -256,14 +258,14 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
             tuple(each.did for each in found if each.did), self._context.ledger.head.height
         )
 
-    def _note_namesake(self, patients: Iterable[bytes], member: str, file: bytes) -> None:
+    def _record_possible_match(self, patients: Iterable[bytes], member: str, chart: bytes) -> None:
         """Tell patients with a key of a member's chart. Store it for the others: it may be newer than their search."""
         state = self._context.state
-        person = PEOPLE.get(state, file)
+        person = PEOPLE.get(state, chart)
         for did in patients:
             if is_unclaimed(state, did):
                 if isinstance(person, Patient) and is_member_or_successor(member, person.member, state):
-                    self._files.add_source(did, file)
+                    self._relation_store.add_source(did, chart)
             else:
                 self._log_once(did, member)
 
@@ -274,11 +276,13 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
             await self.send_notice(patient, member)
 
     def _log_once(self, patient: bytes, member: str) -> None:
-        if member not in self._files.relations(patient).told_of:
-            self._tell(patient, member)
-            self._files.change(patient, lambda known: replace(known, told_of=known.told_of | {member}))
+        if member not in self._relation_store.relations(patient).told_of:
+            self._notify_patient(patient, member)
+            self._relation_store.change(
+                patient, lambda relations: replace(relations, told_of=relations.told_of | {member})
+            )
 
 
-def _with_answer(member: str, files: set[bytes], known: ChartRelations) -> ChartRelations:
-    namesakes = tuple(dict.fromkeys((*known.namesakes, *sorted(files))))
-    return replace(known, namesakes=namesakes, compared_by=known.compared_by | {member})
+def _with_response(member: str, charts: set[bytes], relations: ChartRelations) -> ChartRelations:
+    possible_matches = tuple(dict.fromkeys((*relations.namesakes, *sorted(charts))))
+    return replace(relations, namesakes=possible_matches, compared_by=relations.compared_by | {member})

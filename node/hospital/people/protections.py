@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from node.config import ProtectionPolicy
-from node.formats.fhir.patient_matching import security_labels
+from node.formats.fhir.patient_matching import patient_security_labels
 from node.hospital.member.threads import in_thread
 from node.hospital.people.demographics_store import normalise_mrn
 from node.hospital.people.mrn_index import DESK_SYSTEM
@@ -32,7 +32,7 @@ _FROM = " from "
 class ProtectionFlag(NamedTuple):
     """The last change of one reason to protect an MRN. Each reason has its own source, which alone can end it."""
 
-    number: str
+    mrn: str
     reason: str
     time_ms: int
     is_set: bool
@@ -40,12 +40,12 @@ class ProtectionFlag(NamedTuple):
 
 def protection_flags_from_ehr(patients: Iterable[dict[str, Any]]) -> dict[str, bool]:
     """Return the protection flags that a person's current Patient resources in the EHR set or clear."""
-    return {_LABELLED: not LABELS.isdisjoint(security_labels(patients))}
+    return {_LABELLED: not LABELS.isdisjoint(patient_security_labels(patients))}
 
 
 def protection_flags_from_delivery(patients: Iterable[dict[str, Any]]) -> dict[str, bool]:
     """Return the flags in delivered Patient resources. Most senders omit labels, so absence clears nothing."""
-    codes = security_labels(patients)
+    codes = patient_security_labels(patients)
     return {_DELIVERED: bool(codes & LABELS)} if codes & (LABELS | _ORDINARY_LABELS) else {}
 
 
@@ -67,25 +67,25 @@ class PatientProtections:
         self.policy = policy
         self.on_change: Callable[[], None] = lambda: None
 
-    def policy_for(self, numbers: Iterable[str]) -> ProtectionPolicy:
+    def policy_for(self, mrns: Iterable[str]) -> ProtectionPolicy:
         """Return what the hospital has decided for the patient with these MRNs; ``open`` if nothing protects them."""
-        return self.policy if self.policy != "open" and self._reasons(numbers) - _NO_PROTECTIONS else "open"
+        return self.policy if self.policy != "open" and self._reasons(mrns) - _NO_PROTECTIONS else "open"
 
-    def was_forgotten(self, numbers: Iterable[str]) -> bool:
+    def was_forgotten(self, mrns: Iterable[str]) -> bool:
         """Tell whether a patient was ever forgotten. They may have returned since."""
-        return _FORGOTTEN in self._reasons(numbers)
+        return _FORGOTTEN in self._reasons(mrns)
 
-    def mark_forgotten(self, numbers: Iterable[str]) -> None:
+    def mark_forgotten(self, mrns: Iterable[str]) -> None:
         """Store that a patient was forgotten."""
-        self.set_flags(numbers, {_FORGOTTEN: True})
+        self.set_flags(mrns, {_FORGOTTEN: True})
 
-    def has_moved_objection(self, numbers: Iterable[str]) -> bool:
+    def has_moved_objection(self, mrns: Iterable[str]) -> bool:
         """Tell whether one of these MRNs has left a chart to which its patient had objected."""
-        return _MOVED_OBJECTION in self._reasons(numbers)
+        return _MOVED_OBJECTION in self._reasons(mrns)
 
-    async def mark_moved_objection(self, number: str) -> None:
+    async def mark_moved_objection(self, mrn: str) -> None:
         """Store that an MRN leaves a chart to which its patient has objected."""
-        await self.learn([number], {_MOVED_OBJECTION: True})
+        await self.learn([mrn], {_MOVED_OBJECTION: True})
 
     async def copy_flags(self, old: str, new: str, origin: str) -> None:
         """Give an MRN the protections of another one. Those with an ``origin`` can be taken back."""
@@ -94,40 +94,40 @@ class PatientProtections:
             [new], {each.partition(_FROM)[0] + _FROM + origin if origin else each: True for each in reasons}
         )
 
-    async def remove_copied_flags(self, number: str, origin: str) -> None:
+    async def remove_copied_flags(self, mrn: str, origin: str) -> None:
         """End the protections that an MRN has got from an origin."""
-        reasons = await in_thread(self._reasons, [number])
-        await self.learn([number], {each: False for each in reasons if each.endswith(_FROM + origin)})
+        reasons = await in_thread(self._reasons, [mrn])
+        await self.learn([mrn], {each: False for each in reasons if each.endswith(_FROM + origin)})
 
-    async def learn(self, numbers: Iterable[str], marks: Mapping[str, bool]) -> None:
+    async def learn(self, mrns: Iterable[str], marks: Mapping[str, bool]) -> None:
         """Set or end flags, and have the other members told."""
-        has_changed = await in_thread(self.set_flags, numbers, marks) if marks else False
+        has_changed = await in_thread(self.set_flags, mrns, marks) if marks else False
         if has_changed:
             self.on_change()
 
-    def set_flags(self, numbers: Iterable[str], marks: Mapping[str, bool]) -> bool:
+    def set_flags(self, mrns: Iterable[str], marks: Mapping[str, bool]) -> bool:
         """Set or end flags, and tell whether one has changed. Ending ``ARV`` also ends ``ARV LOC``."""
         added, ended = ({mark for mark, is_set in marks.items() if is_set == wanted} for wanted in (True, False))
         changes = list[ProtectionFlag]()
         with self._changing:
-            for number in filter(_has_system, numbers):
-                known = {(each.number, each.reason): each.is_set for each in self._of(number)}
+            for mrn in filter(_has_system, mrns):
+                known = {(each.mrn, each.reason): each.is_set for each in self._of(mrn)}
                 wanted = {key: False for key in known if any(f"{key[1]} ".startswith(f"{e} ") for e in ended)}
-                wanted |= {(number, reason): True for reason in added}
+                wanted |= {(mrn, reason): True for reason in added}
                 # The later one wins, also if the clock was set back.
-                time_ms = max([self._wall_ms(), *(each.time_ms + 1 for each in self._read(number))])
+                time_ms = max([self._wall_ms(), *(each.time_ms + 1 for each in self._read(mrn))])
                 changes += [
                     ProtectionFlag(*key, time_ms, new) for key, new in wanted.items() if new != known.get(key, False)
                 ]
             self._keep(changes)
         return bool(changes)
 
-    def merge(self, told: Iterable[ProtectionFlag]) -> list[ProtectionFlag]:
+    def merge(self, reported_flags: Iterable[ProtectionFlag]) -> list[ProtectionFlag]:
         """Store the flags that are newer than the stored ones. Return the stored protections that are not among them.
 
         The order in which they have arrived does not matter.
         """
-        given = {*told}
+        given = {*reported_flags}
         with self._changing:
             for each in given - {*self._all()}:
                 # A damaged row keeps its patient's records closed, and must not cost the others their flags.
@@ -139,40 +139,40 @@ class PatientProtections:
         """Add a predecessor's flags. ``renamed`` returns what one of its MRNs is called here."""
         for each in PatientProtections(old)._all():
             if each.is_set:
-                self.set_flags([renamed(each.number)], {each.reason: True})
+                self.set_flags([renamed(each.mrn)], {each.reason: True})
 
     def _keep(self, marks: Iterable[ProtectionFlag]) -> None:
         for mark in marks:
-            before = self._read(mark.number)
-            newest = {(each.number, each.reason): each for each in sorted([*before, mark])}
+            before = self._read(mark.mrn)
+            newest = {(each.mrn, each.reason): each for each in sorted([*before, mark])}
             if (after := [*newest.values()]) != before:
-                self._rows.put(self._name(mark.number), msgspec.msgpack.encode(after))
+                self._rows.put(self._name(mark.mrn), msgspec.msgpack.encode(after))
 
-    def _reasons(self, numbers: Iterable[str]) -> set[str]:
-        return {each.reason for number in filter(_has_system, numbers) for each in self._of(number) if each.is_set}
+    def _reasons(self, mrns: Iterable[str]) -> set[str]:
+        return {each.reason for mrn in filter(_has_system, mrns) for each in self._of(mrn) if each.is_set}
 
-    def _of(self, number: str) -> list[ProtectionFlag]:
-        return [each for each in self._read(number) if _has_same_system(number, each.number)]
+    def _of(self, mrn: str) -> list[ProtectionFlag]:
+        return [each for each in self._read(mrn) if _has_same_system(mrn, each.mrn)]
 
     def _all(self) -> Iterator[ProtectionFlag]:
         return (
             each for _, row in self._rows.items() for each in msgspec.msgpack.decode(row, type=list[ProtectionFlag])
         )
 
-    def _read(self, number: str) -> list[ProtectionFlag]:
+    def _read(self, mrn: str) -> list[ProtectionFlag]:
         """Return the flags of each MRN that has this value."""
-        row = self._rows.get(self._name(number))
+        row = self._rows.get(self._name(mrn))
         return msgspec.msgpack.decode(row, type=list[ProtectionFlag]) if row else []
 
-    def _name(self, number: str) -> bytes:
-        return self._digest(normalise_mrn(number)).encode()
+    def _name(self, mrn: str) -> bytes:
+        return self._digest(normalise_mrn(mrn)).encode()
 
 
-def _has_system(number: str) -> bool:
-    return not number.startswith("|")
+def _has_system(mrn: str) -> bool:
+    return not mrn.startswith("|")
 
 
-def _has_same_system(number: str, other: str) -> bool:
+def _has_same_system(mrn: str, other: str) -> bool:
     """An MRN that was typed without a system may be of any."""
-    systems = {number.rpartition("|")[0], other.rpartition("|")[0]}
+    systems = {mrn.rpartition("|")[0], other.rpartition("|")[0]}
     return len(systems) == 1 or DESK_SYSTEM in systems

@@ -54,14 +54,14 @@ class PatientSearchLog:
         self._folder = folder
         self._custodian = custodian
 
-    def add(self, note: SearchLogEntry) -> None:
+    def add(self, entry: SearchLogEntry) -> None:
         """Store an entry durably.
 
         Raises:
             SearchLogError: it is not stored.
         """
-        path = self._folder / _NOTES_FILE.format(datetime.fromtimestamp(note.time_ms / 1000, UTC).date())
-        line = self._sealed(note)
+        path = self._folder / _NOTES_FILE.format(datetime.fromtimestamp(entry.time_ms / 1000, UTC).date())
+        line = self._encrypt(entry)
         try:
             self._folder.mkdir(mode=0o700, exist_ok=True)
             with APPENDING, open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "ab") as file:
@@ -79,7 +79,7 @@ class PatientSearchLog:
         """Yield the entries of some days in UTC, the newest first; None for a line that is damaged."""
         for path in self.files():
             if _NOTES_FILE.format(first) <= path.name <= _NOTES_FILE.format(last):
-                yield from map(self._opened, reversed(path.read_bytes().split()))
+                yield from map(self._decrypt, reversed(path.read_bytes().split()))
 
     def files(self) -> list[Path]:
         """Return the files of the days, the newest first."""
@@ -93,8 +93,8 @@ class PatientSearchLog:
         """
 
         def changed(line: bytes) -> bytes:
-            note = self._opened(line)
-            return line if note is None or (new := change(note)) == note else self._sealed(new)
+            entry = self._decrypt(line)
+            return line if entry is None or (new := change(entry)) == entry else self._encrypt(new)
 
         try:
             rewrite_lines(path, changed)
@@ -103,20 +103,20 @@ class PatientSearchLog:
 
     def is_intact(self, line: bytes) -> bool:
         """Tell whether a line of one of the ``files`` can be decrypted."""
-        return self._opened(line) is not None
+        return self._decrypt(line) is not None
 
     def identity(self, line: bytes) -> object:
         """Return what tells the line of a search from others, also after a ``rewrite``."""
-        note = self._opened(line)
-        return (note.time_ms, note.who, note.member) if note else line
+        entry = self._decrypt(line)
+        return (entry.time_ms, entry.who, entry.member) if entry else line
 
-    def _sealed(self, note: SearchLogEntry) -> bytes:
-        return b64encode(seal_at_rest(self._custodian.encryption_key, msgspec.msgpack.encode(note), _NOTE_SUBJECT))
+    def _encrypt(self, entry: SearchLogEntry) -> bytes:
+        return b64encode(seal_at_rest(self._custodian.encryption_key, msgspec.msgpack.encode(entry), _NOTE_SUBJECT))
 
-    def _opened(self, line: bytes) -> SearchLogEntry | None:
+    def _decrypt(self, line: bytes) -> SearchLogEntry | None:
         try:
-            sealed = b64decode(line, validate=True)  # Otherwise a damaged line break would hide the next entry.
-            content = open_at_rest(self._custodian.encryption_secrets, sealed, _NOTE_SUBJECT)
+            encrypted = b64decode(line, validate=True)  # Otherwise a damaged line break would hide the next entry.
+            content = open_at_rest(self._custodian.encryption_secrets, encrypted, _NOTE_SUBJECT)
             return msgspec.msgpack.decode(content, type=SearchLogEntry)
         except (SealError, ValueError):
             return None

@@ -21,7 +21,7 @@ from caretrace.protocol.signatures import SignatureError, sign, verify_signature
 from node.formats.fhir.patient_matching import name_tokens
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
-from node.hospital.member.peer_service import RAW, PeerService
+from node.hospital.member.peer_service import RAW, PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker, run_jobs_concurrently
 from node.hospital.vault.errors import VaultError
@@ -73,7 +73,7 @@ class _Exchange(Value, frozen=True):
 
 _LIST: Form[StaffList] = Form(StaffList, LIST_BYTES_MAX)
 _SIGNED: Form[_SignedList] = Form(_SignedList, LIST_BYTES_MAX)
-STAFF_SERVICE: PeerService[_Exchange, bytes] = PeerService("staff", Form(_Exchange, 32), RAW, timeout_s=20.0)
+STAFF_SERVICE: PeerRpcMethod[_Exchange, bytes] = PeerRpcMethod("staff", Form(_Exchange, 32), RAW, timeout_s=20.0)
 
 
 class StaffListError(Exception):
@@ -85,15 +85,15 @@ class StaffListError(Exception):
         self.code = code
 
 
-def name_matches(name: str, typed: str) -> bool:
+def name_matches(name: str, query: str) -> bool:
     """Tell whether a name has all words that somebody has typed. A title alone matches nobody."""
-    wanted = set(name_tokens(typed))
+    wanted = set(name_tokens(query))
     return bool(wanted) and wanted <= set(name_tokens(name))
 
 
-def find_staff_by_name(lists: Iterable[StaffList], typed: str) -> list[bytes]:
+def find_staff_by_name(lists: Iterable[StaffList], query: str) -> list[bytes]:
     """Return the DIDs in these lists whose name has all words that somebody has typed."""
-    wanted = name_tokens(typed)
+    wanted = name_tokens(query)
     found = (set.intersection(*(_by_word(each).get(word, set()) for word in wanted)) for each in lists if wanted)
     return sorted(set[bytes]().union(*found))
 
@@ -216,12 +216,12 @@ class StaffListService(Worker[str]):
         return content
 
     @STAFF_SERVICE.handler
-    async def on_request(self, peer: str, asked: _Exchange) -> bytes:
+    async def on_request(self, peer: str, request: _Exchange) -> bytes:
         """Send this member's list if the peer's copy is older. If our copy of the peer's list is older, ask for it."""
-        if asked.own_ms > self.of(peer).time_ms:
+        if request.own_ms > self.of(peer).time_ms:
             self.enqueue(peer)
         own = self._kept.get(self._custodian.member)
-        return own.signed if own and own.content.time_ms > asked.held_ms else b""
+        return own.signed if own and own.content.time_ms > request.held_ms else b""
 
     @override
     async def pending_jobs(self) -> list[str]:
@@ -237,10 +237,10 @@ class StaffListService(Worker[str]):
     async def _ask(self, peer: str) -> bool:
         held, own = self.of(peer), self.of(self._custodian.member)
         try:
-            answer = await STAFF_SERVICE.request(self._context.peers, peer, _Exchange(held.time_ms, own.time_ms))
-            if not answer:
+            response = await STAFF_SERVICE.request(self._context.peers, peer, _Exchange(held.time_ms, own.time_ms))
+            if not response:
                 return True
-            kept = self._checked(peer, answer)
+            kept = self._checked(peer, response)
             if kept.content.time_ms > held.time_ms:
                 await in_thread(self._folder.write, peer, kept.signed)
                 self._kept[peer] = kept
@@ -262,7 +262,7 @@ class StaffListService(Worker[str]):
         content = _LIST.decode(statement.content)
         # Attack: a member sends another member's list, or one that it signed for another network.
         if (content.chain_id, content.member) != (self._custodian.chain_id, member):
-            raise SignatureError("the list is another member's, or of another network")
+            raise SignatureError("the staff list belongs to another member or network")
         return StoredStaffList(signed, content, dict(content.names))
 
     def _sign(self, content: StaffList) -> StoredStaffList:

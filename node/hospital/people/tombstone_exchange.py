@@ -13,7 +13,7 @@ from typing_extensions import override
 
 from caretrace.protocol.codec import Bytes32, Form, MemberName, Value
 from node.hospital.member.context import MemberContext
-from node.hospital.member.peer_service import PeerService, optional_codec
+from node.hospital.member.peer_service import PeerRpcMethod, optional_codec
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker, run_jobs_concurrently
 from node.hospital.vault.errors import VaultError
@@ -48,7 +48,7 @@ class _Answer(Value, frozen=True):
 
 
 _BYTES_MAX = (PAGE + 1) * TOMBSTONE_BYTES_MAX
-TOMBSTONES_SERVICE: PeerService[_Request, _Answer | None] = PeerService(
+TOMBSTONES_SERVICE: PeerRpcMethod[_Request, _Answer | None] = PeerRpcMethod(
     "custody.tombstones", Form(_Request, _BYTES_MAX), optional_codec(Form(_Answer, _BYTES_MAX)), timeout_s=5.0
 )
 
@@ -69,13 +69,13 @@ class TombstoneExchange(Worker[str]):
     def __init__(
         self,
         context: MemberContext,
-        file: TombstoneFile,
+        tombstone_file: TombstoneFile,
         is_own: Callable[[bytes], bool],
         on_round: Callable[[], None],
     ) -> None:
         """``is_own`` tells whether this member has made a tombstone. ``on_round`` is called when there may be news."""
         super().__init__(context)
-        self._file = file
+        self._tombstone_file = tombstone_file
         self._is_own = is_own
         self._on_round = on_round
         self.has_asked_all = False
@@ -89,15 +89,15 @@ class TombstoneExchange(Worker[str]):
     async def work(self, keys: Sequence[str]) -> Iterable[str]:
         """Compare with these members at once."""
         member, returned = self._context.member, set[bytes]()
-        summary = await in_thread(self._file.summary, member)
+        summary = await in_thread(self._tombstone_file.summary, member)
 
         async def compare(peer: str) -> bool:
-            if (answer := await self._ask(peer, member)) is None or answer.summary == summary:
-                return answer is not None
+            if (response := await self._ask(peer, member)) is None or response.summary == summary:
+                return response is not None
             if (theirs := await self._all_at(peer, member)) is None:
                 log.warning("%s did not send all tombstones of this member, and is asked again later", peer)
                 return False
-            own = {*await in_thread(self._file.of, member)}
+            own = {*await in_thread(self._tombstone_file.of, member)}
             returned.update({*theirs} - own)
             return await self._offer(peer, [*own - {*theirs}])
 
@@ -113,7 +113,7 @@ class TombstoneExchange(Worker[str]):
         own = [*filter(self._is_own, returned)]
         if len(own) < len(returned):
             log.warning("other members have sent %d tombstones that cannot be decrypted here", len(returned) - len(own))
-        self._file.add(self._context.member, own)
+        self._tombstone_file.add(self._context.member, own)
         return bool(own)
 
     async def announce(self, tombstones: Sequence[bytes]) -> list[str]:
@@ -123,7 +123,7 @@ class TombstoneExchange(Worker[str]):
 
     async def fetch(self, predecessor: str) -> set[bytes]:
         """Return what this node and all reachable members have as tombstones of a predecessor."""
-        found = {*await in_thread(self._file.of, predecessor)}
+        found = {*await in_thread(self._tombstone_file.of, predecessor)}
 
         async def ask(peer: str) -> bool:
             theirs = await self._all_at(peer, predecessor)
@@ -154,14 +154,14 @@ class TombstoneExchange(Worker[str]):
             return None
 
     def _answer(self, request: _Request) -> _Answer | None:
-        if request.offered and self._file.size_bytes(request.member) > MEMBER_BYTES_MAX:
+        if request.offered and self._tombstone_file.size_bytes(request.member) > MEMBER_BYTES_MAX:
             log.warning("%s has sent too many tombstones, and its new ones are not stored", request.member)
             return None
-        self._file.add(request.member, request.offered)
-        page = () if request.after is None else self._file.of(request.member, request.after, PAGE)
+        self._tombstone_file.add(request.member, request.offered)
+        page = () if request.after is None else self._tombstone_file.of(request.member, request.after, PAGE)
         # A summary reads every id. With one for each page, a large hospital's fetch would not end in time.
         is_comparison = request.after is None and not request.offered
-        return _Answer(self._file.summary(request.member) if is_comparison else bytes(32), tuple(page))
+        return _Answer(self._tombstone_file.summary(request.member) if is_comparison else bytes(32), tuple(page))
 
     def _others(self) -> list[str]:
         return [each for each in MEMBER_NAMES.get(self._context.state) if each != self._context.member]
@@ -183,11 +183,11 @@ class TombstoneExchange(Worker[str]):
         # Attack: a member sends pages without end, or slowly, so that this node never serves names again.
         with trio.move_on_after(FETCH_S):
             while size_bytes <= MEMBER_BYTES_MAX + _BYTES_MAX:
-                answer = await self._ask(peer, member, after=tombstone_id(found[-1]) if found else bytes(32))
-                if answer is None:
+                response = await self._ask(peer, member, after=tombstone_id(found[-1]) if found else bytes(32))
+                if response is None:
                     break
-                found += answer.page
-                size_bytes += sum(max(len(each), _TOMBSTONE_BYTES_MIN) for each in answer.page)
-                if len(answer.page) < PAGE:
+                found += response.page
+                size_bytes += sum(max(len(each), _TOMBSTONE_BYTES_MIN) for each in response.page)
+                if len(response.page) < PAGE:
                     return found
         return None

@@ -32,12 +32,17 @@ from caretrace.protocol.transaction import Transaction, encode_body, encode_enve
 from caretrace.protocol.treatment import BY_TREATMENT
 from node.formats.fhir.patient_matching import Demographics, name_tokens, traits_of
 from node.hospital.member.context import MemberContext
-from node.hospital.member.custodian import COMMIT_TIMEOUT_S, NONCE_BYTES, WithheldError, await_acceptance_or_refusal
+from node.hospital.member.custodian import (
+    COMMIT_TIMEOUT_S,
+    NONCE_BYTES,
+    ReleaseRefusedError,
+    await_acceptance_or_refusal,
+)
 from node.hospital.member.threads import in_thread
 from node.hospital.people.demographics_store import DemographicsStore, normalise_mrn
 from node.hospital.people.linked_charts import ChartRelationStore
-from node.hospital.people.lost_mrns import LostMrnStore
-from node.hospital.people.mrn_index import DESK_SYSTEM, ChangeCause, MrnIndex
+from node.hospital.people.lost_mrns import ChartsMissingMrnStore
+from node.hospital.people.mrn_index import DESK_SYSTEM, ChangeAttribution, MrnIndex
 from node.hospital.people.patient_search import MatchedPatient
 from node.hospital.people.protections import PROTECTED, PatientProtections
 from node.hospital.vault.data_keys import DataKeyStore
@@ -64,13 +69,13 @@ _PENDING = b"registration of "
 _IN_PLACE_OF = b"file in place of "
 
 
-class RegistrationError(Exception):
-    """A patient is not registered. ``code`` is stable; ``is_passing`` means that a later try may succeed."""
+class PatientRegistrationError(Exception):
+    """A patient is not registered. ``code`` is stable; ``is_transient`` means that a later try may succeed."""
 
-    def __init__(self, code: str, detail: str, *, is_passing: bool = False) -> None:
+    def __init__(self, code: str, detail: str, *, is_transient: bool = False) -> None:
         """Give the code and the reason."""
         super().__init__(detail)
-        self.code, self.is_passing = code, is_passing
+        self.code, self.is_transient = code, is_transient
 
 
 class RegisteredChart(NamedTuple):
@@ -80,7 +85,7 @@ class RegisteredChart(NamedTuple):
     is_new: bool
 
 
-class Objection(msgspec.Struct, frozen=True):
+class ChartOptOut(msgspec.Struct, frozen=True):
     """The patient with the MRN ``number`` opts out of an unclaimed chart.
 
     ``cause`` says who recorded that, and when. If a merge has copied the objection, ``origin`` is the normalised MRN of
@@ -88,10 +93,10 @@ class Objection(msgspec.Struct, frozen=True):
     """
 
     number: str
-    cause: ChangeCause
+    cause: ChangeAttribution
     origin: str = ""
 
-    def ends(self, noted: "Objection") -> bool:
+    def ends(self, noted: "ChartOptOut") -> bool:
         """Tell whether this withdrawal ends an objection. One with an origin ends only what came from there."""
         is_later = self.cause.time_ms >= noted.cause.time_ms
         return is_later and self.origin in ("", noted.origin) and _may_be_same(self.number, noted.number)
@@ -102,14 +107,14 @@ class IdentityCheck(msgspec.Struct, frozen=True):
 
     key: bytes
     evidence: IdentityEvidence
-    cause: ChangeCause
+    cause: ChangeAttribution
 
 
-def _may_be_same(number: str, other: str) -> bool:
+def _may_be_same(mrn: str, other: str) -> bool:
     """Tell whether two MRNs differ only in their spelling, or in that one was typed without a system."""
-    systems = {number.rpartition("|")[0], other.rpartition("|")[0]}
+    systems = {mrn.rpartition("|")[0], other.rpartition("|")[0]}
     is_typed = DESK_SYSTEM in systems and "" not in systems
-    return normalise_mrn(number) == normalise_mrn(other) and (len(systems) == 1 or is_typed)
+    return normalise_mrn(mrn) == normalise_mrn(other) and (len(systems) == 1 or is_typed)
 
 
 class ChartOptOutStore:
@@ -126,29 +131,29 @@ class ChartOptOutStore:
         self._rows = data_keys.rows("objection")
         self._protections = PatientProtections(data_keys)
 
-    def find(self, numbers: Sequence[str]) -> Objection | None:
+    def find(self, mrns: Sequence[str]) -> ChartOptOut | None:
         """Return an objection of the patient with these MRNs."""
-        found = (each for number in numbers for each in self._near(number) if _may_be_same(number, each.number))
+        found = (each for mrn in mrns for each in self._near(mrn) if _may_be_same(mrn, each.number))
         return next(found, None)
 
-    def for_chart(self, state: StateReader, did: bytes, numbers: Sequence[str]) -> Objection | None:
+    def for_chart(self, state: StateReader, did: bytes, mrns: Sequence[str]) -> ChartOptOut | None:
         """Return the objection to a chart with these MRNs. It began without a key, or replaces one that did."""
-        may_have_one = was_registered_without_key(state, did) or self._protections.has_moved_objection(numbers)
-        return self.find(numbers) if may_have_one else None
+        may_have_one = was_registered_without_key(state, did) or self._protections.has_moved_objection(mrns)
+        return self.find(mrns) if may_have_one else None
 
-    def add(self, objection: Objection) -> None:
+    def add(self, objection: ChartOptOut) -> None:
         """Store an objection. If the MRN has one, the earlier one stays."""
         with self._changing:
             near = self._near(objection.number)
             if all(each.number != objection.number for each in near):
                 self._rows.put(self._name(objection.number), msgspec.msgpack.encode([*near, objection]))
 
-    def merge(self, noted: Sequence[Objection], withdrawals: Sequence[Objection]) -> list[Objection]:
+    def merge(self, noted: Sequence[ChartOptOut], withdrawals: Sequence[ChartOptOut]) -> list[ChartOptOut]:
         """Store the ``noted`` objections, and remove those with a later withdrawal. Return the others that it has.
 
         The order in which they have arrived does not matter.
         """
-        ends, rows = defaultdict[str, list[Objection]](list), defaultdict[str, list[Objection]](list)
+        ends, rows = defaultdict[str, list[ChartOptOut]](list), defaultdict[str, list[ChartOptOut]](list)
         for each in withdrawals:
             ends[normalise_mrn(each.number)].append(each)
         with self._changing:
@@ -168,17 +173,17 @@ class ChartOptOutStore:
                     self._rows.remove(self._name(plain))
         return [*{each for row in rows.values() for each in row} - {*noted}]
 
-    def all(self) -> list[Objection]:
+    def all(self) -> list[ChartOptOut]:
         """Return all objections, the newest first."""
-        found = (each for _, row in self._rows.items() for each in msgspec.msgpack.decode(row, type=list[Objection]))
+        found = (each for _, row in self._rows.items() for each in msgspec.msgpack.decode(row, type=list[ChartOptOut]))
         return sorted(found, key=lambda each: -each.cause.time_ms)
 
-    def _near(self, number: str) -> list[Objection]:
-        row = self._rows.get(self._name(number))
-        return msgspec.msgpack.decode(row, type=list[Objection]) if row else []
+    def _near(self, mrn: str) -> list[ChartOptOut]:
+        row = self._rows.get(self._name(mrn))
+        return msgspec.msgpack.decode(row, type=list[ChartOptOut]) if row else []
 
-    def _name(self, number: str) -> bytes:
-        return self._digest(normalise_mrn(number)).encode()
+    def _name(self, mrn: str) -> bytes:
+        return self._digest(normalise_mrn(mrn)).encode()
 
 
 class IdentityCheckStore:
@@ -234,7 +239,7 @@ class PatientRegistrar:
         self,
         context: MemberContext,
         data_keys: DataKeyStore,
-        numbers: MrnIndex,
+        mrn_index: MrnIndex,
         names: DemographicsStore,
         protections: PatientProtections,
         *,
@@ -243,12 +248,12 @@ class PatientRegistrar:
         """``is_on`` is the setting ``register_without_key``."""
         self._context = context
         self._data_keys = data_keys
-        self._numbers = numbers
+        self._mrn_index = mrn_index
         self._names = names
         self.is_on = is_on
         self.objections = ChartOptOutStore(data_keys)
         self.protections = protections
-        self.lost_mrns = LostMrnStore(data_keys)
+        self.lost_mrns = ChartsMissingMrnStore(data_keys)
         self.checks = IdentityCheckStore(data_keys)
         self.tombstones_replayed: trio.Event | None = None
         self.record_registration: Callable[[bytes, str], Awaitable[None]] | None = None
@@ -256,7 +261,7 @@ class PatientRegistrar:
 
     async def register(
         self,
-        numbers: Sequence[str],
+        mrns: Sequence[str],
         person: Demographics,
         timeout_s: float = COMMIT_TIMEOUT_S,
         *,
@@ -269,66 +274,68 @@ class PatientRegistrar:
         A patient who ``is_admitted`` needs no name and no birth date.
 
         Raises:
-            RegistrationError: the code is ``registration.off``, ``.version``, ``.objected``, ``.incomplete``,
+            PatientRegistrationError: the code is ``registration.off``, ``.version``, ``.objected``, ``.incomplete``,
                 ``patient.another``, ``.unconfirmed``, ``.protected``, or the ledger's.
             VaultError: the node cannot read or store the MRNs.
         """
         async with self._changing:
-            numbers = await in_thread(self._with_spellings, numbers, person)
-            did = await in_thread(self._owner, numbers)
-            await in_thread(self._require_no_objection, numbers, did)
+            mrns = await in_thread(self._with_spellings, mrns, person)
+            did = await in_thread(self._owner, mrns)
+            await in_thread(self._require_no_objection, mrns, did)
             if did is not None:
-                await self._link(did, numbers, person)
+                await self._link(did, mrns, person)
                 return RegisteredChart(did, is_new=False)
             self._require_possible(person, is_admitted=is_admitted)
-            if await in_thread(self.protections.policy_for, numbers) == "closed":
-                raise RegistrationError(PROTECTED, "the EHR protects this patient, so they get no unclaimed chart")
-            seed = await in_thread(self._seed_for, numbers, person)
+            if await in_thread(self.protections.policy_for, mrns) == "closed":
+                raise PatientRegistrationError(
+                    PROTECTED, "the EHR protects this patient, so they get no unclaimed chart"
+                )
+            seed = await in_thread(self._seed_for, mrns, person)
         await self._commit(seed, timeout_s)
         async with self._changing:
             # Meanwhile, another request may have finished this, or the desk may have linked the patient's own key.
-            owner = await in_thread(self._owner, numbers)
+            owner = await in_thread(self._owner, mrns)
             did = owner or public_key_of(seed)
             if owner is None and await in_thread(self.lost_mrns.is_open):
                 marked = partial(msgspec.structs.replace, follows_restore=True)
                 await in_thread(ChartRelationStore(self._data_keys).change, did, marked)
-            await self._link(did, numbers, person)
+            await self._link(did, mrns, person)
         if owner is None:
             log.info("registered %s without a key", encode_did(did))
         return RegisteredChart(did, is_new=owner is None)
 
-    async def register_for_search(self, numbers: Sequence[str], person: Demographics) -> bytes:
+    async def register_for_search(self, mrns: Sequence[str], person: Demographics) -> bytes:
         """Register a patient whom an emergency or a discovery has found. Raises the errors of ``register``.
 
         After a restore, no message repeats this registration. So the other members keep its MRN.
         """
-        did, is_new = await self.register(numbers, person, EMERGENCY_WAIT_S)
+        did, is_new = await self.register(mrns, person, EMERGENCY_WAIT_S)
         if is_new and self.record_registration:
-            await self.record_registration(did, _first_mrn(self._numbers.identifying(numbers)))
+            await self.record_registration(did, _first_mrn(self._mrn_index.identifying_mrns(mrns)))
         return did
 
     def is_derived_from(self, chart: bytes, mrn: str, person: Demographics) -> bool:
         """Tell whether a chart's DID proves that it was registered for this MRN and person. This blocks."""
         return chart in map(public_key_of, self._derive_seeds(mrn, person))
 
-    async def recover(self, number: str, person: Demographics, *, stores_name: bool = True) -> bytes | None:
+    async def recover(self, mrn: str, person: Demographics, *, stores_name: bool = True) -> bytes | None:
         """Link an unused MRN to its unclaimed chart again, if a restore has lost the link. Return that chart."""
-        if not self.is_on or number.startswith("|"):
+        if not self.is_on or mrn.startswith("|"):
             return None
         async with self._changing:
-            seed = await in_thread(self._derived_seed, [number], person)
+            seed = await in_thread(self._derived_seed, [mrn], person)
             if seed is None or PEOPLE.get(self._context.state, did := public_key_of(seed)) is None:
                 return None
             if stores_name:
-                await self._link(did, [number], person)
+                await self._link(did, [mrn], person)
             else:
-                await self._numbers.link(did, [number])
+                await self._mrn_index.link(did, [mrn])
         return did
 
-    async def register_second_chart(self, number: str, person: Demographics) -> bytes:
+    async def register_second_chart(self, mrn: str, person: Demographics) -> bytes:
         """Return an unclaimed chart for an MRN that another chart has. Move the MRN to it, then call ``register``."""
         async with self._changing:
-            seed = await in_thread(self._seed_for, [number], person)
+            seed = await in_thread(self._seed_for, [mrn], person)
         await self._commit(seed, COMMIT_TIMEOUT_S)
         return public_key_of(seed)
 
@@ -354,14 +361,14 @@ class PatientRegistrar:
 
         Those who have objected, are protected, or cannot be registered, are returned without a DID.
         """
-        found, errors = list(matches), list[RegistrationError]()
+        found, errors = list(matches), list[PatientRegistrationError]()
 
         async def register(place: int, match: MatchedPatient) -> None:
             did = match.did
             if did is None and self.is_on and (known := await in_thread(self._names.by_mrn, match.number)):
                 try:
-                    did = await self.register_for_search(known.numbers, known.person)
-                except RegistrationError as error:
+                    did = await self.register_for_search(known.mrns, known.person)
+                except PatientRegistrationError as error:
                     log.warning("an emergency has found a patient who is not registered: %s", error)
                     errors.append(error)
             elif did and (await self.has_objected(did) or await in_thread(self._is_hidden, did)):
@@ -371,35 +378,35 @@ class PatientRegistrar:
         async with trio.open_nursery() as nursery:
             for place, match in enumerate(matches):
                 nursery.start_soon(register, place, match)
-        return found, not any(each.is_passing for each in errors)
+        return found, not any(each.is_transient for each in errors)
 
     async def is_listed(self, did: bytes) -> bool:
         """Tell whether a patient has not objected, and the EHR does not protect them."""
-        policy = await in_thread(lambda: self.protections.policy_for(self._numbers.mrns_of(did)))
+        policy = await in_thread(lambda: self.protections.policy_for(self._mrn_index.mrns_of(did)))
         return policy == "open" and not await self.has_objected(did)
 
     def _is_hidden(self, did: bytes) -> bool:
         is_keyless = is_unclaimed(self._context.state, did)
-        return is_keyless and self.protections.policy_for(self._numbers.mrns_of(did)) == "closed"
+        return is_keyless and self.protections.policy_for(self._mrn_index.mrns_of(did)) == "closed"
 
-    def is_forgotten(self, numbers: Sequence[str]) -> bool:
+    def is_forgotten(self, mrns: Sequence[str]) -> bool:
         """Tell whether a patient was forgotten, and the hospital has not stored their name again. This blocks."""
-        if not self.protections.was_forgotten(numbers):
+        if not self.protections.was_forgotten(mrns):
             return False
-        typed = (f"{DESK_SYSTEM}|{each.rpartition('|')[2]}" for each in numbers)
-        return not any(known.person.name for known in map(self._names.by_mrn, (*numbers, *typed)) if known)
+        typed = (f"{DESK_SYSTEM}|{each.rpartition('|')[2]}" for each in mrns)
+        return not any(known.person.name for known in map(self._names.by_mrn, (*mrns, *typed)) if known)
 
-    def record_readmission(self, did: bytes, numbers: Sequence[str], person: Demographics) -> None:
+    def record_readmission(self, did: bytes, mrns: Sequence[str], person: Demographics) -> None:
         """Store the name of a forgotten patient who is admitted again. This blocks."""
-        if self.is_forgotten(numbers):
-            self._names.learn(did, self._numbers.mrns_of(did), person)
+        if self.is_forgotten(mrns):
+            self._names.learn(did, self._mrn_index.mrns_of(did), person)
 
-    async def lacks_identity_check(self, call: Transaction) -> bool:
+    async def lacks_identity_check(self, transaction: Transaction) -> bool:
         """Tell whether a transaction gives a chart to somebody not identified here in the last hour.
 
         That is a claim, a key recovery at the desk, or the appointment of a guardian by this hospital alone.
         """
-        arguments, signers = call.arguments, call.body.signers
+        arguments, signers = transaction.arguments, transaction.body.signers
         if isinstance(arguments, FinishRecovery):
             key = signers[0]
         elif isinstance(arguments, AppointGuardian) and len(signers) == 1:
@@ -420,18 +427,18 @@ class PatientRegistrar:
         """Tell whether a patient has closed their chart, or has objected here to one that began without a key."""
         state = self._context.state
         return await self.is_closed(did) or await in_thread(
-            lambda: self.objections.for_chart(state, did, self._numbers.mrns_of(did)) is not None
+            lambda: self.objections.for_chart(state, did, self._mrn_index.mrns_of(did)) is not None
         )
 
     async def keep_objections(self, moving: Sequence[str]) -> None:
         """Apply the objections under some MRNs to the chart that is about to get them, with their records."""
-        for number in moving:
-            if await in_thread(self._closes_its_file, number):
-                await self.protections.mark_moved_objection(number)
+        for mrn in moving:
+            if await in_thread(self._closes_its_chart, mrn):
+                await self.protections.mark_moved_objection(mrn)
 
-    def _closes_its_file(self, number: str) -> bool:
-        did = self._numbers.owner(number)
-        return did is not None and self.objections.for_chart(self._context.state, did, [number]) is not None
+    def _closes_its_chart(self, mrn: str) -> bool:
+        did = self._mrn_index.owner(mrn)
+        return did is not None and self.objections.for_chart(self._context.state, did, [mrn]) is not None
 
     async def is_closed(self, did: bytes) -> bool:
         """Tell whether a patient has closed this chart, or one that they have linked with it."""
@@ -453,27 +460,27 @@ class PatientRegistrar:
         """Refuse a permit while a restored home may lack the objection or the protection that blocks its chart.
 
         Raises:
-            WithheldError: the reader may ask again.
+            ReleaseRefusedError: the reader may ask again.
         """
         may_be_closed = permit.consent == BY_TREATMENT or was_registered_without_key(
             self._context.state, record.patient
         )
         if self._names.are_withheld and may_be_closed:
             detail = "the custodian's node was restored, and is still fetching its patients' objections; ask again"
-            raise WithheldError(VaultUnreachableError.code, detail)
+            raise ReleaseRefusedError(VaultUnreachableError.code, detail)
 
     def warning(self) -> str:
         """Say why the setting has no effect; empty if it has, or is off."""
         why = self._too_old()
         return f"register_without_key has no effect: {why}" if self.is_on and why else ""
 
-    def why_unavailable(self) -> RegistrationError | None:
+    def why_unavailable(self) -> PatientRegistrationError | None:
         """Return why this member can register nobody without a key, or None if it can."""
         if not self.is_on:
             detail = "this hospital registers no patients without a key: register_without_key is off in config.toml"
-            return RegistrationError("registration.off", detail)
+            return PatientRegistrationError("registration.off", detail)
         detail = self._too_old()
-        return RegistrationError("registration.version", detail) if detail else None
+        return PatientRegistrationError("registration.version", detail) if detail else None
 
     def _too_old(self) -> str:
         # Under older rules, nobody could ever claim the chart.
@@ -481,61 +488,59 @@ class PatientRegistrar:
             return f"patients without a key need protocol version {SINCE_VERSION}, and the network follows {version}"
         return ""
 
-    def _with_spellings(self, numbers: Sequence[str], person: Demographics) -> list[str]:
+    def _with_spellings(self, mrns: Sequence[str], person: Demographics) -> list[str]:
         """Return the MRNs that identify the patient, and those under which the desk has typed the same person."""
-        own, traits = self._numbers.identifying(numbers), traits_of([person.resource()])
+        own, traits = self._mrn_index.identifying_mrns(mrns), traits_of([person.resource()])
         if all(each.startswith("|") for each in own):
-            raise RegistrationError("registration.incomplete", "the patient has no MRN that identifies them here")
+            raise PatientRegistrationError(
+                "registration.incomplete", "the patient has no MRN that identifies them here"
+            )
         typed = (
             other
-            for number in own
-            for known in self._names.by_typed_mrn(number.rpartition("|")[2])
+            for mrn in own
+            for known in self._names.by_typed_mrn(mrn.rpartition("|")[2])
             if not traits_of([known.person.resource()]).differences(traits)
-            for other in known.numbers
-            if _may_be_same(number, other)
+            for other in known.mrns
+            if _may_be_same(mrn, other)
         )
         return list(dict.fromkeys((*own, *typed)))
 
-    def _owner(self, numbers: Sequence[str]) -> bytes | None:
-        owners = set(filter(None, (self._numbers.owner(each) for each in numbers if not each.startswith("|"))))
+    def _owner(self, mrns: Sequence[str]) -> bytes | None:
+        owners = set(filter(None, (self._mrn_index.owner(each) for each in mrns if not each.startswith("|"))))
         if len(owners) > 1:
-            raise RegistrationError("patient.another", "these MRNs belong to different patients here")
+            raise PatientRegistrationError("patient.another", "these MRNs belong to different patients here")
         return next(iter(owners), None)
 
-    def _require_no_objection(self, numbers: Sequence[str], did: bytes | None) -> None:
+    def _require_no_objection(self, mrns: Sequence[str], did: bytes | None) -> None:
         objections, state = self.objections, self._context.state
-        if (
-            objections.for_chart(state, did, [*numbers, *self._numbers.mrns_of(did)])
-            if did
-            else objections.find(numbers)
-        ):
-            raise RegistrationError(OBJECTED, "the patient has objected to an unclaimed chart")
+        if objections.for_chart(state, did, [*mrns, *self._mrn_index.mrns_of(did)]) if did else objections.find(mrns):
+            raise PatientRegistrationError(OBJECTED, "the patient has objected to an unclaimed chart")
 
     def _require_possible(self, person: Demographics, *, is_admitted: bool) -> None:
         if obstacle := self.why_unavailable():
             raise obstacle
         if not (is_admitted or (person.name and person.birth_date)):
             detail = "a patient without a key needs a name and a birth date, or nobody could find or claim the chart"
-            raise RegistrationError("registration.incomplete", detail)
+            raise PatientRegistrationError("registration.incomplete", detail)
 
-    def _seed_for(self, numbers: Sequence[str], person: Demographics | None = None) -> bytes:
+    def _seed_for(self, mrns: Sequence[str], person: Demographics | None = None) -> bytes:
         """Return the key of a pending registration, or store a new one. It is stored before the submission."""
-        names = [_PENDING + each.encode() for each in numbers if not each.startswith("|")]
+        names = [_PENDING + each.encode() for each in mrns if not each.startswith("|")]
         seed = next(filter(None, map(self._data_keys.get_value, names)), None)
-        seed = seed or (self._derived_seed(numbers, person) if person else None) or random(32)
+        seed = seed or (self._derived_seed(mrns, person) if person else None) or random(32)
         for name in names:
             self._data_keys.put_value(name, seed)
         return seed
 
-    def _derived_seed(self, numbers: Sequence[str], person: Demographics) -> bytes | None:
+    def _derived_seed(self, mrns: Sequence[str], person: Demographics) -> bytes | None:
         """Return the key that a restored home computes again, so that it finds a chart that is newer than its backup.
 
         A successor finds its predecessors' charts in the same way.
         Return None if that chart has another MRN, or was claimed: the home may have lost that the claim was wrong.
         """
-        seeds, state = self._derive_seeds(_first_mrn(numbers), person), self._context.state
+        seeds, state = self._derive_seeds(_first_mrn(mrns), person), self._context.state
         for seed in seeds:
-            if is_unclaimed(state, did := public_key_of(seed)) and not self._numbers.mrns_of(did):
+            if is_unclaimed(state, did := public_key_of(seed)) and not self._mrn_index.mrns_of(did):
                 return seed
         return seeds[0] if PEOPLE.get(state, public_key_of(seeds[0])) is None else None
 
@@ -561,23 +566,23 @@ class PatientRegistrar:
         else:
             refusal = answer.code, answer.detail
         if refusal and PEOPLE.get(context.state, did) is None:
-            raise RegistrationError(*refusal, is_passing=True)
+            raise PatientRegistrationError(*refusal, is_transient=True)
 
-    async def _link(self, did: bytes, numbers: Sequence[str], person: Demographics) -> None:
+    async def _link(self, did: bytes, mrns: Sequence[str], person: Demographics) -> None:
         """Give a chart the MRNs that it lacks, and remove the key of its registration. Each step can be repeated."""
-        pending = await in_thread(self._pending, numbers)
-        new = await in_thread(lambda: [each for each in numbers if self._numbers.owner(each) is None])
+        pending = await in_thread(self._pending, mrns)
+        new = await in_thread(lambda: [each for each in mrns if self._mrn_index.owner(each) is None])
         if not (pending or new):
             return
         traits = traits_of([person.resource()])
-        if differences := await self._numbers.differences(did, numbers, traits):
+        if differences := await self._mrn_index.differences(did, mrns, traits):
             detail = f"this hospital knows the patient's MRN with another {' and '.join(differences)}"
-            raise RegistrationError("patient.unconfirmed", detail)
-        await self._numbers.remember(did, new, None)
-        await self._numbers.learn(did, numbers, traits)
-        await in_thread(self._names.learn, did, numbers, person)
+            raise PatientRegistrationError("patient.unconfirmed", detail)
+        await self._mrn_index.remember(did, new, None)
+        await self._mrn_index.learn(did, mrns, traits)
+        await in_thread(self._names.learn, did, mrns, person)
         for name in pending:
             await in_thread(self._data_keys.erase_value, name)
 
-    def _pending(self, numbers: Sequence[str]) -> list[bytes]:
-        return [name for name in (_PENDING + each.encode() for each in numbers) if self._data_keys.get_value(name)]
+    def _pending(self, mrns: Sequence[str]) -> list[bytes]:
+        return [name for name in (_PENDING + each.encode() for each in mrns) if self._data_keys.get_value(name)]

@@ -19,10 +19,10 @@ from caretrace.protocol.codec import Bytes32, Bytes64, Form, MemberName, Uint, V
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.signatures import SignatureError, sign, verify_signature
 from node.hospital.member.context import MemberContext
-from node.hospital.member.peer_service import PeerService
+from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker, run_jobs_concurrently
-from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.ledger.contracts.entries import (
@@ -68,7 +68,7 @@ class StoredHold(msgspec.Struct, frozen=True):
     """A stored hold. Only the issuing member has the ``cause``, and the pending recipients in ``owed_to``."""
 
     signed: SignedHold
-    cause: ChangeCause | None = None
+    cause: ChangeAttribution | None = None
     owed_to: tuple[str, ...] = ()
 
 
@@ -83,7 +83,7 @@ class HoldExchangeRequest(Value, frozen=True):
     after: Annotated[bytes, msgspec.Meta(max_length=32)] | None = None
 
 
-HOLDS_SERVICE: PeerService[HoldExchangeRequest, tuple[SignedHold, ...] | None] = PeerService(
+HOLDS_SERVICE: PeerRpcMethod[HoldExchangeRequest, tuple[SignedHold, ...] | None] = PeerRpcMethod(
     "custody.closures",
     Form(HoldExchangeRequest, PAGE_LENGTH * 512),
     Form(_Page | None, PAGE_LENGTH * 512),
@@ -100,11 +100,11 @@ class ChartHolds(Worker[str]):
     needs_current_ledger = True
 
     def __init__(
-        self, context: MemberContext, data_keys: DataKeyStore, tell_of_reads: Callable[[bytes, Sequence[bytes]], None]
+        self, context: MemberContext, data_keys: DataKeyStore, notify_of_reads: Callable[[bytes, Sequence[bytes]], None]
     ) -> None:
-        """Store them with the data keys. ``tell_of_reads`` adds the reads of some records to a patient's list."""
+        """Store them with the data keys. ``notify_of_reads`` adds the reads of some records to a patient's list."""
         super().__init__(context)
-        self._tell_of_reads = tell_of_reads
+        self._notify_of_reads = notify_of_reads
         self._rows = data_keys.rows(_KIND)
         self._changing = trio.Lock()
         # The members whose holds this run has fetched, and those that have all of this member's.
@@ -139,8 +139,8 @@ class ChartHolds(Worker[str]):
         """Tell whether a custodian of a record has said that this version belongs to another patient."""
         state = self._context.state
         versions = load_versions(state, record)
-        closures = (each.signed.closure for each in self._load(versions[0]))
-        return any(record in versions[: each.count] and _has_made(state, each.member, versions) for each in closures)
+        holds = (each.signed.closure for each in self._load(versions[0]))
+        return any(record in versions[: each.count] and _has_made(state, each.member, versions) for each in holds)
 
     def _load(self, subject: bytes) -> list[StoredHold]:
         row = self._rows.get(subject)
@@ -151,22 +151,22 @@ class ChartHolds(Worker[str]):
 
     def _keep(self, new: StoredHold) -> None:
         """Store a hold, unless a newer one from the same member is stored."""
-        closure, state = new.signed.closure, self._context.state
+        hold, state = new.signed.closure, self._context.state
         try:
-            known = self._load(closure.subject)
+            known = self._load(hold.subject)
         except (RowDamagedError, DataKeyDamagedError) as error:
             log.warning("a damaged row of chart holds is replaced with another member's copy: %s", error)
             known = []
-        same = [each for each in known if are_same_member(each.signed.closure.member, closure.member, state)]
-        if all(each.signed.closure.time_ms < closure.time_ms for each in same):
-            self._store(closure.subject, [*(each for each in known if each not in same), new])
+        same = [each for each in known if are_same_member(each.signed.closure.member, hold.member, state)]
+        if all(each.signed.closure.time_ms < hold.time_ms for each in same):
+            self._store(hold.subject, [*(each for each in known if each not in same), new])
 
-    def _store(self, subject: bytes, closures: list[StoredHold]) -> None:
-        self._rows.put(subject, msgspec.msgpack.encode(closures))
+    def _store(self, subject: bytes, holds: list[StoredHold]) -> None:
+        self._rows.put(subject, msgspec.msgpack.encode(holds))
 
     # --- Placing holds ------------------------------------------------------------------------------------------------
 
-    async def freeze(self, patient: bytes, cause: ChangeCause, *, is_frozen: bool = True) -> None:
+    async def freeze(self, patient: bytes, cause: ChangeAttribution, *, is_frozen: bool = True) -> None:
         """Freeze a chart for everybody, or end this member's freeze of it."""
         await self._close(patient, int(is_frozen), cause)
 
@@ -174,19 +174,17 @@ class ChartHolds(Worker[str]):
         """Block the first ``count`` versions of another patient's record, and tell that patient who has read it."""
         await self._close(versions[0], count, None)
         if right_patient:
-            await in_thread(self._tell_of_reads, right_patient, versions)
+            await in_thread(self._notify_of_reads, right_patient, versions)
 
-    async def _close(self, subject: bytes, count: int, cause: ChangeCause | None) -> None:
+    async def _close(self, subject: bytes, count: int, cause: ChangeAttribution | None) -> None:
         context, custodian, others = self._context, self._context.custodian, self._others()
         async with self._changing:
             known = (each.signed.closure for each in await in_thread(self._load, subject))
             own = next((each for each in known if are_same_member(each.member, context.member, context.state)), None)
             if count != (own.count if own else 0):
-                closure = ChartHold(
-                    context.member, subject, count, max(context.wall_ms(), own.time_ms + 1 if own else 0)
-                )
-                signature = sign(custodian.service_seed, _preimage(custodian.chain_id, closure))
-                signed = SignedHold(closure, custodian.service_key, signature)
+                hold = ChartHold(context.member, subject, count, max(context.wall_ms(), own.time_ms + 1 if own else 0))
+                signature = sign(custodian.service_seed, _preimage(custodian.chain_id, hold))
+                signed = SignedHold(hold, custodian.service_key, signature)
                 await in_thread(self._keep, StoredHold(signed, cause, others))
                 self._informed.clear()
                 self.enqueue(*others)
@@ -229,8 +227,8 @@ class ChartHolds(Worker[str]):
     async def _exchange_with(self, member: str) -> bool:
         """Fetch a member's holds once, and send it the pending ones. Return whether it responded."""
 
-        async def ask(closures: tuple[SignedHold, ...], after: bytes | None) -> tuple[SignedHold, ...] | None:
-            request = HoldExchangeRequest(closures, self._context.ledger.head.height, after)
+        async def ask(holds: tuple[SignedHold, ...], after: bytes | None) -> tuple[SignedHold, ...] | None:
+            request = HoldExchangeRequest(holds, self._context.ledger.head.height, after)
             return await HOLDS_SERVICE.try_request(self._context.peers, member, request)
 
         after = None if member in self._fetched else b""
@@ -240,17 +238,19 @@ class ChartHolds(Worker[str]):
             subjects = await self._accept(page)
             after = max((each for each in subjects if each > after), default=None)
         self._fetched.add(member)
-        owed = await in_thread(lambda: [each.signed for each in self._all() if member in each.owed_to], reads_only=True)
-        for first in range(0, len(owed), PAGE_LENGTH):
-            some = tuple(owed[first : first + PAGE_LENGTH])
+        pending = await in_thread(
+            lambda: [each.signed for each in self._all() if member in each.owed_to], reads_only=True
+        )
+        for first in range(0, len(pending), PAGE_LENGTH):
+            some = tuple(pending[first : first + PAGE_LENGTH])
             if await ask(some, None) is None:
                 return False
             async with self._changing:
                 await in_thread(self._mark_delivered, member, some)
         return True
 
-    def _mark_delivered(self, member: str, closures: Iterable[SignedHold]) -> None:
-        for signed in closures:
+    def _mark_delivered(self, member: str, holds: Iterable[SignedHold]) -> None:
+        for signed in holds:
             stored = [
                 replace(each, owed_to=tuple({*each.owed_to} - {member})) if each.signed == signed else each
                 for each in self._load(signed.closure.subject)
@@ -272,32 +272,32 @@ class ChartHolds(Worker[str]):
         subjects = set(nsmallest(PAGE_LENGTH, {each.closure.subject for each in wanted}))
         return tuple(each for each in wanted if each.closure.subject in subjects)
 
-    async def _accept(self, closures: Sequence[SignedHold]) -> list[bytes]:
+    async def _accept(self, holds: Sequence[SignedHold]) -> list[bytes]:
         """Store the valid holds, and return their subjects."""
 
         def accept() -> list[bytes]:
-            valid = [*filter(self._is_valid, closures)]
+            valid = [*filter(self._is_valid, holds)]
             for each in valid:
                 self._keep(StoredHold(each))
             return [each.closure.subject for each in valid]
 
         async with self._changing:
-            return await in_thread(accept) if closures else []
+            return await in_thread(accept) if holds else []
 
     def _is_valid(self, signed: SignedHold) -> bool:
         """Attack: a member returns a hold that this one never made, or a false end of a freeze."""
-        state, closure = self._context.state, signed.closure
+        state, hold = self._context.state, signed.closure
         owner = MEMBER_KEYS.get(state, signed.key)
-        if owner is None or (owner.kind, owner.member) != ("service", closure.member):
+        if owner is None or (owner.kind, owner.member) != ("service", hold.member):
             return False
-        if owner.retired_ms is not None and owner.retired_ms < closure.time_ms:
+        if owner.retired_ms is not None and owner.retired_ms < hold.time_ms:
             return False
         try:
-            verify_signature(signed.key, _preimage(self._context.custodian.chain_id, closure), signed.signature)
+            verify_signature(signed.key, _preimage(self._context.custodian.chain_id, hold), signed.signature)
         except SignatureError:
-            log.warning("a chart hold in the name of %s has an invalid signature", closure.member)
+            log.warning("a chart hold in the name of %s has an invalid signature", hold.member)
             return False
-        return bool(PEOPLE.get(state, closure.subject) or RECORDS.get(state, closure.subject))
+        return bool(PEOPLE.get(state, hold.subject) or RECORDS.get(state, hold.subject))
 
 
 def freeze_covers_all_custodians(state: StateReader, member: str, patient: bytes) -> bool:
@@ -316,5 +316,5 @@ def _has_made(state: StateReader, member: str, versions: Iterable[bytes]) -> boo
     return any(each and are_same_member(member, each.custodian, state) for each in entries)
 
 
-def _preimage(chain_id: bytes, closure: ChartHold) -> bytes:
-    return b"CARETRACE/closure/1" + chain_id + encode(closure)
+def _preimage(chain_id: bytes, hold: ChartHold) -> bytes:
+    return b"CARETRACE/closure/1" + chain_id + encode(hold)

@@ -7,17 +7,17 @@ from caretrace.protocol.codes import HIDDEN_LABEL
 from caretrace.protocol.ids import IdKind
 from node.formats.analysis.identity_keys import DeduplicationKeys, to_relative_reference
 from node.formats.analysis.sensitive_topics import GENETICS
-from node.hospital.records.classification import RecordLabels, RuledOutTopicStore
-from node.hospital.records.fact_store import RecordFactStore
-from node.hospital.records.held_records import denied_records, find_label_key
-from node.hospital.records.identity_index import FactIndex, Key, VersionFacts
-from node.hospital.records.label_tags import has_unreadable_labels, read_labels
+from node.hospital.records.classification import RecordLabels, RuledOutLabelStore
+from node.hospital.records.fact_store import DeduplicationFactStore
+from node.hospital.records.held_records import explicitly_denied_record_ids, find_label_key
+from node.hospital.records.identity_index import DeduplicationIndex, Key, VersionDeduplicationFacts
+from node.hospital.records.label_tags import decode_label_tags, has_unreadable_labels
 from node.hospital.records.record_identity import (
     VersionedRecord,
     duplicate_lookup_keys,
     identifier_lookup_keys,
-    is_lookalike,
     is_unchanged,
+    matches_without_code_or_date,
 )
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_record_classification, load_versions
@@ -36,15 +36,15 @@ class IngestRecordLookup:
     All methods block on the disk. It remembers what it has read from the ledger, so use it for one request only.
     """
 
-    def __init__(self, known: RecordFactStore, patient: bytes, size_bytes: int = 0) -> None:
-        """Read the patient's facts if they are not in memory. ``RecordFactStore.index_of`` explains ``size_bytes``."""
+    def __init__(self, fact_store: DeduplicationFactStore, patient: bytes, size_bytes: int = 0) -> None:
+        """Read the patient's facts if they are not in memory. The store's ``index_of`` explains ``size_bytes``."""
         self.patient = patient
         self.size_bytes = size_bytes
-        self.stored = known.index_of(patient, size_bytes)
-        self.digest: Callable[[str], str] = lru_cache(DIGESTS_KEPT)(known.data_keys.digest)
-        self._known = known
-        self._state = known.ledger.state
-        self._planned = FactIndex()
+        self.stored = fact_store.index_of(patient, size_bytes)
+        self.digest: Callable[[str], str] = lru_cache(DIGESTS_KEPT)(fact_store.data_keys.digest)
+        self._fact_store = fact_store
+        self._state = fact_store.ledger.state
+        self._planned = DeduplicationIndex()
         self._documents: dict[str, VersionedRecord | None] = {}
 
     def document(self, record: str) -> VersionedRecord | None:
@@ -58,7 +58,7 @@ class IngestRecordLookup:
         """Return all stored records, the oldest first."""
         return [document for record in self.stored.all_records() if (document := self.document(record))]
 
-    def versions(self, record: str) -> dict[bytes, VersionFacts]:
+    def versions(self, record: str) -> dict[bytes, VersionDeduplicationFacts]:
         """Return the stored versions of a record that have facts, the newest last. Pending ones are included."""
         stored = self.stored.all_versions(record)
         return {each: stored[each] for each in self.ids(record) if each in stored and stored[each].facts}
@@ -76,7 +76,7 @@ class IngestRecordLookup:
         if not record or record.startswith(PLANNED):
             return []
         # Ask for pending ones first, because a block may register them meanwhile.
-        pending = [each for each in self.stored.versions(record) if self._known.deposits.transaction_of(each)]
+        pending = [each for each in self.stored.versions(record) if self._fact_store.uploads.transaction_of(each)]
         first = IdKind.RECORD.parse(record)
         registered = load_versions(self._state, first) if RECORDS.get(self._state, first) else ()
         return [*dict.fromkeys((*registered, *pending))]
@@ -86,13 +86,13 @@ class IngestRecordLookup:
         entry = RECORDS.get(self._state, version)
         if entry is None or entry.patient == self.patient:
             return None
-        versions = (self._known.find(each) for each in load_versions(self._state, version))
-        return self._document(self._known.first_of(version), [each for each in versions if each])
+        versions = (self._fact_store.find(each) for each in load_versions(self._state, version))
+        return self._document(self._fact_store.first_of(version), [each for each in versions if each])
 
     def plan(self, record: str, facts: DeduplicationKeys) -> None:
         """Suppose that a record gets a version, so that later entries of the request are compared with it."""
         count = len(self._planned.versions(record))
-        self._planned.add(f"{record} {count}".encode(), VersionFacts(self.patient, record, facts))
+        self._planned.add(f"{record} {count}".encode(), VersionDeduplicationFacts(self.patient, record, facts))
         self._documents.pop(record, None)
 
     def near(self, facts: DeduplicationKeys, *more: Key) -> list[VersionedRecord]:
@@ -110,19 +110,23 @@ class IngestRecordLookup:
         if is_unchanged(named, facts):
             return named
         records = {each.record for each in named}
-        return [each for each in self.near(facts, *more) if each.record in records or not is_lookalike(each, facts)]
+        return [
+            each
+            for each in self.near(facts, *more)
+            if each.record in records or not matches_without_code_or_date(each, facts)
+        ]
 
     def named(self, name: str, system: str = "") -> str:
         """Return the record that a reference names; empty if there is none. Records of ``system`` come first."""
-        if record := self._known.record_named(name, self.patient):
+        if record := self._fact_store.record_named(name, self.patient):
             return record
         found = self._listed([("name", self.digest(name))])
         if not found and to_relative_reference(name) != name:
             # Exports without a ``fullUrl`` still refer by the whole address.
             found = self._listed([("name", self.digest(to_relative_reference(name)))])
             found = [each for each in found if any(one.system == system and not one.server for one in each.addresses)]
-        if not found and self.stored.has_old_records and (old := self._known.named_earlier(self.patient, name)):
-            return self._known.first_of(old) if RECORDS.get(self._state, old) else ""
+        if not found and self.stored.has_old_records and (old := self._fact_store.named_earlier(self.patient, name)):
+            return self._fact_store.first_of(old) if RECORDS.get(self._state, old) else ""
         # Several results may have one identifier: then the first keeps it. An id belongs to its latest user.
         found = found if "?identifier=" in name else found[::-1]
         found.sort(key=lambda each: (each.is_erased, all(one.system != system for one in each.addresses)))
@@ -134,11 +138,11 @@ class IngestRecordLookup:
         topics = set[str]()
         for version, entry in registered[-1:]:
             if entry.tags:
-                topics |= {label.code for label in read_labels(entry.tags, self._label_key).values()}
+                topics |= {label.code for label in decode_label_tags(entry.tags, self._label_key).values()}
                 topics |= {HIDDEN_LABEL} if has_unreadable_labels(entry.tags, self._label_key) else set()
             topics |= {GENETICS} & {*load_record_classification(self._state, version, entry).categories}
         for version in self.ids(record)[len(registered) :]:
-            about = self._known.deposits.pending_metadata(version)
+            about = self._fact_store.uploads.pending_metadata(version)
             topics |= {*about.sensitivities, *{GENETICS} & {*about.categories}} if about else set()
         lifted = self.lifted(record)
         return RecordLabels(frozenset(topics), frozenset(each for each in topics if self.digest(each) in lifted))
@@ -156,7 +160,7 @@ class IngestRecordLookup:
         """Return the labels that a person has removed from a record."""
         if record.startswith(PLANNED):
             return ()
-        return RuledOutTopicStore(self._known.ledger, self._known.data_keys).find(IdKind.RECORD.parse(record))
+        return RuledOutLabelStore(self._fact_store.ledger, self._fact_store.data_keys).find(IdKind.RECORD.parse(record))
 
     def type(self, record: str) -> str:
         """Return the resource type of a record."""
@@ -208,19 +212,19 @@ class IngestRecordLookup:
         records = dict.fromkeys(record for key in keys for index in indexes for record in index.records(key))
         return [document for record in records if (document := self.document(record))]
 
-    def _document(self, record: str, versions: list[VersionFacts]) -> VersionedRecord | None:
+    def _document(self, record: str, versions: list[VersionDeduplicationFacts]) -> VersionedRecord | None:
         facts = tuple(each.facts for each in versions if each.facts)
         if not facts or versions[-1].is_joined:
             return None
         ids = self.ids(record)
         return VersionedRecord(
-            record, facts, bool(ids) and self._known.is_erased(ids[-1]), not self._shut.isdisjoint(ids)
+            record, facts, bool(ids) and self._fact_store.is_erased(ids[-1]), not self._shut.isdisjoint(ids)
         )
 
     @cached_property
     def _shut(self) -> set[bytes]:
-        return denied_records(self._state, self.patient)
+        return explicitly_denied_record_ids(self._state, self.patient)
 
     @cached_property
     def _label_key(self) -> bytes | None:
-        return find_label_key(self._known.data_keys, self.patient)
+        return find_label_key(self._fact_store.data_keys, self.patient)

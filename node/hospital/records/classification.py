@@ -18,15 +18,20 @@ from node.formats.analysis.classification import (
     ClassificationHints,
     classify_resource,
     clinical_dates_of,
-    has_date,
+    mentions_day,
     sort_strictest_first,
 )
 from node.formats.analysis.identity_keys import NOT_STRICT, RESULTS
 from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.fhir.file_formats import read_stream_as_resource
 from node.hospital.member.custodian import Custodian
-from node.hospital.records.held_records import HeldRecords, RecordDetails, format_record_date, read_record_details
-from node.hospital.records.label_tags import read_labels
+from node.hospital.records.held_records import (
+    HeldRecords,
+    RecordCategoriesAndDates,
+    format_record_date,
+    read_record_details,
+)
+from node.hospital.records.label_tags import decode_label_tags
 from node.hospital.records.uploads import RecordMetadata
 from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import RECORDS, RecordEntry, is_member_or_successor
@@ -37,23 +42,26 @@ from storage.ledger import Ledger
 
 
 def classify_with_metadata(
-    resource: dict[str, Any], about: RecordMetadata, now_ms: int, version: int
+    resource: dict[str, Any], metadata: RecordMetadata, now_ms: int, version: int
 ) -> tuple[RecordMetadata, Classification]:
     """Combine the classification of a resource with the statements of its sender. Return both results.
 
     Categories that the protocol ``version`` does not have are left out.
     """
     year_max = datetime.fromtimestamp(now_ms / 1000, UTC).year + 1
-    first, last = (f"{day // 10_000:04}-{day // 100 % 100:02}-{day % 100:02}" for day in about.days)
-    days = None if about.days == UNDATED else (first, last)
+    first, last = (f"{day // 10_000:04}-{day // 100 % 100:02}-{day % 100:02}" for day in metadata.days)
+    days = None if metadata.days == UNDATED else (first, last)
     found = classify_resource(
-        resource, None, year_max, ClassificationHints(about.categories, days, about.sensitivities, about.not_about)
+        resource,
+        None,
+        year_max,
+        ClassificationHints(metadata.categories, days, metadata.sensitivities, metadata.not_about),
     )
     numbers = tuple(int(day.replace("-", "")) for day in (found.first_day, found.last_day) if day)
     # Leave out the resource's labels that are not sensitivities. If the sender states one, it is refused later.
-    unknown = (label for label in about.sensitivities if label not in SENSITIVITIES)
+    unknown = (label for label in metadata.sensitivities if label not in SENSITIVITIES)
     joined = replace(
-        about,
+        metadata,
         categories=supported_categories(found.categories, version),
         sensitivities=(*found.labels, *unknown),
         days=(numbers[0], numbers[1]) if numbers else UNDATED,
@@ -100,21 +108,21 @@ class RecordRelations(Protocol):
         """Return the encounter and the medicine of a record."""
 
 
-def propagate_labels(delivered: Mapping[str, RecordLabels], file: RecordRelations) -> dict[str, RecordLabels]:
+def propagate_labels(delivered: Mapping[str, RecordLabels], relations: RecordRelations) -> dict[str, RecordLabels]:
     """Propagate labels between related records. Return those of the delivered and the changed records."""
-    passing = _LabelPropagation(delivered, file)
+    passing = _LabelPropagation(delivered, relations)
     for record in delivered:
-        for whole in (*file.wholes(record), *file.follows(record)):
+        for whole in (*relations.wholes(record), *relations.follows(record)):
             passing.down(whole, record)
-        for part in file.parts(record):
+        for part in relations.parts(record):
             passing.up(part, record)
     # Each round adds a label, or lets one go down. So this ends, even if records are parts of each other.
     while passing.pending:
         record, _ = passing.pending.popitem()
         if passing.found[record].all:
-            for whole in file.wholes(record):
+            for whole in relations.wholes(record):
                 passing.up(record, whole)
-            for part in (*file.parts(record), *file.followers(record)):
+            for part in (*relations.parts(record), *relations.followers(record)):
                 passing.down(record, part)
     return passing.found
 
@@ -122,10 +130,10 @@ def propagate_labels(delivered: Mapping[str, RecordLabels], file: RecordRelation
 class _LabelPropagation:
     """The labels that records have so far, and the records whose labels must still be passed on."""
 
-    def __init__(self, delivered: Mapping[str, RecordLabels], file: RecordRelations) -> None:
+    def __init__(self, delivered: Mapping[str, RecordLabels], relations: RecordRelations) -> None:
         self.found = dict(delivered)
         self.pending = dict.fromkeys(delivered)
-        self._file = file
+        self._relations = relations
 
     def up(self, part: str, whole: str) -> None:
         """Give a whole the labels of its part."""
@@ -136,16 +144,16 @@ class _LabelPropagation:
         """Give a part the labels that its whole has by itself."""
         own = self._topics(whole)
         if given := own.all - own.lifted - NOT_STRICT:
-            is_genetic = self._file.type(whole) in RESULTS or self._file.type(part) == "Binary"
+            is_genetic = self._relations.type(whole) in RESULTS or self._relations.type(part) == "Binary"
             self._give(part, given if is_genetic else given - {GENETICS}, goes_up=False)
 
     def _topics(self, record: str) -> RecordLabels:
-        return self.found.get(record) or self._file.topics(record)
+        return self.found.get(record) or self._relations.topics(record)
 
     def _give(self, record: str, given: frozenset[str], *, goes_up: bool) -> None:
         before = self._topics(record)
         if missing := given - before.all:
-            missing -= {*self._file.denied(record)}
+            missing -= {*self._relations.denied(record)}
         after = RecordLabels(before.all | missing, before.lifted | missing if goes_up else before.lifted - given)
         if after != before:
             self.found[record], self.pending[record] = after, None
@@ -155,7 +163,7 @@ class _LabelPropagation:
 # The node remembers which guessed topics a hospital has corrected, so that it does not guess them again.
 
 
-class RuledOutTopicStore:
+class RuledOutLabelStore:
     """Topics that a record is not about: labels, or the category ``genetics``. All methods block on the disk."""
 
     def __init__(self, ledger: Ledger, data_keys: DataKeyStore) -> None:
@@ -174,14 +182,15 @@ class RuledOutTopicStore:
         if denied != self.find(record):
             self._data_keys.put_value(self._name(record), " ".join(denied).encode())
 
-    def applied(self, record: bytes, about: RecordMetadata) -> RecordMetadata:
+    def applied(self, record: bytes, metadata: RecordMetadata) -> RecordMetadata:
         """Return the metadata for a record's correction, without denied topics that were only guessed again."""
-        stated = {*about.categories, *about.sensitivities} - {*about.guessed}
-        denied = ({*self.find(record)} - stated) | {*about.not_about}
+        stated = {*metadata.categories, *metadata.sensitivities} - {*metadata.guessed}
+        denied = ({*self.find(record)} - stated) | {*metadata.not_about}
         categories, labels = (
-            tuple(each for each in named if each not in denied) for named in (about.categories, about.sensitivities)
+            tuple(each for each in named if each not in denied)
+            for named in (metadata.categories, metadata.sensitivities)
         )
-        return replace(about, categories=categories, sensitivities=labels, not_about=tuple(sorted(denied)))
+        return replace(metadata, categories=categories, sensitivities=labels, not_about=tuple(sorted(denied)))
 
     def _name(self, record: bytes) -> bytes:
         return b"denied topics " + load_versions(self._ledger.state, record)[0]
@@ -196,7 +205,7 @@ UNRECOGNISED = "document"
 """The category that earlier releases gave to records that they did not recognise."""
 
 
-class ReviewedRecord(msgspec.Struct, frozen=True, kw_only=True):
+class RecordClassificationReview(msgspec.Struct, frozen=True, kw_only=True):
     """One record that is a FHIR resource, and how it should be classified.
 
     Attributes:
@@ -208,7 +217,7 @@ class ReviewedRecord(msgspec.Struct, frozen=True, kw_only=True):
     entry: RecordEntry
     size_bytes: int
     resource: dict[str, Any]
-    stored: RecordDetails
+    stored: RecordCategoriesAndDates
     right: RecordMetadata
     wrong: tuple[str, ...]
     guesses: tuple[str, ...]
@@ -236,11 +245,11 @@ class ClassificationReviewer:
         self._held = held
         self._data_keys = data_keys
         self._wall_ms = wall_ms
-        self.denied = RuledOutTopicStore(ledger, data_keys)
+        self.denied = RuledOutLabelStore(ledger, data_keys)
 
     def review(
         self, record: bytes, unstated: Collection[str] = (), not_about: Collection[str] = ()
-    ) -> ReviewedRecord | None:
+    ) -> RecordClassificationReview | None:
         """Read a record again, and compare its content with its classification.
 
         Stored categories stay in addition to those of the resource, because somebody may have chosen them by hand.
@@ -266,10 +275,10 @@ class ClassificationReviewer:
         stated = tuple(category for category in stored.categories if category not in {*unstated, *denied})
         is_unrecognised = stated == (UNRECOGNISED,)
         days = self._stated_days(resource, stored)
-        about = RecordMetadata(
+        metadata = RecordMetadata(
             patient=entry.patient, categories=() if is_unrecognised else stated, days=days, not_about=denied
         )
-        right, found = classify_with_metadata(resource, about, self._wall_ms(), version_in_force(self._ledger.state))
+        right, found = classify_with_metadata(resource, metadata, self._wall_ms(), version_in_force(self._ledger.state))
         if is_unrecognised:
             right = replace(right, categories=sort_strictest_first((*right.categories, UNRECOGNISED)))
         checks = {
@@ -278,7 +287,7 @@ class ClassificationReviewer:
             "sensitivity": self._is_wrongly_labelled(entry, right),
         }
         wrong = tuple(name for name, is_wrong in checks.items() if is_wrong)
-        return ReviewedRecord(
+        return RecordClassificationReview(
             entry=entry,
             size_bytes=location.size_bytes,
             resource=resource,
@@ -298,13 +307,13 @@ class ClassificationReviewer:
             and not self._held.derivations.is_destroyed(record, entry)
         )
 
-    def _stated_days(self, resource: dict[str, Any], stored: RecordDetails) -> tuple[int, int]:
+    def _stated_days(self, resource: dict[str, Any], stored: RecordCategoriesAndDates) -> tuple[int, int]:
         """Return the stored days if somebody has stated them. Days from the resource itself may be wrong."""
         day = format_record_date(stored.days)
-        return UNDATED if day and has_date(resource, day) else stored.days
+        return UNDATED if day and mentions_day(resource, day) else stored.days
 
     def _is_wrongly_labelled(self, entry: RecordEntry, right: RecordMetadata) -> bool:
         """Tell whether a record lacks a label, or has one that was denied."""
         key = self._data_keys.find_label_key(entry.patient) if entry.tags else None
-        labels, needed = {label.code for label in read_labels(entry.tags, key).values()}, {*right.sensitivities}
+        labels, needed = {label.code for label in decode_label_tags(entry.tags, key).values()}, {*right.sensitivities}
         return not needed <= labels or not labels.isdisjoint({*right.not_about} - needed)

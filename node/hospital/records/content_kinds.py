@@ -22,16 +22,16 @@ _DICOM = slice(128, 132)
 _JSON, _XML, _TEXT, _OTHER = "application/json", "application/xml", "text/plain", "application/octet-stream"
 
 
-class ContentKind(NamedTuple):
+class MediaTypeAndTitle(NamedTuple):
     """The media type of a content, and its title if it has one."""
 
     content_type: str
     title: str
 
 
-def detect_blob_kind(
+def detect_blob_type_and_title(
     data_key: bytes, commitment: bytes, beginning: bytes, size_bytes: int, *, with_title: bool = True
-) -> ContentKind:
+) -> MediaTypeAndTitle:
     """Return the type and title of a record from the first chunk of its ciphertext, which has ``size_bytes`` in all.
 
     Raises:
@@ -39,26 +39,26 @@ def detect_blob_kind(
     """
     if len(beginning) == size_bytes:
         content = b"".join(decrypt_stream(data_key, [beginning], commitment))
-        return detect_content_kind(content) if with_title else ContentKind(_media_type(content), "")
-    return ContentKind(_media_type(BlobOpener(data_key, commitment).update(beginning)), "")
+        return detect_type_and_title(content) if with_title else MediaTypeAndTitle(_media_type(content), "")
+    return MediaTypeAndTitle(_media_type(BlobOpener(data_key, commitment).update(beginning)), "")
 
 
-def detect_content_kind(content: bytes) -> ContentKind:
+def detect_type_and_title(content: bytes) -> MediaTypeAndTitle:
     """Return the type and title of a complete content."""
     content_type = _media_type(content)
     if content_type not in (_JSON, _XML):
-        return ContentKind(content_type, "")
+        return MediaTypeAndTitle(content_type, "")
     try:
         resource = read_file_as_resource(content)
     except FhirError:
         resource = None
     if resource is None or resource["resourceType"] == "Binary":
-        return ContentKind(content_type, "")
+        return MediaTypeAndTitle(content_type, "")
     form = content_type.partition("/")[2]
     is_fhir = content_type == _JSON or b"http://hl7.org/fhir" in content[:4096]
     # Some programs cut a text in the middle of an emoji. The rest of it cannot be encoded in UTF-8.
     title = title_of(resource)[:TITLE_CHARACTERS_MAX].encode(errors="replace").decode()
-    return ContentKind(f"application/fhir+{form}" if is_fhir else content_type, title)
+    return MediaTypeAndTitle(f"application/fhir+{form}" if is_fhir else content_type, title)
 
 
 def _media_type(content: bytes) -> str:

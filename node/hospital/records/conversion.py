@@ -16,7 +16,7 @@ from node.formats.conversion.facts import ConversionGap
 from node.formats.fhir.elements import FhirError
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import await_acceptance_or_refusal
-from node.hospital.member.patient_worker import PatientWorker
+from node.hospital.member.patient_worker import PersistentPatientWorker
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
 from node.hospital.records.chart_view import IngestRecordLookup
@@ -38,7 +38,7 @@ from node.hospital.records.ingest_planner import (
     with_labels,
 )
 from node.hospital.records.ingest_request import IngestComponents
-from node.hospital.records.labels import LabelError, LabelKeyError
+from node.hospital.records.labels import InvalidLabelError, LabelKeyUnavailableError
 from node.hospital.records.search_index import erase_search_index
 from node.hospital.records.uploads import RecordMetadata, UploadedRecord, UploadError
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError
@@ -58,10 +58,10 @@ _WRAPPINGS = ("document", "note")
 class RecordConverter:
     """Derives FHIR records from one member's C-CDA documents and HL7 v2 messages."""
 
-    def __init__(self, parts: IngestComponents) -> None:
+    def __init__(self, components: IngestComponents) -> None:
         """Use a node's ingest components."""
-        self._parts, self._table = parts, DerivationTable(parts.known.data_keys)
-        self._ingest, self._executor = IngestService(parts), IngestExecutor(parts)
+        self._components, self._table = components, DerivationTable(components.fact_store.data_keys)
+        self._ingest, self._executor = IngestService(components), IngestExecutor(components)
 
     async def convert(self, version: bytes, *, again: bool = False) -> SourceConversionState | None:
         """Convert a record unless that is done, and wait for the commits. Return None if it is no original.
@@ -70,13 +70,18 @@ class RecordConverter:
             IngestError, UploadError, LabelKeyError, VaultError: try again later.
             One of ``UNREADABLE``: the original is lost or damaged.
         """
-        state = self._parts.ledger.state
+        state = self._components.ledger.state
         if (entry := RECORDS.get(state, version)) is None:
             return None
         waiting = [first := load_versions(state, version)[0]]
-        async with self._parts.turns.wait(entry.patient):
+        async with self._components.patient_locks.wait(entry.patient):
             row, newest = await self._find(first), load_versions(state, first)[-1]
-            if row and row.is_done and row.version == newest and not (again or self._parts.known.is_erased(newest)):
+            if (
+                row
+                and row.is_done
+                and row.version == newest
+                and not (again or self._components.fact_store.is_erased(newest))
+            ):
                 return row
             for each in waiting:
                 waiting += await self._convert_one(entry.patient, each, ConversionCache()) - {*waiting}
@@ -95,9 +100,9 @@ class RecordConverter:
 
     async def _convert_one(self, patient: bytes, first: bytes, cache: ConversionCache) -> set[bytes]:
         """Return the other originals that must be converted again."""
-        parts = self._parts
-        chart = await in_thread(IngestRecordLookup, parts.known, patient)
-        plan = await in_thread(lambda: ConversionPlanner(parts, chart, first, cache).plan())
+        components = self._components
+        chart = await in_thread(IngestRecordLookup, components.fact_store, patient)
+        plan = await in_thread(lambda: ConversionPlanner(components, chart, first, cache).plan())
         if plan is None:
             return set()
         plan.deliveries = await in_thread(lambda: [*map(self._classify_fact, plan.deliveries)])
@@ -109,14 +114,16 @@ class RecordConverter:
             for each in (*plan.withdrawals, *plan.unlabelled)
         ]
         for kind, transaction in {(kind, each.transaction) for kind, each in made if each and each.transaction}:
-            if refusal := await await_acceptance_or_refusal(parts.ledger, parts.commits, transaction, COMMIT_S):
+            if refusal := await await_acceptance_or_refusal(
+                components.ledger, components.commits, transaction, COMMIT_S
+            ):
                 if refusal[0].startswith("tx."):
                     raise IngestError(IngestErrorKind.TIMED_OUT, *refusal)
                 plan.converted.gaps.append(ConversionGap(kind, f"the ledger has refused a record ({refusal[0]})"))
                 plan.records.clear()
-        chart = await in_thread(IngestRecordLookup, parts.known, patient)
+        chart = await in_thread(IngestRecordLookup, components.fact_store, patient)
         missing = await in_thread(self._store_records, chart, first, plan)
-        await parts.wholes.link(patient, {first: plan.converted.records.values()})
+        await components.part_links.link(patient, {first: plan.converted.records.values()})
         if missing and await self._executor.register_again(chart, IdKind.RECORD.id(first), missing):
             newest = await self._executor.newest(chart, IdKind.RECORD.id(first))
             return plan.others | (
@@ -134,8 +141,8 @@ class RecordConverter:
     ) -> list[tuple[str, UploadedRecord | None]]:
         try:
             results = await self._ingest.ingest_derived(deliveries)
-        except (IngestError, IngestEntryError, LabelError) as error:
-            if isinstance(error, IngestError) and error.obstacle in (IngestErrorKind.BUSY, IngestErrorKind.TIMED_OUT):
+        except (IngestError, IngestEntryError, InvalidLabelError) as error:
+            if isinstance(error, IngestError) and error.kind in (IngestErrorKind.BUSY, IngestErrorKind.TIMED_OUT):
                 raise
             if len(deliveries) > 1:
                 return [made for each in deliveries for made in await self._deliver(plan, [each])]
@@ -153,7 +160,7 @@ class RecordConverter:
             each for kind, each in pairs if each.answer == "erased" or (each.answer == "ask" and kind not in RESULTS)
         )
         hidden = [IdKind.RECORD.parse(record) for each in same for record in each.candidates or (each.first,) if record]
-        await self._parts.wholes.link(deliveries[0].about.patient, {plan.converted.version: hidden})
+        await self._components.part_links.link(deliveries[0].about.patient, {plan.converted.version: hidden})
         return [(kind, each.deposited) for kind, each in pairs]
 
     async def _revise(
@@ -164,7 +171,7 @@ class RecordConverter:
             return await self._executor.withdraw_misfiled(chart, record, None)
         denied = await in_thread(chart.denied, IdKind.RECORD.id(first)) if record in plan.unlabelled else ()
         if denied:
-            await in_thread(self._parts.misfiled.denied.keep, IdKind.RECORD.parse(record), denied)
+            await in_thread(self._components.classification_reviewer.denied.keep, IdKind.RECORD.parse(record), denied)
         about = RecordMetadata(patient=chart.patient, categories=(), not_about=denied, withdraws=not denied)
         done = await self._executor.register_again(chart, record, about)
         return done[0] if done else None
@@ -174,7 +181,7 @@ class RecordConverter:
         row, named = plan.converted, {name: plan.records.get(name) or chart.named(name) for name in plan.stated}
         row.records = {name: IdKind.RECORD.parse(record) for name, record in named.items() if record}
         self._table.store_original(first, row)
-        if not plan.deliveries or (known := self._parts.held.known(row.version)) is None:
+        if not plan.deliveries or (known := self._components.held.known(row.version)) is None:
             return None
         original = IdKind.RECORD.id(first)
         labels = {label for each in plan.deliveries for label in each.about.guessed} - chart.topics(original).all
@@ -185,14 +192,14 @@ class RecordConverter:
 
     def derived_versions(self, version: bytes) -> list[bytes]:
         """Return the derived versions of all facts that an original has stated. This blocks."""
-        state = self._parts.ledger.state
+        state = self._components.ledger.state
         entry, row = (
             RECORDS.get(state, version),
             read_row_unless_damaged(self._table.find_original, load_versions(state, version)[0]),
         )
         if entry is None or row is None:
             return []
-        chart = IngestRecordLookup(self._parts.known, entry.patient)
+        chart = IngestRecordLookup(self._components.fact_store, entry.patient)
         found = ((each, RECORDS.get(state, each)) for name in row.facts for each in chart.ids(chart.named(name)))
         return [each for each, its in found if its is None or ConversionRoleFlags.DERIVED in self._table.role_of(its)]
 
@@ -202,21 +209,21 @@ class RecordConverter:
         # While a law retains them, the table must still lead to their keys.
         if all(map(self._table.has_tombstone, orphans)):
             for each in orphans:
-                self._parts.known.forget(each, patient)
-            self._table.forget_statements(self._parts.ledger.state, version)
+                self._components.fact_store.forget(each, patient)
+            self._table.forget_statements(self._components.ledger.state, version)
 
 
-class ConversionWorker(PatientWorker):
+class ConversionWorker(PersistentPatientWorker):
     """Converts originals once the ledger has them, whichever way they came. Its jobs are records, not patients."""
 
     name = "conversions"
     stored_as = b"originals to convert"
     needs_current_ledger = True
 
-    def __init__(self, context: MemberContext, parts: IngestComponents, vault: Vault) -> None:
+    def __init__(self, context: MemberContext, components: IngestComponents, vault: Vault) -> None:
         """Work on the records of a node's member."""
-        super().__init__(context, parts.known.data_keys)
-        self._parts, self._vault, self._converter = parts, vault, RecordConverter(parts)
+        super().__init__(context, components.fact_store.data_keys)
+        self._components, self._vault, self._converter = components, vault, RecordConverter(components)
         self._table, self._slots = DerivationTable(self._data_keys), trio.CapacityLimiter(CONVERSIONS_AT_ONCE)
 
     @override
@@ -257,7 +264,7 @@ class ConversionWorker(PatientWorker):
                 row = await self._converter.convert(version)
         except UNREADABLE as error:
             log.error("record %s is not converted; see caretrace vault verify: %s", version.hex(), error)
-        except (IngestError, UploadError, LabelKeyError) as error:
+        except (IngestError, UploadError, LabelKeyUnavailableError) as error:
             log.warning("record %s is converted later: %s", version.hex(), error.code)
             return False
         else:
@@ -273,7 +280,7 @@ class ConversionWorker(PatientWorker):
         if entry is None or not await in_thread(self._is_original, version):
             return True
         try:
-            async with self._parts.turns.wait(entry.patient):
+            async with self._components.patient_locks.wait(entry.patient):
                 await in_thread(self._destroy_orphans, version, entry.patient)
         except IngestError:
             return False
@@ -281,7 +288,7 @@ class ConversionWorker(PatientWorker):
 
     def _destroy_orphans(self, erased: bytes, patient: bytes) -> None:
         def is_gone(original: bytes) -> bool:
-            is_keyless = self._parts.known.is_erased(original) and not self._data_keys.has(original)
+            is_keyless = self._components.fact_store.is_erased(original) and not self._data_keys.has(original)
             return (
                 original == erased or is_keyless or is_destroyed_at(self._context.state, self._context.member, original)
             )
@@ -292,5 +299,5 @@ class ConversionWorker(PatientWorker):
                 self._table.store_tombstone(each)
                 destroy_record(self._vault, self._data_keys, each)
         erase_search_index(self._data_keys, patient)
-        if (known := self._parts.known.find(erased)) and known.facts is None:
+        if (known := self._components.fact_store.find(erased)) and known.facts is None:
             self._converter.forget_original(erased, patient)

@@ -17,17 +17,17 @@ from node.formats.analysis.identity_keys import (
     NOT_STRICT,
     RECORD_URN,
     DeduplicationKeys,
-    identity_keys_of,
+    deduplication_keys_of,
     new_content_hasher,
 )
 from node.formats.analysis.sensitive_topics import GENETICS
-from node.formats.conversion.facts import Conversion, ConversionGap, Fact, StatementStage
+from node.formats.conversion.facts import ClinicalFact, Conversion, ConversionGap, StatementStage
 from node.formats.conversion.originals import assign_fact_ids, convert_cda_or_hl7v2, encode_resource, is_convertible
 from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, parse_resource, read_file_as_resource
 from node.hospital.records.chart_view import IngestRecordLookup
 from node.hospital.records.classification import classify_with_metadata
-from node.hospital.records.derivation_rules import Statement, WinningStatement, resolve_statements
+from node.hospital.records.derivation_rules import FactResolution, SourceFactStatement, resolve_fact_statements
 from node.hospital.records.derivation_table import (
     ConversionRoleFlags,
     DerivationTable,
@@ -94,12 +94,15 @@ class ConversionPlanner:
     """Plans for the newest version of one original. The caller must hold the patient's lock."""
 
     def __init__(
-        self, parts: IngestComponents, chart: IngestRecordLookup, first: bytes, cache: ConversionCache
+        self, components: IngestComponents, chart: IngestRecordLookup, first: bytes, cache: ConversionCache
     ) -> None:
         """Read the original's row and labels."""
-        self._parts, self._chart, self._state = parts, chart, parts.ledger.state
-        self._table, self._versions = DerivationTable(parts.known.data_keys), load_versions(self._state, first)
-        self._newest, self._is_erased = self._versions[-1], parts.known.is_erased(self._versions[-1])
+        self._components, self._chart, self._state = components, chart, components.ledger.state
+        self._table, self._versions = (
+            DerivationTable(components.fact_store.data_keys),
+            load_versions(self._state, first),
+        )
+        self._newest, self._is_erased = self._versions[-1], components.fact_store.is_erased(self._versions[-1])
         self._plan = ConversionPlan(
             converted=read_row_unless_damaged(self._table.find_original, first) or SourceConversionState()
         )
@@ -109,7 +112,7 @@ class ConversionPlanner:
         self._denied = chart.denied(IdKind.RECORD.id(first))
         self._histories = dict[str, FactHistory]()
         self._stored = dict[str, FactHistory | None]()
-        self._before = dict[str, WinningStatement]()
+        self._before = dict[str, FactResolution]()
         self._contents = dict[tuple[str, str], DeliveredContent]()
 
     def plan(self) -> ConversionPlan | None:
@@ -123,21 +126,21 @@ class ConversionPlanner:
             return None
         row.version, row.is_done, row.gaps = self._newest, False, []
         row.frees_allergies = self._has_only_inferred_labels(content) if content else row.frees_allergies
-        with self._parts.known.data_keys.store.cached_reads():
+        with self._components.fact_store.data_keys.store.cached_reads():
             for name in sorted(row.facts):
                 self._open_history(name, "")
         for conversion in self._cache.convert(content) if content else ():
             if system == EHR_SYSTEM:
-                conversion.doubt_active_medicines()
+                conversion.mark_active_medications_unknown()
             self._enter_conversion(conversion, "" if system == IMPORT else system)
             row.gaps += sorted({*conversion.gaps})
         # A report is delivered after the results that it refers to.
         for history in sorted(self._histories.values(), key=lambda each: each.name.startswith("DiagnosticReport")):
-            resolution = resolve_statements(history.statements)
+            resolution = resolve_fact_statements(history.statements)
             self._mark_originals(history.name, resolution)
             self._reconcile(history, resolution)
         row.facts |= self._histories.keys()
-        with self._parts.known.data_keys.store.transaction():
+        with self._components.fact_store.data_keys.store.transaction():
             self._table.store_history(*self._histories.values())
             for first, each in self._rows.items():
                 self._table.store_original(first, each)
@@ -147,8 +150,8 @@ class ConversionPlanner:
         """Return content and sending system. The content is empty if the newest version states nothing."""
         entry, known, held = (
             RECORDS.get(self._state, self._newest),
-            self._parts.known.find(self._newest),
-            self._parts.held,
+            self._components.fact_store.find(self._newest),
+            self._components.held,
         )
         if entry is None or known is None or known.facts is None or known.facts.withdrawn or self._is_erased:
             return b"", ""
@@ -175,7 +178,9 @@ class ConversionPlanner:
         if not self._labels:
             return True
         about, version = RecordMetadata(patient=self._chart.patient, categories=()), version_in_force(self._state)
-        _, found = classify_with_metadata(read_file_as_resource(content) or {}, about, self._parts.wall_ms(), version)
+        _, found = classify_with_metadata(
+            read_file_as_resource(content) or {}, about, self._components.wall_ms(), version
+        )
         return self._labels <= {*found.guessed_labels}
 
     # --- Statements ---------------------------------------------------------------------------------------------------
@@ -186,7 +191,7 @@ class ConversionPlanner:
             if name not in self._stored:
                 self._stored[name] = read_row_unless_damaged(self._table.find_history, name)
             history = self._stored[name] or FactHistory(name, sender)
-            self._histories[name], self._before[name] = history, resolve_statements(history.statements)
+            self._histories[name], self._before[name] = history, resolve_fact_statements(history.statements)
             for place, each in enumerate(history.statements):
                 # Erasing a correction must not bring the wrong value back.
                 if each.original in self._versions and not (self._is_erased and each.stage >= StatementStage.FINAL):
@@ -198,7 +203,7 @@ class ConversionPlanner:
         sender = new_content_hasher(f"{scope} {conversion.sender}".encode()).hexdigest()[:16]
         names = {fact: f"{fact.type}/{own_id}" for fact, own_id in assign_fact_ids(conversion, scope)}
         taken = {*names.values()}
-        with self._parts.known.data_keys.store.cached_reads():
+        with self._components.fact_store.data_keys.store.cached_reads():
             unread = taken - self._histories.keys()
             self._stored = {name: read_row_unless_damaged(self._table.find_history, name) for name in unread}
         for fact in conversion.facts:
@@ -226,13 +231,15 @@ class ConversionPlanner:
             ]
             self._contents[history.name, statement.content] = delivery
 
-    def _is_confirmed(self, history: FactHistory, statement: Statement) -> bool:
-        resolution = resolve_statements((*history.statements, statement))
+    def _is_confirmed(self, history: FactHistory, statement: SourceFactStatement) -> bool:
+        resolution = resolve_fact_statements((*history.statements, statement))
         return resolution.is_confirmed and resolution.current == statement
 
-    def _build_statement(self, conversion: Conversion, fact: Fact, keys: DeduplicationKeys) -> Statement:
+    def _build_statement(
+        self, conversion: Conversion, fact: ClinicalFact, keys: DeduplicationKeys
+    ) -> SourceFactStatement:
         has_value = fact.has_content and fact.type != "DiagnosticReport" and "dataAbsentReason" not in fact.resource
-        return Statement(
+        return SourceFactStatement(
             original=self._newest,
             content=keys.content if fact.has_content else "",
             value=keys.value if has_value else "",
@@ -241,7 +248,9 @@ class ConversionPlanner:
             sent_s=conversion.sent_s,
         )
 
-    def _build_delivery(self, conversion: Conversion, fact: Fact, names: dict[Fact, str]) -> DeliveredContent:
+    def _build_delivery(
+        self, conversion: Conversion, fact: ClinicalFact, names: dict[ClinicalFact, str]
+    ) -> DeliveredContent:
         patient, source = self._chart.patient, RECORD_URN + IdKind.RECORD.id(self._newest)
         results = [{"reference": names[each]} for each in fact.results if each.stage < StatementStage.WITHDRAWN]
         content = encode_resource(
@@ -266,7 +275,7 @@ class ConversionPlanner:
             role=ConversionRoleFlags.DERIVED,
         )
         known, unsourced = self._cache.keys_by_content, content.replace(source.encode(), b"", 1)
-        keys = known[unsourced] = known.get(unsourced) or identity_keys_of(resource, DERIVED_SYSTEM)
+        keys = known[unsourced] = known.get(unsourced) or deduplication_keys_of(resource, DERIVED_SYSTEM)
         return DeliveredContent(
             content=content, resource=resource, facts=keys, about=about, pairing=Pairing(), is_unclassified=True
         )
@@ -306,7 +315,7 @@ class ConversionPlanner:
             self._rows[first] = read_row_unless_damaged(self._table.find_original, first) or SourceConversionState()
         return self._rows[first]
 
-    def _mark_originals(self, name: str, now: WinningStatement) -> None:
+    def _mark_originals(self, name: str, now: FactResolution) -> None:
         before = self._before[name]
         for each in before.disputed - now.disputed:
             self._row_of(each).disputed.discard(name)
@@ -319,9 +328,13 @@ class ConversionPlanner:
         for each in now.misfiled:
             self._row_of(each).misfiled.add(name)
 
-    def _reconcile(self, history: FactHistory, resolution: WinningStatement) -> None:
+    def _reconcile(self, history: FactHistory, resolution: FactResolution) -> None:
         """Plan what makes a fact's record show the statement that counts."""
-        record, current, is_erased = self._chart.named(history.name), resolution.current, self._parts.known.is_erased
+        record, current, is_erased = (
+            self._chart.named(history.name),
+            resolution.current,
+            self._components.fact_store.is_erased,
+        )
         document = self._chart.document(record) if record else None
         if any(each.original == self._newest and each.is_current and each.content for each in history.statements):
             self._plan.stated += [history.name] if document or (current and current.content) else []
@@ -355,5 +368,7 @@ class ConversionPlanner:
         for version, known in reversed(self._chart.versions(record).items()):
             entry = RECORDS.get(self._state, version)
             if known.facts and (entry is None or ConversionRoleFlags.DERIVED in self._table.role_of(entry)):
-                return known.facts.content == self._chart.digest(content) and self._parts.known.data_keys.has(version)
+                return known.facts.content == self._chart.digest(content) and self._components.fact_store.data_keys.has(
+                    version
+                )
         return False

@@ -12,12 +12,12 @@ from node.formats.analysis.search_fields import SearchFields
 from node.formats.analysis.unsearchable import ALL_KINDS
 from node.formats.conversion.facts import ANY_TYPE, DERIVED_TYPES
 from node.hospital.member.context import MemberContext
-from node.hospital.member.peer_service import PeerService
+from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.records.derivation_table import (
     ConversionRoleFlags,
     DerivationTable,
     SourceConversionState,
-    type_of_fact,
+    resource_type_of_fact,
 )
 from node.hospital.records.release_policy import DAMAGED, IN_DOUBT, SILENT
 from node.hospital.records.search_index import SearchIndexEntry
@@ -72,7 +72,7 @@ class ConversionStatus(Value, frozen=True):
         )
 
 
-CONVERSION_SERVICE: PeerService[ConversionStatusRequest, ConversionStatus | None] = PeerService(
+CONVERSION_SERVICE: PeerRpcMethod[ConversionStatusRequest, ConversionStatus | None] = PeerRpcMethod(
     "custody.conversions",
     Form(ConversionStatusRequest, 128),
     Form(ConversionStatus | None, 8 << 20),
@@ -140,7 +140,7 @@ class ConversionStatusReader:
         """
         found, checked = {each.type for each in row.all_gaps()}, set[str]()
         for name, first in row.records.items():
-            if (kind := type_of_fact(name)) in wanted:
+            if (kind := resource_type_of_fact(name)) in wanted:
                 entry = RECORDS.get(self._state, newest := self._newest(first))
                 if entry is None or ((entry.tags or kind not in checked) and self._refusal(newest)):
                     found.add(kind)

@@ -31,11 +31,11 @@ from node.hospital.member.custodian import (
     CiphertextChunk,
     PeerRefusal,
     PeerUnreachableError,
+    ReleaseRefusedError,
     SealedKey,
-    WithheldError,
     to_peer_refusal,
 )
-from node.hospital.member.peer_service import PeerService
+from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.records.derivation_table import ConversionRoleFlags, DerivationTable
 from node.hospital.records.erasure import destroy_record
@@ -66,7 +66,7 @@ _IS_DERIVED = CiphertextChunk(0, b"derived")
 _Day = Annotated[str, msgspec.Meta(pattern=r"\A([0-9]{4}-[0-9]{2}-[0-9]{2})?\Z")]
 
 
-class CopyRequest(Value, frozen=True):
+class RecordCopyRequest(Value, frozen=True):
     """A holder asks another one for the data key (``offset`` is None), or for ciphertext from an offset."""
 
     record: Bytes32
@@ -74,7 +74,7 @@ class CopyRequest(Value, frozen=True):
     offset: Uint | None
 
 
-class CopiedKey(Value, frozen=True, tag="copy"):
+class RecordCopyKeyResponse(Value, frozen=True, tag="copy"):
     """The data key, wrapped for the new holder, with the content's length and its clinical day, if known."""
 
     sealed_key: SealedKey
@@ -82,11 +82,11 @@ class CopiedKey(Value, frozen=True, tag="copy"):
     date: _Day
 
 
-COPY_REQUEST: Form[CopyRequest] = Form(CopyRequest, 64)
-COPY_ANSWER: Form[CopiedKey | CiphertextChunk | PeerRefusal] = Form(
-    CopiedKey | CiphertextChunk | PeerRefusal, CHUNK_BYTES_MAX + 1024
+COPY_REQUEST: Form[RecordCopyRequest] = Form(RecordCopyRequest, 64)
+COPY_ANSWER: Form[RecordCopyKeyResponse | CiphertextChunk | PeerRefusal] = Form(
+    RecordCopyKeyResponse | CiphertextChunk | PeerRefusal, CHUNK_BYTES_MAX + 1024
 )
-COPY_SERVICE = PeerService("custody.copy", COPY_REQUEST, COPY_ANSWER, 10.0, to_peer_refusal)
+COPY_SERVICE = PeerRpcMethod("custody.copy", COPY_REQUEST, COPY_ANSWER, 10.0, to_peer_refusal)
 DETAILS: Form[int] = Form(Uint, 9)
 
 
@@ -100,10 +100,10 @@ BEGIN_EVERY_S = 0.04
 CHECKED_BYTES_MAX = 64 << 20
 """Of a longer ciphertext, a holder confirms only the length. Reading all of it would delay the response too much."""
 
-T = TypeVar("T", CiphertextChunk, CopiedKey)
+T = TypeVar("T", CiphertextChunk, RecordCopyKeyResponse)
 
 
-class CopyError(Exception):
+class RecordCopyError(Exception):
     """No member sent a correct copy.
 
     Attributes:
@@ -127,7 +127,7 @@ class FetchProgress(NamedTuple):
     """The length of a copy's ciphertext, and how much of it has arrived."""
 
     size_bytes: int
-    come_bytes: int
+    received_bytes: int
 
 
 class _PartialCopy:
@@ -147,7 +147,7 @@ class _PartialCopy:
         vault: Vault,
         data_key: bytes,
         commitment: bytes,
-        copied: CopiedKey,
+        copied: RecordCopyKeyResponse,
         details: int,
         source: str,
         before: Location | None = None,
@@ -204,14 +204,14 @@ class RecordCopyService:
     def __init__(
         self,
         context: MemberContext,
-        gatekeeper: KeyReleaseService,
+        key_releases: KeyReleaseService,
         vault: Vault,
         data_keys: DataKeyStore,
         wholes: PartLinkService,
     ) -> None:
         """Send copies from ``vault`` and ``data_keys``, and store fetched copies there."""
         self._context = context
-        self._gatekeeper = gatekeeper
+        self._key_releases = key_releases
         self._vault = vault
         self._data_keys = data_keys
         self.wholes = wholes
@@ -220,22 +220,24 @@ class RecordCopyService:
         self._fetching = trio.Lock()
         self._arrivals: dict[bytes, _PartialCopy] = {}
         # By record: the members that sent wrong content, with the error.
-        self._false_answers: dict[bytes, dict[str, CopyError]] = {}
+        self._false_answers: dict[bytes, dict[str, RecordCopyError]] = {}
         # The members that have asked for the details of a record, and so store them with its copy.
         self._asked_for_details: set[tuple[str, bytes]] = set()
 
     @COPY_SERVICE.handler
-    async def on_request(self, peer: str, request: CopyRequest) -> CopiedKey | CiphertextChunk | PeerRefusal:
+    async def on_request(
+        self, peer: str, request: RecordCopyRequest
+    ) -> RecordCopyKeyResponse | CiphertextChunk | PeerRefusal:
         """Send the key, or a chunk of ciphertext, to a member that should hold a record."""
         try:
-            await self._gatekeeper.wait_until_ready(request.height)
+            await self._key_releases.wait_until_ready(request.height)
             if request.offset == ROLE_OFFSET:
                 return self._tell_role(peer, request.record)
             held = self._held(request.record, peer, must_be_permitted=request.offset != INTACT_OFFSET)
             # A custodian that has lost its record also gets it from a copy that was taken back.
             is_rescue = is_member_or_successor(peer, held.entry.custodian, self._context.state)
             self._held(request.record, self._context.member, must_be_permitted=not is_rescue)
-            location, clearance = await self._gatekeeper.find(request.record)
+            location, policy = await self._key_releases.find(request.record)
             if request.offset == DETAILS_OFFSET:
                 self._asked_for_details.add((peer, request.record))
                 return CiphertextChunk(sealed_size_bytes(location.size_bytes), encode(location.details))
@@ -243,22 +245,24 @@ class RecordCopyService:
                 return CiphertextChunk(await in_thread(self._check, request.record, location, reads_only=True), b"")
             if request.offset is None:
                 time_s = self._context.ledger.head.header.time_ms // 1000
-                if code := clearance.for_copy(self._context.state, peer, time_s):
+                if code := policy.for_copy(self._context.state, peer, time_s):
                     why = "the patient has not permitted this member to have a copy"
-                    raise CopyError("record.not_permitted", why if code == DENIED else refusal_message(code))
+                    raise RecordCopyError("record.not_permitted", why if code == DENIED else refusal_message(code))
                 key = await in_thread(self._data_keys.get, request.record)
                 log.info("sending %s the key for its copy of record %s", peer, request.record.hex())
                 # Attack: an older release decides by the ledger alone, so it would serve the copy to excluded readers.
                 lacks_details = location.details and (peer, request.record) not in self._asked_for_details
                 if lacks_details and not is_rescue:
-                    raise CopyError("record.not_permitted", "install a newer release to have a copy of this record")
+                    raise RecordCopyError(
+                        "record.not_permitted", "install a newer release to have a copy of this record"
+                    )
                 self._asked_for_details.discard((peer, request.record))
                 return self._sealed(peer, request.record, held.entry, key.key, location)
             size_bytes = sealed_size_bytes(location.size_bytes)
             is_over = request.offset >= size_bytes
             data = b"" if is_over else await in_thread(self._vault.read, location.blob, request.offset)
             return CiphertextChunk(size_bytes, data)
-        except (WithheldError, CopyError) as error:
+        except (ReleaseRefusedError, RecordCopyError) as error:
             log.warning("refused to send a record copy to %s: %s", peer, error.code)
             return PeerRefusal(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
         except VaultError as error:
@@ -276,14 +280,14 @@ class RecordCopyService:
         context, entry = self._context, RECORDS.get(self._context.state, record)
         if entry is None or (custodian := current_member_name(entry.custodian, context.state)) == context.member:
             return False
-        request = CopyRequest(record, context.ledger.head.header.height, ROLE_OFFSET)
+        request = RecordCopyRequest(record, context.ledger.head.header.height, ROLE_OFFSET)
         return await COPY_SERVICE.try_request(context.peers, custodian, request, ROLE_TIMEOUT_S) == _IS_DERIVED
 
     def _check(self, record: bytes, location: Location) -> int:
         """Return the length of a record's ciphertext, if it and its key are here. This blocks on the disk."""
         size_bytes = sealed_size_bytes(location.size_bytes)
         if self._size_bytes(record) != size_bytes:
-            raise CopyError("record.damaged", "this member has only a part of the record")
+            raise RecordCopyError("record.damaged", "this member has only a part of the record")
         for _ in self._vault.chunks(location.blob, size_bytes) if size_bytes <= CHECKED_BYTES_MAX else ():
             pass
         return size_bytes
@@ -292,26 +296,29 @@ class RecordCopyService:
         """Return a record that a member may hold according to the ledger.
 
         Raises:
-            CopyError: the member may not hold it, or the patient has asked for its erasure or taken the copy back.
+            RecordCopyError: the member may not hold it, or the patient has asked for its erasure or taken the copy
+            back.
         """
         entry = RECORDS.get(self._context.state, record)
         holders = None if entry is None else load_holders(self._context.state, record, entry)
         members = () if holders is None else serving_members(self._context.state, holders)
         if entry is None or holders is None or member not in members:
-            raise CopyError("record.not_holder", "this member does not hold the record according to the ledger")
+            raise RecordCopyError("record.not_holder", "this member does not hold the record according to the ledger")
         if holders.requested_ms is not None:
-            raise CopyError("record.erased", "the patient has asked for the record's erasure")
+            raise RecordCopyError("record.erased", "the patient has asked for the record's erasure")
         time_s = self._context.ledger.head.header.time_ms // 1000
         if must_be_permitted and must_destroy_copy(self._context.state, member, record, entry, time_s):
-            raise CopyError("record.not_permitted", f"the patient has revoked the copy at {member}")
+            raise RecordCopyError("record.not_permitted", f"the patient has revoked the copy at {member}")
         return _HeldRecord(entry, members)
 
-    def _sealed(self, peer: str, record: bytes, entry: RecordEntry, data_key: bytes, location: Location) -> CopiedKey:
+    def _sealed(
+        self, peer: str, record: bytes, entry: RecordEntry, data_key: bytes, location: Location
+    ) -> RecordCopyKeyResponse:
         member = MEMBERS.get(self._context.state, peer)
         assert member is not None, "a holder is a member"
         meant = CopyFor(self._context.custodian.chain_id, record, peer, entry.commitment)
         sealed = seal_copied_key(member.encryption_key, data_key, meant)
-        return CopiedKey(sealed, location.size_bytes, location.date)
+        return RecordCopyKeyResponse(sealed, location.size_bytes, location.date)
 
     async def fetch(self, record: bytes, *, anew: bool = False) -> FetchProgress:
         """Fetch this member's copy of a record for about a second, and return how much of it is here.
@@ -320,7 +327,7 @@ class RecordCopyService:
         ``anew`` replaces a damaged copy.
 
         Raises:
-            CopyError: this member may not hold the record according to the ledger, or no other holder sends it.
+            RecordCopyError: this member may not hold the record according to the ledger, or no other holder sends it.
             VaultError: the copy could not be stored.
         """
         async with self._fetching:
@@ -335,7 +342,7 @@ class RecordCopyService:
                 self._drop(record)
                 self._distrust(record, arrival.source, error)
                 return FetchProgress(arrival.size_bytes, 0)
-            except (CopyError, VaultError) as error:
+            except (RecordCopyError, VaultError) as error:
                 if error.code != "custodian.unreachable":
                     self._drop(record)
                     # The next attempt asks all members again.
@@ -360,14 +367,14 @@ class RecordCopyService:
             log.warning("the copy of record %s cannot be checked: %s", record.hex(), error)
         entry, state = RECORDS.get(self._context.state, record), self._context.state
         assert entry is not None, "a copy is of a registered record"
-        request = CopyRequest(record, self._context.ledger.head.header.height, INTACT_OFFSET)
+        request = RecordCopyRequest(record, self._context.ledger.head.header.height, INTACT_OFFSET)
         for member in members_with_valid_copy(state, record, load_holders(state, record, entry)):
             if member == self._context.member or member in silent:
                 continue
             await trio.sleep(BEGIN_EVERY_S / 2)
             try:
                 await self._ask(member, request)
-            except CopyError as error:
+            except RecordCopyError as error:
                 if error.code == "custodian.unreachable":
                     silent.add(member)
             else:
@@ -377,7 +384,7 @@ class RecordCopyService:
     def _distrust(self, record: bytes, source: str, error: BlobError | SealError) -> None:
         """Attack: a holder sends something other than the record. Ask the others first from now on."""
         log.error("%s sent data that does not match record %s: %s", source, record.hex(), error)
-        lie = CopyError(error.code, f"{source} sent data that does not match the record: {error}")
+        lie = RecordCopyError(error.code, f"{source} sent data that does not match the record: {error}")
         self._false_answers.setdefault(record, {})[source] = lie
 
     def _size_bytes(self, record: bytes) -> int:
@@ -393,7 +400,7 @@ class RecordCopyService:
                 chunk, arrival.source = await self._from_any(
                     record, held, CiphertextChunk, arrival.come_bytes, arrival.source
                 )
-            except CopyError as error:
+            except RecordCopyError as error:
                 if error.code == "custodian.unreachable" and arrival.come_bytes > before_bytes:
                     # Report the progress, so that the caller asks again.
                     break
@@ -414,7 +421,7 @@ class RecordCopyService:
         if is_member_or_successor(self._context.member, held.entry.custodian, self._context.state):
             await in_thread(self._data_keys.erase_value, ALL_READ)
         while True:
-            copied, source = await self._from_any(record, held, CopiedKey, first=first)
+            copied, source = await self._from_any(record, held, RecordCopyKeyResponse, first=first)
             try:
                 data_key = self._opened(record, held.entry, copied)
             except (BlobError, SealError) as error:
@@ -426,24 +433,30 @@ class RecordCopyService:
 
     async def _details(self, record: bytes, held: _HeldRecord) -> tuple[int, str]:
         """Ask for the details of a record. Also return which member answered."""
-        answer, source = await self._from_any(record, held, CiphertextChunk, DETAILS_OFFSET)
+        response, source = await self._from_any(record, held, CiphertextChunk, DETAILS_OFFSET)
         # An older release has no details. It treats the offset as one beyond the end, and answers with no data.
-        if not answer.data:
+        if not response.data:
             return 0, source
         try:
-            return DETAILS.decode(answer.data), source
+            return DETAILS.decode(response.data), source
         except DecodeError as error:
-            raise CopyError("record.changed", f"{source} sent malformed details: {error}") from None
+            raise RecordCopyError("record.changed", f"{source} sent malformed details: {error}") from None
 
     def _new_arrival(
-        self, record: bytes, entry: RecordEntry, data_key: bytes, copied: CopiedKey, details: int, source: str
+        self,
+        record: bytes,
+        entry: RecordEntry,
+        data_key: bytes,
+        copied: RecordCopyKeyResponse,
+        details: int,
+        source: str,
     ) -> _PartialCopy:
         before = None
         with suppress(SealError):
             before = self._data_keys.locate(record, entry.pointer, entry.commitment)
         return _PartialCopy(self._vault, data_key, entry.commitment, copied, details, source, before)
 
-    def _opened(self, record: bytes, entry: RecordEntry, copied: CopiedKey) -> bytes:
+    def _opened(self, record: bytes, entry: RecordEntry, copied: RecordCopyKeyResponse) -> bytes:
         # Attack: with a false day, consents for records of other years would permit reading the copy.
         if copied.date and int(copied.date[:4]) != entry.year:
             raise BlobChangedError("its date is not in the year that the ledger states")
@@ -463,7 +476,7 @@ class RecordCopyService:
                 self._held(record, self._context.member)
                 for listener in self.on_kept:
                     listener(record)
-            except CopyError:
+            except RecordCopyError:
                 await in_thread(destroy_record, self._vault, self._data_keys, record)
                 raise
             finally:
@@ -478,32 +491,32 @@ class RecordCopyService:
         self, record: bytes, held: _HeldRecord, kind: type[T], offset: int | None = None, first: str = ""
     ) -> tuple[T, str]:
         """Ask one holder after the other, beginning with ``first``. Also return which one answered."""
-        request = CopyRequest(record, self._context.ledger.head.header.height, offset)
-        liars, errors = self._false_answers.get(record, {}), list[CopyError]()
+        request = RecordCopyRequest(record, self._context.ledger.head.header.height, offset)
+        liars, errors = self._false_answers.get(record, {}), list[RecordCopyError]()
         for member in sorted(held.members, key=lambda member: member != first):
             if member == self._context.member or member in liars:
                 continue
             try:
-                answer = await self._ask(member, request)
-            except CopyError as error:
+                response = await self._ask(member, request)
+            except RecordCopyError as error:
                 errors.append(error)
                 continue
-            if isinstance(answer, kind):
-                return answer, member
-            errors.append(CopyError("record.changed", f"{member} sent an unexpected response"))
+            if isinstance(response, kind):
+                return response, member
+            errors.append(RecordCopyError("record.changed", f"{member} sent an unexpected response"))
         if offset in (None, DETAILS_OFFSET) and liars:
             raise next(iter(liars.values()))
         # Report members that did not answer first, because they may send the record later.
         silent = [error for error in errors if error.code == "custodian.unreachable"]
-        raise next(iter(silent or errors), CopyError("record.not_held", "no other member holds the record"))
+        raise next(iter(silent or errors), RecordCopyError("record.not_held", "no other member holds the record"))
 
-    async def _ask(self, member: str, request: CopyRequest) -> CiphertextChunk | CopiedKey:
+    async def _ask(self, member: str, request: RecordCopyRequest) -> CiphertextChunk | RecordCopyKeyResponse:
         try:
-            answer = await COPY_SERVICE.request(self._context.peers, member, request)
+            response = await COPY_SERVICE.request(self._context.peers, member, request)
         except (PeerUnreachableError, DecodeError) as error:
-            raise CopyError("custodian.unreachable", f"{member} does not answer: {error}") from None
-        if isinstance(answer, PeerRefusal):
+            raise RecordCopyError("custodian.unreachable", f"{member} does not answer: {error}") from None
+        if isinstance(response, PeerRefusal):
             # Other codes are not about the record, and are temporary: a node that has just started sends nothing yet.
-            code = answer.code if answer.code.startswith("record.") else "custodian.unreachable"
-            raise CopyError(code, f"{member}: {answer.detail}")
-        return answer
+            code = response.code if response.code.startswith("record.") else "custodian.unreachable"
+            raise RecordCopyError(code, f"{member}: {response.detail}")
+        return response

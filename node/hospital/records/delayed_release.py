@@ -16,7 +16,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.records.held_records import find_label_key
-from node.hospital.records.label_tags import has_unreadable_labels, read_labels
+from node.hospital.records.label_tags import decode_label_tags, has_unreadable_labels
 from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, is_member_or_successor
 from node.ledger.contracts.protocol import version_in_force
@@ -86,7 +86,7 @@ class DelayedReleases:
             # A member may lack the key of a label. Then assume that the label is TBOO.
             if key is None or has_unreadable_labels(tags, key):
                 return bool(tags)
-            return any(label.code == WAITING_LABEL for label in read_labels(tags, key).values())
+            return any(label.code == WAITING_LABEL for label in decode_label_tags(tags, key).values())
 
         if not is_labelled(entry.tags):
             return None
@@ -141,7 +141,7 @@ class DelayedReleases:
             raise DelayedReleaseError(*refused)
 
 
-def copy_predecessor_release(own: DataKeyStore, old: DataKeyStore, record: bytes) -> None:
+def inherit_clinician_release(own: DataKeyStore, old: DataKeyStore, record: bytes) -> None:
     """Copy a clinician's release of a delayed record from a predecessor's store."""
     if clinician := old.get_value(_RELEASED + record):
         own.put_value(_RELEASED + record, clinician)

@@ -8,7 +8,7 @@ import msgspec
 from node.formats.conversion.facts import StatementStage
 
 
-class Statement(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
+class SourceFactStatement(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     """What one version of an original says about a fact. Stored: only append fields.
 
     Attributes:
@@ -31,7 +31,7 @@ class Statement(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
         return self.issued_s, self.stage, self.sent_s
 
 
-class WinningStatement(NamedTuple):
+class FactResolution(NamedTuple):
     """The statement that counts, and what follows for the other originals.
 
     Attributes:
@@ -41,14 +41,14 @@ class WinningStatement(NamedTuple):
         is_confirmed: a message has made the preliminary value final without repeating it.
     """
 
-    current: Statement | None
+    current: SourceFactStatement | None
     disputed: frozenset[bytes]
     outdated: frozenset[bytes]
     misfiled: frozenset[bytes]
     is_confirmed: bool
 
 
-def resolve_statements(statements: Iterable[Statement]) -> WinningStatement:
+def resolve_fact_statements(statements: Iterable[SourceFactStatement]) -> FactResolution:
     """Replay the current statements in the sender's order. Of two with equal rank, the first to arrive stays."""
     ordered = sorted((each for each in statements if each.is_current), key=lambda each: each.rank)
     current, disputed, is_confirmed, wrong_count = None, set[bytes](), False, 0
@@ -66,14 +66,14 @@ def resolve_statements(statements: Iterable[Statement]) -> WinningStatement:
     is_result = current is not None and current.stage >= StatementStage.FINAL
     outdated = {each.original for each in ordered if current and is_result and each.value not in ("", current.value)}
     misfiled = frozenset(each.original for each in ordered[:wrong_count])
-    return WinningStatement(current, frozenset(disputed), frozenset(outdated - disputed), misfiled, is_confirmed)
+    return FactResolution(current, frozenset(disputed), frozenset(outdated - disputed), misfiled, is_confirmed)
 
 
-def _differ(one: Statement, other: Statement) -> bool:
+def _differ(one: SourceFactStatement, other: SourceFactStatement) -> bool:
     return (one.value or one.content) != (other.value or other.content)
 
 
-def _replaces(later: Statement, current: Statement) -> bool:
+def _replaces(later: SourceFactStatement, current: SourceFactStatement) -> bool:
     if later.rank == current.rank:
         return later.content == current.content
     if (

@@ -15,8 +15,8 @@ import msgspec
 from caretrace.keys.encryption import SealError
 from caretrace.protocol.declaring import StateReader
 from node.formats.conversion.facts import ConversionGap
-from node.hospital.records.derivation_rules import Statement
-from node.hospital.records.identity_index import FACTS, VersionFacts
+from node.hospital.records.derivation_rules import SourceFactStatement
+from node.hospital.records.identity_index import FACTS, VersionDeduplicationFacts
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.hospital.vault.rows import DERIVED_MARK
@@ -48,7 +48,7 @@ class FactHistory(msgspec.Struct, array_like=True):
 
     name: str
     sender: str
-    statements: list[Statement] = []
+    statements: list[SourceFactStatement] = []
 
 
 class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
@@ -75,10 +75,10 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
 
     def all_gaps(self) -> list[ConversionGap]:
         """Return the gaps of the conversion, and those of open contradictions."""
-        return sorted({*self.gaps, *(ConversionGap(type_of_fact(each), _DISPUTED) for each in self.disputed)})
+        return sorted({*self.gaps, *(ConversionGap(resource_type_of_fact(each), _DISPUTED) for each in self.disputed)})
 
 
-def type_of_fact(name: str) -> str:
+def resource_type_of_fact(name: str) -> str:
     """Return the resource type in ``Type/id``."""
     return name.partition("/")[0]
 
@@ -89,7 +89,7 @@ def is_erasure_requested(state: StateReader, version: bytes) -> bool:
     return entry is not None and load_holders(state, version, entry).requested_ms is not None
 
 
-def walk_chart(state: StateReader, patient: bytes) -> Iterator[bytes]:
+def iter_chart_versions(state: StateReader, patient: bytes) -> Iterator[bytes]:
     """Yield all versions of a patient's records, the newest first."""
     person = PEOPLE.get(state, patient)
     newest = person.newest_record if isinstance(person, Patient) else None
@@ -150,7 +150,7 @@ class DerivationTable:
     def originals_of(self, version: bytes) -> tuple[str, list[bytes]]:
         """Return a derived version's type, and the versions of originals that state it, the last to arrive first."""
         stored = self._data_keys.get_value(FACTS + version)
-        keys = msgspec.msgpack.decode(stored, type=VersionFacts).facts if stored else None
+        keys = msgspec.msgpack.decode(stored, type=VersionDeduplicationFacts).facts if stored else None
         history = self.find_history_by_digest(keys.address.name) if keys else None
         if keys is None or history is None:
             return "", []
@@ -191,7 +191,7 @@ class DerivationTable:
 
     def adopt_chart(self, predecessor: "DerivationTable", state: StateReader, patient: bytes) -> None:
         """Copy what a predecessor's table has about a patient's records."""
-        for version in walk_chart(state, patient):
+        for version in iter_chart_versions(state, patient):
             self._adopt_version(predecessor, version)
 
     def _adopt_version(self, predecessor: "DerivationTable", version: bytes) -> None:

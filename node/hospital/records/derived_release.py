@@ -11,9 +11,9 @@ from node.hospital.records.derivation_table import (
     ConversionRoleFlags,
     DerivationTable,
     is_erasure_requested,
-    walk_chart,
+    iter_chart_versions,
 )
-from node.hospital.records.held_records import AccessFactsReader, denied_records
+from node.hospital.records.held_records import AccessFactsReader, explicitly_denied_record_ids
 from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import RECORDS, RecordEntry, is_member_or_successor
 from node.ledger.contracts.policy import RecordFacts
@@ -29,12 +29,12 @@ class DerivedRecordRestrictions(NamedTuple):
     """The limits on one record.
 
     Attributes:
-        closed: the code of the reason why nobody gets it.
+        refusal_code: the code of the reason why nobody gets it.
         is_for_patient_only: the patient has erased all its originals, which a law retains; or one of its facts.
         through_originals: a derived record's facts, widened by those of each original. One of them must be permitted.
     """
 
-    closed: str = ""
+    refusal_code: str = ""
     is_for_patient_only: bool = False
     through_originals: tuple[RecordFacts, ...] = ()
 
@@ -54,22 +54,22 @@ class DerivedRestrictionReader:
         self._known = cache(AccessFactsReader(state, data_keys, member).known)
         self._hides_facts = dict[bytes, bool]()
 
-    def limits_of(self, record: bytes, entry: RecordEntry, known: RecordFacts) -> DerivedRecordRestrictions:
+    def limits_of(self, record: bytes, entry: RecordEntry, facts: RecordFacts) -> DerivedRecordRestrictions:
         """Return the limits on a version. Only its custodian knows any."""
         if not is_member_or_successor(self._member, entry.custodian, self._state):
             return NO_LIMITS
         role = self._table.role_of(entry)
         if ConversionRoleFlags.DERIVED in role:
-            return self._of_derived(record, known)
+            return self._of_derived(record, facts)
         # An original of an earlier release has no role, but is linked to its derived records.
-        versions = load_versions(self._state, record) if role or known.together else ()
+        versions = load_versions(self._state, record) if role or facts.together else ()
         converted = self._converted(versions[0]) if versions else None
         is_pending = not (converted and converted.is_done and converted.version == versions[-1])
         if role and is_pending and self._has_hidden_fact(entry.patient):
             return DerivedRecordRestrictions(IN_DOUBT)  # Only its conversion shows whether it repeats that fact.
         if converted is None:
             return NO_LIMITS
-        parts = (each for each in known.together if is_erasure_requested(self._state, each))
+        parts = (each for each in facts.together if is_erasure_requested(self._state, each))
         return DerivedRecordRestrictions(MISFILED if converted.misfiled else "", any(map(self._is_derived, parts)))
 
     def _is_derived(self, version: bytes) -> bool:
@@ -78,11 +78,15 @@ class DerivedRestrictionReader:
     def _has_hidden_fact(self, patient: bytes) -> bool:
         """Tell whether a patient has erased a derived record, or excluded one by its id."""
         if patient not in self._hides_facts:
-            erased = (each for each in walk_chart(self._state, patient) if is_erasure_requested(self._state, each))
-            self._hides_facts[patient] = any(map(self._is_derived, (*denied_records(self._state, patient), *erased)))
+            erased = (
+                each for each in iter_chart_versions(self._state, patient) if is_erasure_requested(self._state, each)
+            )
+            self._hides_facts[patient] = any(
+                map(self._is_derived, (*explicitly_denied_record_ids(self._state, patient), *erased))
+            )
         return self._hides_facts[patient]
 
-    def _of_derived(self, record: bytes, known: RecordFacts) -> DerivedRecordRestrictions:
+    def _of_derived(self, record: bytes, facts: RecordFacts) -> DerivedRecordRestrictions:
         if self._table.has_tombstone(record):
             return DerivedRecordRestrictions(ERASED)
         kind, originals = self._table.originals_of(record)
@@ -94,7 +98,7 @@ class DerivedRestrictionReader:
         kept = [each for each in own if not is_erasure_requested(self._state, each)]
         # The links to the originals are only stored after the registration.
         versions = (version for each in own for version in load_versions(self._state, each))
-        linked = replace(known, together=tuple(dict.fromkeys((*known.together, *versions))))
+        linked = replace(facts, together=tuple(dict.fromkeys((*facts.together, *versions))))
         if kind == "AllergyIntolerance" and any(map(self._frees_allergies, kept)):
             return DerivedRecordRestrictions(through_originals=(linked,))
         widened = tuple(dict.fromkeys(_widen(kind, linked, each) for each in map(self._known, kept or own) if each))

@@ -17,7 +17,7 @@ from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.transaction import Transaction, encode_envelope, sign_body
 from node.hospital.member.batching import SubmissionBarrier, run_concurrently
 from node.hospital.member.context import MemberContext
-from node.hospital.member.custodian import DETAIL_CHARACTERS_MAX, PeerRefusal, WithheldError, to_peer_refusal
+from node.hospital.member.custodian import DETAIL_CHARACTERS_MAX, PeerRefusal, ReleaseRefusedError, to_peer_refusal
 from node.hospital.records.expected_permits import simulate_transaction
 from node.hospital.records.key_release import KeyReleaseService, PreparedKeyReleases
 from node.hospital.records.read_messages import (
@@ -42,12 +42,12 @@ class DisclosureService:
     """Discloses this member's records to readers at all members, including its own."""
 
     def __init__(
-        self, context: MemberContext, releases: KeyReleaseService, foreseen: Callable[[], StateReader]
+        self, context: MemberContext, releases: KeyReleaseService, pending_state: Callable[[], StateReader]
     ) -> None:
-        """``foreseen`` returns the state after the revocations that are still pending."""
+        """``pending_state`` returns the state after the revocations that are still pending."""
         self._context = context
         self._releases = releases
-        self._foreseen = foreseen
+        self._pending_state = pending_state
         self._under_way: set[bytes] = set()
         self._gathering = SubmissionBarrier()
 
@@ -60,7 +60,7 @@ class DisclosureService:
         async def answer(request: DisclosureRequest) -> DisclosureResponse | PeerRefusal:
             try:
                 return await self.disclose(peer, request, CONTENTS_BYTES_MAX // len(requests))
-            except WithheldError as error:
+            except ReleaseRefusedError as error:
                 log.warning("a disclosure to %s is refused: %s", peer, error.code)
                 return to_peer_refusal(error)
 
@@ -72,14 +72,14 @@ class DisclosureService:
         """Commit a disclosure, and return its keys, with ``room_bytes`` of ciphertext for each 64 records.
 
         Raises:
-            WithheldError: the whole request is refused, or the ledger has not committed it in time.
+            ReleaseRefusedError: the whole request is refused, or the ledger has not committed it in time.
         """
         await self._releases.wait_until_ready(request.height)
         transaction = self._countersign(peer, request)
         # Attack: a member repeats a signed request, and reads twice with one trace.
         is_committed = self._context.ledger.is_replay(transaction.id, transaction.body.not_after_s)
         if is_committed or transaction.id in self._under_way:
-            raise WithheldError("tx.replayed", "this disclosure was requested before; sign a new one")
+            raise ReleaseRefusedError("tx.replayed", "this disclosure was requested before; sign a new one")
         self._under_way.add(transaction.id)
         try:
             shares = math.ceil(len(transaction.arguments.records) / READS_MAX)
@@ -95,16 +95,16 @@ class DisclosureService:
             transaction = admit_transaction(envelope, custodian.chain_id, context.now_s(), verify=True)
             check_method(transaction, context.state)
         except AdmissionError as error:
-            raise WithheldError(error.code, error.detail) from None
+            raise ReleaseRefusedError(error.code, error.detail) from None
         # Attack: a peer has this member's service key sign another transaction, such as an enrolment.
         if not isinstance(transaction.arguments, DiscloseRecords):
-            raise WithheldError("request.invalid", "the transaction is not a disclosure")
+            raise ReleaseRefusedError("request.invalid", "the transaction is not a disclosure")
         if not is_member_or_successor(peer, transaction.body.payer, context.state):
-            raise WithheldError("access.other_member", "only the reader's member can request a disclosure")
+            raise ReleaseRefusedError("access.other_member", "only the reader's member can request a disclosure")
         return transaction
 
     async def _commit_and_release(self, peer: str, transaction: Transaction, room_bytes: int) -> DisclosureResponse:
-        context, state = self._context, self._foreseen()
+        context, state = self._context, self._pending_state()
         try:
             (event,) = simulate_transaction(context, state, transaction).events
         except ContractError as error:
@@ -131,17 +131,17 @@ class DisclosureService:
         """Name all records that the ledger refuses, because its outcome names only the first.
 
         Raises:
-            WithheldError: the refusal is not about single records.
+            ReleaseRefusedError: the refusal is not about single records.
         """
         asked: DiscloseRecords = transaction.arguments
-        state, refused = self._foreseen(), dict[bytes, str]()
+        state, refused = self._pending_state(), dict[bytes, str]()
         # With too many provisions, this would be the very work that the ledger has refused to do.
         if not code.startswith("access.") and (reader := load_key_owner(state, transaction.body.signers[0])):
             about = (asked.records, asked.purpose, self._context.wall_ms())
             refused = predict_refused_reads(state, reader[0], *about, lambda _: None, asked.case)
         if not refused:
-            raise WithheldError(code, refusal_of(code).words)
-        return _withhold({record: WithheldError(its, refusal_of(its).words) for record, its in refused.items()})
+            raise ReleaseRefusedError(code, refusal_of(code).words)
+        return _withhold({record: ReleaseRefusedError(its, refusal_of(its).words) for record, its in refused.items()})
 
     def _release(
         self, committed: Disclosure, records: Mapping[bytes, bytes], opened: PreparedKeyReleases
@@ -157,6 +157,6 @@ class DisclosureService:
         )
 
 
-def _withhold(errors: Mapping[bytes, WithheldError]) -> DisclosureResponse:
+def _withhold(errors: Mapping[bytes, ReleaseRefusedError]) -> DisclosureResponse:
     withheld = (WithheldRecord(record, each.code, str(each)[:DETAIL_CHARACTERS_MAX]) for record, each in errors.items())
     return DisclosureResponse(height=None, sealed_keys=b"", contents=(), withheld=tuple(withheld))

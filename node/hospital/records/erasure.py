@@ -122,7 +122,7 @@ _REQUESTS = b""
 """The job for all erasure requests on the ledger. The other jobs are patients with copies here."""
 
 
-class ErasureWorker(Worker[bytes]):
+class RecordErasureWorker(Worker[bytes]):
     """Carries out patients' requests to erase records, and confirms on the ledger that this member has done so."""
 
     name = "erasures"
@@ -221,7 +221,7 @@ class ErasureWorker(Worker[bytes]):
             return False
         time_s = self._ledger.head.header.time_ms // 1000
         if is_erasure_pending(state, record, member) or not must_destroy_copy(
-            state, member, record, entry, time_s, known=known
+            state, member, record, entry, time_s, facts=known
         ):
             return False
         return record in self._answered_until_s or await self._answer(record)
@@ -229,7 +229,7 @@ class ErasureWorker(Worker[bytes]):
     def _known(self, record: bytes) -> RecordFacts | None:
         with suppress(SealError):
             # A denial that might match the record's label blocks reads of the copy, but must not destroy it.
-            return replace(AccessFactsReader(self._ledger.state, self._data_keys).kept(record).known, marks=())
+            return replace(AccessFactsReader(self._ledger.state, self._data_keys).kept(record).facts, marks=())
         return None
 
     async def _answer_all(self) -> bool:

@@ -20,7 +20,7 @@ class ExpectedPermits(NamedTuple):
     request: bytes
     is_group: bool
     permits: dict[bytes, AccessEntry]
-    draft: StateReader
+    state_after: StateReader
 
 
 def predict_permits(context: MemberContext, state: StateReader, envelope: bytes) -> ExpectedPermits | None:

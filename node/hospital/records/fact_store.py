@@ -33,9 +33,9 @@ from node.formats.analysis.identity_keys import (
     RECORD_URN,
     DeduplicationKeys,
     cda_id_queries,
+    deduplication_keys_of_content,
     encounter_identifier_queries,
     hash_identifying_texts,
-    identity_keys_of_content,
     new_content_hasher,
     resolve_references,
 )
@@ -43,10 +43,15 @@ from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, is_classifiable, read_file_as_resource
 from node.hospital.member.threads import in_thread
 from node.hospital.records.held_records import ALL_READ, HeldRecords
-from node.hospital.records.identity_index import FACTS, FactIndex, StoredFactIndex, VersionFacts
+from node.hospital.records.identity_index import (
+    FACTS,
+    DeduplicationIndex,
+    StoredDeduplicationIndex,
+    VersionDeduplicationFacts,
+)
 from node.hospital.records.lost_records import LostRecords
 from node.hospital.records.record_identity import VersionedRecord
-from node.hospital.records.uploads import UploadService, is_withdrawal
+from node.hospital.records.uploads import UploadService, is_entered_in_error_version
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError, DataKeyDamagedError, VaultError
 from node.ledger.contracts.entries import (
@@ -75,28 +80,28 @@ _ORIGIN = "index of facts"
 _COMPLETE = b"\x02"
 """The value under ``ALL_READ``. Release 0.5.0 stored 1, also if it had skipped the records of missing blocks."""
 
-_decode = msgspec.msgpack.Decoder(VersionFacts).decode
+_decode = msgspec.msgpack.Decoder(VersionDeduplicationFacts).decode
 
 
-class RecordFactStore:
+class DeduplicationFactStore:
     """Stores the facts that identify one member's records. Methods that are not ``async`` block on the disk."""
 
     def __init__(
-        self, member: str, ledger: Ledger, data_keys: DataKeyStore, held: HeldRecords, deposits: UploadService
+        self, member: str, ledger: Ledger, data_keys: DataKeyStore, held: HeldRecords, uploads: UploadService
     ) -> None:
         """Read nothing yet."""
         self.member = member
         self.ledger = ledger
         self.data_keys = data_keys
-        self.deposits = deposits
+        self.uploads = uploads
         self.lost = LostRecords(ledger, data_keys, held)
         self._held = held
-        self._indexes: OrderedDict[bytes, StoredFactIndex] = OrderedDict()
+        self._indexes: OrderedDict[bytes, StoredDeduplicationIndex] = OrderedDict()
         # Also those that only a request still has: two indexes of one patient would overwrite each other's pages.
-        self._in_use = WeakValueDictionary[bytes, StoredFactIndex]()
+        self._in_use = WeakValueDictionary[bytes, StoredDeduplicationIndex]()
         self._choosing = Lock()
 
-    def index_of(self, patient: bytes, size_bytes: int = 0) -> StoredFactIndex:
+    def index_of(self, patient: bytes, size_bytes: int = 0) -> StoredDeduplicationIndex:
         """Return a patient's records. ``size_bytes`` is the length of a large content that will be compared with them.
 
         Raises:
@@ -112,9 +117,9 @@ class RecordFactStore:
             found.save_if_due()
         return found
 
-    def _index(self, patient: bytes) -> StoredFactIndex:
+    def _index(self, patient: bytes) -> StoredDeduplicationIndex:
         with self._choosing:
-            found = self._in_use.get(patient) or StoredFactIndex(self.data_keys, patient, self._find_or_read)
+            found = self._in_use.get(patient) or StoredDeduplicationIndex(self.data_keys, patient, self._find_or_read)
             self._indexes[patient] = self._in_use[patient] = found
             self._indexes.move_to_end(patient)
             if len(self._indexes) > PATIENTS_MAX:
@@ -141,7 +146,7 @@ class RecordFactStore:
             self._in_use.clear()
             self._indexes.clear()
 
-    def find(self, version: bytes) -> VersionFacts | None:
+    def find(self, version: bytes) -> VersionDeduplicationFacts | None:
         """Return what is stored about a version; None if nothing is, or if the file is damaged."""
         try:
             stored = self.data_keys.get_value(FACTS + version)
@@ -150,7 +155,7 @@ class RecordFactStore:
             log.error("the facts of record %s are damaged: %s", version.hex(), error)
             return None
 
-    def keep(self, version: bytes, known: VersionFacts) -> None:
+    def keep(self, version: bytes, known: VersionDeduplicationFacts) -> None:
         """Store what is known about a version. Call it before the ledger can register the version.
 
         Raises:
@@ -168,7 +173,7 @@ class RecordFactStore:
             if index.is_current or index.has(version):
                 index.add(version, known)
 
-    def keep_new(self, version: bytes, known: VersionFacts) -> None:
+    def keep_new(self, version: bytes, known: VersionDeduplicationFacts) -> None:
         """Like ``keep``, and make the record findable if it is later delivered for another patient."""
         self.keep(version, known)
         if known.facts and not known.facts.withdrawn:
@@ -177,10 +182,10 @@ class RecordFactStore:
 
     def keep_content(
         self, version: bytes, patient: bytes, first: str, facts: DeduplicationKeys, resource: Any = None
-    ) -> VersionFacts:
+    ) -> VersionDeduplicationFacts:
         """Store the facts of a content whose references already name records."""
         records = {name: record for name in facts.references if (record := self.record_named(name, patient))}
-        known = VersionFacts(
+        known = VersionDeduplicationFacts(
             patient,
             first,
             hash_identifying_texts(resolve_references(facts, records), self.data_keys.digest),
@@ -248,7 +253,7 @@ class RecordFactStore:
                 self.data_keys.erase_value(name)
         self.data_keys.erase_value(FACTS + version)
         # The empty entry also hides the names that an earlier release has stored.
-        self.keep(version, VersionFacts(patient, first, None))
+        self.keep(version, VersionDeduplicationFacts(patient, first, None))
         index = self._index(patient)
         with index.changing:
             index.erase()
@@ -273,7 +278,9 @@ class RecordFactStore:
     async def withdrawals(self, corrections: Mapping[bytes, bytes]) -> set[bytes]:
         """Return the corrections that withdraw their record as entered in error. Each is given with its record."""
         keys = self.data_keys
-        return await in_thread(lambda: {each for each, of in corrections.items() if is_withdrawal(keys, each, of)})
+        return await in_thread(
+            lambda: {each for each, of in corrections.items() if is_entered_in_error_version(keys, each, of)}
+        )
 
     async def read_old_records(self, on_patient: Callable[[bytes], Awaitable[None]]) -> None:
         """Give all records of earlier releases their facts, once. ``on_patient`` gets each of their patients."""
@@ -308,10 +315,10 @@ class RecordFactStore:
                 patients.add(known.patient)
         return bool(some)
 
-    def _read_on(self, patient: bytes, listed: StoredFactIndex) -> None:
+    def _read_on(self, patient: bytes, listed: StoredDeduplicationIndex) -> None:
         """List the records that were registered since the last call, and at first the changed and pending ones."""
         # Ask for pending ones first, because a block may register them meanwhile.
-        pending = () if listed.is_current else self.deposits.undecided()
+        pending = () if listed.is_current else self.uploads.undecided()
         listed.load_changed()
         person, added = PEOPLE.get(self.ledger.state, patient), list[bytes]()
         newest = person.newest_record if isinstance(person, Patient) else None
@@ -324,16 +331,18 @@ class RecordFactStore:
                 listed.mark_new(record)
             listed.newest = record
         for record in pending:
-            about = self.deposits.pending_metadata(record)
+            about = self.uploads.pending_metadata(record)
             known = self.find(record) if about is None or about.patient == patient else None
             if known and known.patient == patient:
                 listed.add(record, known)
         listed.is_current = True
 
-    def _find_or_read(self, record: bytes) -> VersionFacts | None:
-        return self._learn(record, FactIndex(), {})
+    def _find_or_read(self, record: bytes) -> VersionDeduplicationFacts | None:
+        return self._learn(record, DeduplicationIndex(), {})
 
-    def _learn(self, record: bytes, listed: FactIndex, unopened: dict[int, list[bytes]] | None) -> VersionFacts | None:
+    def _learn(
+        self, record: bytes, listed: DeduplicationIndex, unopened: dict[int, list[bytes]] | None
+    ) -> VersionDeduplicationFacts | None:
         """List a version if it is this member's. If it has no facts yet, read them from its content.
 
         A large picture is only added to ``unopened``, if that is given.
@@ -351,7 +360,9 @@ class RecordFactStore:
             listed.add(record, known)
         return known
 
-    def _read(self, record: bytes, entry: RecordEntry, unopened: dict[int, list[bytes]] | None) -> VersionFacts | None:
+    def _read(
+        self, record: bytes, entry: RecordEntry, unopened: dict[int, list[bytes]] | None
+    ) -> VersionDeduplicationFacts | None:
         size_bytes = self.data_keys.locate(record, entry.pointer, entry.commitment).size_bytes
         pieces = self._held.content(record, entry)
         beginning, resource = next(filter(None, pieces), b""), None
@@ -359,7 +370,7 @@ class RecordFactStore:
             content = b"".join((beginning, *pieces))
             with suppress(FhirError):  # An ambiguous resource is compared byte for byte.
                 resource = read_file_as_resource(content)
-            facts = identity_keys_of_content(content, resource)
+            facts = deduplication_keys_of_content(content, resource)
         elif unopened is None:
             facts = DeduplicationKeys(content=_digest_of(beginning, pieces))
         else:

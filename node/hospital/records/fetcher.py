@@ -15,8 +15,8 @@ from caretrace.protocol.study import EXPORT_SINCE
 from caretrace.protocol.transaction import transaction_id
 from node.hospital.member.batching import RequestBatcher, run_concurrently
 from node.hospital.member.context import MemberContext
-from node.hospital.member.custodian import CiphertextChunk, PeerRefusal, PeerUnreachableError, WithheldError
-from node.hospital.member.peer_service import PeerService
+from node.hospital.member.custodian import CiphertextChunk, PeerRefusal, PeerUnreachableError, ReleaseRefusedError
+from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.records.disclosures import DisclosureService
 from node.hospital.records.key_release import KeyReleaseService, deidentified_only_error
 from node.hospital.records.read_messages import (
@@ -29,12 +29,12 @@ from node.hospital.records.read_messages import (
     GROUPED_READS_MAX,
     KEY_SERVICE,
     KEYS_SERVICE,
-    ContentRequest,
+    CiphertextRequest,
     DisclosureRequest,
     DisclosureResponse,
     ForwardedReadRequest,
-    KeyRequest,
-    KeysRequest,
+    RecordKeyRequest,
+    RecordKeysRequest,
     ReleasedKey,
     ReleasedKeys,
 )
@@ -98,7 +98,7 @@ class RecordFetcher:
         self._disclosures = disclosures
         self._with_disclosures = StateWithDisclosures(context.ledger)
         self._silent_since_ms: dict[str, int] = {}
-        self._groups = RequestBatcher[KeysRequest, _KeysAnswer](GROUPS_AT_ONCE, GROUP_MAX, GROUP_WAIT_S)
+        self._groups = RequestBatcher[RecordKeysRequest, _KeysAnswer](GROUPS_AT_ONCE, GROUP_MAX, GROUP_WAIT_S)
         self._disclosure_groups = RequestBatcher[DisclosureRequest, DisclosureResponse | PeerRefusal](
             GROUPS_AT_ONCE, GROUP_MAX, GROUP_WAIT_S
         )
@@ -119,7 +119,7 @@ class RecordFetcher:
         else:
             response = await self._disclosure_groups.ask(holder, request, partial(self._send_disclosures, holder))
         if isinstance(response, PeerRefusal):
-            raise WithheldError(response.code, response.detail)
+            raise ReleaseRefusedError(response.code, response.detail)
         answered = {each.record for each in response.contents} | {each.record for each in response.withheld}
         if not answered or not answered <= {*records} or (response.height is not None and answered != {*records}):
             raise self._unreachable(holder, "its response is about other records")
@@ -166,13 +166,13 @@ class RecordFetcher:
         does not pass the key on.
 
         Raises:
-            WithheldError: there is no such permit here, or the custodian refuses, or has not recorded the read.
+            ReleaseRefusedError: there is no such permit here, or the custodian refuses, or has not recorded the read.
             CustodianUnreachableError: the custodian does not answer.
         """
         access, members = self._permit(access_id)
         if not builds_view:
             self._refuse_study(access)
-        request = KeyRequest(access_id, access.height)
+        request = RecordKeyRequest(access_id, access.height)
         return await self._from_any(members, lambda member: self._key(member, request))
 
     def _refuse_study(self, access: AccessEntry) -> None:
@@ -183,35 +183,35 @@ class RecordFetcher:
     async def fetch_served(
         self,
         access_id: bytes,
-        service: PeerService[KeyRequest, S | PeerRefusal],
-        own: Callable[[str, KeyRequest], Awaitable[S]],
+        service: PeerRpcMethod[RecordKeyRequest, S | PeerRefusal],
+        own: Callable[[str, RecordKeyRequest], Awaitable[S]],
     ) -> S:
         """Return what a holder releases in place of a key, as ``fetch_key`` does. ``own`` is this member's answer."""
         access, members = self._permit(access_id)
-        request = KeyRequest(access_id, access.height)
+        request = RecordKeyRequest(access_id, access.height)
 
         async def ask(member: str) -> S:
             if member == self._context.member:
                 return await own(member, request)
             try:
-                answer = await service.request(self._context.peers, member, request)
+                response = await service.request(self._context.peers, member, request)
             except (PeerUnreachableError, DecodeError) as error:
                 raise self._unreachable(member, str(error)) from None
-            if isinstance(answer, PeerRefusal):
-                raise WithheldError(answer.code, answer.detail)
-            await self._require_trace(member, answer.height, access_id)
-            return answer
+            if isinstance(response, PeerRefusal):
+                raise ReleaseRefusedError(response.code, response.detail)
+            await self._require_trace(member, response.height, access_id)
+            return response
 
         return await self._from_any(members, ask)
 
-    async def _key(self, custodian: str, request: KeyRequest) -> ReleasedKey:
+    async def _key(self, custodian: str, request: RecordKeyRequest) -> ReleasedKey:
         if custodian == self._context.member:
             return await self._own.key(self._context.member, request)
-        answer = await self._ask(custodian, KEY_SERVICE, request, attempts=1)
-        if isinstance(answer, PeerRefusal):
-            raise WithheldError(answer.code, answer.detail)
-        await self._require_trace(custodian, answer.height, request.access)
-        return answer
+        response = await self._ask(custodian, KEY_SERVICE, request, attempts=1)
+        if isinstance(response, PeerRefusal):
+            raise ReleaseRefusedError(response.code, response.detail)
+        await self._require_trace(custodian, response.height, request.access)
+        return response
 
     async def _require_trace(self, custodian: str, height: int, access: bytes) -> None:
         await self._require_block(custodian, height, access)
@@ -224,11 +224,13 @@ class RecordFetcher:
             # This node may be behind: the trace may be in a block that it does not have yet.
             log.warning("%s offers the key of access %s for a block not yet received", custodian, access.hex())
             detail = f"{custodian} served it in block {height}, which this node does not have yet; ask again"
-            raise WithheldError(VaultUnreachableError.code, detail)
+            raise ReleaseRefusedError(VaultUnreachableError.code, detail)
 
-    def _without_trace(self, custodian: str, access: bytes) -> WithheldError:
+    def _without_trace(self, custodian: str, access: bytes) -> ReleaseRefusedError:
         log.error("%s offers the key of access %s, but the ledger has no such read", custodian, access.hex())
-        return WithheldError("custodian.no_trace", f"{custodian} offers a key for a read that is not on the ledger")
+        return ReleaseRefusedError(
+            "custodian.no_trace", f"{custodian} offers a key for a read that is not on the ledger"
+        )
 
     async def fetch_keys(self, accesses: Sequence[bytes], *, with_contents: bool) -> list[ReleasedKeys]:
         """Return the keys of several records, wrapped for their reader, as one response from each holder.
@@ -246,10 +248,10 @@ class RecordFetcher:
             self._refuse_study(access)
             held_by.setdefault(members, []).append(access_id)
             height = max(height, access.height)
-        answers = []
+        responses = []
         for members, part in held_by.items():
-            answers += await self._keys_of(members, KeysRequest(tuple(part), height, with_contents))
-        return answers
+            responses += await self._keys_of(members, RecordKeysRequest(tuple(part), height, with_contents))
+        return responses
 
     def is_receiving(self, accesses: Iterable[bytes]) -> bool:
         """Tell whether a response is arriving from a member that holds one of these permits' records."""
@@ -257,11 +259,11 @@ class RecordFetcher:
         return any(map(self._context.peers.is_answering, holders))
 
     def _holders(self, access: bytes) -> tuple[str, ...]:
-        with suppress(WithheldError):  # ``fetch_keys`` reports it.
+        with suppress(ReleaseRefusedError):  # ``fetch_keys`` reports it.
             return self._permit(access)[1]
         return ()
 
-    async def _keys_of(self, members: Sequence[str], request: KeysRequest) -> list[ReleasedKeys]:
+    async def _keys_of(self, members: Sequence[str], request: RecordKeysRequest) -> list[ReleasedKeys]:
         """Ask one holder for keys, and other holders for the records that it has lost."""
         asked: list[str] = []
 
@@ -269,42 +271,44 @@ class RecordFetcher:
             asked.append(member)
             return await self._keys(member, request)
 
-        answer = await self._from_any(members, ask)
-        lost = tuple(each.access for each in answer.withheld if each.code in ASK_ANOTHER)
+        response = await self._from_any(members, ask)
+        lost = tuple(each.access for each in response.withheld if each.code in ASK_ANOTHER)
         others = [member for member in members if member not in asked]
         if lost and others:
-            with suppress(WithheldError, CustodianUnreachableError):
+            with suppress(ReleaseRefusedError, CustodianUnreachableError):
                 found = await self._keys_of(others, replace_fields(request, accesses=lost))
-                withheld = tuple(each for each in answer.withheld if each.access not in lost)
-                return [replace_fields(answer, withheld=withheld), *found]
-        return [answer]
+                withheld = tuple(each for each in response.withheld if each.access not in lost)
+                return [replace_fields(response, withheld=withheld), *found]
+        return [response]
 
-    async def _keys(self, custodian: str, request: KeysRequest) -> ReleasedKeys:
+    async def _keys(self, custodian: str, request: RecordKeysRequest) -> ReleasedKeys:
         if custodian == self._context.member:
             return await self._own.keys(self._context.member, request)
         if len(request.accesses) > GROUPED_READS_MAX:
-            answer = await self._ask_alone(custodian, request)
+            response = await self._ask_alone(custodian, request)
         else:
-            answer = await self._groups.ask(custodian, request, partial(self._ask_together, custodian))
-        if isinstance(answer, CustodianUnreachableError):
-            raise answer
-        if isinstance(answer, PeerRefusal):
-            raise WithheldError(answer.code, answer.detail)
-        await self._require_block(custodian, answer.height, request.accesses[0])
-        for read in answer.reads:
+            response = await self._groups.ask(custodian, request, partial(self._ask_together, custodian))
+        if isinstance(response, CustodianUnreachableError):
+            raise response
+        if isinstance(response, PeerRefusal):
+            raise ReleaseRefusedError(response.code, response.detail)
+        await self._require_block(custodian, response.height, request.accesses[0])
+        for read in response.reads:
             if read.access not in request.accesses or self._permit(read.access)[0].served_height is None:
                 raise self._without_trace(custodian, read.access)
-        return answer
+        return response
 
-    async def _ask_together(self, custodian: str, requests: Sequence[KeysRequest]) -> dict[KeysRequest, _KeysAnswer]:
-        answers: Sequence[_KeysAnswer] = ()
+    async def _ask_together(
+        self, custodian: str, requests: Sequence[RecordKeysRequest]
+    ) -> dict[RecordKeysRequest, _KeysAnswer]:
+        responses: Sequence[_KeysAnswer] = ()
         if len(requests) > 1:
-            answers = await GROUP_SERVICE.try_request(self._context.peers, custodian, tuple(requests)) or ()
-        if len(answers) != len(requests):  # Release 0.5.0 does not take groups.
-            answers = await run_concurrently([partial(self._ask_alone, custodian, each) for each in requests])
-        return dict(zip(requests, answers, strict=True))
+            responses = await GROUP_SERVICE.try_request(self._context.peers, custodian, tuple(requests)) or ()
+        if len(responses) != len(requests):  # Release 0.5.0 does not take groups.
+            responses = await run_concurrently([partial(self._ask_alone, custodian, each) for each in requests])
+        return dict(zip(requests, responses, strict=True))
 
-    async def _ask_alone(self, custodian: str, request: KeysRequest) -> _KeysAnswer:
+    async def _ask_alone(self, custodian: str, request: RecordKeysRequest) -> _KeysAnswer:
         try:
             return await self._ask(custodian, KEYS_SERVICE, request, attempts=1)
         except CustodianUnreachableError as error:
@@ -314,33 +318,33 @@ class RecordFetcher:
         """Return up to 1 MiB of the ciphertext from an offset. Only the reader's wallet can check it.
 
         Raises:
-            WithheldError: there is no such permit here, or the custodian refuses.
+            ReleaseRefusedError: there is no such permit here, or the custodian refuses.
             CustodianUnreachableError: the custodian does not answer, or its answer is malformed.
         """
         access, members = self._permit(access_id)
-        request = ContentRequest(access_id, access.height, offset)
+        request = CiphertextRequest(access_id, access.height, offset)
         return await self._from_any(members, lambda member: self._chunk(member, request))
 
-    async def _chunk(self, custodian: str, request: ContentRequest) -> CiphertextChunk:
+    async def _chunk(self, custodian: str, request: CiphertextRequest) -> CiphertextChunk:
         if custodian == self._context.member:
             return await self._own.content(self._context.member, request)
-        answer = await self._ask(custodian, CONTENT_SERVICE, request, CHUNK_ATTEMPTS)
-        if isinstance(answer, PeerRefusal):
-            raise WithheldError(answer.code, answer.detail)
-        left_bytes = max(0, answer.size_bytes - request.offset)
-        if len(answer.data) > left_bytes or (left_bytes and not answer.data):
+        response = await self._ask(custodian, CONTENT_SERVICE, request, CHUNK_ATTEMPTS)
+        if isinstance(response, PeerRefusal):
+            raise ReleaseRefusedError(response.code, response.detail)
+        left_bytes = max(0, response.size_bytes - request.offset)
+        if len(response.data) > left_bytes or (left_bytes and not response.data):
             raise self._unreachable(custodian, "it sent a chunk of the wrong length")
-        return answer
+        return response
 
     async def _from_any(self, members: Sequence[str], ask: Callable[[str], Awaitable[T]]) -> T:
         """Ask the custodian and then the other holders until one answers."""
-        error: WithheldError | CustodianUnreachableError | None = None
+        error: ReleaseRefusedError | CustodianUnreachableError | None = None
         for member in self.reachable_first(members):
             try:
                 return await ask(member)
             except CustodianUnreachableError as silent:
                 error = silent
-            except WithheldError as withheld:
+            except ReleaseRefusedError as withheld:
                 if withheld.code not in ASK_ANOTHER:
                     raise
                 error = error or withheld
@@ -350,18 +354,18 @@ class RecordFetcher:
     def _permit(self, access_id: bytes) -> tuple[AccessEntry, tuple[str, ...]]:
         access = ACCESSES.get(self._with_disclosures, access_id)
         if access is None:
-            raise WithheldError("access.not_found", "the ledger of this node has no such permit")
+            raise ReleaseRefusedError("access.not_found", "the ledger of this node has no such permit")
         if not is_member_or_successor(self._context.member, access.member, self._context.state):
             member = current_member_name(access.member, self._context.state)
-            raise WithheldError("access.other_member", f"ask the node of {member}, the reader's member")
+            raise ReleaseRefusedError("access.other_member", f"ask the node of {member}, the reader's member")
         record = RECORDS.get(self._context.state, access.record)
         assert record is not None, "a permit is for a registered record"
         return access, releasing_members(self._context.state, access, record) or (record.custodian,)
 
-    async def _ask(self, custodian: str, service: PeerService[R, T], request: R, attempts: int) -> T:
+    async def _ask(self, custodian: str, service: PeerRpcMethod[R, T], request: R, attempts: int) -> T:
         for attempt in range(1, attempts + 1):
             try:
-                answer = await service.request(self._context.peers, custodian, request)
+                response = await service.request(self._context.peers, custodian, request)
             except DecodeError as error:
                 raise self._unreachable(custodian, f"its response is malformed: {error}") from None
             except PeerUnreachableError as error:
@@ -370,7 +374,7 @@ class RecordFetcher:
                 await trio.sleep(CHUNK_PAUSE_S)
                 continue
             self._silent_since_ms.pop(custodian, None)
-            return answer
+            return response
         raise AssertionError("at least one attempt is made")
 
     def _unreachable(self, custodian: str, detail: str) -> CustodianUnreachableError:

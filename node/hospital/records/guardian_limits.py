@@ -20,13 +20,13 @@ from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import read_stream_as_resource
 from node.hospital.member.context import MemberContext
-from node.hospital.member.custodian import WithheldError
-from node.hospital.member.peer_service import PeerService, optional_codec
+from node.hospital.member.custodian import ReleaseRefusedError
+from node.hospital.member.peer_service import PeerRpcMethod, optional_codec
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import run_jobs_concurrently
 from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.records.held_records import HeldRecords, find_label_key
-from node.hospital.records.label_tags import read_labels, unreadable_tags
+from node.hospital.records.label_tags import decode_label_tags, unreadable_tags
 from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
@@ -62,7 +62,7 @@ class HiddenRecords(NamedTuple):
 
 
 NOTHING_CLOSED = HiddenRecords(False, frozenset())
-CLOSED_SERVICE: PeerService[_HiddenRecordsRequest, _HiddenRecordsResponse | None] = PeerService(
+CLOSED_SERVICE: PeerRpcMethod[_HiddenRecordsRequest, _HiddenRecordsResponse | None] = PeerRpcMethod(
     "custody.closed_to_guardian",
     Form(_HiddenRecordsRequest, 128),
     optional_codec(Form(_HiddenRecordsResponse, 4 << 20)),
@@ -104,14 +104,14 @@ class GuardianLimits:
         self._data_keys = data_keys
         self._names = names
         self.topics_age = topics_age
-        self._answers: dict[tuple[bytes, bytes], _Cached] = {}
+        self._responses: dict[tuple[bytes, bytes], _Cached] = {}
         self._states_label = lru_cache(_CACHED_RECORDS_MAX)(self._read_for_label)
 
     async def check_read(self, permit: AccessEntry, record: RecordEntry) -> None:
         """Refuse a guardian's permit for a record that is hidden from them, whatever its ground is.
 
         Raises:
-            WithheldError: it is hidden, or its content cannot be checked now.
+            ReleaseRefusedError: it is hidden, or its content cannot be checked now.
         """
         if not is_guardian(self._context.state, record.patient, permit.requester):
             return
@@ -121,9 +121,9 @@ class GuardianLimits:
 
         try:
             if await in_thread(is_closed, reads_only=True):
-                raise WithheldError("consent.denied", "the hospital does not show this record to guardians")
+                raise ReleaseRefusedError("consent.denied", "the hospital does not show this record to guardians")
         except VaultUnreachableError as error:
-            raise WithheldError(error.code, "the custodian's vault does not answer; try again") from None
+            raise ReleaseRefusedError(error.code, "the custodian's vault does not answer; try again") from None
 
     async def hidden_from(self, guardian: bytes, patient: bytes) -> HiddenRecords:
         """Return the records that any member hides from a person; none unless that is the patient's guardian."""
@@ -131,40 +131,40 @@ class GuardianLimits:
         person = PEOPLE.get(state, patient)
         if not isinstance(person, Patient) or not is_guardian(state, patient, guardian):
             return NOTHING_CLOSED
-        last = self._answers.get((patient, guardian))
+        last = self._responses.get((patient, guardian))
         if last is None or last.patient != person or last.until_s <= now_s:
             last = _Cached(person, await self._ask_holders(guardian, patient), trio.current_time() + FRESH_S)
-            self._answers = {key: each for key, each in self._answers.items() if now_s < each.until_s}
-            self._answers[patient, guardian] = last
+            self._responses = {key: each for key, each in self._responses.items() if now_s < each.until_s}
+            self._responses[patient, guardian] = last
         return last.closed
 
     async def _ask_holders(self, guardian: bytes, patient: bytes) -> HiddenRecords:
         context = self._context
         records = await in_thread(lambda: [*self._records_of(patient)], reads_only=True)
-        answers = [await in_thread(self._closed_here, guardian, patient, reads_only=True)]
-        question = _HiddenRecordsRequest(patient, guardian, context.ledger.head.height)
+        responses = [await in_thread(self._closed_here, guardian, patient, reads_only=True)]
+        request = _HiddenRecordsRequest(patient, guardian, context.ledger.head.height)
 
         async def ask(member: str) -> bool:
-            if answer := await CLOSED_SERVICE.try_request(context.peers, member, question):
+            if response := await CLOSED_SERVICE.try_request(context.peers, member, request):
                 # Attack: a member hides another hospital's records from a parent.
                 its_own = {record for record, _, holder in records if holder == member}
-                answers.append(HiddenRecords(answer.by_age, frozenset(its_own.intersection(answer.records))))
-            return answer is not None
+                responses.append(HiddenRecords(response.by_age, frozenset(its_own.intersection(response.records))))
+            return response is not None
 
         silent = await run_jobs_concurrently(sorted({holder for *_, holder in records} - {context.member, ""}), ask)
         # If its holder does not respond, a record that may be sensitive is hidden.
         unknown = {record for record, entry, holder in records if holder in silent and self._may_be(record, entry)}
-        closed = frozenset(unknown.union(*(each.records for each in answers)))
-        return HiddenRecords(any(each.by_age for each in answers), closed)
+        closed = frozenset(unknown.union(*(each.records for each in responses)))
+        return HiddenRecords(any(each.by_age for each in responses), closed)
 
     @CLOSED_SERVICE.handler
-    async def on_request(self, _peer: str, question: _HiddenRecordsRequest) -> _HiddenRecordsResponse | None:
+    async def on_request(self, _peer: str, request: _HiddenRecordsRequest) -> _HiddenRecordsResponse | None:
         """Tell another member which of this member's records to leave out for a guardian who asks there."""
-        if not await self._context.catch_up(question.height):
+        if not await self._context.catch_up(request.height):
             return None
-        if not is_guardian(self._context.state, question.patient, question.guardian):
+        if not is_guardian(self._context.state, request.patient, request.guardian):
             return None
-        closed = await in_thread(self._closed_here, question.guardian, question.patient, reads_only=True)
+        closed = await in_thread(self._closed_here, request.guardian, request.patient, reads_only=True)
         return _HiddenRecordsResponse(closed.by_age, tuple(sorted(closed.records)))
 
     def _records_of(self, patient: bytes) -> Iterator[tuple[bytes, RecordEntry, str]]:
@@ -202,14 +202,14 @@ class GuardianLimits:
 
     def _is_closed(self, record: bytes, entry: RecordEntry, *, by_age: bool) -> bool:
         state, kept = self._context.state, self._held.kept(record)
-        known = kept.known if kept else load_record_facts(state, record, entry)
+        known = kept.facts if kept else load_record_facts(state, record, entry)
         versions = load_versions(state, record)
         if by_age and GENETICS in known.categories:
             return True
         # A correction's labels also count for the versions before it.
         tags = {tag for each in versions[versions.index(record) :] for tag in self._tags_of(each)}
         key = find_label_key(self._data_keys, entry.patient) if tags else None
-        labels = {label.code for label in read_labels(tags, key).values()}
+        labels = {label.code for label in decode_label_tags(tags, key).values()}
         if labels & NOT_FOR_GUARDIANS or unreadable_tags(tags, key) or (by_age and labels - _NO_TOPICS):
             return True
         return any(map(self._is_labelled_inside, (*versions, *known.together)))

@@ -33,8 +33,8 @@ from caretrace.protocol.transaction import Transaction, calls_of, decode_transac
 from node.formats.analysis.search_fields import SearchFields
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import Custodian
-from node.hospital.member.patient_worker import PatientWorker
-from node.hospital.member.peer_service import PeerService
+from node.hospital.member.patient_worker import PersistentPatientWorker
+from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
 from node.hospital.records.derivation_table import ConversionRoleFlags, DerivationTable
@@ -44,7 +44,7 @@ from node.hospital.records.label_tags import (
     rule_tags_by_sensitivity,
 )
 from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
-from node.hospital.records.lost_exclusions import LostDeniedRecords, RecordOutline, is_recovered
+from node.hospital.records.lost_exclusions import LedgerRecordSummary, LostDeniedRecords, is_lost_version_reingested
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, VaultError
 from node.hospital.vault.lru_cache import BoundedCache
@@ -99,7 +99,7 @@ class HeldRecords:
     """The records that one member holds according to the ledger. All methods block on the disk.
 
     Attributes:
-        just_filed: the facts of new records, until ``search_index`` takes them. That saves decrypting these records.
+        just_ingested: the facts of new records, until ``search_index`` takes them. That saves decrypting these records.
     """
 
     def __init__(self, custodian: Custodian, ledger: Ledger, vault: Vault, data_keys: DataKeyStore) -> None:
@@ -109,7 +109,7 @@ class HeldRecords:
         self._vault = vault
         self.data_keys = data_keys
         self.derivations = DerivationTable(data_keys)
-        self.just_filed = BoundedCache[bytes, SearchFields](JUST_FILED_MAX)
+        self.just_ingested = BoundedCache[bytes, SearchFields](JUST_FILED_MAX)
 
     def after(self, record: bytes | None) -> Iterator[bytes]:
         """Yield all records that this member holds according to the ledger, beginning after ``record``.
@@ -157,7 +157,7 @@ class HeldRecords:
 
     def has_returned(self, record: bytes) -> bool:
         """Tell whether a lost version was sent again, and is here as a later version."""
-        return is_recovered(self._ledger.state, self.data_keys, record, self.knowledge().outline)
+        return is_lost_version_reingested(self._ledger.state, self.data_keys, record, self.knowledge().outline)
 
     def must_keep(self, record: bytes, time_s: int) -> bool:
         """Tell whether this member holds a record according to the ledger, and has no reason to destroy it."""
@@ -192,7 +192,7 @@ class StoredRecordInfo(NamedTuple):
     """The location of a record, and everything that counts for decisions about access to it."""
 
     location: Location
-    known: RecordFacts
+    facts: RecordFacts
 
 
 class AccessFactsReader:
@@ -213,19 +213,19 @@ class AccessFactsReader:
     def lost_exclusions(self, patient: bytes) -> LostDeniedRecords:
         """Return the records that a patient has denied, and this member has lost."""
         if patient not in self._lost:
-            denied, has_links = denied_records(self._state, patient), self._links(patient).is_complete
+            denied, has_links = explicitly_denied_record_ids(self._state, patient), self._links(patient).is_complete
             self._lost[patient] = LostDeniedRecords(
                 self._state, self._data_keys, denied, self.outline, has_links=has_links
             )
         return self._lost[patient]
 
-    def outline(self, version: bytes) -> RecordOutline | None:
+    def outline(self, version: bytes) -> LedgerRecordSummary | None:
         """Return what the ledger tells about a version that this member has ingested; None for any other."""
         if entry := RECORDS.get(self._state, version):
             with suppress(SealError):
                 location = self._data_keys.decrypt_pointer(entry.pointer, entry.commitment)
                 categories, days = read_record_details(entry, location)
-                return RecordOutline(
+                return LedgerRecordSummary(
                     frozenset(categories), days, location.size_bytes, entry.height, entry.time_ms, location.blob
                 )
         return None
@@ -332,14 +332,14 @@ _CATEGORY_NAMES = tuple(CATEGORIES)
 assert len(_CATEGORY_NAMES) < min(ConversionRoleFlags).bit_length(), "each category has a bit below those of the role"
 
 
-class RecordDetails(NamedTuple):
+class RecordCategoriesAndDates(NamedTuple):
     """The categories of a record, the one on the ledger first, and its earliest and latest day (20261103)."""
 
     categories: tuple[str, ...]
     days: tuple[int, int]
 
 
-def pack_record_details(details: RecordDetails) -> int:
+def pack_record_details(details: RecordCategoriesAndDates) -> int:
     """Return the details that neither the ledger nor the location's day contains, as a number; 0 if there are none."""
     main, *further = details.categories
     number = sum(1 << _CATEGORY_NAMES.index(category) for category in {*further} - {main})
@@ -350,7 +350,7 @@ def pack_record_details(details: RecordDetails) -> int:
     return number | packed << _CATEGORY_BITS
 
 
-def read_record_details(record: RecordEntry, location: Location) -> RecordDetails:
+def read_record_details(record: RecordEntry, location: Location) -> RecordCategoriesAndDates:
     """Return the details that a holder of a record knows, from the ledger and the location."""
     further = (name for place, name in enumerate(_CATEGORY_NAMES) if location.details >> place & 1)
     packed = location.details >> _CATEGORY_BITS
@@ -358,7 +358,7 @@ def read_record_details(record: RecordEntry, location: Location) -> RecordDetail
         days = _unpack_day(packed & _DAY_MASK) or 0, _unpack_day(packed >> _DAY_BITS & _DAY_MASK) or DAY_MAX
     else:
         days = day_range(record.year, int(location.date.replace("-", "") or 0))
-    return RecordDetails(tuple(dict.fromkeys((record.category, *further))), days)
+    return RecordCategoriesAndDates(tuple(dict.fromkeys((record.category, *further))), days)
 
 
 def format_record_date(days: tuple[int, int]) -> str:
@@ -410,7 +410,7 @@ class PartLinksRequest(Value, frozen=True):
 
 
 WHOLES: Form[tuple[Link, ...]] = Form(tuple[tuple[Bytes32, Bytes32], ...], 16 << 20)
-WHOLES_SERVICE: PeerService[PartLinksRequest, tuple[Link, ...] | None] = PeerService(
+WHOLES_SERVICE: PeerRpcMethod[PartLinksRequest, tuple[Link, ...] | None] = PeerRpcMethod(
     "custody.wholes",
     Form(PartLinksRequest, 64),
     Form(tuple[tuple[Bytes32, Bytes32], ...] | None, WHOLES.size_bytes_max),
@@ -493,7 +493,7 @@ class _LastFetch(NamedTuple):
     until_s: float
 
 
-class PartLinkService(PatientWorker):
+class PartLinkService(PersistentPatientWorker):
     """Stores whole/part links, gives them to other members, and fetches theirs.
 
     It keeps the links of copies current: a copy is read when its custodian is offline, and then it is too late to ask.
@@ -540,7 +540,7 @@ class PartLinkService(PatientWorker):
         newest = person.newest_consent if isinstance(person, Patient) else None
         if not self._others(patient) or self._without_denials.get(patient) == newest:
             return
-        if await in_thread(denied_records, self._context.state, patient, reads_only=True):
+        if await in_thread(explicitly_denied_record_ids, self._context.state, patient, reads_only=True):
             await self._fetch_once(patient, as_holder=False)
             return
         if len(self._without_denials) >= _PATIENTS_MAX:
@@ -618,7 +618,7 @@ class PartLinkService(PatientWorker):
         state, links = self._context.state, load_part_links(self._data_keys, patient)
         if not links.all or self._holds_any(peer, patient):
             return sorted(links.all)
-        denied = denied_records(state, patient)
+        denied = explicitly_denied_record_ids(state, patient)
         shut = {each for record in denied for each in (*load_versions(state, record), *links.together(state, record))}
         return sorted(link for link in links.all if shut.issuperset(link))
 
@@ -670,7 +670,7 @@ class PartLinkService(PatientWorker):
         return is_shared and self._holds_any(self._context.member, patient)
 
 
-def denied_records(state: StateReader, patient: bytes) -> set[bytes]:
+def explicitly_denied_record_ids(state: StateReader, patient: bytes) -> set[bytes]:
     """Return the records that a patient's consents and exclusions deny by their ids, unless they were ended."""
     standing = (rule for rule in _rules_of(state, patient) if rule.ended_ms is None)
     return {record for rule in standing for record in _denied_in(rule.provision)}

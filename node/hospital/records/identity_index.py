@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from typing_extensions import override
 
 from node.formats.analysis.identity_keys import DeduplicationKeys
-from node.hospital.records.record_identity import index_keys
+from node.hospital.records.record_identity import deduplication_index_keys
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultError
 from node.hospital.vault.rows import INDEX
@@ -38,7 +38,7 @@ _AFTER_PAGES = 1 << 40
 Key = tuple[str, ...]
 
 
-class VersionFacts(msgspec.Struct, frozen=True, omit_defaults=True):
+class VersionDeduplicationFacts(msgspec.Struct, frozen=True, omit_defaults=True):
     """What this member knows about one version of a record. Nodes store this form: do not rename fields.
 
     Attributes:
@@ -55,15 +55,15 @@ class VersionFacts(msgspec.Struct, frozen=True, omit_defaults=True):
     is_joined: bool = False
 
 
-def _keys_of(known: VersionFacts) -> Iterator[Key]:
+def _keys_of(known: VersionDeduplicationFacts) -> Iterator[Key]:
     yield "record", known.first
     if facts := known.facts:
-        yield from index_keys(facts)
+        yield from deduplication_index_keys(facts)
         for role, names in (("part", facts.parts), ("whole", facts.wholes), ("follows", facts.follows)):
             yield from ((role, name) for name in names)
 
 
-class FactIndex:
+class DeduplicationIndex:
     """Versions in memory, listed by their keys. Records are named by their first version.
 
     Attributes:
@@ -73,14 +73,14 @@ class FactIndex:
     def __init__(self) -> None:
         """List nothing yet."""
         self.has_old_records = False
-        self._versions: dict[str, dict[bytes, VersionFacts]] = {}
+        self._versions: dict[str, dict[bytes, VersionDeduplicationFacts]] = {}
         # Each record has the rank of its first version with this key.
         self._by_key: dict[Key, dict[str, int]] = {}
         self._ranks: dict[bytes, int] = {}
-        self._known: dict[bytes, VersionFacts] = {}
+        self._known: dict[bytes, VersionDeduplicationFacts] = {}
         self._adding = Lock()
 
-    def add(self, version: bytes, known: VersionFacts, place: int | None = None) -> None:
+    def add(self, version: bytes, known: VersionDeduplicationFacts, place: int | None = None) -> None:
         """List a version, or replace what is known about it. One from a ``place`` in the pages replaces nothing."""
         with self._adding:
             if place is not None and version in self._known:
@@ -98,7 +98,7 @@ class FactIndex:
         found = dict(self._by_key.get(key, {}))
         return sorted(found, key=found.__getitem__)
 
-    def versions(self, record: str) -> dict[bytes, VersionFacts]:
+    def versions(self, record: str) -> dict[bytes, VersionDeduplicationFacts]:
         """Return the versions of a record that are in memory. Pending ones always are."""
         return dict(self._versions.get(record, {}))
 
@@ -144,7 +144,7 @@ def _hashed(key: Key) -> int:
     return int.from_bytes(blake2b(text, digest_size=6).digest()) << _PLACE_BITS
 
 
-class StoredFactIndex(FactIndex):
+class StoredDeduplicationIndex(DeduplicationIndex):
     """The index of one patient. All methods but ``versions`` block on the disk.
 
     Attributes:
@@ -154,7 +154,9 @@ class StoredFactIndex(FactIndex):
         changing: the lock for opening, changing and saving it.
     """
 
-    def __init__(self, data_keys: DataKeyStore, patient: bytes, find: Callable[[bytes], VersionFacts | None]) -> None:
+    def __init__(
+        self, data_keys: DataKeyStore, patient: bytes, find: Callable[[bytes], VersionDeduplicationFacts | None]
+    ) -> None:
         """``find`` loads the facts of a version."""
         super().__init__()
         self.newest: bytes | None = None
@@ -210,7 +212,7 @@ class StoredFactIndex(FactIndex):
                 self._load(page.version(place), number * PAGE_VERSIONS + place)
         return super().records(key)
 
-    def all_versions(self, record: str) -> dict[bytes, VersionFacts]:
+    def all_versions(self, record: str) -> dict[bytes, VersionDeduplicationFacts]:
         """Return the versions of a record."""
         self.records(("record", record))
         return self.versions(record)

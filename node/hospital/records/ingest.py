@@ -23,8 +23,8 @@ from node.formats.analysis.identity_keys import (
     NOT_STRICT,
     DeduplicationKeys,
     ResourceOrigin,
-    identity_keys_of,
-    identity_keys_of_content,
+    deduplication_keys_of,
+    deduplication_keys_of_content,
 )
 from node.formats.conversion.originals import is_convertible
 from node.formats.fhir.elements import URI_SYSTEM
@@ -43,7 +43,7 @@ from node.formats.fhir.patient_matching import (
 )
 from node.hospital.member.threads import in_thread
 from node.hospital.records.chart_view import IngestRecordLookup
-from node.hospital.records.classification import ReviewedRecord, classify_with_metadata
+from node.hospital.records.classification import RecordClassificationReview, classify_with_metadata
 from node.hospital.records.derivation_table import ConversionRoleFlags
 from node.hospital.records.ingest_executor import IngestExecutor
 from node.hospital.records.ingest_planner import (
@@ -56,12 +56,12 @@ from node.hospital.records.ingest_planner import (
     IngestPlanner,
     IngestStep,
     InheritedFromDuplicates,
-    find_duplicates,
+    inherit_from_duplicates,
     plan_label_propagation,
     with_labels,
 )
 from node.hospital.records.ingest_request import (
-    NO_WISHES,
+    DEFAULT_INGEST_OPTIONS,
     PIECE_BYTES,
     IngestComponents,
     IngestEntry,
@@ -87,16 +87,18 @@ SMALL_BYTES_MAX = 4 << 20
 class IngestService:
     """Ingests contents: checks the patient, classifies and deduplicates them, and stores them as records."""
 
-    def __init__(self, parts: IngestComponents) -> None:
+    def __init__(self, components: IngestComponents) -> None:
         """Store records for a node's member."""
-        self._parts = parts
-        self._storing = IngestExecutor(parts)
+        self._components = components
+        self._storing = IngestExecutor(components)
         self._large = trio.CapacityLimiter(1)
         self._refiling = trio.CapacityLimiter(1)
         self._outlines = trio.CapacityLimiter(1)
-        self._turns = parts.turns
+        self._turns = components.patient_locks
 
-    async def ingest(self, entries: Sequence[IngestEntry], wishes: IngestOptions = NO_WISHES) -> list[IngestResult]:
+    async def ingest(
+        self, entries: Sequence[IngestEntry], options: IngestOptions = DEFAULT_INGEST_OPTIONS
+    ) -> list[IngestResult]:
         """Add or correct records of one patient. The node decides about all entries before it stores any.
 
         From protocol version 2 on, one transaction registers all new ones, unless they have too many labels. Each
@@ -110,16 +112,16 @@ class IngestService:
         largest = max(len(entry.delivery.content) for entry in entries)
         # Always take the limit for large contents before the lock. Otherwise two requests could wait for each other.
         async with self._reading(largest), self._turns.wait(entries[0].delivery.about.patient):
-            return await self._deliver(entries, wishes)
+            return await self._deliver(entries, options)
 
     async def ingest_stream(
-        self, content: AsyncIterable[bytes], entry: IngestEntry, wishes: IngestOptions, *, once: bool
+        self, content: AsyncIterable[bytes], entry: IngestEntry, options: IngestOptions, *, once: bool
     ) -> IngestResult:
         """Store a content of any length. Without ``once`` it is a new record, or the correction that ``amends`` says.
 
         Raises the same errors as ``ingest``.
         """
-        once = (once or bool(wishes.again)) and entry.delivery.about.amends is None
+        once = (once or bool(options.reimported_ids)) and entry.delivery.about.amends is None
         replay = _BufferedBody(content)
         beginning = await replay.read(SMALL_BYTES_MAX)
         async with self._large if replay.is_cut() else nullcontext():
@@ -127,24 +129,24 @@ class IngestService:
             if replay.is_whole:
                 whole = entry._replace(delivery=changed(entry.delivery, content=beginning))
                 if not once:
-                    return await self._noted(await self._add(await self._read(whole)), wishes)
+                    return await self._noted(await self._add(await self._read(whole)), options)
                 async with self._turns.wait(entry.delivery.about.patient):
-                    return (await self._deliver([whole], wishes))[0]
+                    return (await self._deliver([whole], options))[0]
         # ``replay`` has it too, and a second copy would stay in memory until everything is encrypted.
         beginning = beginning[:BEGINNING_BYTES]
         outline = LargeFileOutline() if is_classifiable(beginning) else None
-        return await self._noted(await self._take_stream(replay, entry, wishes, outline, once=once), wishes)
+        return await self._noted(await self._take_stream(replay, entry, options, outline, once=once), options)
 
     async def ingest_derived(self, deliveries: Sequence[DeliveredContent]) -> list[IngestResult]:
         """Store converted facts. The caller must hold the patient's lock. Raises the same errors as ``ingest``."""
-        return await self._storing.execute(await self._plan(deliveries, IngestOptions(goes_on=True)))
+        return await self._storing.execute(await self._plan(deliveries, IngestOptions(continues_on_error=True)))
 
     async def move(self, record: bytes, patient: bytes, content: bytes) -> IngestResult:
         """Add a record's content to another patient's chart with the same classification, and withdraw the record.
 
         It is safe to call this again after an interruption. Raises the same errors as ``ingest``.
         """
-        known, entry = self._parts.known, RECORDS.get(self._parts.ledger.state, record)
+        known, entry = self._components.fact_store, RECORDS.get(self._components.ledger.state, record)
         assert entry is not None, "the caller has found the record"
         await in_thread(known.index_of, entry.patient, len(content))
         async with self._reading(len(content)), self._turns.wait(patient):
@@ -160,19 +162,19 @@ class IngestService:
         The categories ``unstated`` are not kept. The person ``by`` says that the record is ``not_about`` some topics.
         Raises the same errors as ``ingest``.
         """
-        entry, first = RECORDS.get(self._parts.ledger.state, record), self._parts.known.first_of(record)
+        entry, first = RECORDS.get(self._components.ledger.state, record), self._components.fact_store.first_of(record)
         assert entry is not None, "the caller has found the record"
         number, done = self._storing.version_number(first, record), None
         async with self._refiling, self._turns.wait(entry.patient):
-            reviewed = await in_thread(self._parts.misfiled.review, record, unstated, not_about)
+            reviewed = await in_thread(self._components.classification_reviewer.review, record, unstated, not_about)
             if not_about:
                 await self._deny(record, reviewed, not_about)
             log_reclassification(by, IdKind.RECORD.id(record), not_about, ["category"] if unstated else [])
             if reviewed and reviewed.wrong:
-                file = await in_thread(IngestRecordLookup, self._parts.known, entry.patient)
+                chart_records = await in_thread(IngestRecordLookup, self._components.fact_store, entry.patient)
                 # A version that is still pending may have another content. Then the review is outdated.
-                if file.ids(first)[-1] == record:
-                    done = await self._storing.register_again(file, first, reviewed.corrected(record))
+                if chart_records.ids(first)[-1] == record:
+                    done = await self._storing.register_again(chart_records, first, reviewed.corrected(record))
         if reviewed is None or done is None:
             same = UploadedRecord(record, None, reviewed.size_bytes if reviewed else 0)
             return IngestResult(deposited=same, answer="same", first=first, version=number)
@@ -180,13 +182,13 @@ class IngestService:
             deposited=done[0], answer="same", first=first, version=number + 1, amends=record, guesses=reviewed.guesses
         )
 
-    async def _noted(self, made: IngestResult, wishes: IngestOptions) -> IngestResult:
+    async def _noted(self, made: IngestResult, options: IngestOptions) -> IngestResult:
         """Store the MRNs under which a new version arrived, unless the executor has already stored them."""
         if made.deposited and made.answer in ADDING | CORRECTING:
-            await self._parts.patient_numbers.record_delivery([made.deposited.record], wishes.named_by)
+            await self._components.mrn_index.record_delivery([made.deposited.record], options.patient_mrns)
         return made
 
-    async def _deny(self, record: bytes, reviewed: ReviewedRecord | None, topics: tuple[str, ...]) -> None:
+    async def _deny(self, record: bytes, reviewed: RecordClassificationReview | None, topics: tuple[str, ...]) -> None:
         """Store that a record is not about some topics.
 
         Raises:
@@ -196,7 +198,7 @@ class IngestService:
             detail = "this record has no inferred labels: it was corrected since, or the node cannot read it"
             raise IngestError(IngestErrorKind.INVALID, "request.invalid", detail, field="not_about")
         _require_guessed(topics, reviewed.right)
-        await in_thread(self._parts.misfiled.denied.keep, record, reviewed.right.not_about)
+        await in_thread(self._components.classification_reviewer.denied.keep, record, reviewed.right.not_about)
 
     def _reading(self, size_bytes: int) -> AbstractAsyncContextManager[object]:
         return self._large if size_bytes > SMALL_BYTES_MAX else nullcontext()
@@ -210,94 +212,101 @@ class IngestService:
         if resource is None:
             return ()
         return await _require_documents(
-            self._parts, patient, [resource, *await in_thread(embedded_documents_in, resource)]
+            self._components, patient, [resource, *await in_thread(embedded_documents_in, resource)]
         )
 
-    async def _deliver(self, entries: Sequence[IngestEntry], wishes: IngestOptions) -> list[IngestResult]:
+    async def _deliver(self, entries: Sequence[IngestEntry], options: IngestOptions) -> list[IngestResult]:
         deliveries, checked = list[DeliveredContent](), set[str]()
         for each, documents in await _with_documents(entries):
             # An import has checked its whole file. Two systems may use one id for different patients.
             if each.resource is not None and "id" not in each.resource and _naming(each.resource) not in checked:
                 checked.add(_naming(each.resource))
-                await _require_patient(self._parts, each.about.patient, each.resource)
-            warnings = await _require_documents(self._parts, each.about.patient, documents)
+                await _require_patient(self._components, each.about.patient, each.resource)
+            warnings = await _require_documents(self._components, each.about.patient, documents)
             deliveries.append(changed(each, warnings=warnings))
         if any(each.facts.medicine for each in deliveries):
             deliveries = await in_thread(self._with_medicines, entries, deliveries)
-        plan = await self._plan(deliveries, wishes)
-        if wishes.is_dry:
+        plan = await self._plan(deliveries, options)
+        if options.is_dry_run:
             return self._storing.dry_run(plan)
         filed = await self._storing.execute(plan)
         for made, step in zip(filed, plan.steps, strict=True):
             if step.delivery.facts.type == "Medication" and made.answer in ADDING:
-                await self._name_in_prescriptions(plan.file.patient, made.first)
+                await self._name_in_prescriptions(plan.chart_records.patient, made.first)
         return filed
 
     def _with_medicines(
         self, entries: Sequence[IngestEntry], deliveries: Sequence[DeliveredContent]
     ) -> list[DeliveredContent]:
         """Insert the Medications that came before into the resources that refer to them."""
-        parts, found = self._parts, list[DeliveredContent]()
-        file = IngestRecordLookup(parts.known, deliveries[0].about.patient)
+        parts, found = self._components, list[DeliveredContent]()
+        chart_records = IngestRecordLookup(parts.fact_store, deliveries[0].about.patient)
         for entry, each in zip(entries, deliveries, strict=True):
-            content = with_inlined_medication(parts.ledger, parts.held, file, each.content, each.facts)
+            content = with_inlined_medication(parts.ledger, parts.held, chart_records, each.content, each.facts)
             found.append(_parsed(entry._replace(delivery=changed(each, content=content))) if content else each)
         return found
 
     async def _name_in_prescriptions(self, patient: bytes, medicine: str) -> None:
         """Insert a new Medication into the records that came before it."""
-        file = await in_thread(IngestRecordLookup, self._parts.known, patient)
+        chart_records = await in_thread(IngestRecordLookup, self._components.fact_store, patient)
         for record in await in_thread(
-            lambda: [each for each in file.followers(medicine) if find_referenced_medication(file, each)]
+            lambda: [
+                each for each in chart_records.followers(medicine) if find_referenced_medication(chart_records, each)
+            ]
         ):
-            await self._storing.newest(file, medicine)
-            await self._storing.newest(file, record)
+            await self._storing.newest(chart_records, medicine)
+            await self._storing.newest(chart_records, record)
             await self.inline_medication(patient, record)
 
     async def inline_medication(self, patient: bytes, record: str) -> bool:
         """Correct a record by inserting the Medication that it refers to. The caller must hold the patient's lock."""
-        file = await in_thread(IngestRecordLookup, self._parts.known, patient)
-        content = await in_thread(self.content_with_medicine, file, record)
+        chart_records = await in_thread(IngestRecordLookup, self._components.fact_store, patient)
+        content = await in_thread(self.content_with_medicine, chart_records, record)
         if content:
             await self.reingest(
-                patient, [*file.versions(record)][-1], content, DeliveryOptions(record=record, is_checked=True)
+                patient, [*chart_records.versions(record)][-1], content, DeliveryOptions(record=record, is_checked=True)
             )
         return bool(content)
 
-    def content_with_medicine(self, file: IngestRecordLookup, record: str) -> bytes | None:
+    def content_with_medicine(self, chart_records: IngestRecordLookup, record: str) -> bytes | None:
         """Return a record with the Medication that it only refers to; None if there is none. This blocks."""
-        parts = self._parts
-        if not find_referenced_medication(file, record):
+        parts = self._components
+        if not find_referenced_medication(chart_records, record):
             return None
-        *_, (version, known) = file.versions(record).items()
+        *_, (version, known) = chart_records.versions(record).items()
         content = read_record_json(parts.ledger, parts.held, version)
         if content is None or known.facts is None:
             return None
-        facts = identity_keys_of_content(content, read_file_as_resource(content), known.facts.address.system)
-        return with_inlined_medication(parts.ledger, parts.held, file, content, facts)
+        facts = deduplication_keys_of_content(content, read_file_as_resource(content), known.facts.address.system)
+        return with_inlined_medication(parts.ledger, parts.held, chart_records, content, facts)
 
     async def reingest(self, patient: bytes, version: bytes, content: bytes, how: DeliveryOptions) -> IngestResult:
         """Ingest a content for a patient, with the classification and the address of a stored version.
 
         The caller must hold the patient's lock. Raises the same errors as ``ingest``.
         """
-        entry, before = RECORDS.get(self._parts.ledger.state, version), await in_thread(self._parts.known.find, version)
+        entry, before = (
+            RECORDS.get(self._components.ledger.state, version),
+            await in_thread(self._components.fact_store.find, version),
+        )
         assert entry is not None, "the caller has found the record"
         address = before.facts.address if before and before.facts else ResourceOrigin()
-        about = self._parts.deposits.complete_metadata(
+        metadata = self._components.uploads.complete_metadata(
             RecordMetadata(patient=entry.patient, categories=(), amends=version)
         )
         role = await in_thread(self._role_after_move, version, entry)
-        about = replace(about, patient=patient, amends=None, role=role)
-        stated = DeliveredContent(content=content, resource=None, facts=NO_IDENTITY_KEYS, about=about, how=how)
+        metadata = replace(metadata, patient=patient, amends=None, role=role)
+        stated = DeliveredContent(content=content, resource=None, facts=NO_IDENTITY_KEYS, about=metadata, how=how)
         read = await in_thread(_parsed, IngestEntry(stated, address.system))
         facts = changed(read.facts, address=changed(address, name=read.facts.address.name))
-        return (await self._storing.execute(await self._plan([changed(read, facts=facts)], NO_WISHES)))[0]
+        return (await self._storing.execute(await self._plan([changed(read, facts=facts)], DEFAULT_INGEST_OPTIONS)))[0]
 
     def _role_after_move(self, version: bytes, entry: RecordEntry) -> ConversionRoleFlags:
         """A converted original is converted again in its new chart, as strictly as before. This blocks."""
-        table = self._parts.held.derivations
-        if (converted := table.find_original(IdKind.RECORD.parse(self._parts.known.first_of(version)))) is None:
+        table = self._components.held.derivations
+        if (
+            converted := table.find_original(IdKind.RECORD.parse(self._components.fact_store.first_of(version)))
+        ) is None:
             return table.role_of(entry)
         return (
             ConversionRoleFlags.ORIGINAL
@@ -306,30 +315,32 @@ class IngestService:
         )
 
     async def _plan(
-        self, deliveries: Sequence[DeliveredContent], wishes: IngestOptions, size_bytes: int = 0
+        self, deliveries: Sequence[DeliveredContent], options: IngestOptions, size_bytes: int = 0
     ) -> IngestPlan:
-        known, patient = self._parts.known, deliveries[0].about.patient
+        known, patient = self._components.fact_store, deliveries[0].about.patient
 
         def make() -> IngestPlan:
-            file = IngestRecordLookup(known, patient, size_bytes or max(len(each.content) for each in deliveries))
-            return IngestPlanner(known, file, self._parts.wall_ms(), wishes.again).plan(
+            chart_records = IngestRecordLookup(
+                known, patient, size_bytes or max(len(each.content) for each in deliveries)
+            )
+            return IngestPlanner(known, chart_records, self._components.wall_ms(), options.reimported_ids).plan(
                 [*map(self.classify, deliveries)]
             )
 
         plan = await in_thread(make)
-        plan.named_by = wishes.named_by
+        plan.patient_mrns = options.patient_mrns
         for place, step in enumerate(plan.steps):
-            if not wishes.goes_on and (error := _error_of(step, place)):
+            if not options.continues_on_error and (error := _error_of(step, place)):
                 raise error
-            _require_few_labels(step.about)
-        for step in () if wishes.is_dry else plan.steps:
-            if step.about.repeats:
+            _require_few_labels(step.metadata)
+        for step in () if options.is_dry_run else plan.steps:
+            if step.metadata.repeats:
                 erased = step.decision.record
                 log.warning(
                     "%s adds the erased record %s again, because of %s",
-                    format_operator_name(wishes.by),
+                    quote_name_for_log(options.by),
                     erased,
-                    wishes.basis,
+                    options.legal_basis,
                 )
         return plan
 
@@ -344,49 +355,49 @@ class IngestService:
         if delivery.resource is None:
             detail = "the node cannot read this content, so give its category"
             raise IngestError(IngestErrorKind.INVALID, "category.unknown", detail, field="category")
-        version = version_in_force(self._parts.ledger.state)
-        about, found = classify_with_metadata(delivery.resource, delivery.about, self._parts.wall_ms(), version)
-        about = replace(about, guessed=(*about.guessed, *found.guessed_labels))
-        return changed(delivery, about=about, classification=found, is_unclassified=False)
+        version = version_in_force(self._components.ledger.state)
+        metadata, found = classify_with_metadata(delivery.resource, delivery.about, self._components.wall_ms(), version)
+        metadata = replace(metadata, guessed=(*metadata.guessed, *found.guessed_labels))
+        return changed(delivery, about=metadata, classification=found, is_unclassified=False)
 
     async def _add(self, delivery: DeliveredContent) -> IngestResult:
         """Store a content as a new record, or as the correction that its sender names."""
-        twins = await self._twins(delivery, len(delivery.content))
-        about, guesses = await self._filed(delivery, twins)
-        delivery, about = await in_thread(self._filling, delivery, about, twins, len(delivery.content))
-        remember = partial(self._remember, delivery, twins)
-        made = await self._parts.deposits.upload(as_chunks(delivery.content), about, remember=remember)
-        return await self._added(made, about, guesses)
+        inherited = await self._twins(delivery, len(delivery.content))
+        metadata, guesses = await self._filed(delivery, inherited)
+        delivery, metadata = await in_thread(self._filling, delivery, metadata, inherited, len(delivery.content))
+        remember = partial(self._remember, delivery, inherited)
+        made = await self._components.uploads.upload(as_chunks(delivery.content), metadata, remember=remember)
+        return await self._added(made, metadata, guesses)
 
     def _filling(
-        self, delivery: DeliveredContent, about: RecordMetadata, twins: InheritedFromDuplicates, size_bytes: int
+        self, delivery: DeliveredContent, metadata: RecordMetadata, inherited: InheritedFromDuplicates, size_bytes: int
     ) -> tuple[DeliveredContent, RecordMetadata]:
         """Make a new content the next version of the lost record that it is, if there is one. This blocks.
 
         Raises:
             IngestError: the patient has erased that record.
         """
-        known = self._parts.known
-        if about.amends:
-            return delivery, about
+        known = self._components.fact_store
+        if metadata.amends:
+            return delivery, metadata
         if not (
-            lost := known.lost.filter_unreadable(twins.equal)
-            | known.lost.for_patient(about.patient, known.index_of(about.patient))
+            lost := known.lost.filter_unreadable(inherited.equal)
+            | known.lost.for_patient(metadata.patient, known.index_of(metadata.patient))
         ):
-            return delivery, about
-        file = IngestRecordLookup(known, about.patient)
+            return delivery, metadata
+        chart_records = IngestRecordLookup(known, metadata.patient)
         found = matching_lost_versions(
-            lost, self._parts.deposits.complete_metadata(about), {size_bytes}, delivery.facts.moment
+            lost, self._components.uploads.complete_metadata(metadata), {size_bytes}, delivery.facts.moment
         )
-        found = [each for each in found if file.ids(known.first_of(each))[-1] == each]
+        found = [each for each in found if chart_records.ids(known.first_of(each))[-1] == each]
         for erased in map(known.first_of, filter(known.is_erased, found)):
             raise _error_of_erasure(erased, f"the patient has erased a record of this kind, day and length ({erased})")
         found = [
-            each for each in found if each in twins.equal or not known.lost.had_other_id(lost[each], delivery.facts)
+            each for each in found if each in inherited.equal or not known.lost.had_other_id(lost[each], delivery.facts)
         ]
         if not found:
-            return delivery, about
-        return changed(delivery, about=replace(delivery.about, amends=found[0])), replace(about, amends=found[0])
+            return delivery, metadata
+        return changed(delivery, about=replace(delivery.about, amends=found[0])), replace(metadata, amends=found[0])
 
     async def _twins(self, delivery: DeliveredContent, size_bytes: int) -> InheritedFromDuplicates:
         """Find the records that a new one repeats.
@@ -394,51 +405,53 @@ class IngestService:
         Raises:
             IngestError: the patient has erased this content.
         """
-        known, about = self._parts.known, delivery.about
-        if about.amends:
+        known, metadata = self._components.fact_store, delivery.about
+        if metadata.amends:
             return InheritedFromDuplicates()
-        twins = await in_thread(
-            lambda: find_duplicates(IngestRecordLookup(known, about.patient, size_bytes), delivery.facts)
+        inherited = await in_thread(
+            lambda: inherit_from_duplicates(IngestRecordLookup(known, metadata.patient, size_bytes), delivery.facts)
         )
-        if twins.erased:
-            raise _error_of_erasure(twins.erased, f"the patient has erased this content ({twins.erased})")
-        return twins
+        if inherited.erased:
+            raise _error_of_erasure(inherited.erased, f"the patient has erased this content ({inherited.erased})")
+        return inherited
 
-    async def _remember(self, delivery: DeliveredContent, twins: InheritedFromDuplicates, record: bytes) -> None:
+    async def _remember(self, delivery: DeliveredContent, inherited: InheritedFromDuplicates, record: bytes) -> None:
         """Store the facts and the links of a content under the id that it gets."""
-        known, about = self._parts.known, delivery.about
-        first = known.first_of(about.amends or record)
-        facts = changed(delivery.facts, arrival="amended") if about.amends else delivery.facts
-        await in_thread(known.keep_content, record, about.patient, first, facts, delivery.resource)
-        if twins.shut:
-            await self._parts.wholes.link(about.patient, {IdKind.RECORD.parse(each): [record] for each in twins.shut})
+        known, metadata = self._components.fact_store, delivery.about
+        first = known.first_of(metadata.amends or record)
+        facts = changed(delivery.facts, arrival="amended") if metadata.amends else delivery.facts
+        await in_thread(known.keep_content, record, metadata.patient, first, facts, delivery.resource)
+        if inherited.excluded:
+            await self._components.part_links.link(
+                metadata.patient, {IdKind.RECORD.parse(each): [record] for each in inherited.excluded}
+            )
 
-    async def _added(self, made: UploadedRecord, about: RecordMetadata, guesses: tuple[str, ...]) -> IngestResult:
-        known = self._parts.known
-        first = known.first_of(about.amends or made.record)
-        if about.amends:
-            denied = {*about.not_about} - {*about.categories, *about.sensitivities}
-            await in_thread(self._parts.misfiled.denied.keep, about.amends, denied)
-            async with self._turns.wait(about.patient):
+    async def _added(self, made: UploadedRecord, metadata: RecordMetadata, guesses: tuple[str, ...]) -> IngestResult:
+        known = self._components.fact_store
+        first = known.first_of(metadata.amends or made.record)
+        if metadata.amends:
+            denied = {*metadata.not_about} - {*metadata.categories, *metadata.sensitivities}
+            await in_thread(self._components.classification_reviewer.denied.keep, metadata.amends, denied)
+            async with self._turns.wait(metadata.patient):
                 await self._storing.execute(
-                    await in_thread(lambda: plan_label_propagation(IngestRecordLookup(known, about.patient), first))
+                    await in_thread(lambda: plan_label_propagation(IngestRecordLookup(known, metadata.patient), first))
                 )
-        answer = "different" if about.amends is None else "withdrawn" if about.withdraws else "corrected"
+        answer = "different" if metadata.amends is None else "withdrawn" if metadata.withdraws else "corrected"
         return IngestResult(
             deposited=made,
             answer=answer,
             first=first,
             version=self._storing.version_number(first, made.record),
-            amends=about.amends,
+            amends=metadata.amends,
             guesses=guesses,
-            converts=ConversionRoleFlags.ORIGINAL in about.role,
+            converts=ConversionRoleFlags.ORIGINAL in metadata.role,
         )
 
     async def _take_stream(
         self,
         content: AsyncIterable[bytes],
         entry: IngestEntry,
-        wishes: IngestOptions,
+        options: IngestOptions,
         outline: LargeFileOutline | None,
         *,
         once: bool,
@@ -463,9 +476,9 @@ class IngestService:
                 return about
             # Wait for the lock only now, so that nobody waits for a client that sends slowly.
             await turn.enter_async_context(self._turns.wait(about.patient))
-            plans.append(await self._plan([delivery], wishes, size_bytes))
+            plans.append(await self._plan([delivery], options, size_bytes))
             (step,) = plans[0].steps
-            if step.decision.answer not in ADDING | CORRECTING:
+            if step.decision.verdict not in ADDING | CORRECTING:
                 return UploadedRecord(b"", None, size_bytes)
             return await self._storing.prepare(plans[0], step)
 
@@ -476,7 +489,7 @@ class IngestService:
                 await self._remember(delivery, twins, record)
 
         async with turn, aclosing(listen()) as pieces:
-            made = await self._parts.deposits.upload(pieces, about, decide=decide, remember=remember)
+            made = await self._components.uploads.upload(pieces, about, decide=decide, remember=remember)
             if once:
                 return (await self._storing.execute(plans[0], made))[0]
         return await self._added(made, about, guesses)
@@ -489,28 +502,30 @@ class IngestService:
         if resource is not None and not isinstance(resource.get("data"), bytes):
             # The outline lacks the attachments, so only the digest of all bytes can tell two contents apart.
             facts = changed(
-                await in_thread(identity_keys_of, resource, entry.system, entry.url), content=digest, value=digest
+                await in_thread(deduplication_keys_of, resource, entry.system, entry.url), content=digest, value=digest
             )
         return changed(entry.delivery, resource=resource, facts=_with_source(facts, entry.delivery), warnings=warnings)
 
     async def _filed(
-        self, delivery: DeliveredContent, twins: InheritedFromDuplicates
+        self, delivery: DeliveredContent, inherited: InheritedFromDuplicates
     ) -> tuple[RecordMetadata, tuple[str, ...]]:
         """Combine the sender's metadata with the labels of duplicates and the content's own classification."""
-        resource, about = delivery.resource, delivery.about
-        if twins.topics:
-            about = with_labels(about, twins.topics)
-            _require_few_labels(about)
-        denied = about.not_about
-        if about.amends:
-            about = await in_thread(self._parts.misfiled.denied.applied, about.amends, about)
+        resource, metadata = delivery.resource, delivery.about
+        if inherited.topics:
+            metadata = with_labels(metadata, inherited.topics)
+            _require_few_labels(metadata)
+        denied = metadata.not_about
+        if metadata.amends:
+            metadata = await in_thread(
+                self._components.classification_reviewer.denied.applied, metadata.amends, metadata
+            )
         if resource is None:
-            return about, (UNREAD,)
-        if about.amends and not about.categories:
-            about = replace(about, categories=self._parts.deposits.complete_metadata(about).categories)
-        version = version_in_force(self._parts.ledger.state)
-        filed, found = await in_thread(classify_with_metadata, resource, about, self._parts.wall_ms(), version)
-        if found.is_withdrawn and about.amends is None:
+            return metadata, (UNREAD,)
+        if metadata.amends and not metadata.categories:
+            metadata = replace(metadata, categories=self._components.uploads.complete_metadata(metadata).categories)
+        version = version_in_force(self._components.ledger.state)
+        filed, found = await in_thread(classify_with_metadata, resource, metadata, self._components.wall_ms(), version)
+        if found.is_withdrawn and metadata.amends is None:
             raise _error_of_withdrawal()
         _require_few_labels(filed)
         _require_guessed(denied, filed, found.guessed_labels)
@@ -535,24 +550,24 @@ async def _with_documents(entries: Sequence[IngestEntry]) -> list[tuple[Delivere
 def _parsed(entry: IngestEntry) -> DeliveredContent:
     delivery = entry.delivery
     resource = read_file_as_resource(delivery.content)
-    facts = identity_keys_of_content(delivery.content, resource, entry.system, entry.url)
-    about = delivery.about
+    facts = deduplication_keys_of_content(delivery.content, resource, entry.system, entry.url)
+    metadata = delivery.about
     if entry.converts and is_convertible(delivery.content, resource):
-        is_labelled = {*about.sensitivities} - {*about.guessed} - NOT_STRICT
-        about = replace(
-            about,
+        is_labelled = {*metadata.sensitivities} - {*metadata.guessed} - NOT_STRICT
+        metadata = replace(
+            metadata,
             role=ConversionRoleFlags.ORIGINAL
             | (ConversionRoleFlags.LABELLED if is_labelled else ConversionRoleFlags.NONE),
         )
-    return changed(delivery, resource=resource, facts=_with_source(facts, delivery), about=about)
+    return changed(delivery, resource=resource, facts=_with_source(facts, delivery), about=metadata)
 
 
 def _with_source(facts: DeduplicationKeys, delivery: DeliveredContent) -> DeduplicationKeys:
     return changed(facts, names=facts.names | {delivery.source}) if delivery.source else facts
 
 
-def _require_few_labels(about: RecordMetadata) -> None:
-    if len(about.sensitivities) > TAGS_MAX:
+def _require_few_labels(metadata: RecordMetadata) -> None:
+    if len(metadata.sensitivities) > TAGS_MAX:
         raise IngestError(
             IngestErrorKind.INVALID, "request.invalid", f"more than {TAGS_MAX} sensitivities", field="sensitivity"
         )
@@ -570,7 +585,7 @@ def _require_guessed(denied: Collection[str], filed: RecordMetadata, guessed: Co
             raise IngestError(
                 IngestErrorKind.INVALID,
                 "request.invalid",
-                f"the file itself says {topic}",
+                f"{topic} cannot be ruled out: the file itself states this label or category",
                 field="not_about",
                 hint=hint,
             )
@@ -579,14 +594,14 @@ def _require_guessed(denied: Collection[str], filed: RecordMetadata, guessed: Co
 def _error_of(step: IngestStep, place: int) -> IngestError | None:
     """Return the refusal of a delivery that is unclear, erased, or withdraws nothing; None for any other."""
     decision, facts = step.decision, step.delivery.facts
-    if decision.answer == "nothing":
+    if decision.verdict == "nothing":
         return _error_of_withdrawal()
-    records = decision.options or ((decision.record,) if decision.record else ())
+    records = decision.candidates or ((decision.record,) if decision.record else ())
     name = facts.address.name or min(facts.numbers, default=facts.type or "the content")
     detail = f"{name[:200]}: {decision.why}" + (f" ({', '.join(records)})" if records else "")
-    if decision.answer == "erased":
+    if decision.verdict == "erased":
         return _error_of_erasure(decision.record, detail, place)
-    if decision.answer != "ask":
+    if decision.verdict != "ask":
         return None
     more = {"candidates": records, "entry": place}
     hint = "send it again with the record that it belongs to, or say that it is new; nothing was stored"
@@ -626,14 +641,14 @@ async def _require_patient(parts: IngestComponents, patient: bytes, resource: di
     """
     numbers = patient_identifiers_in(resource)
     is_by_did = numbers == (f"{URI_SYSTEM}|{encode_did(patient)}",)
-    if numbers and not is_by_did and await parts.patient_numbers.compare(patient, numbers) == "another":
+    if numbers and not is_by_did and await parts.mrn_index.compare(patient, numbers) == "another":
         detail = "the MRN in the resource belongs to another patient at this member"
         hint = "check that the file is about this patient; nothing was added"
         raise IngestError(IngestErrorKind.INVALID, "patient.another", detail, field="patient", hint=hint)
     for each in patients_in(resource):
         own = [f"{system}|{value}" for system, value in identifier_pairs_of(each)]
-        if differences := await parts.patient_numbers.differences(patient, own, traits_of([each])):
-            raise unconfirmed_person_error(differences)
+        if differences := await parts.mrn_index.differences(patient, own, traits_of([each])):
+            raise demographics_mismatch_error(differences)
 
 
 async def _require_documents(
@@ -646,16 +661,16 @@ async def _require_documents(
     """
     for each in {_naming(each): each for each in documents}.values():
         await _require_patient(parts, patient, each)
-    if why := await find_patient_mismatch(parts.patient_numbers, patient, documents):
+    if why := await find_patient_mismatch(parts.mrn_index, patient, documents):
         hint = (
             "check that the file is about this patient; if they also have the name in it, store that name: "
             "caretrace patient name NUMBER --given NAME --confirm"
         )
         raise IngestError(IngestErrorKind.INVALID, "patient.another", why, field="patient", hint=hint)
-    return (NOT_COMPARED,) if await has_unverifiable_patient(parts.patient_numbers, patient, documents) else ()
+    return (NOT_COMPARED,) if await has_unverifiable_patient(parts.mrn_index, patient, documents) else ()
 
 
-def unconfirmed_person_error(differences: Sequence[str]) -> IngestError:
+def demographics_mismatch_error(differences: Sequence[str]) -> IngestError:
     """Return the refusal of a Patient who differs in some traits from the one with their MRN."""
     detail = f"this hospital knows the MRN with another {' and '.join(differences)}"
     hint = "check who the patient is; if it is the same person, confirm it: caretrace record import --confirm"
@@ -665,10 +680,10 @@ def unconfirmed_person_error(differences: Sequence[str]) -> IngestError:
 def log_reclassification(by: str, record: str, denied: Sequence[str], replaced: Sequence[str] = ()) -> None:
     """Log who has removed labels from a record, or replaced its category or date. The log never names a label."""
     if what := [*(["labels"] if denied else []), *replaced]:
-        log.warning("%s changes the classification of %s: %s", format_operator_name(by), record, ", ".join(what))
+        log.warning("%s changes the classification of %s: %s", quote_name_for_log(by), record, ", ".join(what))
 
 
-def format_operator_name(by: str) -> str:
+def quote_name_for_log(by: str) -> str:
     """Return a person's name for the log. It is quoted, so that it cannot forge a line."""
     return repr(by) if by else "an operator who gave no name"
 

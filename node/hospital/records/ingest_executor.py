@@ -25,7 +25,7 @@ from node.hospital.records.chart_view import PLANNED, IngestRecordLookup
 from node.hospital.records.classification import UNRECOGNISED
 from node.hospital.records.derivation_table import ConversionRoleFlags
 from node.hospital.records.fact_store import record_reference
-from node.hospital.records.identity_index import VersionFacts
+from node.hospital.records.identity_index import VersionDeduplicationFacts
 from node.hospital.records.ingest_planner import (
     ADDING,
     CORRECTING,
@@ -37,7 +37,7 @@ from node.hospital.records.ingest_planner import (
     with_labels,
 )
 from node.hospital.records.ingest_request import IngestComponents, IngestResult, as_chunks
-from node.hospital.records.record_identity import find_merged_versions
+from node.hospital.records.record_identity import find_wrongly_merged_versions
 from node.hospital.records.uploads import RecordMetadata, UploadedRecord, as_entered_in_error
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.protocol import version_in_force
@@ -57,11 +57,11 @@ Ids = dict[str, str]
 class IngestExecutor:
     """Executes an ingest plan. The caller must hold the patient's lock."""
 
-    def __init__(self, parts: IngestComponents) -> None:
+    def __init__(self, components: IngestComponents) -> None:
         """Store records for a node's member."""
-        self._parts = parts
-        self._known = parts.known
-        self._deposits = parts.deposits
+        self._components = components
+        self._known = components.fact_store
+        self._uploads = components.uploads
 
     async def execute(self, plan: IngestPlan, streamed: UploadedRecord | None = None) -> list[IngestResult]:
         """Store everything, and return the result of each step. ``streamed``: the only step's content is stored.
@@ -77,11 +77,11 @@ class IngestExecutor:
         else:
             made |= await self._add_new(plan, ids)
             for place, step in enumerate(plan.steps):
-                if step.decision.answer in CORRECTING:
+                if step.decision.verdict in CORRECTING:
                     made[place] = await self._take(plan, step, ids)
         await self._link(plan, ids)
         stricter = await self._tighten(plan, ids)
-        if any(step.decision.answer in REPEATING for step in plan.steps):
+        if any(step.decision.verdict in REPEATING for step in plan.steps):
             await in_thread(self._note_repeats, plan, ids)
         size_bytes = streamed.size_bytes if streamed else 0
         filed = [
@@ -97,10 +97,10 @@ class IngestExecutor:
 
     async def prepare(self, plan: IngestPlan, step: IngestStep, ids: Mapping[str, str] | None = None) -> RecordMetadata:
         """Return the metadata of a step's new version. A correction waits until the ledger has its record."""
-        if step.decision.answer in CORRECTING:
-            newest = await self.newest(plan.file, (ids or {}).get(step.record, step.record))
-            step.about = replace(step.about, amends=newest)
-        return step.about
+        if step.decision.verdict in CORRECTING:
+            newest = await self.newest(plan.chart_records, (ids or {}).get(step.record, step.record))
+            step.metadata = replace(step.metadata, amends=newest)
+        return step.metadata
 
     async def store_facts(self, plan: IngestPlan, step: IngestStep, ids: Ids, version: bytes) -> None:
         """Store the facts and the links of a step's new version, before the ledger can register it."""
@@ -109,75 +109,81 @@ class IngestExecutor:
 
     async def _link_new(self, plan: IngestPlan, step: IngestStep, ids: Ids, version: bytes) -> None:
         await self._link(
-            plan, ids | ({step.record: IdKind.RECORD.id(version)} if step.decision.answer in ADDING else {})
+            plan, ids | ({step.record: IdKind.RECORD.id(version)} if step.decision.verdict in ADDING else {})
         )
 
     async def _link(self, plan: IngestPlan, ids: Ids) -> None:
         """Store which records are excluded together, as far as they have ids yet."""
         parts = dict[bytes, list[bytes]]()
-        for link in [*plan.together]:
+        for link in [*plan.part_links]:
             whole, part = (ids.get(each, each) for each in link)
             if not whole.startswith(PLANNED) and not part.startswith(PLANNED):
                 parts.setdefault(IdKind.RECORD.parse(whole), []).append(IdKind.RECORD.parse(part))
-                plan.together.remove(link)
-        await self._parts.wholes.link(plan.file.patient, parts)
+                plan.part_links.remove(link)
+        await self._components.part_links.link(plan.chart_records.patient, parts)
 
     def _keep(self, plan: IngestPlan, step: IngestStep, version: bytes, ids: Mapping[str, str]) -> None:
         """Store the facts of a step's new version. This blocks on the disk."""
-        first = IdKind.RECORD.id(version) if step.decision.answer in ADDING else ids.get(step.record, step.record)
-        lifted = frozenset(map(plan.file.digest, plan.topics[step.record].lifted))
+        first = IdKind.RECORD.id(version) if step.decision.verdict in ADDING else ids.get(step.record, step.record)
+        lifted = frozenset(map(plan.chart_records.digest, plan.topics[step.record].lifted))
         lifted |= self._known.lifted_in(step.delivery.resource)
         with self._known.data_keys.store.transaction():
-            self._known.keep_new(version, VersionFacts(plan.file.patient, first, plan.facts(step, ids), lifted))
+            self._known.keep_new(
+                version, VersionDeduplicationFacts(plan.chart_records.patient, first, plan.facts(step, ids), lifted)
+            )
         resource = step.delivery.resource
         # Of other contents, ``resource`` may be only an outline, or a translation.
-        is_whole = step.delivery.content.startswith(b"{") or ConversionRoleFlags.ORIGINAL in step.about.role
+        is_whole = step.delivery.content.startswith(b"{") or ConversionRoleFlags.ORIGINAL in step.metadata.role
         if resource and is_whole and resource["resourceType"] in (*ALL_KINDS, "Composition"):
-            self._parts.held.just_filed.put(version, search_fields_of(resource, ()))
+            self._components.held.just_ingested.put(version, search_fields_of(resource, ()))
 
     def version_number(self, first: str, version: bytes) -> int:
         """Return the position of a version, from 1. A pending version is the next one."""
-        state, raw = self._parts.ledger.state, IdKind.RECORD.parse(first)
+        state, raw = self._components.ledger.state, IdKind.RECORD.parse(first)
         versions = [*dict.fromkeys((*load_versions(state, raw), version))]
         return versions.index(version) + 1
 
     async def register_again(
         self,
-        file: IngestRecordLookup,
+        chart_records: IngestRecordLookup,
         record: str,
-        about: RecordMetadata,
+        metadata: RecordMetadata,
         *,
         content_of: bytes | None = None,
-        known: VersionFacts | None = None,
+        version_facts: VersionDeduplicationFacts | None = None,
     ) -> tuple[UploadedRecord, bytes] | None:
         """Correct a record with a stored content: by default its own. Return the new version and the one before it.
 
-        ``content_of`` is the version whose content and facts are used. ``known`` replaces those facts. If ``about``
-        withdraws the record, the content is marked as entered in error. Return None if the content is not this
-        member's, or the record is erased.
+        ``content_of`` is the version whose content and facts are used. ``version_facts`` replaces those facts. If
+        ``metadata`` withdraws the record, the content is marked as entered in error. Return None if the content is not
+        this member's, or the record is erased.
         """
-        newest = await self.newest(file, record)
+        newest = await self.newest(chart_records, record)
         version = content_of or newest
-        entry, known = (
-            RECORDS.get(self._parts.ledger.state, version),
-            known or await in_thread(self._known.find, version),
+        entry, version_facts = (
+            RECORDS.get(self._components.ledger.state, version),
+            version_facts or await in_thread(self._known.find, version),
         )
-        if entry is None or known is None or known.facts is None or self._known.is_erased(newest):
+        if entry is None or version_facts is None or version_facts.facts is None or self._known.is_erased(newest):
             return None
-        facts, content = known.facts, self._content(version)
-        if about.withdraws and not facts.withdrawn:
-            _, size_bytes = await in_thread(self._parts.held.place, version, entry)
+        facts, content = version_facts.facts, self._content(version)
+        if metadata.withdraws and not facts.withdrawn:
+            _, size_bytes = await in_thread(self._components.held.place, version, entry)
             whole = b"" if size_bytes > RESOURCE_BYTES_MAX else b"".join([piece async for piece in content])
             content = aiter(as_chunks(await in_thread(as_entered_in_error, whole)))
             facts = changed(facts, content=f"withdrawn {facts.content}", withdrawn=True, corrects=True)
-        again = changed(known, first=record, facts=facts)
-        about = replace(
-            about, amends=newest, withdraws=facts.withdrawn, role=self._parts.held.derivations.role_of(entry)
+        again = changed(version_facts, first=record, facts=facts)
+        metadata = replace(
+            metadata, amends=newest, withdraws=facts.withdrawn, role=self._components.held.derivations.role_of(entry)
         )
-        made = await self._deposits.upload(content, about, remember=lambda new: in_thread(self._known.keep, new, again))
+        made = await self._uploads.upload(
+            content, metadata, remember=lambda new: in_thread(self._known.keep, new, again)
+        )
         return made, newest
 
-    async def register_as_new(self, version: bytes, known: VersionFacts, about: RecordMetadata, is_shut: bool) -> None:
+    async def register_as_new(
+        self, version: bytes, version_facts: VersionDeduplicationFacts, metadata: RecordMetadata, is_excluded: bool
+    ) -> None:
         """Register the content of a version as a new record, and wait for its commit.
 
         If the old record is excluded (``is_blocked_by_erasure``), the exclusion also covers the new one.
@@ -185,37 +191,39 @@ class IngestExecutor:
         Raises:
             IngestError: the ledger has refused it, or has not decided in time.
         """
-        assert known.facts is not None, "the caller has compared its facts"
-        names = known.facts.names - {self._known.data_keys.digest(record_reference(IdKind.RECORD.id(version)))}
-        apart = changed(known, facts=changed(known.facts, names=names))
+        assert version_facts.facts is not None, "the caller has compared its facts"
+        names = version_facts.facts.names - {self._known.data_keys.digest(record_reference(IdKind.RECORD.id(version)))}
+        apart = changed(version_facts, facts=changed(version_facts.facts, names=names))
 
         async def remember(new: bytes) -> None:
             await in_thread(self._known.keep_new, new, changed(apart, first=IdKind.RECORD.id(new)))
-            if is_shut:
-                await self._parts.wholes.link(known.patient, {IdKind.RECORD.parse(known.first): [new]})
+            if is_excluded:
+                await self._components.part_links.link(
+                    version_facts.patient, {IdKind.RECORD.parse(version_facts.first): [new]}
+                )
 
-        made = await self._deposits.upload(self._content(version), about, remember=remember)
+        made = await self._uploads.upload(self._content(version), metadata, remember=remember)
         await self._require_registered(made)
 
     async def _content(self, version: bytes) -> AsyncIterator[bytes]:
-        entry = RECORDS.get(self._parts.ledger.state, version)
+        entry = RECORDS.get(self._components.ledger.state, version)
         assert entry is not None, "the caller has found the record"
-        pieces = await in_thread(self._parts.held.content, version, entry)
+        pieces = await in_thread(self._components.held.content, version, entry)
         while (piece := await in_thread(lambda: next(pieces, None))) is not None:
             yield piece
 
     async def _add_new(self, plan: IngestPlan, ids: Ids) -> dict[int, UploadedRecord]:
         """Register the new records, and add their ids to ``ids``. Return them by the positions of their steps."""
-        left = [(place, step) for place, step in enumerate(plan.steps) if step.decision.answer in ADDING]
+        left = [(place, step) for place, step in enumerate(plan.steps) if step.decision.verdict in ADDING]
         made = dict[int, UploadedRecord]()
-        is_joint = version_in_force(self._parts.ledger.state) >= DECLARED[RegisterRecords].since
-        if not is_joint or (len(plan.steps) == 1 and not plan.steps[0].about.repeats):
+        is_joint = version_in_force(self._components.ledger.state) >= DECLARED[RegisterRecords].since
+        if not is_joint or (len(plan.steps) == 1 and not plan.steps[0].metadata.repeats):
             for place, step in left:
                 made[place] = await self._take(plan, step, ids)
                 ids[step.record] = IdKind.RECORD.id(made[place].record)
             return made
-        abouts = [self._deposits.complete_metadata(step.about) for _, step in left]
-        groups = await self._deposits.plan(plan.file.patient, abouts) if left else []
+        abouts = [self._uploads.complete_metadata(step.metadata) for _, step in left]
+        groups = await self._uploads.plan(plan.chart_records.patient, abouts) if left else []
         planned = [each.record for group in groups for each in group.planned]
         ids |= {step.record: IdKind.RECORD.id(record) for (_, step), record in zip(left, planned, strict=True)}
         await self._link(plan, ids)
@@ -225,7 +233,7 @@ class IngestExecutor:
             steps = [step for _, step in part]
             contents = [replace_references_with_records(step.delivery.content, plan.links(step, ids)) for step in steps]
             keep = partial(self._keep_all, plan, steps, ids, *(each.record for each in group.planned))
-            deposited = await self._deposits.upload_group(group, stated, contents, keep)
+            deposited = await self._uploads.upload_group(group, stated, contents, keep)
             made |= {place: each for (place, _), each in zip(part, deposited, strict=True)}
         return made
 
@@ -233,62 +241,70 @@ class IngestExecutor:
         """Store the facts of the steps' new versions, and the MRNs under which they arrived."""
         for step, version in zip(steps, versions, strict=True):
             self._keep(plan, step, version, ids)
-        self._parts.patient_numbers.keep_delivery(versions, plan.named_by)
+        self._components.mrn_index.keep_delivery(versions, plan.patient_mrns)
 
     async def _take(self, plan: IngestPlan, step: IngestStep, ids: Ids) -> UploadedRecord:
         """Register one new version in a transaction of its own."""
-        about, content = (
+        metadata, content = (
             await self.prepare(plan, step, ids),
             replace_references_with_records(step.delivery.content, plan.links(step, ids)),
         )
-        made = await self._deposits.upload(
+        made = await self._uploads.upload(
             as_chunks(content),
-            about,
+            metadata,
             remember=partial(self._link_new, plan, step, ids),
             keep=partial(self._keep_all, plan, [step], ids),
-            gather=self._parts.turns.gather if len(plan.steps) == 1 else None,
+            gather=self._components.patient_locks.gather if len(plan.steps) == 1 else None,
         )
-        await self._end_denials(about)
+        await self._end_denials(metadata)
         return made
 
-    async def _end_denials(self, about: RecordMetadata) -> None:
+    async def _end_denials(self, metadata: RecordMetadata) -> None:
         """Forget that a label was denied, once the source itself states it."""
-        if about.amends:
-            denied = self._parts.misfiled.denied
-            stated = {*about.categories, *about.sensitivities}
-            await in_thread(denied.keep, about.amends, {*await in_thread(denied.find, about.amends)} - stated)
+        if metadata.amends:
+            denied = self._components.classification_reviewer.denied
+            stated = {*metadata.categories, *metadata.sensitivities}
+            await in_thread(denied.keep, metadata.amends, {*await in_thread(denied.find, metadata.amends)} - stated)
 
     async def _tighten(self, plan: IngestPlan, ids: Ids) -> dict[str, tuple[UploadedRecord, bytes]]:
         """Register stored contents again that lack a label or a category. Return the new versions by their records."""
         stricter = dict[str, tuple[UploadedRecord, bytes]]()
-        written = {step.record for step in plan.steps if step.decision.answer in ADDING | CORRECTING}
+        written = {step.record for step in plan.steps if step.decision.verdict in ADDING | CORRECTING}
         others = plan.topics.keys() - written
-        for record, (about, known) in (await in_thread(self._missing, plan, others) if others else {}).items():
-            if done := await self.register_again(plan.file, record, about, known=known):
-                await self._end_denials(replace(about, amends=done[1]))
+        for record, (metadata, known) in (await in_thread(self._missing, plan, others) if others else {}).items():
+            if done := await self.register_again(plan.chart_records, record, metadata, version_facts=known):
+                await self._end_denials(replace(metadata, amends=done[1]))
                 stricter[record] = done
         # The sender only waits for the transactions of its own entries.
         for record in stricter.keys() - {ids.get(step.record, step.record) for step in plan.steps}:
-            if await self.newest(plan.file, record) != stricter[record][0].record:
+            if await self.newest(plan.chart_records, record) != stricter[record][0].record:
                 log.error("the ledger has refused the labels that %s lacks; see: caretrace record review", record)
         return stricter
 
-    def _missing(self, plan: IngestPlan, records: Collection[str]) -> dict[str, tuple[RecordMetadata, VersionFacts]]:
+    def _missing(
+        self, plan: IngestPlan, records: Collection[str]
+    ) -> dict[str, tuple[RecordMetadata, VersionDeduplicationFacts]]:
         """Return the new classification and the facts of each of these stored records that is not strict enough."""
-        copies = {step.record: step.about.categories for step in plan.steps if step.decision.answer == "same"}
+        copies = {step.record: step.metadata.categories for step in plan.steps if step.decision.verdict == "same"}
         found = {}
         for record in records:
-            ids, versions, topics = plan.file.ids(record), plan.file.versions(record), plan.topics[record]
+            ids, versions, topics = (
+                plan.chart_records.ids(record),
+                plan.chart_records.versions(record),
+                plan.topics[record],
+            )
             if ids[-1] not in versions:
                 continue  # Another member has made the newest version.
-            entry, before = RECORDS.get(self._parts.ledger.state, ids[-1]), plan.file.topics(record)
+            entry, before = RECORDS.get(self._components.ledger.state, ids[-1]), plan.chart_records.topics(record)
             # A PDF that came alone gets the category of its letter. Other categories may have been chosen by hand.
             categories = copies.get(record, ()) if entry and entry.category == UNRECOGNISED else ()
-            lifted = plan.file.lifted(record) - {*map(plan.file.digest, before.lifted - topics.lifted)}
-            known = changed(versions[ids[-1]], lifted=lifted | {*map(plan.file.digest, topics.lifted)})
+            lifted = plan.chart_records.lifted(record) - {
+                *map(plan.chart_records.digest, before.lifted - topics.lifted)
+            }
+            known = changed(versions[ids[-1]], lifted=lifted | {*map(plan.chart_records.digest, topics.lifted)})
             if topics.all - before.all or {*categories} - {UNRECOGNISED}:
                 found[record] = (
-                    with_labels(RecordMetadata(patient=plan.file.patient, categories=categories), topics.all),
+                    with_labels(RecordMetadata(patient=plan.chart_records.patient, categories=categories), topics.all),
                     known,
                 )
             elif known != versions[ids[-1]]:
@@ -298,17 +314,22 @@ class IngestExecutor:
     def _note_repeats(self, plan: IngestPlan, ids: Ids) -> None:
         """Store the new names under which known versions came."""
         for step in plan.steps:
-            if step.decision.answer not in REPEATING or step.delivery.unless_named:
+            if step.decision.verdict not in REPEATING or step.delivery.unless_named:
                 continue
-            versions = [*plan.file.versions(ids.get(step.record, step.record)).items()]
+            versions = [*plan.chart_records.versions(ids.get(step.record, step.record)).items()]
             if versions and step.decision.version < len(versions):
                 version, known = versions[step.decision.version]
                 facts = with_identifiers_of_duplicate(
-                    known, hash_identifying_texts(step.delivery.facts, plan.file.digest)
+                    known, hash_identifying_texts(step.delivery.facts, plan.chart_records.digest)
                 )
                 # Its source confirms the correction. But the review must still find resources that were merged.
-                document = plan.file.document(ids.get(step.record, step.record)) if len(versions) > 1 else None
-                if facts and step.decision.answer == "same" and document and not find_merged_versions(document):
+                document = plan.chart_records.document(ids.get(step.record, step.record)) if len(versions) > 1 else None
+                if (
+                    facts
+                    and step.decision.verdict == "same"
+                    and document
+                    and not find_wrongly_merged_versions(document)
+                ):
                     facts = changed(facts, arrival="delivery")
                 if facts != known.facts:
                     self._known.keep(version, changed(known, facts=facts))
@@ -316,28 +337,28 @@ class IngestExecutor:
     async def _withdraw_moved(self, plan: IngestPlan, step: IngestStep, added: UploadedRecord | None) -> None:
         """Withdraw a record in the chart that it was moved from, also if an earlier request was interrupted."""
         record = step.delivery.how.record
-        if not record or not added or step.decision.answer not in ("moved", "corrected", "same", "older"):
+        if not record or not added or step.decision.verdict not in ("moved", "corrected", "same", "older"):
             return
-        entry = RECORDS.get(self._parts.ledger.state, IdKind.RECORD.parse(record))
-        if entry and entry.patient != plan.file.patient:
-            file = await in_thread(IngestRecordLookup, self._known, entry.patient)
+        entry = RECORDS.get(self._components.ledger.state, IdKind.RECORD.parse(record))
+        if entry and entry.patient != plan.chart_records.patient:
+            chart_records = await in_thread(IngestRecordLookup, self._known, entry.patient)
             first = self._known.first_of(IdKind.RECORD.parse(record))
             # If the ledger refuses the new record, the old one must stay. Otherwise neither patient would have it.
             await self._require_registered(added)
-            if done := await self.withdraw_misfiled(file, first, plan.file.patient):
+            if done := await self.withdraw_misfiled(chart_records, first, plan.chart_records.patient):
                 await self._require_registered(done)
 
     async def withdraw_misfiled(
-        self, file: IngestRecordLookup, record: str, right_patient: bytes | None
+        self, chart_records: IngestRecordLookup, record: str, right_patient: bytes | None
     ) -> UploadedRecord | None:
         """Block all versions of another patient's record, and withdraw it. Return the withdrawal, if it is new."""
-        document = await in_thread(file.document, record)
+        document = await in_thread(chart_records.document, record)
         if document is None:
             return None
-        versions, is_current = file.ids(record), not document.newest.withdrawn
-        await self._parts.closures.mark_misfiled(versions, len(versions) + is_current, right_patient)
-        about = RecordMetadata(patient=file.patient, categories=(), withdraws=True)
-        done = await self.register_again(file, record, about) if is_current else None
+        versions, is_current = chart_records.ids(record), not document.newest.withdrawn
+        await self._components.holds.mark_misfiled(versions, len(versions) + is_current, right_patient)
+        metadata = RecordMetadata(patient=chart_records.patient, categories=(), withdraws=True)
+        done = await self.register_again(chart_records, record, metadata) if is_current else None
         return done[0] if done else None
 
     async def _require_registered(self, made: UploadedRecord) -> None:
@@ -346,7 +367,7 @@ class IngestExecutor:
         Raises:
             IngestError: the ledger has refused it, or has not decided in time.
         """
-        ledger, commits = self._parts.ledger, self._parts.commits
+        ledger, commits = self._components.ledger, self._components.commits
         refused = (
             await await_acceptance_or_refusal(ledger, commits, made.transaction, COMMIT_S) if made.transaction else None
         )
@@ -356,15 +377,15 @@ class IngestExecutor:
                 raise IngestError(IngestErrorKind.TIMED_OUT, code, detail)
             raise IngestError(IngestErrorKind.CONFLICT, code, detail, hint=refusal_of(code).hint)
 
-    async def newest(self, file: IngestRecordLookup, record: str) -> bytes:
+    async def newest(self, chart_records: IngestRecordLookup, record: str) -> bytes:
         """Return the newest version of a record, once the ledger has decided about all pending ones."""
-        state, first = self._parts.ledger.state, IdKind.RECORD.parse(record)
-        for version in file.ids(record):
-            transaction = self._deposits.transaction_of(version)
-            if transaction and not await self._parts.commits.wait_for(transaction, COMMIT_S):
+        state, first = self._components.ledger.state, IdKind.RECORD.parse(record)
+        for version in chart_records.ids(record):
+            transaction = self._uploads.transaction_of(version)
+            if transaction and not await self._components.commits.wait_for(transaction, COMMIT_S):
                 break
         else:
-            if RECORDS.get(state := self._parts.ledger.state, first):
+            if RECORDS.get(state := self._components.ledger.state, first):
                 return load_versions(state, first)[-1]
         detail = "the record that this one corrects is not registered yet"
         raise IngestError(IngestErrorKind.TIMED_OUT, "tx.not_committed", detail)
@@ -378,35 +399,37 @@ class IngestExecutor:
         stricter: Mapping[str, tuple[UploadedRecord, bytes]],
         size_bytes: int,
     ) -> IngestResult:
-        decision, first, amends = step.decision, ids.get(step.record, step.record), step.about.amends
+        decision, first, amends = step.decision, ids.get(step.record, step.record), step.metadata.amends
         size_bytes = size_bytes or len(step.delivery.content)
-        if made is None and first in stricter and decision.answer in REPEATING:
+        if made is None and first in stricter and decision.verdict in REPEATING:
             made, amends = stricter[first]
-        elif made is None and decision.answer != "ask" and first and not first.startswith(PLANNED):
-            versions = plan.file.ids(first) if decision.version < 0 else [*plan.file.versions(first)]
+        elif made is None and decision.verdict != "ask" and first and not first.startswith(PLANNED):
+            versions = plan.chart_records.ids(first) if decision.version < 0 else [*plan.chart_records.versions(first)]
             version = versions[decision.version] if versions else IdKind.RECORD.parse(first)
-            made = UploadedRecord(version, self._deposits.transaction_of(version), size_bytes)
+            made = UploadedRecord(version, self._uploads.transaction_of(version), size_bytes)
         number = self.version_number(first, made.record) if made else 0
         filed = IngestResult(
             deposited=made,
-            answer=decision.answer,
+            answer=decision.verdict,
             first=first if made else "",
             version=number,
             amends=amends,
             guesses=(*step.guesses, *step.delivery.warnings),
             why=decision.why,
-            converts=ConversionRoleFlags.ORIGINAL in step.about.role
-            and decision.answer in ADDING | CORRECTING | REPEATING,
+            converts=ConversionRoleFlags.ORIGINAL in step.metadata.role
+            and decision.verdict in ADDING | CORRECTING | REPEATING,
         )
-        moved_from = decision.record if decision.answer == "moved" else ""
+        moved_from = decision.record if decision.verdict == "moved" else ""
         return changed(
-            filed, candidates=decision.options, inherited=tuple(sorted(step.inherited)), moved_from=moved_from
+            filed, candidates=decision.candidates, inherited=tuple(sorted(step.inherited)), moved_from=moved_from
         )
 
 
-def with_identifiers_of_duplicate(known: VersionFacts, copy: DeduplicationKeys) -> DeduplicationKeys | None:
+def with_identifiers_of_duplicate(
+    version_facts: VersionDeduplicationFacts, copy: DeduplicationKeys
+) -> DeduplicationKeys | None:
     """Add the names of a copy to the facts of a version. Ids that are only positions in a file are left out."""
-    facts = known.facts
+    facts = version_facts.facts
     if facts is None or len(facts.names) > NAMES_MAX or copy.has_position:
         return facts
     is_known = not copy.address.name or copy.address in (facts.address, *facts.aliases)

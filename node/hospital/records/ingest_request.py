@@ -13,7 +13,7 @@ from node.hospital.member.custodian import CommitFeed
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.records.chart_holds import ChartHolds
 from node.hospital.records.classification import ClassificationReviewer
-from node.hospital.records.fact_store import RecordFactStore
+from node.hospital.records.fact_store import DeduplicationFactStore
 from node.hospital.records.held_records import HeldRecords, PartLinkService
 from node.hospital.records.ingest_planner import DeliveredContent, IngestError, IngestErrorKind
 from node.hospital.records.uploads import UploadedRecord, UploadService
@@ -42,21 +42,21 @@ class IngestOptions(NamedTuple):
     """Options that apply to a whole ingest request.
 
     Attributes:
-        goes_on: store the other entries if some are unclear or erased.
-        is_dry: only decide.
-        again: erased records that the person ``by`` wants added again, because of the law ``basis``.
-        named_by: the MRNs by which the sender identified the patient. The records follow if one of them is moved.
+        continues_on_error: store the other entries if some are unclear or erased.
+        is_dry_run: only decide.
+        reimported_ids: erased records that the person ``by`` wants added again, under ``legal_basis``.
+        patient_mrns: the MRNs by which the sender identified the patient. The records follow if one is moved.
     """
 
-    goes_on: bool = False
-    is_dry: bool = False
-    again: tuple[str, ...] = ()
-    basis: str = ""
+    continues_on_error: bool = False
+    is_dry_run: bool = False
+    reimported_ids: tuple[str, ...] = ()
+    legal_basis: str = ""
     by: str = ""
-    named_by: Sequence[str] = ()
+    patient_mrns: Sequence[str] = ()
 
 
-NO_WISHES = IngestOptions()
+DEFAULT_INGEST_OPTIONS = IngestOptions()
 
 
 class PatientLocks:
@@ -102,14 +102,14 @@ class IngestComponents:
 
     ledger: Ledger
     commits: CommitFeed
-    deposits: UploadService
-    known: RecordFactStore
+    uploads: UploadService
+    fact_store: DeduplicationFactStore
     held: HeldRecords
-    misfiled: ClassificationReviewer
-    closures: ChartHolds
-    wholes: PartLinkService
-    patient_numbers: MrnIndex
-    turns: PatientLocks
+    classification_reviewer: ClassificationReviewer
+    holds: ChartHolds
+    part_links: PartLinkService
+    mrn_index: MrnIndex
+    patient_locks: PatientLocks
     wall_ms: Callable[[], int]
 
 

@@ -27,18 +27,18 @@ from node.ledger.contracts.record_state import load_versions
 from storage.ledger import Ledger
 
 
-def find_damage(
-    held: HeldRecords, record: bytes, entry: RecordEntry, tell: Callable[[], None] = lambda: None
+def check_record_integrity(
+    held: HeldRecords, record: bytes, entry: RecordEntry, on_chunk: Callable[[], None] = lambda: None
 ) -> DamagedRecord | None:
-    """Read a whole record, and return what is wrong with it. ``tell`` is called for each chunk.
+    """Read a whole record, and return what is wrong with it. ``on_chunk`` is called for each chunk.
 
     Raises:
         VaultFullError, VaultUnreachableError: that cannot be checked now.
     """
-    tell()
+    on_chunk()
     try:
         for _ in held.content(record, entry):
-            tell()
+            on_chunk()
     except (VaultFullError, VaultUnreachableError):
         raise
     except (BlobError, SealError, VaultError) as error:
@@ -115,7 +115,7 @@ class VaultVerifier:
         for count, record in enumerate(records):
             entry = RECORDS.get(self._ledger.state, record)
             assert entry is not None, "a record's entry is never removed"
-            look = partial(find_damage, self._held, record, entry, partial(progress, count, len(records)))
+            look = partial(check_record_integrity, self._held, record, entry, partial(progress, count, len(records)))
             damage = look()
             if damage and source and self._put_back(record, entry, source):
                 damage = look()

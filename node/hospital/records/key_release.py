@@ -44,12 +44,12 @@ from node.hospital.member.custodian import (
     SERVED_TIMEOUT_S,
     CiphertextChunk,
     PeerRefusal,
-    WithheldError,
+    ReleaseRefusedError,
     to_peer_refusal,
     wait_for_outcome,
 )
 from node.hospital.member.threads import in_thread
-from node.hospital.records.content_kinds import ContentKind, detect_blob_kind
+from node.hospital.records.content_kinds import MediaTypeAndTitle, detect_blob_type_and_title
 from node.hospital.records.delayed_release import WAITS, DelayedReleases, format_delay_message
 from node.hospital.records.expected_permits import ExpectedPermits, predict_permits
 from node.hospital.records.held_records import AccessFactsReader
@@ -62,10 +62,10 @@ from node.hospital.records.read_messages import (
     GROUPED_READS_MAX,
     KEY_SERVICE,
     KEYS_SERVICE,
-    ContentRequest,
+    CiphertextRequest,
     ForwardedReadRequest,
-    KeyRequest,
-    KeysRequest,
+    RecordKeyRequest,
+    RecordKeysRequest,
     ReleasedKey,
     ReleasedKeys,
     ReleasedKeyWithContent,
@@ -90,7 +90,7 @@ from storage.database import HistoryIncompleteError
 
 T = TypeVar("T")
 log = logging.getLogger("caretrace.custody")
-R = TypeVar("R", KeyRequest, KeysRequest, ContentRequest)
+R = TypeVar("R", RecordKeyRequest, RecordKeysRequest, CiphertextRequest)
 
 SERVED_LIFETIME_S = 60
 TRAIL_LENGTH_MAX = 100
@@ -109,7 +109,7 @@ VIEW_ONLY = "study.view_only"
 _DENIED_BY_MORE = "the patient's consents do not permit this read (the custodian checks more than the ledger does)"
 
 
-class RepeatedRead(NamedTuple):
+class RepeatedKeyRelease(NamedTuple):
     """A permit whose key is released once more."""
 
     patient: bytes
@@ -117,14 +117,14 @@ class RepeatedRead(NamedTuple):
     permit: AccessEntry
 
 
-class FoundRecord(NamedTuple):
+class RecordLocationAndPolicy(NamedTuple):
     """A record's location in the vault, and its release policy."""
 
     location: Location
-    clearance: RecordReleasePolicy
+    policy: RecordReleasePolicy
 
 
-_Finder = Callable[[bytes], FoundRecord]
+_Finder = Callable[[bytes], RecordLocationAndPolicy]
 _Seals = Mapping[Release, bytes]
 """Data keys that are wrapped for their reader, but not sent yet."""
 
@@ -147,10 +147,10 @@ class _HeldRecord:
 class _OpenedRecord:
     """A record that is ready to be served: its place, key and kind, and its ciphertext if that is short."""
 
-    place: FoundRecord
+    place: RecordLocationAndPolicy
     held: _HeldRecord
     data_key: DataKey
-    kind: ContentKind
+    kind: MediaTypeAndTitle
     data: bytes | None
 
 
@@ -166,7 +166,7 @@ class PreparedKeyReleases(NamedTuple):
     """By permit: what this member would release, and why not the rest. ``writes`` is the store's count before."""
 
     ready: dict[bytes, _OpenedRecord]
-    withheld: dict[bytes, WithheldError]
+    withheld: dict[bytes, ReleaseRefusedError]
     writes: int
 
 
@@ -182,21 +182,21 @@ class KeyReleaseService:
         context: MemberContext,
         vault: Vault,
         data_keys: DataKeyStore,
-        clearance: ReleasePolicyFactory,
-        foreseen: Callable[[], StateReader],
+        release_policies: ReleasePolicyFactory,
+        pending_state: Callable[[], StateReader],
         checked: trio.Event,
-        note_repeats: Callable[[Sequence[RepeatedRead], int], None],
+        note_repeats: Callable[[Sequence[RepeatedKeyRelease], int], None],
     ) -> None:
         """Serve from ``vault`` once ``checked`` says that the ledger has caught up.
 
-        ``foreseen`` returns the state after the revocations that are still pending. ``record_repeated_reads`` stores
-        entries with the given time in the access log. It blocks, and raises ``VaultError`` if it cannot.
+        ``pending_state`` returns the state after the revocations that are still pending. ``record_repeated_reads``
+        stores entries with the given time in the access log. It blocks, and raises ``VaultError`` if it cannot.
         """
         self._context = context
         self._vault = vault
         self._data_keys = data_keys
-        self.clearance = clearance
-        self._foreseen = foreseen
+        self.release_policies = release_policies
+        self._pending_state = pending_state
         self.checked = checked
         self.on_failed_read: Callable[[bytes], None] = lambda _record: None
         """Gets each record that a reader may have, and that is missing or damaged here. Any thread calls it."""
@@ -217,22 +217,24 @@ class KeyReleaseService:
         self._opening = trio.Lock()
 
     @CONTENT_SERVICE.handler
-    async def on_content_request(self, peer: str, request: ContentRequest) -> CiphertextChunk | PeerRefusal:
+    async def on_content_request(self, peer: str, request: CiphertextRequest) -> CiphertextChunk | PeerRefusal:
         """Answer a peer's request for ciphertext. The connection has authenticated ``peer``."""
         return await self._answer_peer(peer, request, self.content)
 
     @KEY_SERVICE.handler
-    async def on_key_request(self, peer: str, request: KeyRequest) -> ReleasedKey | PeerRefusal:
+    async def on_key_request(self, peer: str, request: RecordKeyRequest) -> ReleasedKey | PeerRefusal:
         """Answer a peer's request for a data key."""
         return await self._answer_peer(peer, request, self.key)
 
     @KEYS_SERVICE.handler
-    async def on_keys_request(self, peer: str, request: KeysRequest) -> ReleasedKeys | PeerRefusal:
+    async def on_keys_request(self, peer: str, request: RecordKeysRequest) -> ReleasedKeys | PeerRefusal:
         """Answer a peer's request for the keys of several records."""
         return await self._answer_peer(peer, request, self.keys)
 
     @GROUP_SERVICE.handler
-    async def on_group(self, peer: str, requests: tuple[KeysRequest, ...]) -> tuple[ReleasedKeys | PeerRefusal, ...]:
+    async def on_group(
+        self, peer: str, requests: tuple[RecordKeysRequest, ...]
+    ) -> tuple[ReleasedKeys | PeerRefusal, ...]:
         """Answer the requests of several readers, each by itself. They share the room for contents."""
         give = partial(self.keys, room_bytes=CONTENTS_BYTES_MAX // len(requests))
         return tuple(await run_concurrently([partial(self._answer_peer, peer, each, give) for each in requests]))
@@ -258,7 +260,7 @@ class KeyReleaseService:
         context = self._context
         if not self.checked.is_set() or not await context.catch_up(announced.height):
             return
-        if (expected := predict_permits(context, self._foreseen(), announced.envelope)) is None:
+        if (expected := predict_permits(context, self._pending_state(), announced.envelope)) is None:
             return
         permits, first = expected.permits, next(iter(expected.permits))
         async with self._turn(first):
@@ -286,8 +288,8 @@ class KeyReleaseService:
     async def _open_early(self, peer: str, expected: ExpectedPermits) -> dict[bytes, _OpenedRecord]:
         """Open the records that this member would release, and keep them for the request for their keys."""
         writes = self._data_keys.store.writes
-        records, _ = await self._wanted_records(peer, expected.permits, expected.draft)
-        opened, _ = _fitting(await self._open_all(peer, records, expected.draft, {}), CONTENTS_BYTES_MAX)
+        records, _ = await self._wanted_records(peer, expected.permits, expected.state_after)
+        opened, _ = _fitting(await self._open_all(peer, records, expected.state_after, {}), CONTENTS_BYTES_MAX)
         self._opened_early.append(_OpenedEarly(dict(opened), trio.current_time() + OPENED_EARLY_S, writes))
         return opened
 
@@ -305,17 +307,17 @@ class KeyReleaseService:
     async def _answer_peer(self, peer: str, request: R, give: Callable[[str, R], Awaitable[T]]) -> T | PeerRefusal:
         try:
             return await give(peer, request)
-        except WithheldError as error:
+        except ReleaseRefusedError as error:
             # A study's wallet asks for the ciphertext first, because older custodians have no views.
             if error.code != VIEW_ONLY:
                 log.warning("withheld from %s, who asked for access %s: %s", peer, request.access.hex(), error.code)
             return to_peer_refusal(error)
 
-    async def content(self, peer: str, request: ContentRequest) -> CiphertextChunk:
+    async def content(self, peer: str, request: CiphertextRequest) -> CiphertextChunk:
         """Return up to 1 MiB of ciphertext, if a reader at ``peer`` has a valid permit.
 
         Raises:
-            WithheldError: that member has no valid permit, or the record is damaged or missing here.
+            ReleaseRefusedError: that member has no valid permit, or the record is damaged or missing here.
         """
         await self.wait_until_ready(request.height)
         place = await self._asked_for(peer, request.access)
@@ -328,29 +330,29 @@ class KeyReleaseService:
             await in_thread(self._read, held, self._vault.read, held.location.blob, request.offset, reads_only=True),
         )
 
-    async def key(self, peer: str, request: KeyRequest) -> ReleasedKey:
+    async def key(self, peer: str, request: RecordKeyRequest) -> ReleasedKey:
         """Return the record's key, wrapped for the reader, after the ledger has certified that it is served.
 
         Raises:
-            WithheldError: that member has no valid permit, or the ledger refused to serve the record.
+            ReleaseRefusedError: that member has no valid permit, or the ledger refused to serve the record.
         """
         held, data_key = await self._serve_one(peer, request, self._open_key, is_view=False)
         return self._release(request.access, held, data_key, {})
 
     async def serve_view(
-        self, peer: str, request: KeyRequest, make: Callable[[AccessEntry, RecordEntry], bytes]
+        self, peer: str, request: RecordKeyRequest, make: Callable[[AccessEntry, RecordEntry], bytes]
     ) -> tuple[bytes, bytes, int]:
         """Serve a study's permit. Return what ``make`` builds in a thread, and the serving's transaction and height.
 
         Raises:
-            WithheldError: as for ``key``.
+            ReleaseRefusedError: as for ``key``.
         """
         held, view = await self._serve_one(peer, request, lambda held: make(held.access, held.record), is_view=True)
         assert held.access.served_height is not None, "no view without the committed trace"
         return view, self._served_by(request.access, held.access.served_height), held.access.served_height
 
     async def _serve_one(
-        self, peer: str, request: KeyRequest, prepare: Callable[[_HeldRecord], T], *, is_view: bool
+        self, peer: str, request: RecordKeyRequest, prepare: Callable[[_HeldRecord], T], *, is_view: bool
     ) -> tuple[_HeldRecord, T]:
         """Prepare what a reader gets, and only then record the read, so that a damaged record does not count."""
         await self.wait_until_ready(request.height)
@@ -358,30 +360,31 @@ class KeyReleaseService:
         async with self._turn(access):
             writes = self._data_keys.store.writes
             place = await self._asked_for(peer, access)
-            held = self._permitted(peer, access, self._foreseen(), place, is_view=is_view)
+            held = self._permitted(peer, access, self._pending_state(), place, is_view=is_view)
             prepared = await in_thread(prepare, held, reads_only=True)
             if self._begin_serving([access]):
                 await self._serve(ServeAccess(access))
             # Check again: meanwhile a revocation or a freeze may have arrived, or the permit may have expired.
             if writes != self._data_keys.store.writes:
                 place = await self.find(held.access.record)
-            held = self._permitted(peer, access, self._foreseen(), place, is_view=is_view)
+            held = self._permitted(peer, access, self._pending_state(), place, is_view=is_view)
         if await self._log_repeats([access]):
             raise _not_logged()
         return held, prepared
 
-    async def keys(self, peer: str, request: KeysRequest, room_bytes: int = CONTENTS_BYTES_MAX) -> ReleasedKeys:
+    async def keys(self, peer: str, request: RecordKeysRequest, room_bytes: int = CONTENTS_BYTES_MAX) -> ReleasedKeys:
         """Return the wrapped keys of several records, after one transaction has recorded all as served.
 
         Raises:
-            WithheldError: this node is behind, or the permits belong to several readers. Errors of single records are
+            ReleaseRefusedError: this node is behind, or the permits belong to several readers. Errors of single records
+            are
                 in the response.
         """
         await self.wait_until_ready(request.height)
         permits = [permit for access in request.accesses if (permit := ACCESSES.get(self._with_disclosures, access))]
         # Attack: a member asks for records of two readers at once. One of them would get the descriptions of all.
         if len({permit.requester for permit in permits}) > 1:
-            raise WithheldError(
+            raise ReleaseRefusedError(
                 "access.not_alike", "these permits belong to several readers; send one request per reader"
             )
         async with self._turn(request.accesses[0]):
@@ -395,14 +398,18 @@ class KeyReleaseService:
             serve = partial(self._serve_all, opened)
             if len(opened) > GROUPED_READS_MAX:
                 # Wrapping many keys takes as long as a round trip, so do it while consensus on the block runs.
-                unserved, seals = await run_both(serve, partial(in_thread, self._seal_early, opened, reads_only=True))
+                unserved, seals = await run_both(
+                    serve, partial(in_thread, self._wrap_keys_early, opened, reads_only=True)
+                )
             else:
                 unserved, seals = await serve(), {}
             withheld |= unserved
             # Any write during that wait may be a freeze or an objection.
             if writes != self._data_keys.store.writes:
                 records = {access: each.held.access.record for access, each in opened.items()}
-                opened, closed = _fitting(await self._open_all(peer, records, self._foreseen(), opened), room_bytes)
+                opened, closed = _fitting(
+                    await self._open_all(peer, records, self._pending_state(), opened), room_bytes
+                )
                 withheld |= closed
             released = self._release_all(peer, opened, withheld, seals)
             if unlogged := await self._log_repeats([read.access for read in released.reads]):
@@ -423,53 +430,53 @@ class KeyReleaseService:
         """Return what may still be released under the committed ``permits``. Release it without another wait."""
 
         def foreseen() -> StateReader:
-            state = StateOverlay(self._foreseen())
+            state = StateOverlay(self._pending_state())
             state.apply(permits)
             return state
 
-        found: dict[bytes, _OpenedRecord | WithheldError] = {**opened.ready}
+        found: dict[bytes, _OpenedRecord | ReleaseRefusedError] = {**opened.ready}
         # Any write since they were opened may be a freeze or an objection.
         if (writes := self._data_keys.store.writes) != opened.writes:
             records = {access: each.held.access.record for access, each in opened.ready.items()}
             found = await self._open_all(peer, records, foreseen(), opened.ready)
         checked, state, classes = PreparedKeyReleases({}, {}, writes), foreseen(), _classes_for(found)
         for access, each in found.items():
-            if isinstance(each, WithheldError):
+            if isinstance(each, ReleaseRefusedError):
                 checked.withheld[access] = each
                 continue
             try:
                 self._permitted(peer, access, state, each.place, classes)
                 checked.ready[access] = each
-            except WithheldError as error:
+            except ReleaseRefusedError as error:
                 checked.withheld[access] = error
         return checked
 
-    async def _serve_all(self, accesses: Collection[bytes]) -> dict[bytes, WithheldError]:
+    async def _serve_all(self, accesses: Collection[bytes]) -> dict[bytes, ReleaseRefusedError]:
         """Wait until the ledger says that some permits are served. Return why it does not say so of the others."""
         for serving in {*filter(None, map(self._early_servings.get, accesses))}:
             await wait_for_outcome(self._context.ledger, self._context.commits, serving, SERVED_TIMEOUT_S)
-        unserved = dict[bytes, WithheldError]()
+        unserved = dict[bytes, ReleaseRefusedError]()
         for some in self._begin_serving(accesses):
             try:
                 await self._serve(ServeReads(some))
-            except WithheldError as error:
+            except ReleaseRefusedError as error:
                 unserved |= dict.fromkeys(some, error)
         return unserved
 
-    def _seal_early(self, opened: Mapping[bytes, _OpenedRecord]) -> _Seals:
+    def _wrap_keys_early(self, opened: Mapping[bytes, _OpenedRecord]) -> _Seals:
         releases = {self._release_of(access, each.held): each.data_key for access, each in opened.items()}
         return {release: seal_data_key(data_key.key, release) for release, data_key in releases.items()}
 
     async def _log_repeats(self, accesses: Sequence[bytes]) -> list[bytes]:
         """Write an access log entry for each key that was released before. Return the permits not logged."""
-        again, state = list[RepeatedRead](), self._with_disclosures
+        again, state = list[RepeatedKeyRelease](), self._with_disclosures
         for access in accesses:
             if self._unreleased.pop(access, None) is None:
                 permit = ACCESSES.get(state, access)
                 assert permit is not None, "a released key has a permit"
                 record = RECORDS.get(state, permit.record)
                 assert record is not None, "a permit is for a registered record"
-                again.append(RepeatedRead(record.patient, access, permit))
+                again.append(RepeatedKeyRelease(record.patient, access, permit))
         try:
             if again:
                 await in_thread(self._note_repeats, again, self._context.wall_ms())
@@ -480,25 +487,25 @@ class KeyReleaseService:
 
     async def _prepare(
         self, peer: str, accesses: Sequence[bytes], room_bytes: int
-    ) -> tuple[dict[bytes, _OpenedRecord], dict[bytes, WithheldError]]:
+    ) -> tuple[dict[bytes, _OpenedRecord], dict[bytes, ReleaseRefusedError]]:
         """Open records and check their content, so that damaged records are not recorded as read."""
         records, withheld = await self._wanted_records(peer, accesses, self._context.state)
         early, is_current = self._take_opened_early(accesses)
         # Any write since the announcement may be a freeze or an objection.
         uncleared = {access: record for access, record in records.items() if not is_current or access not in early}
-        found = {**early, **await self._open_all(peer, uncleared, self._foreseen(), early)}
+        found = {**early, **await self._open_all(peer, uncleared, self._pending_state(), early)}
         opened, failed = _fitting({access: found[access] for access in records}, room_bytes)
         return opened, withheld | failed
 
     async def _wanted_records(
         self, peer: str, accesses: Iterable[bytes], state: StateReader
-    ) -> tuple[dict[bytes, bytes], dict[bytes, WithheldError]]:
+    ) -> tuple[dict[bytes, bytes], dict[bytes, ReleaseRefusedError]]:
         """Return, by permit, the records that may be opened, and why the others may not."""
-        records, withheld = dict[bytes, bytes](), dict[bytes, WithheldError]()
+        records, withheld = dict[bytes, bytes](), dict[bytes, ReleaseRefusedError]()
         for access in accesses:
             try:
                 records[access] = (await self._wanted(peer, access, state)).record
-            except WithheldError as error:
+            except ReleaseRefusedError as error:
                 withheld[access] = error
         return records, withheld
 
@@ -510,11 +517,11 @@ class KeyReleaseService:
         early: Mapping[bytes, _OpenedRecord],
         *,
         with_titles: bool = True,
-    ) -> dict[bytes, _OpenedRecord | WithheldError]:
+    ) -> dict[bytes, _OpenedRecord | ReleaseRefusedError]:
         """Open the records of some permits, in their order. Those in ``early`` only need a new policy check."""
         if not records:
             return {}
-        found = dict[bytes, _OpenedRecord | WithheldError]()
+        found = dict[bytes, _OpenedRecord | ReleaseRefusedError]()
         waiting, done, find = iter(records.items()), trio.Event(), self._finder()
 
         def open_next() -> None:
@@ -529,7 +536,7 @@ class KeyReleaseService:
                             if access in early
                             else self._open(place, held, with_title=with_titles)
                         )
-                    except WithheldError as error:
+                    except ReleaseRefusedError as error:
                         found[access] = error
 
         async def open_some() -> None:
@@ -569,14 +576,14 @@ class KeyReleaseService:
         earlier = self._early_servings.items()
         self._early_servings = {access: call for access, call in earlier if access in self._unreleased} | servings
 
-    def _open(self, place: FoundRecord, held: _HeldRecord, *, with_title: bool) -> _OpenedRecord:
+    def _open(self, place: RecordLocationAndPolicy, held: _HeldRecord, *, with_title: bool) -> _OpenedRecord:
         """Open a record that this member would release. This blocks on the vault."""
         data_key = self._read(held, self._data_keys.get, held.access.record)
         beginning = self._read(held, self._vault.read, held.location.blob, 0)
         if len(beginning) != held.size_bytes:
             self._require_length(held)
         try:
-            kind = detect_blob_kind(
+            kind = detect_blob_type_and_title(
                 data_key.key, held.record.commitment, beginning, held.size_bytes, with_title=with_title
             )
         except BlobError as error:
@@ -584,11 +591,11 @@ class KeyReleaseService:
         return _OpenedRecord(place, held, data_key, kind, beginning if len(beginning) == held.size_bytes else None)
 
     def _release_all(
-        self, peer: str, opened: dict[bytes, _OpenedRecord], withheld: dict[bytes, WithheldError], seals: _Seals
+        self, peer: str, opened: dict[bytes, _OpenedRecord], withheld: dict[bytes, ReleaseRefusedError], seals: _Seals
     ) -> ReleasedKeys:
         """Wrap the keys of all records that were served and are still permitted."""
         state, reads, descriptions, height, reader = (
-            self._foreseen(),
+            self._pending_state(),
             list[ReleasedKeyWithContent](),
             list[Description](),
             0,
@@ -598,12 +605,12 @@ class KeyReleaseService:
         for access, each in opened.items():
             try:
                 held = self._permitted(peer, access, state, each.place, classes)
-            except WithheldError as error:
+            except ReleaseRefusedError as error:
                 withheld[access] = error
                 continue
             if held.access.served_height is None:
                 withheld.setdefault(
-                    access, WithheldError("access.not_served", "the read is not recorded yet; try again")
+                    access, ReleaseRefusedError("access.not_served", "the read is not recorded yet; try again")
                 )
                 continue
             key = self._release(access, held, each.data_key, seals)
@@ -616,10 +623,10 @@ class KeyReleaseService:
         refused = (
             WithheldRead(access, error.code, str(error)[:DETAIL_CHARACTERS_MAX]) for access, error in withheld.items()
         )
-        sealed = b""
+        wrapped = b""
         if person := PEOPLE.get(state, reader):
-            sealed = seal_descriptions(person.sealing_key, descriptions, self._context.custodian.chain_id)
-        return ReleasedKeys(height, tuple(reads), tuple(refused), sealed)
+            wrapped = seal_descriptions(person.sealing_key, descriptions, self._context.custodian.chain_id)
+        return ReleasedKeys(height, tuple(reads), tuple(refused), wrapped)
 
     @asynccontextmanager
     async def _turn(self, access: bytes) -> AsyncIterator[None]:
@@ -639,48 +646,50 @@ class KeyReleaseService:
         that the record was erased.
 
         Raises:
-            WithheldError: this takes too long. The requester may ask again.
+            ReleaseRefusedError: this takes too long. The requester may ask again.
         """
         with trio.move_on_after(LEDGER_LAG_S):
             await self.checked.wait()
         if not self.checked.is_set():
             detail = "the custodian's node is still catching up on erasures after its start; try again"
-            raise WithheldError(VaultUnreachableError.code, detail)
+            raise ReleaseRefusedError(VaultUnreachableError.code, detail)
         if not await self._context.catch_up(height):
             detail = "the custodian's node does not have the block of the permit yet; ask again"
-            raise WithheldError(VaultUnreachableError.code, detail)
+            raise ReleaseRefusedError(VaultUnreachableError.code, detail)
 
-    async def _asked_for(self, peer: str, access_id: bytes) -> FoundRecord:
+    async def _asked_for(self, peer: str, access_id: bytes) -> RecordLocationAndPolicy:
         return await self.find((await self._wanted(peer, access_id, self._context.state)).record)
 
     async def _wanted(self, peer: str, access_id: bytes, state: StateReader) -> AccessEntry:
         """Return a permit whose record may be opened.
 
         Raises:
-            WithheldError: there is no such permit, the release policy refuses it, or the patient has to wait.
+            ReleaseRefusedError: there is no such permit, the release policy refuses it, or the patient has to wait.
         """
         access, record = self._found(peer, access_id, state)
-        for check in self.clearance.permit_checks:
+        for check in self.release_policies.permit_checks:
             await check(access, record)
         if until_ms := await self.waiting.delay(access.requester, access.record):
-            raise WithheldError(WAITS, format_delay_message(record.custodian, until_ms))
+            raise ReleaseRefusedError(WAITS, format_delay_message(record.custodian, until_ms))
         return access
 
     def _found(self, peer: str, access_id: bytes, state: StateReader) -> tuple[AccessEntry, RecordEntry]:
         access = ACCESSES.get(state, access_id) or ACCESSES.get(self._with_disclosures, access_id)
         # Answer the same for missing permits and for those of other members, so that nobody can find out about them.
         if access is None or not is_member_or_successor(peer, access.member, state):
-            raise WithheldError("access.not_found", "the ledger has no such permit for a reader of this member")
+            raise ReleaseRefusedError("access.not_found", "the ledger has no such permit for a reader of this member")
         record = RECORDS.get(state, access.record)
         assert record is not None, "a permit is for a registered record"
         if self._context.member not in serving_members(state, load_holders(state, access.record, record)):
-            raise WithheldError("access.not_custodian", "this member does not hold the record")
+            raise ReleaseRefusedError("access.not_custodian", "this member does not hold the record")
         time_s = self._context.ledger.head.header.time_ms // 1000
         if access.consent == BY_CLAIM:
             if not is_member_or_successor(self._context.member, access.member, state):
-                raise WithheldError("access.not_custodian", "for a legal claim, a hospital only opens its own copy")
+                raise ReleaseRefusedError(
+                    "access.not_custodian", "for a legal claim, a hospital may read only its own copy"
+                )
         elif must_destroy_copy(state, self._context.member, access.record, record, time_s):
-            raise WithheldError("record.not_held", "the patient has revoked this member's copy")
+            raise ReleaseRefusedError("record.not_held", "the patient has revoked this member's copy")
         return access, record
 
     def _permitted(
@@ -688,7 +697,7 @@ class KeyReleaseService:
         peer: str,
         access_id: bytes,
         state: StateReader,
-        place: FoundRecord,
+        place: RecordLocationAndPolicy,
         classes: _Classes | None = None,
         *,
         is_view: bool = False,
@@ -697,23 +706,19 @@ class KeyReleaseService:
         now_ms = max(self._context.ledger.head.header.time_ms, self._context.wall_ms())
 
         def refusal() -> str:
-            return permit_refusal_code(state, access, record, now_ms) or place.clearance.for_permit(
-                state, access, now_ms
-            )
+            return permit_refusal_code(state, access, record, now_ms) or place.policy.for_permit(state, access, now_ms)
 
         if classes is None or access.study:
             code = refusal()
         else:
             if (pair := (access.requester, record.patient)) not in classes:
                 classes[pair] = AccessDecisionCache(state, *pair, now_ms // 1000, is_holder=True)
-            code = cached_release_refusal_code(
-                classes[pair], place.clearance, refusal, replace_fields(access, record=b"")
-            )
+            code = cached_release_refusal_code(classes[pair], place.policy, refusal, replace_fields(access, record=b""))
         if code and permit_refusal_code(state, access, record, now_ms):
-            raise WithheldError(code, "the permit is no longer valid")
+            raise ReleaseRefusedError(code, "the permit is no longer valid")
         if code:
-            raise WithheldError(code, _DENIED_BY_MORE if code == DENIED else refusal_message(code))
-        known = place.clearance.known
+            raise ReleaseRefusedError(code, _DENIED_BY_MORE if code == DENIED else refusal_message(code))
+        known = place.policy.known
         if access.study and not is_view and not may_get_identified_record(state, access, record, now_ms // 1000, known):
             raise deidentified_only_error()
         return _HeldRecord(access, record, place.location)
@@ -733,7 +738,7 @@ class KeyReleaseService:
             return read(*arguments)
         except VaultUnreachableError as error:
             log.error("record %s cannot be read now: %s", held.access.record.hex(), error)
-            raise WithheldError(error.code, "the custodian's vault does not answer; try again") from None
+            raise ReleaseRefusedError(error.code, "the custodian's vault does not answer; try again") from None
         except BlobDamagedError as error:
             raise self._damaged(held, str(error)) from None
         except VaultError as error:
@@ -741,31 +746,31 @@ class KeyReleaseService:
             self.on_failed_read(held.access.record)
             raise _not_held() from None
 
-    def _damaged(self, held: _HeldRecord, why: str) -> WithheldError:
+    def _damaged(self, held: _HeldRecord, why: str) -> ReleaseRefusedError:
         """Log the damage for this member's operator, who may have a backup, and return the error for the reader."""
         log.error("record %s is damaged: %s; see caretrace vault verify", held.access.record.hex(), why)
         self.on_failed_read(held.access.record)
-        return WithheldError("record.damaged", "the custodian's copy is damaged; its operator was notified")
+        return ReleaseRefusedError("record.damaged", "the custodian's copy is damaged; its operator was notified")
 
-    async def find(self, record: bytes) -> FoundRecord:
+    async def find(self, record: bytes) -> RecordLocationAndPolicy:
         """Return where this member keeps a record, and what it knows about the record.
 
         Raises:
-            WithheldError: it is not here.
+            ReleaseRefusedError: it is not here.
         """
         return await in_thread(self._finder(), record, reads_only=True)
 
     def _finder(self) -> _Finder:
         """Return what ``find`` does as a function that blocks, for the records of one request."""
-        knowledge, clear = AccessFactsReader(self._context.state, self._data_keys), self.clearance.for_request()
+        knowledge, clear = AccessFactsReader(self._context.state, self._data_keys), self.release_policies.for_request()
 
-        def find(record: bytes) -> FoundRecord:
+        def find(record: bytes) -> RecordLocationAndPolicy:
             try:
                 kept = knowledge.kept(record)
             except SealError:
                 self.on_failed_read(record)
                 raise _not_held() from None
-            return FoundRecord(kept.location, clear(record, kept.known))
+            return RecordLocationAndPolicy(kept.location, clear(record, kept.facts))
 
         return find
 
@@ -773,43 +778,45 @@ class KeyReleaseService:
         """Record on the ledger that a member gets a key of a patient's labels, and wait for the commit.
 
         Raises:
-            WithheldError: the transaction was refused, or not committed in time.
+            ReleaseRefusedError: the transaction was refused, or not committed in time.
         """
         await self._serve(ReleaseLabels(patient, member))
 
-    def _signed(self, call: Value) -> bytes:
+    def _signed(self, payload: Value) -> bytes:
         until_s = self._context.now_s() + SERVED_LIFETIME_S
-        return self._context.custodian.sign(until_s, DECLARED[type(call)].name, call)[1]
+        return self._context.custodian.sign(until_s, DECLARED[type(payload)].name, payload)[1]
 
-    async def _serve(self, call: Value) -> None:
+    async def _serve(self, payload: Value) -> None:
         """Record on the ledger that something is served. The contract checks the permit again."""
-        outcome = await self.commit_envelope(self._signed(call))
+        outcome = await self.commit_envelope(self._signed(payload))
         # "Already served" is fine: this node served it before, but stopped before it saw the commit.
         if outcome.code not in ("ok", "access.already_served"):
-            raise WithheldError(outcome.code, "the ledger refused to serve this access")
+            raise ReleaseRefusedError(outcome.code, "the ledger refused to serve this access")
 
     async def commit_envelope(self, envelope: bytes) -> Outcome:
         """Submit a transaction that records a release, and return its outcome.
 
         Raises:
-            WithheldError: it was not accepted, or not committed in time.
+            ReleaseRefusedError: it was not accepted, or not committed in time.
         """
         (tx_id,) = await self._context.submit((envelope,))
         if not isinstance(tx_id, bytes):
-            raise WithheldError(tx_id.code, f"the custodian could not send the access to the ledger: {tx_id.detail}")
+            raise ReleaseRefusedError(
+                tx_id.code, f"the custodian could not send the access to the ledger: {tx_id.detail}"
+            )
         outcome = await wait_for_outcome(self._context.ledger, self._context.commits, tx_id, SERVED_TIMEOUT_S)
         if outcome is None:
             code = self._context.commits.why_dropped(tx_id)
             detail = "the custodian's transaction " + ("was dropped" if code else "timed out; try again")
-            raise WithheldError(code or "access.not_served", detail)
+            raise ReleaseRefusedError(code or "access.not_served", detail)
         return outcome
 
     def _release(self, access_id: bytes, held: _HeldRecord, data_key: DataKey, seals: _Seals) -> ReleasedKey:
         height = held.access.served_height
         assert height is not None, "no key without the committed trace"
         release = self._release_of(access_id, held)
-        sealed = seals.get(release) or seal_data_key(data_key.key, release)
-        return ReleasedKey(sealed, self._served_by(access_id, height), height, held.size_bytes)
+        wrapped = seals.get(release) or seal_data_key(data_key.key, release)
+        return ReleasedKey(wrapped, self._served_by(access_id, height), height, held.size_bytes)
 
     def _release_of(self, access_id: bytes, held: _HeldRecord) -> Release:
         reader = PEOPLE.get(self._context.state, held.access.requester)
@@ -836,7 +843,7 @@ class KeyReleaseService:
         try:
             places = self._context.ledger.trail(access_id, from_height=height, limit=TRAIL_LENGTH_MAX)
         except HistoryIncompleteError as error:
-            raise WithheldError(error.code, str(error)) from None
+            raise ReleaseRefusedError(error.code, str(error)) from None
         outcomes = (self._context.ledger.outcome(*place) for place in places)
         # The block may also have the request.
         accepted = (outcome for outcome in outcomes if outcome.code == "ok")
@@ -852,12 +859,12 @@ def _classes_for(records: Sized) -> _Classes | None:
 
 
 def _fitting(
-    found: Mapping[bytes, _OpenedRecord | WithheldError], room_bytes: int
-) -> tuple[dict[bytes, _OpenedRecord], dict[bytes, WithheldError]]:
+    found: Mapping[bytes, _OpenedRecord | ReleaseRefusedError], room_bytes: int
+) -> tuple[dict[bytes, _OpenedRecord], dict[bytes, ReleaseRefusedError]]:
     """Return the opened records, with as many contents as there is room for, and the errors of the others."""
-    opened, withheld = dict[bytes, _OpenedRecord](), dict[bytes, WithheldError]()
+    opened, withheld = dict[bytes, _OpenedRecord](), dict[bytes, ReleaseRefusedError]()
     for access, each in found.items():
-        if isinstance(each, WithheldError):
+        if isinstance(each, ReleaseRefusedError):
             withheld[access] = each
         elif len(each.data or b"") > room_bytes:
             opened[access] = replace(each, data=None)
@@ -867,14 +874,18 @@ def _fitting(
     return opened, withheld
 
 
-def _not_logged() -> WithheldError:
-    return WithheldError(NOT_LOGGED, "the custodian cannot write its access log; request the record with a new permit")
+def _not_logged() -> ReleaseRefusedError:
+    return ReleaseRefusedError(
+        NOT_LOGGED, "the custodian cannot write its access log; request the record with a new permit"
+    )
 
 
-def deidentified_only_error() -> WithheldError:
+def deidentified_only_error() -> ReleaseRefusedError:
     """Return the refusal for a study that requests a record instead of its de-identified view."""
-    return WithheldError(VIEW_ONLY, "a study gets a record only without names, which needs CareTrace 0.6.0 or newer")
+    return ReleaseRefusedError(
+        VIEW_ONLY, "a study gets only de-identified records, which needs CareTrace 0.6.0 or newer"
+    )
 
 
-def _not_held() -> WithheldError:
-    return WithheldError("record.not_held", "the custodian does not have this record's content or key")
+def _not_held() -> ReleaseRefusedError:
+    return ReleaseRefusedError("record.not_held", "the custodian does not have this record's content or key")

@@ -18,14 +18,19 @@ from caretrace.protocol.transaction import calls_of
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, Worker
-from node.hospital.records.label_rules import rules_cover_key
-from node.hospital.records.label_tags import LABEL_KEY_BYTES, hospital_key_marker, is_hospital_key, tags_showing_key_use
+from node.hospital.records.label_rules import rules_cover_label_key
+from node.hospital.records.label_tags import (
+    LABEL_KEY_BYTES,
+    hospital_label_key_marker,
+    is_hospital_label_key,
+    tags_showing_label_key_use,
+)
 from node.hospital.records.label_usage import (
     LabelUsage,
     find_label_rules,
     find_label_usage,
     is_labelled_since,
-    members_with_key,
+    possible_label_key_holders,
 )
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError
@@ -103,21 +108,21 @@ class LabelKeyStore(Worker[bytes]):
         own = await in_thread(self._data_keys.find_label_key, patient)
 
         async def is_patients(each: bytes) -> bool:
-            return not is_hospital_key(each) and await self.usage(patient, each) == "known"
+            return not is_hospital_label_key(each) and await self.usage(patient, each) == "known"
 
         if own is None or (await is_patients(key) and not await is_patients(own)):
             await self.keep(patient, key)
 
     def is_key_creator(self, patient: bytes) -> bool:
         """Tell whether this member creates the key of a patient's labels."""
-        return members_with_key(self._context.state, patient)[:1] == (self._context.member,)
+        return possible_label_key_holders(self._context.state, patient)[:1] == (self._context.member,)
 
     async def usage(self, patient: bytes, key: bytes | None) -> LabelUsage:
         """Tell whether a patient has labelled records or rules, and whether one of the labels was made with ``key``."""
         # Only the patient's hospital gives a hospital its own key, and a rule may leave that key out on purpose.
-        is_trusted = key is not None and is_hospital_key(key)
+        is_trusted = key is not None and is_hospital_label_key(key)
         return await find_label_usage(
-            self._context.state, patient, self._context.now_s(), tags_showing_key_use(key), is_trusted=is_trusted
+            self._context.state, patient, self._context.now_s(), tags_showing_label_key_use(key), is_trusted=is_trusted
         )
 
     @override
@@ -160,7 +165,7 @@ class LabelKeyStore(Worker[bytes]):
             return True
         async with self._using:
             use, state = self._uses.get(patient, self._start), self._context.state
-            has_landed = is_labelled_since(state, patient, use.height, tags_showing_key_use(key))
+            has_landed = is_labelled_since(state, patient, use.height, tags_showing_label_key_use(key))
             # Check this last, so that it finds labels that were committed since the first check.
             if await self.usage(patient, key) == "known":
                 return True
@@ -172,9 +177,9 @@ class LabelKeyStore(Worker[bytes]):
 
     async def _note_rules(self, patient: bytes, key: bytes | None) -> None:
         state = self._context.state
-        if key is not None and is_hospital_key(key) and self.is_key_creator(patient):
+        if key is not None and is_hospital_label_key(key) and self.is_key_creator(patient):
             rules = [rule async for rule in find_label_rules(state, patient, self._context.now_s())]
-            if not rules_cover_key(state, rules, hospital_key_marker(key)):
+            if not rules_cover_label_key(state, rules, hospital_label_key_marker(key)):
                 self.outdated_rules.add(patient)
                 return
         self.outdated_rules.discard(patient)

@@ -28,14 +28,14 @@ from caretrace.protocol.members import Admit, Remove, Succeed
 from node.formats.analysis.identity_keys import NOT_STRICT
 from node.hospital.records.label_tags import (
     deny_only_label_code,
-    derive_hospital_key,
-    hospital_key_marker,
-    is_hospital_key,
+    derive_hospital_label_key,
+    hospital_label_key_marker,
+    is_hospital_label_key,
+    label_key_public_id,
     label_tag,
     label_tags,
-    patient_key_public_id,
 )
-from node.hospital.records.label_usage import CHAIN_LENGTH_MAX, members_with_key
+from node.hospital.records.label_usage import CHAIN_LENGTH_MAX, possible_label_key_holders
 from node.ledger.contracts.consent import CARE_TEAMS
 from node.ledger.contracts.entries import (
     CUSTODIANS,
@@ -56,7 +56,7 @@ TAGS_PER_RULE_MAX = 512
 """Together with the rest of a rule, so many tags fit into one transaction."""
 
 
-def member_key_indexes(state: StateReader) -> dict[str, int]:
+def member_label_key_indexes(state: StateReader) -> dict[str, int]:
     """Return the index of each present and former member's key: founders by name, then the others as they joined.
 
     Beyond 16 members, the indexes repeat.
@@ -80,16 +80,18 @@ def labelled_provisions(
         yield from labelled_provisions(state, inner, members)
 
 
-def excluded_hospitals(state: StateReader, rules: Iterable[Provision]) -> set[str]:
+def hospitals_denied_by_label(state: StateReader, rules: Iterable[Provision]) -> set[str]:
     """Return the hospitals from which these rules hide a topic by name. A rule against everybody names none."""
     found = (each for rule in rules for each in labelled_provisions(state, rule))
     named = {member for provision, members in found if provision.effect == "deny" for member in members}
     return named | {current_member_name(member, state) for member in named}
 
 
-def rules_cover_key(state: StateReader, rules: Iterable[Provision], mark: bytes) -> bool:
+def rules_cover_label_key(state: StateReader, rules: Iterable[Provision], key_marker: bytes) -> bool:
     """Tell whether all these rules name their labels under the key with this mark."""
-    return all(covers(provision.tags, mark) for rule in rules for provision, _ in labelled_provisions(state, rule))
+    return all(
+        covers(provision.tags, key_marker) for rule in rules for provision, _ in labelled_provisions(state, rule)
+    )
 
 
 def _members_named(state: StateReader, provision: Provision, above: frozenset[str]) -> frozenset[str]:
@@ -111,14 +113,14 @@ class LabelRuleWriter:
         self._key = key
         self._tags = label_tags(key)
         self._labels = {tag: label for label, tag in self._tags.items()} | PLACEHOLDERS
-        self._maker = members_with_key(state, patient)[0]
-        self._numbers = member_key_indexes(state)
+        self._maker = possible_label_key_holders(state, patient)[0]
+        self._key_indexes = member_label_key_indexes(state)
         found = (each for rule in rules for each in labelled_provisions(state, rule))
         self._denials = [(provision, members) for provision, members in found if provision.effect == "deny"]
         # If not all keys fit, prefer hospitals that have records, then present members, then those that join next.
         members = (*CUSTODIANS.get(state, patient), *MEMBER_NAMES.get(state))
-        later = (place % KEYS_MAX for place in islice(count(len(self._numbers)), KEYS_MAX))
-        self._order = tuple(dict.fromkeys((*self._numbers_of(members), *later)))
+        later = (place % KEYS_MAX for place in islice(count(len(self._key_indexes)), KEYS_MAX))
+        self._order = tuple(dict.fromkeys((*self._key_indexes_of(members), *later)))
 
     def write(self, draft: Provision, *, is_exclusion: bool) -> Provision:
         """Return the consent or exclusion that the patient signs."""
@@ -154,7 +156,7 @@ class LabelRuleWriter:
         # Attack: an excluded hospital recognises the topic in a rule against another one, and compares both rules.
         tags = {self._tags[label] for label in labels}
         earlier = (member for denial, named in self._denials if not tags.isdisjoint(denial.tags) for member in named)
-        blind = set(self._numbers_of((*members, *earlier)))
+        blind = set(self._key_indexes_of((*members, *earlier)))
         spares = (SPARES_ORDINARY,) if NOT_STRICT.isdisjoint(labels) and len(labels) < room - 1 else ()
         room -= len(spares)
         # Attack: an excluded hospital counts the tags, and only behavioural health has eleven.
@@ -173,19 +175,21 @@ class LabelRuleWriter:
                 widest.append(label)
         # Each key gets one more tag, so that their number does not tell whether a general label includes the topic.
         more = deny_only_label_code(general[0]) if general else f"{'+'.join(labels)}/rule"
-        numbers = [number for number in self._order if number not in blind]
-        return (*fillers, *spares, *self._under(numbers, (*widest, more), room - padded))
+        key_indexes = [key_index for key_index in self._order if key_index not in blind]
+        return (*fillers, *spares, *self._under(key_indexes, (*widest, more), room - padded))
 
-    def _under(self, numbers: Sequence[int], labels: Sequence[str], room: int) -> tuple[bytes, ...]:
+    def _under(self, key_indexes: Sequence[int], labels: Sequence[str], room: int) -> tuple[bytes, ...]:
         """Return the provision's mark, and the tags of labels under as many of the numbered keys as fit."""
-        if is_hospital_key(self._key):
+        if is_hospital_label_key(self._key):
             # The patient's hospital has left with the patient's key. The rule has the tags under this hospital's key.
-            return (rule_mark(*read_mark(hospital_key_marker(self._key))),)
-        fitting = tuple(dict.fromkeys(numbers))[: (room - 1) // len(labels)]
-        keys = (derive_hospital_key(self._key, number) for number in fitting)
-        return rule_mark(patient_key_public_id(self._key), fitting), *(
+            return (rule_mark(*read_mark(hospital_label_key_marker(self._key))),)
+        fitting = tuple(dict.fromkeys(key_indexes))[: (room - 1) // len(labels)]
+        keys = (derive_hospital_label_key(self._key, key_index) for key_index in fitting)
+        return rule_mark(label_key_public_id(self._key), fitting), *(
             label_tag(key, label) for key in keys for label in labels
         )
 
-    def _numbers_of(self, members: Iterable[str]) -> Iterator[int]:
-        return (self._numbers[member] for member in members if member != self._maker and member in self._numbers)
+    def _key_indexes_of(self, members: Iterable[str]) -> Iterator[int]:
+        return (
+            self._key_indexes[member] for member in members if member != self._maker and member in self._key_indexes
+        )

@@ -43,43 +43,43 @@ def label_tag(key: bytes, sensitivity: str) -> bytes:
     return hmac.digest(key, b"CARETRACE/label/1" + sensitivity.encode(), "sha256")[:TAG_BYTES]
 
 
-def derive_hospital_key(key: bytes, number: int) -> bytes:
+def derive_hospital_label_key(key: bytes, key_index: int) -> bytes:
     """Derive a hospital's own key from the patient's key. It ends with its mark."""
-    secret = hmac.digest(key, b"CARETRACE/hospital-label-key/1" + bytes([number]), "sha256")
-    return secret + record_mark(patient_key_public_id(key), number)
+    secret = hmac.digest(key, b"CARETRACE/hospital-label-key/1" + bytes([key_index]), "sha256")
+    return secret + record_mark(label_key_public_id(key), key_index)
 
 
-def is_hospital_key(key: bytes) -> bool:
+def is_hospital_label_key(key: bytes) -> bool:
     """Tell a hospital's own key from the patient's key."""
     return len(key) == LABEL_KEY_BYTES + TAG_BYTES
 
 
-def hospital_key_marker(key: bytes) -> bytes:
+def hospital_label_key_marker(key: bytes) -> bytes:
     """Return the mark of a hospital's own key."""
     return key[LABEL_KEY_BYTES:]
 
 
-def patient_key_public_id(key: bytes) -> bytes:
+def label_key_public_id(key: bytes) -> bytes:
     """Return the public name of a patient's key, which the keys that are derived from it share."""
-    if is_hospital_key(key):
-        return read_mark(hospital_key_marker(key))[0]
+    if is_hospital_label_key(key):
+        return read_mark(hospital_label_key_marker(key))[0]
     return hmac.digest(key, b"CARETRACE/label-family/1", "sha256")[:FAMILY_BYTES]
 
 
-def read_labels(tags: Collection[bytes], key: bytes | None) -> dict[bytes, DecodedLabel]:
+def decode_label_tags(tags: Collection[bytes], key: bytes | None) -> dict[bytes, DecodedLabel]:
     """Return the labels of those tags of a record that were made with ``key``, or with a key derived from it."""
     if key is None:
         return {}
     keys = [key]
-    if not is_hospital_key(key):
-        marks = [numbers for family, numbers in map(read_mark, marks_in(tags)) if family == patient_key_public_id(key)]
-        keys += [derive_hospital_key(key, number) for numbers in marks for number in numbers]
+    if not is_hospital_label_key(key):
+        marks = [numbers for family, numbers in map(read_mark, marks_in(tags)) if family == label_key_public_id(key)]
+        keys += [derive_hospital_label_key(key, number) for numbers in marks for number in numbers]
     return {tag: DecodedLabel(code, each) for each in keys for code, tag in label_tags(each).items() if tag in tags}
 
 
 def unreadable_tags(tags: Collection[bytes], key: bytes | None) -> set[bytes]:
     """Return the tags of a record that stand for labels which ``key`` does not reveal."""
-    return {*tags} - read_labels(tags, key).keys() - ({*marks_in(tags)} - {HIDDEN_MARK})
+    return {*tags} - decode_label_tags(tags, key).keys() - ({*marks_in(tags)} - {HIDDEN_MARK})
 
 
 def key_markers_denial_must_cover(tags: Collection[bytes], key: bytes | None) -> tuple[bytes, ...]:
@@ -90,7 +90,7 @@ def key_markers_denial_must_cover(tags: Collection[bytes], key: bytes | None) ->
     marks = marks_in(tags)
     if not marks or unreadable_tags(tags, key):
         return marks
-    return (ORDINARY_MARK,) if all(each.code in NOT_STRICT for each in read_labels(tags, key).values()) else marks
+    return (ORDINARY_MARK,) if all(each.code in NOT_STRICT for each in decode_label_tags(tags, key).values()) else marks
 
 
 def has_unreadable_labels(tags: Collection[bytes], key: bytes | None) -> bool:
@@ -99,12 +99,12 @@ def has_unreadable_labels(tags: Collection[bytes], key: bytes | None) -> bool:
 
 
 def _has_several_keys(tags: Collection[bytes], key: bytes | None) -> bool:
-    return bool(marks_in(tags)) or (key is not None and is_hospital_key(key))
+    return bool(marks_in(tags)) or (key is not None and is_hospital_label_key(key))
 
 
 def without_labels(tags: Collection[bytes], key: bytes | None, codes: Container[str]) -> set[bytes]:
     """Return a record's tags without those of some labels. Marks go with the last label."""
-    left = {*tags} - {tag for tag, label in read_labels(tags, key).items() if label.code in codes}
+    left = {*tags} - {tag for tag, label in decode_label_tags(tags, key).items() if label.code in codes}
     return left if left - {*marks_in(left)} else left & {HIDDEN_MARK}
 
 
@@ -117,7 +117,7 @@ def rule_tags_by_sensitivity(
     psychiatric record, but not one that is also labelled HIV. A label under another hospital's key keeps the groups
     that this hospital has ``stated``. Tags under a key that was lost are in every group.
     """
-    known, unread = read_labels(tags, key).values(), unreadable_tags(tags, key)
+    known, unread = decode_label_tags(tags, key).values(), unreadable_tags(tags, key)
     shared, foreign = unread, list[Group]()
     if _has_several_keys(tags, key):
         shared, foreign = set(), [group for group in stated if not unread.isdisjoint(group)]
@@ -131,7 +131,7 @@ def rule_tags_by_sensitivity(
 
 def possible_narrower_label_tags(tags: Collection[bytes], key: bytes | None) -> tuple[bytes, ...]:
     """Return the tags of the narrower labels that a record with these tags may deserve."""
-    known = read_labels(tags, key).values()
+    known = decode_label_tags(tags, key).values()
     return tuple({label_tag(label.key, code) for label in known for code in labels_within(label.code)})
 
 
@@ -151,15 +151,15 @@ def _tags_naming(key: bytes, code: str) -> set[bytes]:
     same number of tags. The additional ones are constant fillers.
     """
     names = [*labels_including(code)]
-    if is_hospital_key(key):
+    if is_hospital_label_key(key):
         names += [deny_only_label_code(label) for label in labels_within(code) if label in GENERAL_LABELS]
     fillers = (f"{code}/{number}" for number in range(len(names), TAGS_PER_LABEL))
     return {label_tag(key, name) for name in (*names, *fillers)}
 
 
-def tags_showing_key_use(key: bytes | None) -> set[bytes]:
+def tags_showing_label_key_use(key: bytes | None) -> set[bytes]:
     """Return the tags that show that a key is in use. The patient's key is also in use while a derived one is."""
     if key is None:
         return set()
-    family, numbers = patient_key_public_id(key), () if is_hospital_key(key) else range(KEYS_MAX)
+    family, numbers = label_key_public_id(key), () if is_hospital_label_key(key) else range(KEYS_MAX)
     return {*label_tags(key).values(), *(record_mark(family, number) for number in numbers)}

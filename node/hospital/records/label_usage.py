@@ -14,7 +14,7 @@ from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader
 from node.ledger.contracts.access_decisions import applicable_consents
 from node.ledger.contracts.entries import CONSENTS, CUSTODIANS, PEOPLE, RECORDS, Patient, is_member_or_successor
-from node.ledger.contracts.policy import PolicyRequest, first_mismatch
+from node.ledger.contracts.policy import PolicyRequest, first_unmatched_criterion
 from node.ledger.contracts.record_state import load_holders
 from node.ledger.contracts.signers import DELEGATES, active_member_names, may_act_for_patient
 from node.ledger.views.rendering import walk_linked_list
@@ -27,7 +27,7 @@ CHAIN_LENGTH_MAX = 1 << 40
 _PER_TURN = 100
 
 
-class TaggedItem(NamedTuple):
+class RecordOrRuleTags(NamedTuple):
     """The tags of a record, with its custodian; or the tags of a consent or exclusion, with None."""
 
     custodian: str | None
@@ -46,26 +46,26 @@ async def find_label_rules(state: StateReader, patient: bytes, time_s: int) -> A
             await trio.lowlevel.checkpoint()
 
 
-async def find_tagged_items(state: StateReader, patient: bytes, time_s: int) -> AsyncGenerator[TaggedItem]:
+async def find_tagged_items(state: StateReader, patient: bytes, time_s: int) -> AsyncGenerator[RecordOrRuleTags]:
     """Yield labelled rules that have not ended, then labelled records whose erasure was not requested."""
     person = PEOPLE.get(state, patient)
     if not isinstance(person, Patient):
         return
     async with aclosing(find_label_rules(state, patient, time_s)) as rules:
         async for rule in rules:
-            yield TaggedItem(None, frozenset(_tags_in(rule)))
+            yield RecordOrRuleTags(None, frozenset(_tags_in(rule)))
     records = walk_linked_list(person.newest_record, partial(RECORDS.get, state), CHAIN_LENGTH_MAX)
     for number, (record, entry) in enumerate(records):
         if entry.tags and load_holders(state, record, entry).requested_ms is None:
-            yield TaggedItem(entry.custodian, frozenset(entry.tags))
+            yield RecordOrRuleTags(entry.custodian, frozenset(entry.tags))
         if number % _PER_TURN == 0:
             await trio.lowlevel.checkpoint()
 
 
 async def find_label_usage(
-    state: StateReader, patient: bytes, time_s: int, known: AbstractSet[bytes], *, is_trusted: bool = False
+    state: StateReader, patient: bytes, time_s: int, known_tags: AbstractSet[bytes], *, is_trusted: bool = False
 ) -> LabelUsage:
-    """Tell what has labels: anything with a ``known`` tag, or else a rule, or else a record.
+    """Tell what has labels: anything with a ``known_tags`` tag, or else a rule, or else a record.
 
     Attack: a custodian makes labels with a key of its own, and sends the key to others. So if the patient has a rule
     with labels, only the tags in rules count, unless the key ``is_trusted``.
@@ -75,14 +75,14 @@ async def find_label_usage(
         async for bearer in bearers:
             if bearer.custodian is not None and standing == "rules" and not is_trusted:
                 break
-            if not known.isdisjoint(bearer.tags):
+            if not known_tags.isdisjoint(bearer.tags):
                 return "known"
             standing = "records" if bearer.custodian and standing != "rules" else "rules"
     return standing
 
 
-def is_labelled_since(state: StateReader, patient: bytes, height: int, known: AbstractSet[bytes]) -> bool:
-    """Tell whether a record or rule above a height has a ``known`` tag, even if it was erased or has ended since."""
+def is_labelled_since(state: StateReader, patient: bytes, height: int, known_tags: AbstractSet[bytes]) -> bool:
+    """Tell whether a record or rule above a height has one of ``known_tags``, even if it was erased or has ended."""
     person = PEOPLE.get(state, patient)
     if not isinstance(person, Patient):
         return False
@@ -90,7 +90,7 @@ def is_labelled_since(state: StateReader, patient: bytes, height: int, known: Ab
     rules = walk_linked_list(person.newest_consent, partial(CONSENTS.get, state), CHAIN_LENGTH_MAX)
     tags = (record.tags for _, record in takewhile(lambda each: each[1].height > height, records))
     more_tags = (_tags_in(rule.provision) for _, rule in takewhile(lambda each: each[1].height > height, rules))
-    return any(tag in known for each in (*tags, *more_tags) for tag in each)
+    return any(tag in known_tags for each in (*tags, *more_tags) for tag in each)
 
 
 def _tags_in(provision: Provision) -> Iterator[bytes]:
@@ -99,7 +99,7 @@ def _tags_in(provision: Provision) -> Iterator[bytes]:
         yield from _tags_in(inner)
 
 
-def members_with_key(state: StateReader, patient: bytes) -> tuple[str, ...]:
+def possible_label_key_holders(state: StateReader, patient: bytes) -> tuple[str, ...]:
     """Return the current members that may have the key of a patient's labels. The first one creates the key.
 
     This is the patient's own hospital or, if that has left the network, the member with the patient's oldest record.
@@ -109,7 +109,7 @@ def members_with_key(state: StateReader, patient: bytes) -> tuple[str, ...]:
     return active_member_names((person.member, *CUSTODIANS.get(state, patient)), state)
 
 
-def may_have_key(state: StateReader, patient: bytes, member: str, time_s: int) -> bool:
+def may_hold_label_key(state: StateReader, patient: bytes, member: str, time_s: int) -> bool:
     """Tell whether a member may have the key of a patient's labels.
 
     It may if it is the patient's own hospital, has records of the patient or may add some, or if somebody there may
@@ -118,7 +118,7 @@ def may_have_key(state: StateReader, patient: bytes, member: str, time_s: int) -
     if not isinstance(PEOPLE.get(state, patient), Patient):
         return False
     return (
-        member in members_with_key(state, patient)
+        member in possible_label_key_holders(state, patient)
         or _may_write(state, patient, member, time_s)
         or has_delegate_at(state, patient, member, time_s)
     )
@@ -142,8 +142,10 @@ def _may_write(state: StateReader, patient: bytes, member: str, time_s: int) -> 
     return any(not entry.is_exclusion and _lets_write(entry.provision, asked) for _, entry in consents)
 
 
-def _lets_write(provision: Provision, asked: PolicyRequest) -> bool:
+def _lets_write(provision: Provision, request: PolicyRequest) -> bool:
     category = next(iter(provision.categories), "")
-    if first_mismatch(provision, replace(asked, records=provision.records, category=category, tags=provision.tags)):
+    if first_unmatched_criterion(
+        provision, replace(request, records=provision.records, category=category, tags=provision.tags)
+    ):
         return False
-    return provision.effect == "permit" or any(_lets_write(inner, asked) for inner in provision.provisions)
+    return provision.effect == "permit" or any(_lets_write(inner, request) for inner in provision.provisions)

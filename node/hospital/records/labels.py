@@ -43,23 +43,23 @@ from node.hospital.member.custodian import (
     SERVED_TIMEOUT_S,
     PeerRefusal,
     PeerUnreachableError,
-    WithheldError,
+    ReleaseRefusedError,
 )
-from node.hospital.member.peer_service import MessageCodec, PeerService
+from node.hospital.member.peer_service import MessageCodec, PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.records.label_keys import LabelKeyStore
 from node.hospital.records.label_rules import (
     LabelRuleWriter,
-    excluded_hospitals,
+    hospitals_denied_by_label,
     labelled_provisions,
-    member_key_indexes,
-    rules_cover_key,
+    member_label_key_indexes,
+    rules_cover_label_key,
 )
 from node.hospital.records.label_tags import (
     LABEL_KEY_BYTES,
-    derive_hospital_key,
-    hospital_key_marker,
-    is_hospital_key,
+    derive_hospital_label_key,
+    hospital_label_key_marker,
+    is_hospital_label_key,
     key_markers_denial_must_cover,
     label_tag,
     label_tags,
@@ -69,8 +69,8 @@ from node.hospital.records.label_usage import (
     find_label_rules,
     find_tagged_items,
     has_delegate_at,
-    may_have_key,
-    members_with_key,
+    may_hold_label_key,
+    possible_label_key_holders,
 )
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.access_decisions import exclusions_naming
@@ -94,7 +94,7 @@ class LabelKeyRequest(Value, frozen=True):
     height: Uint
 
 
-class HospitalKeyRequest(Value, frozen=True, tag="own"):
+class HospitalLabelKeyRequest(Value, frozen=True, tag="own"):
     """Asks for a key with which to label a patient's records. The response may be this hospital's own key."""
 
     patient: Bytes32
@@ -123,8 +123,8 @@ class RuleTagsPeerResponse(Value, frozen=True, tag="rule"):
 
 SEALED_RULE: Form[bytes] = Form(_SealedRule, SEALED_RULE_BYTES_MAX + 8)
 LABEL_REQUEST: Form[LabelKeyRequest] = Form(LabelKeyRequest, 64)
-NEWER_LABEL_REQUEST: Form[HospitalKeyRequest | RuleTagsPeerRequest] = Form(
-    HospitalKeyRequest | RuleTagsPeerRequest, SEALED_RULE_BYTES_MAX + 64
+NEWER_LABEL_REQUEST: Form[HospitalLabelKeyRequest | RuleTagsPeerRequest] = Form(
+    HospitalLabelKeyRequest | RuleTagsPeerRequest, SEALED_RULE_BYTES_MAX + 64
 )
 LABEL_ANSWER: Form[LabelKeyResponse | RuleTagsPeerResponse | PeerRefusal] = Form(
     LabelKeyResponse | RuleTagsPeerResponse | PeerRefusal, SEALED_RULE_BYTES_MAX + 64
@@ -138,27 +138,27 @@ ONE_RELEASE_S = 600
 """A hospital asks again until its first record is committed. Repeats within this time are one trail entry."""
 
 
-def _decode_request(payload: bytes) -> LabelKeyRequest | HospitalKeyRequest | RuleTagsPeerRequest:
+def _decode_request(payload: bytes) -> LabelKeyRequest | HospitalLabelKeyRequest | RuleTagsPeerRequest:
     try:
         return LABEL_REQUEST.decode(payload)
     except DecodeError:
         return NEWER_LABEL_REQUEST.decode(payload)
 
 
-def _withheld(error: "LabelKeyError | DecodeError") -> PeerRefusal:
+def _withheld(error: "LabelKeyUnavailableError | DecodeError") -> PeerRefusal:
     return PeerRefusal(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
 
 
-LABEL_SERVICE = PeerService("custody.label", MessageCodec(_decode_request, encode), LABEL_ANSWER, 5.0, _withheld)
+LABEL_SERVICE = PeerRpcMethod("custody.label", MessageCodec(_decode_request, encode), LABEL_ANSWER, 5.0, _withheld)
 
 
-class LabelError(Exception):
+class InvalidLabelError(Exception):
     """Records cannot have this label."""
 
     code = "sensitivity.unknown"
 
 
-class LabelKeyError(Exception):
+class LabelKeyUnavailableError(Exception):
     """The key of a patient's labels is not available. Nothing was written.
 
     Attributes:
@@ -182,16 +182,16 @@ class KeyReleaseRecorder(Protocol):
     """Records on the ledger that a key was released (``key_release.KeyReleaseService``)."""
 
     async def record_label_key_release(self, patient: bytes, member: str) -> None:
-        """Record that a member gets a key of a patient's labels. Raises ``WithheldError`` if that fails."""
+        """Record that a member gets a key of a patient's labels. Raises ``ReleaseRefusedError`` if that fails."""
 
 
 class LabelService:
     """Creates tags. It gets the keys from this member or from other hospitals."""
 
-    def __init__(self, context: MemberContext, gatekeeper: KeyReleaseRecorder, label_keys: LabelKeyStore) -> None:
+    def __init__(self, context: MemberContext, key_releases: KeyReleaseRecorder, label_keys: LabelKeyStore) -> None:
         """Use the keys in ``label_keys``, and ask other members for missing ones."""
         self._context = context
-        self._gatekeeper = gatekeeper
+        self._key_releases = key_releases
         self._label_keys = label_keys
         # By a digest of receiver and key: until when the trail entry of its release counts (seconds since 1970).
         self._noted_until_s: dict[bytes, int] = {}
@@ -202,8 +202,8 @@ class LabelService:
         """Return the sorted tags of a new record's labels, and store the key here.
 
         Raises:
-            LabelError: one of these codes is not an HL7 sensitivity.
-            LabelKeyError: no member can provide the key now.
+            InvalidLabelError: one of these codes is not an HL7 sensitivity.
+            LabelKeyUnavailableError: no member can provide the key now.
         """
         labels = set(sensitivities) - {HIDDEN_LABEL}
         _require_sensitivities(labels)
@@ -211,8 +211,8 @@ class LabelService:
         if labels:
             key = await self._key(patient, is_for_record=True)
             tags |= {label_tag(key, label) for label in labels}
-            if is_hospital_key(key):
-                tags.add(hospital_key_marker(key))
+            if is_hospital_label_key(key):
+                tags.add(hospital_label_key_marker(key))
         return tuple(sorted(tags))
 
     async def for_rule(self, patient: bytes, sensitivity: str) -> LabelTag:
@@ -224,7 +224,7 @@ class LabelService:
         _require_sensitivities((sensitivity,))
         self.key_owner(patient)
         if not self._label_keys.is_key_creator(patient) and await self._is_excluded(patient):
-            raise LabelKeyError("labels.not_permitted", "the patient hides a topic from this hospital")
+            raise LabelKeyUnavailableError("labels.not_permitted", "the patient hides a topic from this hospital")
         key = await self._key(patient, is_for_record=False)
         known, bearers = (
             set(label_tags(key).values()),
@@ -239,7 +239,7 @@ class LabelService:
         Only the patient's hospital can do this. If no record has a label, it returns nothing and creates no key.
 
         Raises:
-            LabelKeyError: the patient's key is not available.
+            LabelKeyUnavailableError: the patient's key is not available.
         """
         state = self._context.state
         if not [
@@ -258,75 +258,81 @@ class LabelService:
         """Return the member that keeps the patient's key, and writes the tags of their rules.
 
         Raises:
-            LabelKeyError: there is no such patient, or no such member is left.
+            LabelKeyUnavailableError: there is no such patient, or no such member is left.
         """
         state = self._context.state
         if not isinstance(PEOPLE.get(state, patient), Patient):
-            raise LabelKeyError("identity.not_patient", "no patient is registered under this DID")
-        member = next((MEMBERS.get(state, name) for name in members_with_key(state, patient)), None)
+            raise LabelKeyUnavailableError("identity.not_patient", "no patient is registered under this DID")
+        member = next((MEMBERS.get(state, name) for name in possible_label_key_holders(state, patient)), None)
         if member is None:
-            raise LabelKeyError("labels.lost", "no member has the label key")
+            raise LabelKeyUnavailableError("labels.lost", "no member has the label key")
         return member
 
-    async def write_rule(self, patient: bytes, sealed: bytes) -> bytes:
+    async def write_rule(self, patient: bytes, encrypted: bytes) -> bytes:
         """Return the encrypted response to a ``RuleQuestion``, which only the patient's hospital can decrypt.
 
         Raises:
-            LabelKeyError: that hospital refuses, does not answer, or runs an older release.
+            LabelKeyUnavailableError: that hospital refuses, does not answer, or runs an older release.
         """
         keeper = self.key_owner(patient).name
         if keeper == self._context.member:
-            return await self._answer_question(patient, sealed, needs_signature=False)
+            return await self._answer_question(patient, encrypted, needs_signature=False)
         try:
-            answer = await self._request(
-                keeper, RuleTagsPeerRequest(patient, self._context.ledger.head.header.height, sealed)
+            response = await self._request(
+                keeper, RuleTagsPeerRequest(patient, self._context.ledger.head.header.height, encrypted)
             )
         except PeerUnreachableError:
-            raise LabelKeyError("labels.unreachable", f"no answer from {keeper}") from None
-        if isinstance(answer, RuleTagsPeerResponse):
-            return answer.sealed
-        if isinstance(answer, PeerRefusal) and answer.code.startswith("bytes."):
-            raise LabelKeyError("labels.old_release", f"{keeper} runs a release without encrypted rule requests")
-        if isinstance(answer, PeerRefusal) and answer.code in ("labels.not_permitted", "labels.lost"):
-            raise LabelKeyError(answer.code, f"{keeper}: {answer.detail}")
-        raise LabelKeyError("labels.unreachable", f"{keeper} cannot answer now")
+            raise LabelKeyUnavailableError("labels.unreachable", f"no answer from {keeper}") from None
+        if isinstance(response, RuleTagsPeerResponse):
+            return response.sealed
+        if isinstance(response, PeerRefusal) and response.code.startswith("bytes."):
+            raise LabelKeyUnavailableError(
+                "labels.old_release", f"{keeper} runs a release without encrypted rule requests"
+            )
+        if isinstance(response, PeerRefusal) and response.code in ("labels.not_permitted", "labels.lost"):
+            raise LabelKeyUnavailableError(response.code, f"{keeper}: {response.detail}")
+        raise LabelKeyUnavailableError("labels.unreachable", f"{keeper} cannot answer now")
 
-    async def _answer_question(self, patient: bytes, sealed: bytes, *, needs_signature: bool) -> bytes:
+    async def _answer_question(self, patient: bytes, encrypted: bytes, *, needs_signature: bool) -> bytes:
         try:
-            question = open_question(
-                self._context.custodian.encryption_secrets, sealed, patient, self._context.custodian.chain_id
+            request = open_question(
+                self._context.custodian.encryption_secrets, encrypted, patient, self._context.custodian.chain_id
             )
         except SealError as error:
-            raise LabelKeyError("labels.not_permitted", f"the request cannot be decrypted: {error}") from None
-        if needs_signature and not self._is_signed_for_patient(question):
-            raise LabelKeyError("labels.not_permitted", "only the patient, or a delegate who is not excluded, may ask")
+            raise LabelKeyUnavailableError(
+                "labels.not_permitted", f"the request cannot be decrypted: {error}"
+            ) from None
+        if needs_signature and not self._is_signed_for_patient(request):
+            raise LabelKeyUnavailableError(
+                "labels.not_permitted", "only the patient, or a delegate who is not excluded, may ask"
+            )
         if not self._label_keys.is_key_creator(patient):
-            raise LabelKeyError("labels.lost", "this member does not keep the patient's key")
+            raise LabelKeyUnavailableError("labels.lost", "this member does not keep the patient's label key")
         key, rules = await self._key(patient, is_for_record=False), await self._rules(patient)
         written = LabelRuleWriter(self._context.state, patient, key, rules).write(
-            question.provision, is_exclusion=question.is_exclusion
+            request.provision, is_exclusion=request.is_exclusion
         )
-        return seal_answer(question, await self._answer_with(patient, key, written))
+        return seal_answer(request, await self._answer_with(patient, key, written))
 
-    def _is_signed_for_patient(self, question: RuleQuestion) -> bool:
+    def _is_signed_for_patient(self, request: RuleQuestion) -> bool:
         # Attack: an excluded hospital asks for the tags of each label, and compares them with the exclusion.
-        if question.signed is None:
+        if request.signed is None:
             return False
-        (signing_key, signature), state = question.signed, self._context.state
+        (signing_key, signature), state = request.signed, self._context.state
         did, person = load_key_owner(state, signing_key) or (b"", None)
         if person is None or person.signing_key != signing_key:
             return False
         try:
-            verify_signature(signing_key, question.preimage(self._context.custodian.chain_id), signature)
+            verify_signature(signing_key, request.preimage(self._context.custodian.chain_id), signature)
         except SignatureError:
             return False
-        patient, now_s = question.patient, self._context.now_s()
+        patient, now_s = request.patient, self._context.now_s()
         is_delegate = may_act_for_patient(state, patient, did, "consent", now_s)
         return did == patient or (is_delegate and not exclusions_naming(state, patient, did, now_s))
 
     async def _answer_with(self, patient: bytes, key: bytes, rule: Provision) -> RuleAnswer:
         """Compare a new rule with the patient's labelled records, so that the signer learns where it is not exact."""
-        state, missed, all_shut = self._context.state, set[str](), set[str]()
+        state, missed, all_excluded = self._context.state, set[str](), set[str]()
         provisions = [each for each, _ in labelled_provisions(state, rule)]
 
         def misses(effect: str, marks: Sequence[bytes]) -> bool:
@@ -336,13 +342,13 @@ class LabelService:
             if bearer.custodian is None:
                 continue
             marks = marks_in(bearer.tags)
-            if bearer.custodian not in all_shut and misses("deny", key_markers_denial_must_cover(bearer.tags, key)):
-                all_shut.add(bearer.custodian)
+            if bearer.custodian not in all_excluded and misses("deny", key_markers_denial_must_cover(bearer.tags, key)):
+                all_excluded.add(bearer.custodian)
             if bearer.custodian not in missed and (
                 misses("permit", marks) if marks else unreadable_tags(bearer.tags, key)
             ):
                 missed.add(bearer.custodian)
-        return RuleAnswer(rule, tuple(sorted(missed)), tuple(sorted(all_shut)))
+        return RuleAnswer(rule, tuple(sorted(missed)), tuple(sorted(all_excluded)))
 
     def known_tags(self, patient: bytes) -> dict[str, bytes]:
         """Return the tags under the patient's key by label, to show rules; an empty mapping at other hospitals.
@@ -355,12 +361,12 @@ class LabelService:
     async def _is_excluded(self, patient: bytes) -> bool:
         """Tell whether a rule hides a topic from this member, and no delegate of the patient writes rules here."""
         state, member = self._context.state, self._context.member
-        is_hidden = member in excluded_hospitals(state, await self._rules(patient))
+        is_hidden = member in hospitals_denied_by_label(state, await self._rules(patient))
         return is_hidden and not has_delegate_at(state, patient, member, self._context.now_s())
 
     @LABEL_SERVICE.handler
     async def on_request(
-        self, peer: str, request: LabelKeyRequest | HospitalKeyRequest | RuleTagsPeerRequest
+        self, peer: str, request: LabelKeyRequest | HospitalLabelKeyRequest | RuleTagsPeerRequest
     ) -> LabelKeyResponse | RuleTagsPeerResponse | PeerRefusal:
         """Handle a peer's request for a patient's label key, or an encrypted rule request that it forwards."""
         try:
@@ -373,44 +379,46 @@ class LabelService:
             key = await self._key_for(peer, request)
             await self._note_release(peer, request.patient, key)
             return LabelKeyResponse(self._sealed(peer, request.patient, key))
-        except LabelKeyError as error:
+        except LabelKeyUnavailableError as error:
             log.warning("refused to send a label key to %s: %s", peer, error.code)
             return _withheld(error)
         except VaultError as error:
             log.error("cannot send a label key to %s: %s", peer, error)
             return PeerRefusal("labels.lost", "this member cannot decrypt the label key")
 
-    async def _key_for(self, peer: str, request: LabelKeyRequest | HospitalKeyRequest) -> bytes:
+    async def _key_for(self, peer: str, request: LabelKeyRequest | HospitalLabelKeyRequest) -> bytes:
         """Return the key for another member. Only the patient's hospital forwards, so requests cannot go in circles."""
         patient, state, now_s = request.patient, self._context.state, self._context.now_s()
-        if not may_have_key(state, patient, peer, now_s):
-            raise LabelKeyError(
+        if not may_hold_label_key(state, patient, peer, now_s):
+            raise LabelKeyUnavailableError(
                 "labels.not_permitted", "the patient has not permitted anybody there to add records or grant consents"
             )
         await self.take_over(patient)
         key, is_maker = await self._label_keys.find(patient), self._label_keys.is_key_creator(patient)
-        takes_own = isinstance(request, HospitalKeyRequest)
-        if key is None or (is_hospital_key(key) and not (is_maker and takes_own)):
-            raise LabelKeyError("labels.lost", "this member does not have the key")
+        takes_own = isinstance(request, HospitalLabelKeyRequest)
+        if key is None or (is_hospital_label_key(key) and not (is_maker and takes_own)):
+            raise LabelKeyUnavailableError("labels.lost", "this member does not have the patient's label key")
         # Before version 3, a holder may run a release that ignores marks. It would serve what a denial should block.
-        if is_hospital_key(key) or peer == self.key_owner(patient).name or version_in_force(state) < 3:
+        if is_hospital_label_key(key) or peer == self.key_owner(patient).name or version_in_force(state) < 3:
             return key
         rules = await self._rules(patient)
         own, is_hidden = (
-            derive_hospital_key(key, member_key_indexes(state)[peer]),
-            peer in excluded_hospitals(state, rules),
+            derive_hospital_label_key(key, member_label_key_indexes(state)[peer]),
+            peer in hospitals_denied_by_label(state, rules),
         )
         # The patient's key is for hospitals whose records an earlier rule could not tell apart otherwise.
-        if not is_hidden and not rules_cover_key(state, rules, hospital_key_marker(own)):
+        if not is_hidden and not rules_cover_label_key(state, rules, hospital_label_key_marker(own)):
             return key
         if takes_own:
             if not is_maker:
-                raise LabelKeyError("labels.lost", "only the patient's hospital gives a hospital its own key")
+                raise LabelKeyUnavailableError(
+                    "labels.lost", "only the patient's hospital issues per-hospital label keys"
+                )
             return own
         # A delegate's older client knows only the patient's key.
         if is_hidden or not has_delegate_at(state, patient, peer, now_s):
-            raise LabelKeyError(
-                "labels.not_permitted", "this hospital may only have its own key; use a newer CareTrace"
+            raise LabelKeyUnavailableError(
+                "labels.not_permitted", "this hospital may only have its own label key; use a newer CareTrace"
             )
         return key
 
@@ -428,9 +436,9 @@ class LabelService:
             if release in self._noted_until_s:
                 return
             try:
-                await self._gatekeeper.record_label_key_release(patient, peer)
-            except WithheldError as error:
-                raise LabelKeyError(
+                await self._key_releases.record_label_key_release(patient, peer)
+            except ReleaseRefusedError as error:
+                raise LabelKeyUnavailableError(
                     "labels.unreachable", f"the ledger has not recorded the key release: {error.code}"
                 ) from None
             self._noted_until_s[release] = now_s + ONE_RELEASE_S
@@ -445,14 +453,14 @@ class LabelService:
         self.key_owner(patient)
         key, is_maker = await self._label_keys.find(patient), self._label_keys.is_key_creator(patient)
         # A record can have labels under this hospital's own key. A rule needs the patient's key.
-        if key is None or (is_hospital_key(key) and not is_for_record):
+        if key is None or (is_hospital_label_key(key) and not is_for_record):
             key = await self.take_over(patient) or key
-        if key is not None and (is_for_record or is_maker or not is_hospital_key(key)):
+        if key is not None and (is_for_record or is_maker or not is_hospital_label_key(key)):
             return key
         takes_own = is_for_record and not is_maker and version_in_force(self._context.state) >= 3
         try:
             key = await self._from_others(patient, takes_own=takes_own)
-        except LabelKeyError as error:
+        except LabelKeyUnavailableError as error:
             # Existing rules would not match labels made with a new key. So create one only if no rule has labels.
             is_harmless = is_maker and await self._label_keys.usage(patient, None) != "rules"
             can_mark = is_maker and is_for_record and version_in_force(self._context.state) >= 3
@@ -474,17 +482,17 @@ class LabelService:
         mark, so it excludes every record with a new label.
 
         Raises:
-            LabelKeyError: a member that may have the key does not answer.
+            LabelKeyUnavailableError: a member that may have the key does not answer.
         """
         state, keys = self._context.state, self._label_keys
         if not (former := former_hospitals(state, patient)) or not keys.is_key_creator(patient):
             return None
         own = await self._taken_over(patient)
-        if own is not None and not (is_hospital_key(own) and active_member_names(former, state)):
+        if own is not None and not (is_hospital_label_key(own) and active_member_names(former, state)):
             return own
         try:
             await keys.keep(patient, await self._from_others(patient, takes_own=False))
-        except LabelKeyError as error:
+        except LabelKeyUnavailableError as error:
             if error.code != "labels.lost":
                 raise
             if own is None:
@@ -496,8 +504,8 @@ class LabelService:
         """Return the key that takes the place of a lost one. An old denial does not cover its mark, so it applies."""
         async with self._renewing:
             if (key := await self._taken_over(patient)) is None:
-                key = derive_hospital_key(
-                    random(LABEL_KEY_BYTES), member_key_indexes(self._context.state)[self._context.member]
+                key = derive_hospital_label_key(
+                    random(LABEL_KEY_BYTES), member_label_key_indexes(self._context.state)[self._context.member]
                 )
                 await self._label_keys.keep(patient, key)
                 self._label_keys.enqueue(patient)
@@ -508,12 +516,12 @@ class LabelService:
         if (key := await self._label_keys.find(patient)) is not None:
             return key
         stored = await in_thread(self._label_keys.peek, patient)
-        return stored if stored is not None and is_hospital_key(stored) else None
+        return stored if stored is not None and is_hospital_label_key(stored) else None
 
     async def _from_others(self, patient: bytes, *, takes_own: bool) -> bytes:
         """Ask the members that may have the key, one after the other."""
         state, silent = self._context.state, list[str]()
-        members = members_with_key(state, patient)
+        members = possible_label_key_holders(state, patient)
         if members[:1] == (self._context.member,):
             members = active_member_names((members[0], *former_hospitals(state, patient), *members), state)
         for number, member in enumerate(members):
@@ -525,40 +533,44 @@ class LabelService:
                 silent.append(member)
                 continue
             if key is None or (
-                len(key) != LABEL_KEY_BYTES and not (is_hospital_key(key) and takes_own and number == 0)
+                len(key) != LABEL_KEY_BYTES and not (is_hospital_label_key(key) and takes_own and number == 0)
             ):
                 continue
             # Attack: a custodian sends a false key, so that rules do not match the records that this member adds.
             if number == 0 or await self._label_keys.usage(patient, key) == "known":
                 return key
         if silent:
-            raise LabelKeyError("labels.unreachable", f"no answer from {', '.join(silent)}")
-        raise LabelKeyError("labels.lost", "no member has the label key")
+            raise LabelKeyUnavailableError("labels.unreachable", f"no answer from {', '.join(silent)}")
+        raise LabelKeyUnavailableError("labels.lost", "no member has the label key")
 
     async def _ask(self, member: str, patient: bytes, *, takes_own: bool) -> bytes | None:
         """Ask a member for a key; None if it does not have it."""
         about = (patient, self._context.ledger.head.header.height)
-        answer = await self._request(member, HospitalKeyRequest(*about) if takes_own else LabelKeyRequest(*about))
-        if isinstance(answer, PeerRefusal):
-            if answer.code == "labels.not_permitted":
-                raise LabelKeyError(answer.code, f"{member}: {answer.detail}")
-            if answer.code == "labels.unreachable":
-                raise PeerUnreachableError(answer.detail)
-        if not isinstance(answer, LabelKeyResponse):
+        response = await self._request(
+            member, HospitalLabelKeyRequest(*about) if takes_own else LabelKeyRequest(*about)
+        )
+        if isinstance(response, PeerRefusal):
+            if response.code == "labels.not_permitted":
+                raise LabelKeyUnavailableError(response.code, f"{member}: {response.detail}")
+            if response.code == "labels.unreachable":
+                raise PeerUnreachableError(response.detail)
+        if not isinstance(response, LabelKeyResponse):
             return None
         try:
             meant = LabelKeyFor(self._context.custodian.chain_id, patient, self._context.member)
-            return open_label_key(self._context.custodian.encryption_secrets, answer.sealed_key, meant)
+            return open_label_key(self._context.custodian.encryption_secrets, response.sealed_key, meant)
         except SealError as error:
             log.error("%s sent an unreadable label key: %s", member, error)
             return None
 
     async def _request(
-        self, member: str, request: LabelKeyRequest | HospitalKeyRequest | RuleTagsPeerRequest
+        self, member: str, request: LabelKeyRequest | HospitalLabelKeyRequest | RuleTagsPeerRequest
     ) -> LabelKeyResponse | RuleTagsPeerResponse | PeerRefusal | None:
         """Return a member's response; None if it is malformed."""
-        waits_for_line = version_in_force(self._context.state) >= 3 and not isinstance(request, RuleTagsPeerRequest)
-        timeout_s = LABEL_SERVICE.timeout_s + (SERVED_TIMEOUT_S if waits_for_line else 0)
+        waits_for_connection = version_in_force(self._context.state) >= 3 and not isinstance(
+            request, RuleTagsPeerRequest
+        )
+        timeout_s = LABEL_SERVICE.timeout_s + (SERVED_TIMEOUT_S if waits_for_connection else 0)
         try:
             return await LABEL_SERVICE.request(self._context.peers, member, request, timeout_s)
         except DecodeError as error:
@@ -568,4 +580,4 @@ class LabelService:
 
 def _require_sensitivities(sensitivities: Iterable[str]) -> None:
     if not SENSITIVITIES.keys() >= set(sensitivities):
-        raise LabelError(f"one of {', '.join(SENSITIVITIES)}")
+        raise InvalidLabelError(f"one of {', '.join(SENSITIVITIES)}")

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import msgspec
 
 from caretrace.protocol.declaring import StateReader
-from node.hospital.records.identity_index import FACTS, VersionFacts
+from node.hospital.records.identity_index import FACTS, VersionDeduplicationFacts
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError
 from node.ledger.contracts.record_state import load_versions
@@ -23,7 +23,7 @@ _PART_TYPES = frozenset({"", "Binary", "DiagnosticReport", "DocumentReference", 
 """The types that reports and letters have as parts. The empty one is a file that is no FHIR resource."""
 
 
-class RecordOutline(NamedTuple):
+class LedgerRecordSummary(NamedTuple):
     """What the ledger tells a custodian about a version, also after its loss."""
 
     categories: frozenset[str]
@@ -34,16 +34,18 @@ class RecordOutline(NamedTuple):
     blob: bytes
 
 
-OutlineLookup = Callable[[bytes], RecordOutline | None]
+OutlineLookup = Callable[[bytes], LedgerRecordSummary | None]
 """Returns the outline of a version; None unless this member has ingested it."""
 
 
-def is_lost(data_keys: DataKeyStore, version: bytes) -> bool:
+def is_version_lost(data_keys: DataKeyStore, version: bytes) -> bool:
     """Tell whether a version that this member has ingested is gone with its facts. An erasure leaves the facts."""
     return not data_keys.has(version) and not _facts_of(data_keys, version)
 
 
-def is_recovered(state: StateReader, data_keys: DataKeyStore, version: bytes, outline_of: OutlineLookup) -> bool:
+def is_lost_version_reingested(
+    state: StateReader, data_keys: DataKeyStore, version: bytes, outline_of: OutlineLookup
+) -> bool:
     """Tell whether a later version that is here has the content of a lost one; without facts, its length."""
     versions = load_versions(state, version)
     later = [each for each in versions[versions.index(version) + 1 :] if data_keys.has(each)]
@@ -57,7 +59,7 @@ class _DeniedVersion(NamedTuple):
     """A denied version. ``has_links`` says that its wholes and parts are known again."""
 
     version: bytes
-    outline: RecordOutline
+    outline: LedgerRecordSummary
     has_links: bool
 
 
@@ -77,47 +79,49 @@ class LostDeniedRecords:
         self._state = state
         self._data_keys = data_keys
         self._outline_of = outline_of
-        self._doubts = list[_DeniedVersion]()
+        self._denied_versions = list[_DeniedVersion]()
         for version in {each for record in denied for each in load_versions(state, record)}:
-            if (not has_links or is_lost(data_keys, version)) and (outline := outline_of(version)):
-                is_back = has_links and is_recovered(state, data_keys, version, outline_of)
-                self._doubts.append(_DeniedVersion(version, outline, is_back))
+            if (not has_links or is_version_lost(data_keys, version)) and (outline := outline_of(version)):
+                is_back = has_links and is_lost_version_reingested(state, data_keys, version, outline_of)
+                self._denied_versions.append(_DeniedVersion(version, outline, is_back))
 
     def __bool__(self) -> bool:
         """Tell whether any record may be blocked as a precaution."""
-        return bool(self._doubts)
+        return bool(self._denied_versions)
 
     @property
     def blocks_others(self) -> bool:
         """Whether records are blocked as a precaution until a lost one returns."""
-        return not all(each.has_links for each in self._doubts)
+        return not all(each.has_links for each in self._denied_versions)
 
     def together(self, record: bytes, linked: Iterable[bytes]) -> set[bytes]:
         """Return all versions of the lost records whose exclusions must also cover a record with these known links."""
-        own = self._outline_of(record) if self._doubts else None
+        own = self._outline_of(record) if self._denied_versions else None
         # A reader must learn that a record is lost, and it has no content to protect.
         if own is None or not self._data_keys.has(record):
             return set()
         known, outlines = _facts_of(self._data_keys, record), [own, *filter(None, map(self._outline_of, linked))]
         return {
             version
-            for doubt in self._doubts
-            if _may_be_linked(own, known, doubt) or any(_may_repeat(each, doubt) for each in outlines)
-            for version in load_versions(self._state, doubt.version)
+            for denied_version in self._denied_versions
+            if _may_be_linked(own, known, denied_version) or any(_may_repeat(each, denied_version) for each in outlines)
+            for version in load_versions(self._state, denied_version.version)
         }
 
 
-def _may_repeat(own: RecordOutline, doubt: _DeniedVersion) -> bool:
+def _may_repeat(own: LedgerRecordSummary, denied_version: _DeniedVersion) -> bool:
     """Tell whether a record may be the lost one, sent again. The one that has filled it may have been a lookalike."""
-    lost = doubt.outline
+    lost = denied_version.outline
     overlaps = own.days[0] <= lost.days[1] and lost.days[0] <= own.days[1]
     is_alike = own.height > lost.height and overlaps and not own.categories.isdisjoint(lost.categories)
-    return is_alike and (not doubt.has_links or own.size_bytes == lost.size_bytes)
+    return is_alike and (not denied_version.has_links or own.size_bytes == lost.size_bytes)
 
 
-def _may_be_linked(own: RecordOutline, known: VersionFacts | None, doubt: _DeniedVersion) -> bool:
-    lost = doubt.outline
-    if doubt.has_links:
+def _may_be_linked(
+    own: LedgerRecordSummary, known: VersionDeduplicationFacts | None, denied_version: _DeniedVersion
+) -> bool:
+    lost = denied_version.outline
+    if denied_version.has_links:
         return False
     if known is None or known.facts is None or known.facts.parts:
         return True
@@ -139,9 +143,9 @@ def content_digest(data_keys: DataKeyStore, version: bytes) -> str:
     return known.facts.content if known and known.facts else ""
 
 
-def _facts_of(data_keys: DataKeyStore, version: bytes) -> VersionFacts | None:
+def _facts_of(data_keys: DataKeyStore, version: bytes) -> VersionDeduplicationFacts | None:
     try:
         stored = data_keys.get_value(FACTS + version)
-        return msgspec.msgpack.decode(stored, type=VersionFacts) if stored else None
+        return msgspec.msgpack.decode(stored, type=VersionDeduplicationFacts) if stored else None
     except (DataKeyDamagedError, msgspec.DecodeError):
         return None

@@ -14,10 +14,10 @@ from weakref import WeakKeyDictionary
 from node.formats.analysis.identity_keys import DeduplicationKeys
 from node.hospital.records.held_records import HeldRecords
 from node.hospital.records.id_checks import is_blob_id_of_other_resource
-from node.hospital.records.identity_index import StoredFactIndex
-from node.hospital.records.inspection import find_damage
+from node.hospital.records.identity_index import StoredDeduplicationIndex
+from node.hospital.records.inspection import check_record_integrity
 from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
-from node.hospital.records.lost_exclusions import RecordOutline, is_lost
+from node.hospital.records.lost_exclusions import LedgerRecordSummary, is_version_lost
 from node.hospital.records.record_identity import stable_resource_id
 from node.hospital.records.uploads import RecordMetadata
 from node.hospital.vault.data_keys import DataKeyStore
@@ -39,10 +39,12 @@ class LostRecords:
         self._data_keys = data_keys
         self._held = held
         # While a patient's index is in memory: the newest record that was looked at, and the lost ones up to it.
-        self._found = WeakKeyDictionary[StoredFactIndex, tuple[bytes | None, dict[bytes, RecordOutline]]]()
+        self._found = WeakKeyDictionary[
+            StoredDeduplicationIndex, tuple[bytes | None, dict[bytes, LedgerRecordSummary]]
+        ]()
         self._looking = Lock()
 
-    def for_patient(self, patient: bytes, index: StoredFactIndex) -> dict[bytes, RecordOutline]:
+    def for_patient(self, patient: bytes, index: StoredDeduplicationIndex) -> dict[bytes, LedgerRecordSummary]:
         """Return a patient's versions that are lost with their facts and were not replaced, the oldest first."""
         if not index.has_old_records:  # All records have their facts.
             return {}
@@ -64,47 +66,47 @@ class LostRecords:
         """
         if (entry := RECORDS.get(self._ledger.state, version)) is None:  # Its registration is pending.
             return not self._data_keys.has(version)
-        return find_damage(self._held, version, entry) is not None
+        return check_record_integrity(self._held, version, entry) is not None
 
-    def filter_unreadable(self, versions: Iterable[bytes]) -> dict[bytes, RecordOutline]:
+    def filter_unreadable(self, versions: Iterable[bytes]) -> dict[bytes, LedgerRecordSummary]:
         """Return those of some versions that are unreadable, although the node may have their facts."""
         unreadable = filter(self.is_unreadable, versions)
         return {each: outline for each in unreadable if (outline := self._held.knowledge().outline(each))}
 
-    def had_other_id(self, lost: RecordOutline, new: DeduplicationKeys) -> bool:
+    def had_other_id(self, lost: LedgerRecordSummary, new: DeduplicationKeys) -> bool:
         """Tell whether the ledger shows that a lost version was another resource than a new one."""
         return is_blob_id_of_other_resource(self._data_keys.digest, lost.blob, stable_resource_id(new))
 
-    def _lost_between(self, newest: bytes | None, seen: bytes | None) -> Iterator[tuple[bytes, RecordOutline]]:
+    def _lost_between(self, newest: bytes | None, seen: bytes | None) -> Iterator[tuple[bytes, LedgerRecordSummary]]:
         state, knowledge = self._ledger.state, self._held.knowledge()
         for version, _ in walk_linked_list(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
             if version == seen:
                 return
-            if is_lost(self._data_keys, version) and (outline := knowledge.outline(version)):
+            if is_version_lost(self._data_keys, version) and (outline := knowledge.outline(version)):
                 yield version, outline
 
 
 def matching_lost_versions(
-    lost: dict[bytes, RecordOutline], about: RecordMetadata, sizes_bytes: Container[int], moment: str
+    lost: dict[bytes, LedgerRecordSummary], metadata: RecordMetadata, sizes_bytes: Container[int], clinical_time: str
 ) -> list[bytes]:
-    """Return the lost versions that a content may be. ``moment`` is its clinical time, if it has one."""
-    moment_ms = datetime.fromisoformat(moment).timestamp() * 1000 if moment else 0
+    """Return the lost versions that a content may be. ``clinical_time`` is its clinical time, if it has one."""
+    moment_ms = datetime.fromisoformat(clinical_time).timestamp() * 1000 if clinical_time else 0
     return [
         version
         for version, each in lost.items()
         if each.size_bytes in sizes_bytes
-        and each.categories.issuperset(about.categories)
-        and each.days == about.days
+        and each.categories.issuperset(metadata.categories)
+        and each.days == metadata.days
         # A later result of the same day often has the same length. Only a planned event is days ahead.
         and not _CLOCKS_APART_MS < moment_ms - each.time_ms < _DAY_MS
     ]
 
 
-def similar_lost_versions(lost: dict[bytes, RecordOutline], about: RecordMetadata) -> list[bytes]:
+def similar_lost_versions(lost: dict[bytes, LedgerRecordSummary], metadata: RecordMetadata) -> list[bytes]:
     """Return the lost versions that share a category and a day with a content, whatever their length is."""
-    first, last = about.days
+    first, last = metadata.days
     return [
         version
         for version, each in lost.items()
-        if not each.categories.isdisjoint(about.categories) and first <= each.days[1] and each.days[0] <= last
+        if not each.categories.isdisjoint(metadata.categories) and first <= each.days[1] and each.days[0] <= last
     ]

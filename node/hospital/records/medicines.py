@@ -17,22 +17,24 @@ from storage.ledger import Ledger
 
 
 def with_inlined_medication(
-    ledger: Ledger, held: HeldRecords, file: IngestRecordLookup, content: bytes, facts: DeduplicationKeys
+    ledger: Ledger, held: HeldRecords, chart_records: IngestRecordLookup, content: bytes, facts: DeduplicationKeys
 ) -> bytes | None:
     """Return a content with the stored Medication that it refers to; None if the patient has no such record."""
-    stored = _stored_medicine(ledger, held, file, facts) if facts.medicine and may_be_json(content[:64]) else None
+    stored = (
+        _stored_medicine(ledger, held, chart_records, facts) if facts.medicine and may_be_json(content[:64]) else None
+    )
     if stored is None:
         return None
     entries = BundleEntry(facts.type, content, None, ""), BundleEntry("Medication", stored, facts.medicine, "")
     return inline_binaries_and_medications(entries).contents.get(0)
 
 
-def find_referenced_medication(file: IngestRecordLookup, record: str) -> str:
+def find_referenced_medication(chart_records: IngestRecordLookup, record: str) -> str:
     """Return the Medication record that a current record only refers to; empty if there is none."""
-    document = file.document(record)
+    document = chart_records.document(record)
     if document is None or document.is_erased or document.newest.withdrawn or document.newest.inserted:
         return ""
-    return next((each for each in file.follows(record) if file.type(each) == "Medication"), "")
+    return next((each for each in chart_records.follows(record) if chart_records.type(each) == "Medication"), "")
 
 
 def read_record_json(ledger: Ledger, held: HeldRecords, version: bytes) -> bytes | None:
@@ -48,19 +50,21 @@ def read_record_json(ledger: Ledger, held: HeldRecords, version: bytes) -> bytes
 
 
 def _stored_medicine(
-    ledger: Ledger, held: HeldRecords, file: IngestRecordLookup, facts: DeduplicationKeys
+    ledger: Ledger, held: HeldRecords, chart_records: IngestRecordLookup, facts: DeduplicationKeys
 ) -> bytes | None:
     """Return the Medication that a reference names: a record of its own, or the copy within another prescription."""
 
     def content_of(document: VersionedRecord) -> bytes | None:
-        return read_record_json(ledger, held, [*file.versions(document.record)][-1])
+        return read_record_json(ledger, held, [*chart_records.versions(document.record)][-1])
 
-    if record := file.named(facts.medicine, facts.address.system):
-        medicine = file.document(record)
+    if record := chart_records.named(facts.medicine, facts.address.system):
+        medicine = chart_records.document(record)
         return content_of(medicine) if medicine and _is_meant(medicine, facts) else None
     if may_be_positional_id(facts.medicine):
         return None
-    own = [each for each in file.containing(facts.medicine) if each.newest.address.system == facts.address.system]
+    own = [
+        each for each in chart_records.containing(facts.medicine) if each.newest.address.system == facts.address.system
+    ]
     content = content_of(own[-1]) if own else None
     return content and find_inlined_medication(content, facts.medicine)
 

@@ -19,34 +19,34 @@ from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import BlobError, SealError
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.ids import DIGIT, IdKind
-from node.formats.analysis.identity_keys import RECORD_URN, DeduplicationKeys, identity_keys_of_content
+from node.formats.analysis.identity_keys import RECORD_URN, DeduplicationKeys, deduplication_keys_of_content
 from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, may_be_json, read_file_as_resource
 from node.formats.fhir.patient_matching import patient_identifiers_in
 from node.hospital.member.threads import in_thread
-from node.hospital.people.linked_charts import ChartRelationStore, has_exclusion
-from node.hospital.people.mrn_index import ChangeCause, RecordMove
+from node.hospital.people.linked_charts import ChartRelationStore, has_active_exclusion
+from node.hospital.people.mrn_index import ChangeAttribution, RecordMove
 from node.hospital.records.chart_view import IngestRecordLookup
 from node.hospital.records.classification import RecordLabels, propagate_labels
 from node.hospital.records.conversion import RecordConverter
 from node.hospital.records.derivation_table import ConversionRoleFlags
-from node.hospital.records.fact_store import RecordFactStore
-from node.hospital.records.held_records import Link, PartLinkService, denied_records
-from node.hospital.records.ingest import IngestService, format_operator_name
+from node.hospital.records.fact_store import DeduplicationFactStore
+from node.hospital.records.held_records import Link, PartLinkService, explicitly_denied_record_ids
+from node.hospital.records.ingest import IngestService, quote_name_for_log
 from node.hospital.records.ingest_executor import IngestExecutor, with_identifiers_of_duplicate
 from node.hospital.records.ingest_planner import IngestError, IngestErrorKind, IngestPlan, plan_part_links, with_labels
 from node.hospital.records.ingest_request import IngestComponents
 from node.hospital.records.medicines import find_referenced_medication, read_record_json
 from node.hospital.records.record_identity import (
+    DeduplicationDecision,
     DeliveryOptions,
-    IdentityDecision,
     VersionedRecord,
     decide_record_identity,
-    find_merged_versions,
+    find_wrongly_merged_versions,
     has_stable_resource_id,
+    match_resources_to_records,
     may_have_dropped_last_update,
-    pair_resources,
 )
 from node.hospital.records.uploads import RecordMetadata
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError
@@ -66,7 +66,7 @@ _ROUNDS = (("merged", "replaced"), ("double", "erased", "moved"), ("labels",), (
 _SAME_RECORD = frozenset({"same", "older", "corrected", "withdrawn"})
 
 
-class RecordMixup(msgspec.Struct, frozen=True, kw_only=True):
+class IngestMistake(msgspec.Struct, frozen=True, kw_only=True):
     """Something that is wrong with a record.
 
     Attributes:
@@ -89,28 +89,33 @@ class RecordMixup(msgspec.Struct, frozen=True, kw_only=True):
     labels: tuple[str, ...] = ()
 
 
-def _find_mixups(file: IngestRecordLookup) -> list[RecordMixup]:
+def _find_mixups(chart_records: IngestRecordLookup) -> list[IngestMistake]:
     """Return what is wrong with a patient's records, in the order in which it must be corrected."""
-    replaced = [found for each in file.documents() if (found := _wrongly_replaced(file, each))]
-    doubles = [each for each in _find_duplicates(file) if {each.record, each.other}.isdisjoint(_records(replaced))]
-    lacking = ((record, topics.all - file.topics(record).all) for record, topics in _right_topics(file).items())
+    replaced = [found for each in chart_records.documents() if (found := _wrongly_replaced(chart_records, each))]
+    doubles = [
+        each for each in _find_duplicates(chart_records) if {each.record, each.other}.isdisjoint(_records(replaced))
+    ]
+    lacking = (
+        (record, topics.all - chart_records.topics(record).all)
+        for record, topics in _right_topics(chart_records).items()
+    )
     why = "an earlier version, a part or a whole has more labels"
     labels = [
-        RecordMixup(kind="labels", record=record, other="", why=why, is_sure=True, labels=(*sorted(more),))
+        IngestMistake(kind="labels", record=record, other="", why=why, is_sure=True, labels=(*sorted(more),))
         for record, more in lacking
         if more
     ]
     return [*replaced, *doubles, *labels]
 
 
-def _find_duplicates(file: IngestRecordLookup) -> Iterator[RecordMixup]:
+def _find_duplicates(chart_records: IngestRecordLookup) -> Iterator[IngestMistake]:
     """Yield the records that an import of today would not have added beside an earlier one."""
     earlier = set[str]()
-    for document in file.documents():
+    for document in chart_records.documents():
         new = document.newest
-        known = [each for each in file.near(new) if each.record in earlier]
+        known = [each for each in chart_records.near(new) if each.record in earlier]
         earlier.add(document.record)
-        decision = _decided(known, new) if known and not document.is_erased else IdentityDecision("different")
+        decision = _decided(known, new) if known and not document.is_erased else DeduplicationDecision("different")
         other = next((each for each in known if each.record == decision.record), None)
         if other is None or (new.withdrawn and other.newest.withdrawn):
             continue
@@ -118,35 +123,35 @@ def _find_duplicates(file: IngestRecordLookup) -> Iterator[RecordMixup]:
         is_named = new.address.name == other.newest.address.name or bool(new.numbers & other.identifiers)
         if new.address.system and "" != new.address.name != other.newest.address.name != "":
             continue  # The sender's ids win.
-        is_sure, is_old = decision.answer in _SAME_RECORD and is_named, not new.address.system
-        if decision.answer == "erased" and is_old:
-            yield RecordMixup(
+        is_sure, is_old = decision.verdict in _SAME_RECORD and is_named, not new.address.system
+        if decision.verdict == "erased" and is_old:
+            yield IngestMistake(
                 kind="erased",
                 record=document.record,
                 other=other.record,
                 why="it came back after an erasure",
                 is_sure=False,
             )
-        elif (is_sure and (is_old or decision.answer == "same")) or (is_old and decision.answer != "erased"):
+        elif (is_sure and (is_old or decision.verdict == "same")) or (is_old and decision.verdict != "erased"):
             why = decision.why or ("it is the same record" if is_named else "it says the same under another name")
-            yield RecordMixup(
+            yield IngestMistake(
                 kind="double",
                 record=document.record,
                 other=other.record,
                 why=why,
                 is_sure=is_sure,
-                is_newer=decision.answer not in ("same", "older"),
+                is_newer=decision.verdict not in ("same", "older"),
             )
 
 
-def _find_merged(parts: IngestComponents, file: IngestRecordLookup) -> Iterator[RecordMixup]:
+def _find_merged(parts: IngestComponents, chart_records: IngestRecordLookup) -> Iterator[IngestMistake]:
     """Yield the records in which one resource has replaced another, because the two share an identifier."""
-    for document in file.documents():
-        if not document.is_erased and (merges := find_merged_versions(document)):
-            ids = [*file.versions(document.record)]
+    for document in chart_records.documents():
+        if not document.is_erased and (merges := find_wrongly_merged_versions(document)):
+            ids = [*chart_records.versions(document.record)]
             is_sure = all(_are_two(parts, *((ids[each], document.versions[each]) for each in pair)) for pair in merges)
             why = "resources with different ids have replaced each other"
-            yield RecordMixup(kind="merged", record=document.record, other="", why=why, is_sure=is_sure)
+            yield IngestMistake(kind="merged", record=document.record, other="", why=why, is_sure=is_sure)
 
 
 def _are_two(parts: IngestComponents, *versions: tuple[bytes, DeduplicationKeys]) -> bool:
@@ -155,39 +160,43 @@ def _are_two(parts: IngestComponents, *versions: tuple[bytes, DeduplicationKeys]
     for version, facts in versions:
         if (content := read_record_json(parts.ledger, parts.held, version)) is None:
             return False
-        now = identity_keys_of_content(content, read_file_as_resource(content))
+        now = deduplication_keys_of_content(content, read_file_as_resource(content))
         read.append(changed(facts, details=now.details, is_served=now.is_served))
     before, after = read
     is_other = before.details != after.details or before.stage == after.stage
     return has_stable_resource_id(before) and has_stable_resource_id(after) and is_other and not after.corrects
 
 
-def _find_doubtful(known: RecordFactStore, file: IngestRecordLookup) -> Iterator[RecordMixup]:
+def _find_doubtful(fact_store: DeduplicationFactStore, chart_records: IngestRecordLookup) -> Iterator[IngestMistake]:
     """Yield the records that only their source can settle: another patient has them too, or they may be outdated."""
-    for document in (each for each in file.documents() if not each.is_erased and not each.newest.withdrawn):
+    for document in (each for each in chart_records.documents() if not each.is_erased and not each.newest.withdrawn):
         # Release 0.5.0 did not store the day of writing. Equal contents have the same one.
         new = changed(document.newest, recorded=document.newest.recorded or "unknown")
-        elsewhere = [other for each in known.find_in_all_charts(new) if (other := file.of_another_patient(each))]
+        elsewhere = [
+            other for each in fact_store.find_in_all_charts(new) if (other := chart_records.of_another_patient(each))
+        ]
         if elsewhere and (moved := decide_record_identity([], new, DeliveryOptions(), elsewhere)).record:
             why = "it came later for another patient"
-            yield RecordMixup(kind="moved", record=document.record, other=moved.record, why=why, is_sure=False)
-        elif may_have_dropped_last_update(document) and not find_merged_versions(document):
+            yield IngestMistake(kind="moved", record=document.record, other=moved.record, why=why, is_sure=False)
+        elif may_have_dropped_last_update(document) and not find_wrongly_merged_versions(document):
             why = "release 0.5.0 dropped a later delivery if it equalled an earlier version"
-            yield RecordMixup(kind="outdated", record=document.record, other="", why=why, is_sure=False)
+            yield IngestMistake(kind="outdated", record=document.record, other="", why=why, is_sure=False)
 
 
-def _right_topics(file: IngestRecordLookup) -> dict[str, RecordLabels]:
+def _right_topics(chart_records: IngestRecordLookup) -> dict[str, RecordLabels]:
     """Return the labels that each record must have. Earlier releases dropped ``genetics`` in corrections."""
     own = {}
-    for document in file.documents():
+    for document in chart_records.documents():
         if not document.is_erased:
-            topics = file.topics(document.record)
-            is_lost = file.was_genetic(document.record) and GENETICS not in file.denied(document.record)
+            topics = chart_records.topics(document.record)
+            is_lost = chart_records.was_genetic(document.record) and GENETICS not in chart_records.denied(
+                document.record
+            )
             own[document.record] = topics._replace(all=topics.all | {GENETICS}) if is_lost else topics
-    return propagate_labels(own, file)
+    return propagate_labels(own, chart_records)
 
 
-def _wrongly_replaced(file: IngestRecordLookup, document: VersionedRecord) -> RecordMixup | None:
+def _wrongly_replaced(chart_records: IngestRecordLookup, document: VersionedRecord) -> IngestMistake | None:
     """Tell whether the newest version belongs to another result of the same order."""
     new = document.newest
     if new.address.system or document.is_erased:
@@ -195,15 +204,15 @@ def _wrongly_replaced(file: IngestRecordLookup, document: VersionedRecord) -> Re
     for count, (before, after) in enumerate(pairwise(document.versions), 1):
         if not before.numbers & after.numbers or (after.address.name and after.address == before.address):
             continue
-        if _decided([replace(document, versions=document.versions[:count])], new).answer in _SAME_RECORD:
+        if _decided([replace(document, versions=document.versions[:count])], new).verdict in _SAME_RECORD:
             return None
-        decision = _decided([each for each in file.near(new) if each.record != document.record], new)
-        is_sure = decision.answer in _SAME_RECORD
+        decision = _decided([each for each in chart_records.near(new) if each.record != document.record], new)
+        is_sure = decision.verdict in _SAME_RECORD
         why = (
             "its newest version belongs to another record" if is_sure else "its newest version is about something else"
         )
-        is_newer = decision.answer in ("corrected", "withdrawn")
-        return RecordMixup(
+        is_newer = decision.verdict in ("corrected", "withdrawn")
+        return IngestMistake(
             kind="replaced",
             record=document.record,
             other=decision.record if is_sure else "",
@@ -215,206 +224,218 @@ def _wrongly_replaced(file: IngestRecordLookup, document: VersionedRecord) -> Re
     return None
 
 
-def _decided(known: list[VersionedRecord], new: DeduplicationKeys) -> IdentityDecision:
-    (pairing,) = pair_resources([new], [known])
+def _decided(known: list[VersionedRecord], new: DeduplicationKeys) -> DeduplicationDecision:
+    (pairing,) = match_resources_to_records([new], [known])
     return decide_record_identity(known, new, DeliveryOptions(pairing=pairing))
 
 
-def _records(mixups: list[RecordMixup]) -> set[str]:
+def _records(mixups: list[IngestMistake]) -> set[str]:
     return {record for each in mixups for record in (each.record, each.other)}
 
 
-class MixupReviewer:
+class IngestMistakeReviewer:
     """Finds and corrects the mixups among a patient's records."""
 
-    def __init__(self, parts: IngestComponents) -> None:
+    def __init__(self, components: IngestComponents) -> None:
         """Review the records of a node's member."""
-        self._parts = parts
-        self._storing = IngestExecutor(parts)
-        self._filing = IngestService(parts)
+        self._components = components
+        self._storing = IngestExecutor(components)
+        self._filing = IngestService(components)
 
-    async def find(self, patient: bytes) -> list[RecordMixup]:
+    async def find(self, patient: bytes) -> list[IngestMistake]:
         """Return a patient's mixups."""
-        return await in_thread(self._find, await self._file(patient))
+        return await in_thread(self._find, await self._chart_records(patient))
 
-    def _find(self, file: IngestRecordLookup) -> list[RecordMixup]:
+    def _find(self, chart_records: IngestRecordLookup) -> list[IngestMistake]:
         why = "it only refers to its medicine"
         bare = [
-            RecordMixup(
+            IngestMistake(
                 kind="medicine",
                 record=each.record,
-                other=find_referenced_medication(file, each.record),
+                other=find_referenced_medication(chart_records, each.record),
                 why=why,
                 is_sure=True,
             )
-            for each in file.documents()
-            if self._filing.content_with_medicine(file, each.record)
+            for each in chart_records.documents()
+            if self._filing.content_with_medicine(chart_records, each.record)
         ]
-        doubtful = _find_doubtful(self._parts.known, file)
-        return [*_find_merged(self._parts, file), *_find_mixups(file), *bare, *doubtful, *self._by_void_number(file)]
+        doubtful = _find_doubtful(self._components.fact_store, chart_records)
+        return [
+            *_find_merged(self._components, chart_records),
+            *_find_mixups(chart_records),
+            *bare,
+            *doubtful,
+            *self._by_void_mrn(chart_records),
+        ]
 
-    def _by_void_number(self, file: IngestRecordLookup) -> Iterator[RecordMixup]:
+    def _by_void_mrn(self, chart_records: IngestRecordLookup) -> Iterator[IngestMistake]:
         """Yield the records that named their patient only by MRNs which others may have too."""
-        numbers, why = self._parts.patient_numbers, "it came with an MRN that does not identify a patient"
-        if not (void := numbers.digests(numbers.void_mrns(file.patient))):
+        numbers, why = self._components.mrn_index, "it came with an MRN that does not identify a patient"
+        if not (void := numbers.digests(numbers.void_mrns(chart_records.patient))):
             return
-        deliveries = numbers.deliveries([version for each in file.stored.all_records() for version in file.ids(each)])
-        for document in (each for each in file.documents() if not each.is_erased and not each.newest.withdrawn):
+        deliveries = numbers.deliveries(
+            [version for each in chart_records.stored.all_records() for version in chart_records.ids(each)]
+        )
+        for document in (
+            each for each in chart_records.documents() if not each.is_erased and not each.newest.withdrawn
+        ):
             came_by = deliveries.get(IdKind.RECORD.parse(document.record))
             if came_by and came_by <= void:
-                yield RecordMixup(kind="number", record=document.record, other="", why=why, is_sure=False)
+                yield IngestMistake(kind="number", record=document.record, other="", why=why, is_sure=False)
 
     async def correct(
         self, patient: bytes, joined: Iterable[bytes], split: Iterable[bytes], by: str
-    ) -> list[tuple[RecordMixup, bool]]:
+    ) -> list[tuple[IngestMistake, bool]]:
         """Correct the sure mixups, and those that the person ``by`` wants ``joined`` or ``split``.
 
         Wait for the commits. Return each mixup, and whether it was corrected. Raises the same errors as
         ``IngestExecutor.execute``.
         """
-        doubles, merged = ({*map(self._parts.known.first_of, each)} for each in (joined, split))
-        confirmed, results = {"double": doubles, "moved": doubles, "merged": merged}, list[tuple[RecordMixup, bool]]()
-        async with self._parts.turns.wait(patient):
+        doubles, merged = ({*map(self._components.fact_store.first_of, each)} for each in (joined, split))
+        confirmed, results = {"double": doubles, "moved": doubles, "merged": merged}, list[tuple[IngestMistake, bool]]()
+        async with self._components.patient_locks.wait(patient):
             # Each kind of correction may reveal mixups of the next kind.
             found = await self.find(patient)
             for kinds in _ROUNDS:
                 count = sum(is_corrected for _, is_corrected in results)
-                for mixup in [each for each in found if each.kind in kinds]:
-                    is_wanted = mixup.is_sure or mixup.record in confirmed.get(mixup.kind, ())
-                    is_corrected = is_wanted and await self._correct(await self._file(patient), mixup)
+                for mistake in [each for each in found if each.kind in kinds]:
+                    is_wanted = mistake.is_sure or mistake.record in confirmed.get(mistake.kind, ())
+                    is_corrected = is_wanted and await self._correct(await self._chart_records(patient), mistake)
                     if is_corrected:
-                        log.warning("%s corrects %s: %s", format_operator_name(by), mixup.record, mixup.why)
-                    results.append((mixup, is_corrected))
+                        log.warning("%s corrects %s: %s", quote_name_for_log(by), mistake.record, mistake.why)
+                    results.append((mistake, is_corrected))
                 if sum(is_corrected for _, is_corrected in results) > count:
                     found = await self.find(patient)
         return results
 
-    async def _file(self, patient: bytes) -> IngestRecordLookup:
-        return await in_thread(IngestRecordLookup, self._parts.known, patient)
+    async def _chart_records(self, patient: bytes) -> IngestRecordLookup:
+        return await in_thread(IngestRecordLookup, self._components.fact_store, patient)
 
-    async def _correct(self, file: IngestRecordLookup, mixup: RecordMixup) -> bool:
+    async def _correct(self, chart_records: IngestRecordLookup, mistake: IngestMistake) -> bool:
         """Return whether the ledger has registered the correction. The last step is the one that ends the mixup."""
-        count = len(file.ids(mixup.record))
-        if mixup.kind == "merged":
-            return await self._split(file, mixup.record)
-        if mixup.kind in ("medicine", "moved"):
+        count = len(chart_records.ids(mistake.record))
+        if mistake.kind == "merged":
+            return await self._split(chart_records, mistake.record)
+        if mistake.kind in ("medicine", "moved"):
             await (
-                self._withdraw(file, mixup)
-                if mixup.kind == "moved"
-                else self._filing.inline_medication(file.patient, mixup.record)
+                self._withdraw(chart_records, mistake)
+                if mistake.kind == "moved"
+                else self._filing.inline_medication(chart_records.patient, mistake.record)
             )
-            await self._storing.newest(file, mixup.record)
-            return len(file.ids(mixup.record)) > count
-        if mixup.kind == "labels":
-            topics = (await in_thread(_right_topics, file))[mixup.record]
-            await self._storing.execute(IngestPlan(file, topics={mixup.record: topics}))
-            return len(file.ids(mixup.record)) > count
-        *_, (version, known) = versions = [*file.versions(mixup.record).items()]
-        if not await self._pass_on(file, mixup, version):
+            await self._storing.newest(chart_records, mistake.record)
+            return len(chart_records.ids(mistake.record)) > count
+        if mistake.kind == "labels":
+            topics = (await in_thread(_right_topics, chart_records))[mistake.record]
+            await self._storing.execute(IngestPlan(chart_records, topics={mistake.record: topics}))
+            return len(chart_records.ids(mistake.record)) > count
+        *_, (version, known) = versions = [*chart_records.versions(mistake.record).items()]
+        if not await self._pass_on(chart_records, mistake, version):
             return False
-        if mixup.kind == "replaced":
-            about, right = RecordMetadata(patient=file.patient, categories=()), versions[mixup.version][0]
-            await self._storing.register_again(file, mixup.record, about, content_of=right)
+        if mistake.kind == "replaced":
+            about, right = RecordMetadata(patient=chart_records.patient, categories=()), versions[mistake.version][0]
+            await self._storing.register_again(chart_records, mistake.record, about, content_of=right)
         else:
             about, joined = (
-                RecordMetadata(patient=file.patient, categories=(), withdraws=True),
+                RecordMetadata(patient=chart_records.patient, categories=(), withdraws=True),
                 changed(known, is_joined=True),
             )
-            await self._storing.register_again(file, mixup.record, about, known=joined)
-        await self._storing.newest(file, mixup.record)
-        return len(file.ids(mixup.record)) > count
+            await self._storing.register_again(chart_records, mistake.record, about, version_facts=joined)
+        await self._storing.newest(chart_records, mistake.record)
+        return len(chart_records.ids(mistake.record)) > count
 
-    async def _split(self, file: IngestRecordLookup, record: str) -> bool:
+    async def _split(self, chart_records: IngestRecordLookup, record: str) -> bool:
         """Give each resource of a record its own record. The first one keeps the old record.
 
         The record loses the facts of the others last, so it is found again after an interruption.
         """
-        known, document = self._parts.known, await in_thread(file.document, record)
+        known, document = self._components.fact_store, await in_thread(chart_records.document, record)
         assert document is not None, "the mixup was found under the patient's lock"
-        versions, topics = file.versions(record), await in_thread(file.topics, record)
+        versions, topics = chart_records.versions(record), await in_thread(chart_records.topics, record)
         # A version that does not begin another resource belongs to the one before it.
         beginnings, resources, name = (
-            {after for _, after in find_merged_versions(document)},
+            {after for _, after in find_wrongly_merged_versions(document)},
             dict[str, list[bytes]](),
             "",
         )
         for place, (version, facts) in enumerate(zip(versions, document.versions, strict=True)):
             name = facts.address.name if place in beginnings or not place or facts.address.name in resources else name
             resources.setdefault(name, []).append(version)
-        apart = {name: await in_thread(file.with_id, name, record) for name in resources}
+        apart = {name: await in_thread(chart_records.with_id, name, record) for name in resources}
         own = resources.pop(next((name for name in resources if not apart[name]), next(iter(resources))))
         for name, (*_, last) in resources.items():
             if not apart[name] and not document.versions[[*versions].index(last)].withdrawn:
-                about = self._parts.deposits.complete_metadata(
-                    RecordMetadata(patient=file.patient, categories=(), amends=last)
+                about = self._components.uploads.complete_metadata(
+                    RecordMetadata(patient=chart_records.patient, categories=(), amends=last)
                 )
                 about = with_labels(replace(about, amends=None), topics.all)
-                await self._storing.register_as_new(last, versions[last], about, document.is_shut)
+                await self._storing.register_as_new(last, versions[last], about, document.is_excluded)
         if own[-1] != [*versions][-1]:
-            count = len(file.ids(record))
+            count = len(chart_records.ids(record))
             await self._storing.register_again(
-                file, record, RecordMetadata(patient=file.patient, categories=()), content_of=own[-1]
+                chart_records, record, RecordMetadata(patient=chart_records.patient, categories=()), content_of=own[-1]
             )
-            await self._storing.newest(file, record)
-            if len(file.ids(record)) == count:
+            await self._storing.newest(chart_records, record)
+            if len(chart_records.ids(record)) == count:
                 return False
         for version in (each for others in resources.values() for each in others):
             await in_thread(known.keep, version, changed(versions[version], facts=None))
         return True
 
-    async def _withdraw(self, file: IngestRecordLookup, moved: RecordMixup) -> None:
+    async def _withdraw(self, chart_records: IngestRecordLookup, moved: IngestMistake) -> None:
         """Withdraw a record that belongs to another patient, whose copy gets its labels."""
-        entry = RECORDS.get(self._parts.ledger.state, IdKind.RECORD.parse(moved.other))
+        entry = RECORDS.get(self._components.ledger.state, IdKind.RECORD.parse(moved.other))
         assert entry is not None, "the mixup names a registered record"
-        right = await self._file(entry.patient)
-        own, other = await in_thread(file.topics, moved.record), await in_thread(right.topics, moved.other)
+        right = await self._chart_records(entry.patient)
+        own, other = await in_thread(chart_records.topics, moved.record), await in_thread(right.topics, moved.other)
         await self._storing.execute(IngestPlan(right, topics={moved.other: other._replace(all=own.all | other.all)}))
-        await self._storing.withdraw_misfiled(file, moved.record, entry.patient)
+        await self._storing.withdraw_misfiled(chart_records, moved.record, entry.patient)
 
-    async def _pass_on(self, file: IngestRecordLookup, mixup: RecordMixup, version: bytes) -> bool:
+    async def _pass_on(self, chart_records: IngestRecordLookup, mistake: IngestMistake, version: bytes) -> bool:
         """Give the other record what it lacks of a version: its content if newer, its metadata, and its names."""
-        count, known = len(file.ids(mixup.other)), self._parts.known
-        own, other = [await in_thread(file.topics, each) for each in (mixup.record, mixup.other)]
-        if mixup.kind == "double":
-            await self._link(file, mixup)
-        if is_changed := mixup.is_newer or not own.all <= other.all:
+        count, known = len(chart_records.ids(mistake.other)), self._components.fact_store
+        own, other = [await in_thread(chart_records.topics, each) for each in (mistake.record, mistake.other)]
+        if mistake.kind == "double":
+            await self._link(chart_records, mistake)
+        if is_changed := mistake.is_newer or not own.all <= other.all:
             filed = replace(
-                self._parts.deposits.complete_metadata(
-                    RecordMetadata(patient=file.patient, categories=(), amends=version)
+                self._components.uploads.complete_metadata(
+                    RecordMetadata(patient=chart_records.patient, categories=(), amends=version)
                 ),
                 amends=None,
             )
-            content_of = version if mixup.is_newer else None
-            await self._storing.register_again(file, mixup.other, with_labels(filed, own.all), content_of=content_of)
-        await self._storing.newest(file, mixup.other)
-        if is_changed and len(file.ids(mixup.other)) == count:
+            content_of = version if mistake.is_newer else None
+            await self._storing.register_again(
+                chart_records, mistake.other, with_labels(filed, own.all), content_of=content_of
+            )
+        await self._storing.newest(chart_records, mistake.other)
+        if is_changed and len(chart_records.ids(mistake.other)) == count:
             return False
-        *_, (newest, kept) = file.versions(mixup.other).items()
-        copy = file.versions(mixup.record)[version].facts
-        if copy and mixup.kind == "double":
+        *_, (newest, kept) = chart_records.versions(mistake.other).items()
+        copy = chart_records.versions(mistake.record)[version].facts
+        if copy and mistake.kind == "double":
             await in_thread(known.keep, newest, changed(kept, facts=with_identifiers_of_duplicate(kept, copy)))
         return True
 
-    async def _link(self, file: IngestRecordLookup, double: RecordMixup) -> None:
+    async def _link(self, chart_records: IngestRecordLookup, double: IngestMistake) -> None:
         first, second = (IdKind.RECORD.parse(each) for each in (double.other, double.record))
-        await self._parts.wholes.link(file.patient, {first: [second]})
+        await self._components.part_links.link(chart_records.patient, {first: [second]})
 
 
 async def backfill_facts_and_links(parts: IngestComponents) -> None:
     """Compute the facts of earlier releases' records, and link their parts and duplicates. This runs once."""
-    await parts.known.read_old_records(partial(link_related_records, parts.known, parts.wholes))
+    await parts.fact_store.read_old_records(partial(link_related_records, parts.fact_store, parts.part_links))
 
 
-async def link_related_records(known: RecordFactStore, wholes: PartLinkService, patient: bytes) -> None:
+async def link_related_records(fact_store: DeduplicationFactStore, part_links: PartLinkService, patient: bytes) -> None:
     """Store the links between a patient's wholes and parts, and between duplicates, as their facts show them."""
 
     def find_links() -> set[Link]:
-        file = IngestRecordLookup(known, patient)
-        links = plan_part_links(file, [each.record for each in file.documents()])
-        links |= {(each.other, each.record) for each in _find_duplicates(file) if each.is_sure}
+        chart_records = IngestRecordLookup(fact_store, patient)
+        links = plan_part_links(chart_records, [each.record for each in chart_records.documents()])
+        links |= {(each.other, each.record) for each in _find_duplicates(chart_records) if each.is_sure}
         return {(IdKind.RECORD.parse(whole), IdKind.RECORD.parse(part)) for whole, part in links}
 
-    await wholes.add(patient, await in_thread(find_links, reads_only=True))
+    await part_links.add(patient, await in_thread(find_links, reads_only=True))
 
 
 # --- Records of another patient ---------------------------------------------------------------------------------------
@@ -456,40 +477,40 @@ class _MovePlan(NamedTuple):
 
     moving: list[bytes]
     undecided: list[bytes]
-    kept_numbers: list[str]
+    kept_mrns: list[str]
 
 
 class MrnMover:
     """Moves MRNs and their records to other patients. Only one move may run at a time."""
 
-    def __init__(self, parts: IngestComponents) -> None:
+    def __init__(self, components: IngestComponents) -> None:
         """Move the MRNs and records of a node's member."""
-        self._parts = parts
-        self._numbers = parts.patient_numbers
-        self._other_files = ChartRelationStore(parts.known.data_keys)
-        self._filing = IngestService(parts)
+        self._components = components
+        self._mrn_index = components.mrn_index
+        self._relation_store = ChartRelationStore(components.fact_store.data_keys)
+        self._filing = IngestService(components)
 
-    async def move(self, wish: MrnMoveRequest, target: bytes, cause: ChangeCause) -> MoveProgress:
+    async def move(self, request: MrnMoveRequest, target: bytes, cause: ChangeAttribution) -> MoveProgress:
         """Give MRNs to the patient ``target``, and move records for a while. Return what was done and what is left.
 
         Raises the same errors as ``IngestService.ingest``.
         """
-        wrong = [number for number in wish.numbers if await self.owner(number) != target]
-        numbers = await in_thread(self._moving_numbers, wish, wrong, target)
-        plan = await in_thread(self._plan, wish, target, numbers)
+        wrong = [mrn for mrn in request.numbers if await self.owner(mrn) != target]
+        mrns = await in_thread(self._moving_mrns, request, wrong, target)
+        plan = await in_thread(self._plan, request, target, mrns)
         ended = await in_thread(lambda: {*filter(self._has_ended, plan.moving)})
         left = dict.fromkeys(each for each in plan.moving if each not in ended)
         moved, refused = list[MovedRecord](), list[UnreadableRecord]()
-        if not wish.dry_run:
-            await in_thread(self._keep_exclusions, target, numbers)
-            await self._numbers.link(target, numbers, cause)
+        if not request.dry_run:
+            await in_thread(self._keep_exclusions, target, mrns)
+            await self._mrn_index.link(target, mrns, cause)
             for record in ended:
                 await self._close(record, target)
             end_s = trio.current_time() + PAGE_S
             while left and (not moved or trio.current_time() < end_s):
                 record = await in_thread(self._take_next, left)
                 try:
-                    new = await self._move_record(record, target, wish.numbers)
+                    new = await self._move_record(record, target, request.numbers)
                     moved.append(MovedRecord(from_=IdKind.RECORD.id(record), to=IdKind.RECORD.id(new)))
                 except (IngestError, *_UNREADABLE) as error:
                     if error.code not in _ONLY_THIS_RECORD and isinstance(error, IngestError):
@@ -498,88 +519,88 @@ class MrnMover:
                     refused.append(UnreadableRecord(record=IdKind.RECORD.id(record), code=error.code, why=str(error)))
         return MoveProgress(
             patient=encode_did(target),
-            numbers=numbers,
-            kept_numbers=plan.kept_numbers,
+            numbers=mrns,
+            kept_numbers=plan.kept_mrns,
             moved=moved,
             refused=refused,
             left=[IdKind.RECORD.id(record) for record in left],
             undecided=[IdKind.RECORD.id(record) for record in plan.undecided],
         )
 
-    async def owner(self, number: str) -> bytes:
+    async def owner(self, mrn: str) -> bytes:
         """Return the patient who has an MRN.
 
         Raises:
             IngestError: nobody has it.
         """
-        owner = await in_thread(self._numbers.owner, number)
+        owner = await in_thread(self._mrn_index.owner, mrn)
         if owner is None:
-            detail, hint = f"this member knows no patient by {number}", "write the MRN as SYSTEM|VALUE"
+            detail, hint = f"this member knows no patient by {mrn}", "write the MRN as SYSTEM|VALUE"
             raise IngestError(IngestErrorKind.UNKNOWN, "patient.unknown", detail, field="number", hint=hint)
         return owner
 
-    def _moving_numbers(self, wish: MrnMoveRequest, wrong: Sequence[str], target: bytes) -> list[str]:
+    def _moving_mrns(self, request: MrnMoveRequest, wrong: Sequence[str], target: bytes) -> list[str]:
         """Return the ``wrong`` MRNs last. As long as they are wrong, a repeated request finds the others."""
-        sources = self._sources(wish.numbers, target) if wish.all and not wish.only else ()
-        numbers = [*(each for source in sources for each in self._numbers.renumberings(wish.numbers, source)), *wrong]
-        return [*self._numbers.companions(numbers, only_ids=wish.only), *numbers]
+        sources = self._sources(request.numbers, target) if request.all and not request.only else ()
+        mrns = [*(each for source in sources for each in self._mrn_index.renumberings(request.numbers, source)), *wrong]
+        return [*self._mrn_index.companions(mrns, only_ids=request.only), *mrns]
 
-    def _sources(self, numbers: Sequence[str], target: bytes) -> list[bytes]:
+    def _sources(self, mrns: Sequence[str], target: bytes) -> list[bytes]:
         """Return the other charts that have or had these MRNs."""
-        former = {each.source for number in numbers for each in self._numbers.moves(number)}
-        return sorted(former.union(filter(None, map(self._numbers.owner, numbers))) - {target})
+        former = {each.source for mrn in mrns for each in self._mrn_index.moves(mrn)}
+        return sorted(former.union(filter(None, map(self._mrn_index.owner, mrns))) - {target})
 
-    def _keep_exclusions(self, target: bytes, numbers: Sequence[str]) -> None:
+    def _keep_exclusions(self, target: bytes, mrns: Sequence[str]) -> None:
         """Apply the exclusions of a chart that loses these MRNs to the target, if both may be one person's.
 
         They are two people's if the chart is frozen, or keeps another patient's MRN of the same system. The target
         always gets the chart's possible matches: it is unknown by which MRN's name a search found them.
         """
-        state, systems = self._parts.ledger.state, {each.rpartition("|")[0] for each in numbers} - {""}
-        for source in {*filter(None, map(self._numbers.owner, numbers))} - {target}:
-            self._other_files.copy_possible_matches(state, source, target)
-            kept = {*self._numbers.mrns_of(source)} - {*numbers, *self._numbers.renumberings(numbers, source)}
+        state, systems = self._components.ledger.state, {each.rpartition("|")[0] for each in mrns} - {""}
+        for source in {*filter(None, map(self._mrn_index.owner, mrns))} - {target}:
+            self._relation_store.copy_possible_matches(state, source, target)
+            kept = {*self._mrn_index.mrns_of(source)} - {*mrns, *self._mrn_index.renumberings(mrns, source)}
             if any(each.rpartition("|")[0] in systems for each in kept):
                 continue
-            linked, _ = self._other_files.linked(state, source)
-            if any(has_exclusion(state, each) for each in linked) and not self._parts.closures.freezes(source):
-                self._other_files.add_source(target, source)
+            linked, _ = self._relation_store.linked(state, source)
+            if any(has_active_exclusion(state, each) for each in linked) and not self._components.holds.freezes(source):
+                self._relation_store.add_source(target, source)
 
     def _keep_former_ids(self, target: bytes, old: bytes, new: bytes) -> None:
         """Let an exclusion of single records find one that has moved, also several times."""
-        state, files = self._parts.ledger.state, self._other_files
+        state, files = self._components.ledger.state, self._relation_store
         moved, versions = files.relations(self._entry(old).patient).moved, load_versions(state, old)
-        excluded = self._derived_from(old) & denied_records(state, self._entry(old).patient)
+        excluded = self._derived_from(old) & explicitly_denied_record_ids(state, self._entry(old).patient)
         for former in (old, *sorted(excluded), *(earlier for later, earlier in moved if later in versions)):
             patient = self._entry(former).patient
-            if patient in files.relations(target).possible_charts and denied_records(state, patient):
+            if patient in files.relations(target).possible_charts and explicitly_denied_record_ids(state, patient):
                 files.add_source(target, patient, ((new, former),))
 
     def _derived_from(self, original: bytes) -> set[bytes]:
-        return {*RecordConverter(self._parts).derived_versions(original)}
+        return {*RecordConverter(self._components).derived_versions(original)}
 
     def _entry(self, version: bytes) -> RecordEntry:
-        entry = RECORDS.get(self._parts.ledger.state, version)
+        entry = RECORDS.get(self._components.ledger.state, version)
         assert entry is not None, "the record is in its patient's list"
         return entry
 
-    def _plan(self, wish: MrnMoveRequest, target: bytes, numbers: Sequence[str]) -> _MovePlan:
-        """Sort the records of everybody who had these MRNs wrongly. ``numbers`` are about to move."""
-        known, plan = self._numbers, _MovePlan([], [], [])
-        for source in self._sources(wish.numbers, target):
+    def _plan(self, request: MrnMoveRequest, target: bytes, mrns: Sequence[str]) -> _MovePlan:
+        """Sort the records of everybody who had these MRNs wrongly. ``mrns`` are about to move."""
+        known, plan = self._mrn_index, _MovePlan([], [], [])
+        for source in self._sources(request.numbers, target):
             gone = [each for each in known.mrns_of(target) if source in {m.source for m in known.moves(each)}]
-            kept = [each for each in known.mrns_of(source) if each not in numbers]
-            plan.kept_numbers.extend(kept)
-            wrong, own = known.digests({*gone, *numbers}), known.digests(kept)
+            kept = [each for each in known.mrns_of(source) if each not in mrns]
+            plan.kept_mrns.extend(kept)
+            wrong, own = known.digests({*gone, *mrns}), known.digests(kept)
             # The renumbering itself may have been the mistake, so a person decides.
-            doubtful = wrong | known.digests(known.renumberings(wish.numbers, source))
+            doubtful = wrong | known.digests(known.renumberings(request.numbers, source))
             for record, came_by in self._records_of(source).items():
                 if self._is_begun(record) or (came_by & wrong and not came_by & own):
                     plan.moving.append(record)
                 elif came_by & doubtful or not came_by & own:
                     plan.undecided.append(record)
-        named = {load_versions(self._parts.ledger.state, _named_record(each))[0] for each in wish.records}
-        chosen = {*plan.undecided} if wish.all else named
+        named = {load_versions(self._components.ledger.state, _named_record(each))[0] for each in request.records}
+        chosen = {*plan.undecided} if request.all else named
         return plan._replace(
             moving=[*plan.moving, *(each for each in plan.undecided if each in chosen)],
             undecided=[each for each in plan.undecided if each not in chosen],
@@ -587,40 +608,42 @@ class MrnMover:
 
     def _records_of(self, patient: bytes) -> dict[bytes, frozenset[str]]:
         """Return the records that can leave a chart, oldest first, with the digests of their MRNs."""
-        state, known = self._parts.ledger.state, self._parts.known
+        state, known = self._components.ledger.state, self._components.fact_store
         known.index_of(patient)
         found = PEOPLE.get(state, patient)
         newest = found.newest_record if isinstance(found, Patient) else None
         listed = [record for record, _ in walk_linked_list(newest, partial(RECORDS.get, state), _RECORDS_MAX)]
-        deliveries, records = self._numbers.deliveries(listed), {}
+        deliveries, records = self._mrn_index.deliveries(listed), {}
         for record in reversed(listed):
             versions = load_versions(state, record)
             is_own = any(is_member_or_successor(known.member, self._entry(each).custodian, state) for each in versions)
             # A derived record is withdrawn when its original leaves, and derived again in the other chart.
-            is_own = is_own and ConversionRoleFlags.DERIVED not in self._parts.held.derivations.role_of(
+            is_own = is_own and ConversionRoleFlags.DERIVED not in self._components.held.derivations.role_of(
                 self._entry(record)
             )
             if record == versions[0] and is_own and not (self._has_ended(record) and self._is_closed(versions)):
                 noted = frozenset[str]().union(*(deliveries.get(each, ()) for each in versions))
-                records[record] = noted or self._numbers.digests(self._numbers_in(versions[-1]))
+                records[record] = noted or self._mrn_index.digests(self._mrns_in(versions[-1]))
         return records
 
     def _has_ended(self, record: bytes) -> bool:
         """Tell whether a record is withdrawn or erased. It does not move, but a version of it may still be readable."""
-        known, newest = self._parts.known, load_versions(self._parts.ledger.state, record)[-1]
+        known, newest = self._components.fact_store, load_versions(self._components.ledger.state, record)[-1]
         stored = known.find(newest)
         is_withdrawn = bool(stored and stored.facts and stored.facts.withdrawn)
         return known.is_erased(newest) or (is_withdrawn and not self._is_begun(record))
 
     def _is_closed(self, versions: Sequence[bytes]) -> bool:
-        return self._parts.closures.is_misfiled(versions[-1]) or not any(map(self._parts.known.data_keys.has, versions))
+        return self._components.holds.is_misfiled(versions[-1]) or not any(
+            map(self._components.fact_store.data_keys.has, versions)
+        )
 
     async def _close(self, record: bytes, target: bytes) -> None:
         """Block a record that stays in the wrong chart. A backup or another holder may still have a lost one."""
-        versions = load_versions(self._parts.ledger.state, record)
-        await self._parts.closures.mark_misfiled(versions, len(versions), target)
+        versions = load_versions(self._components.ledger.state, record)
+        await self._components.holds.mark_misfiled(versions, len(versions), target)
 
-    def _numbers_in(self, version: bytes) -> list[str]:
+    def _mrns_in(self, version: bytes) -> list[str]:
         """Return the MRNs in a record. Earlier releases did not store under which MRN a record arrived."""
         with suppress(IngestError, *_UNREADABLE):
             content = self._content(version)
@@ -632,7 +655,7 @@ class MrnMover:
         return []
 
     def _is_begun(self, record: bytes) -> bool:
-        move = self._numbers.record_move(record)
+        move = self._mrn_index.record_move(record)
         return move is not None and not move.result
 
     def _take_next(self, left: dict[bytes, None]) -> bytes:
@@ -646,46 +669,46 @@ class MrnMover:
         del left[record]
         return record
 
-    async def _move_record(self, record: bytes, target: bytes, numbers: Sequence[str]) -> bytes:
+    async def _move_record(self, record: bytes, target: bytes, mrns: Sequence[str]) -> bytes:
         """Add a record to the right patient and withdraw it, and return its new id."""
         version = await in_thread(self._moving_version, record)
         content = await in_thread(self._rewritten, version, target)
-        await in_thread(self._numbers.keep_record_move, record, RecordMove(version))
+        await in_thread(self._mrn_index.keep_record_move, record, RecordMove(version))
         made = (await self._filing.move(version, target, content)).deposited
         assert made is not None, "ingestion refuses a record that it does not add"
         await in_thread(self._keep_former_ids, target, record, made.record)
-        await self._numbers.record_delivery([made.record], numbers)
-        await in_thread(self._numbers.keep_record_move, record, RecordMove(version, made.record))
+        await self._mrn_index.record_delivery([made.record], mrns)
+        await in_thread(self._mrn_index.keep_record_move, record, RecordMove(version, made.record))
         return made.record
 
     def _moving_version(self, record: bytes) -> bytes:
         """Return the newest version, or the one that an interrupted request was moving when it withdrew it."""
-        move, newest = self._numbers.record_move(record), load_versions(self._parts.ledger.state, record)[-1]
-        stored = self._parts.known.find(newest)
+        move, newest = self._mrn_index.record_move(record), load_versions(self._components.ledger.state, record)[-1]
+        stored = self._components.fact_store.find(newest)
         return move.version if move and stored and stored.facts and stored.facts.withdrawn else newest
 
     def _rewritten(self, version: bytes, target: bytes) -> bytes:
         """Return a content that names the right patient, and the new ids of the moved records that it refers to."""
 
         def moved(link: re.Match[bytes]) -> bytes:
-            move = self._numbers.record_move(self._first_version(link[1]))
+            move = self._mrn_index.record_move(self._first_version(link[1]))
             return (RECORD_URN + IdKind.RECORD.id(move.result)).encode() if move and move.result else link[0]
 
-        if any(map(self._parts.known.is_erased, self._derived_from(version))):
-            detail = "the patient has erased one of its facts; if it is another person's, add it to their chart again"
+        if any(map(self._components.fact_store.is_erased, self._derived_from(version))):
+            detail = "the patient has erased a record derived from it; if it is misfiled, add it to the right chart"
             raise IngestError(IngestErrorKind.CONFLICT, "record.erased", detail)
-        content, entry = self._content(version), RECORDS.get(self._parts.ledger.state, version)
+        content, entry = self._content(version), RECORDS.get(self._components.ledger.state, version)
         if entry is None or not may_be_json(content[:64]):
             return content
         return _LINK.sub(moved, content).replace(encode_did(entry.patient).encode(), encode_did(target).encode())
 
     def _first_version(self, record_id: bytes) -> bytes:
         with suppress(DecodeError):
-            return load_versions(self._parts.ledger.state, IdKind.RECORD.parse(record_id.decode()))[0]
+            return load_versions(self._components.ledger.state, IdKind.RECORD.parse(record_id.decode()))[0]
         return b""
 
     def _content(self, version: bytes) -> bytes:
-        entry, held, stored = self._entry(version), self._parts.held, self._parts.known.find(version)
+        entry, held, stored = self._entry(version), self._components.held, self._components.fact_store.find(version)
         if stored is None or stored.facts is None:
             detail = "its newest version is lost, or is another hospital's; add it to the right patient again"
             raise IngestError(IngestErrorKind.UNKNOWN, "record.not_held", detail)

@@ -19,16 +19,16 @@ from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex
 _NOBODYS_NAME, _NOBODYS_BIRTH = NameTokens(frozenset({"?"}), frozenset({"?"})), ("unknown",)
 
 
-async def is_about_other_patient(numbers: MrnIndex, patient: bytes, resource: dict[str, Any]) -> bool:
+async def is_about_other_patient(mrn_index: MrnIndex, patient: bytes, resource: dict[str, Any]) -> bool:
     """Tell whether a stored resource, or a document in it, is about somebody other than its patient."""
     documents = (await in_thread(extract_contents, resource, reads_only=True)).documents
     for named in {patient_identifiers_in(each) for each in (resource, *documents)}:
-        if await numbers.compare(patient, named) == "another":
+        if await mrn_index.compare(patient, named) == "another":
             return True
-    return bool(await find_patient_mismatch(numbers, patient, documents))
+    return bool(await find_patient_mismatch(mrn_index, patient, documents))
 
 
-async def find_patient_mismatch(numbers: MrnIndex, patient: bytes, documents: Iterable[dict[str, Any]]) -> str:
+async def find_patient_mismatch(mrn_index: MrnIndex, patient: bytes, documents: Iterable[dict[str, Any]]) -> str:
     """Return why documents with unfamiliar MRNs are about another patient; empty if nothing shows that.
 
     HL7 version 2 and DICOM seldom name an MRN's system as FHIR does. So names and birth dates are compared with all
@@ -37,11 +37,11 @@ async def find_patient_mismatch(numbers: MrnIndex, patient: bytes, documents: It
     people = {repr(each): each for document in documents for each in _subjects(document)}
     if not people:
         return ""
-    own, seen = await in_thread(numbers.mrns_of, patient, reads_only=True), IdentityTraits()
-    systems = {"", DESK_SYSTEM, *numbers.named_systems, *(each.rpartition("|")[0] for each in own)}
+    own, seen = await in_thread(mrn_index.mrns_of, patient, reads_only=True), IdentityTraits()
+    systems = {"", DESK_SYSTEM, *mrn_index.named_systems, *(each.rpartition("|")[0] for each in own)}
     for person in people.values():
         traits = traits_of([person])
-        if differences := await numbers.differences(patient, own, traits):
+        if differences := await mrn_index.differences(patient, own, traits):
             return f"this hospital knows the patient with another {' and '.join(differences)} than the document has"
         if seen.differences(traits):
             return "the file has documents about different people"
@@ -49,29 +49,29 @@ async def find_patient_mismatch(numbers: MrnIndex, patient: bytes, documents: It
         # A URI has a colon. Any other name of a system is a local one.
         values = [value for system, value in identifier_pairs_of(person) if ":" not in system]
         tried = [f"{system}|{value}" for system in systems for value in values]
-        is_anothers = bool(tried) and {*tried}.isdisjoint(own) and await numbers.compare(patient, tried) == "another"
-        if is_anothers and not await _is_confirmed(numbers, patient, own, traits):
+        is_anothers = bool(tried) and {*tried}.isdisjoint(own) and await mrn_index.compare(patient, tried) == "another"
+        if is_anothers and not await _is_confirmed(mrn_index, patient, own, traits):
             return "the MRN in the document belongs to another patient at this hospital"
     return ""
 
 
-async def _is_confirmed(numbers: MrnIndex, patient: bytes, own: list[str], traits: IdentityTraits) -> bool:
+async def _is_confirmed(mrn_index: MrnIndex, patient: bytes, own: list[str], traits: IdentityTraits) -> bool:
     """Tell whether a birth date that fits was really compared. Then an MRN may be another hospital's."""
     return bool(traits.births) and bool(
-        await numbers.differences(patient, own, IdentityTraits(births=(_NOBODYS_BIRTH,)))
+        await mrn_index.differences(patient, own, IdentityTraits(births=(_NOBODYS_BIRTH,)))
     )
 
 
-async def has_unverifiable_patient(numbers: MrnIndex, patient: bytes, documents: Iterable[dict[str, Any]]) -> bool:
+async def has_unverifiable_patient(mrn_index: MrnIndex, patient: bytes, documents: Iterable[dict[str, Any]]) -> bool:
     """Tell whether documents name a person, but by no MRN, name or birth date that the hospital can compare."""
     people = {repr(each): each for document in documents for each in _subjects(document)}
-    own = await in_thread(numbers.mrns_of, patient, reads_only=True) if people else []
+    own = await in_thread(mrn_index.mrns_of, patient, reads_only=True) if people else []
     for person in people.values():
         traits, values = traits_of([person]), {value for _, value in identifier_pairs_of(person)}
         if not (values or traits.names or traits.births) or any(each.rpartition("|")[2] in values for each in own):
             continue
         probe = IdentityTraits((_NOBODYS_NAME,) if traits.names else (), (_NOBODYS_BIRTH,) if traits.births else ())
-        if not await numbers.differences(patient, own, probe):
+        if not await mrn_index.differences(patient, own, probe):
             return True
     return False
 

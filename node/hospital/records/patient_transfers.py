@@ -10,17 +10,17 @@ from typing_extensions import override
 
 from caretrace.protocol.people import PatientMoved
 from node.hospital.member.context import MemberContext
-from node.hospital.member.patient_worker import PatientWorker
+from node.hospital.member.patient_worker import PersistentPatientWorker
 from node.hospital.member.workers import CommittedBlock
 from node.hospital.people.key_backups import RETRY_S, KeyBackupService
-from node.hospital.records.labels import LabelKeyError, LabelService
+from node.hospital.records.labels import LabelKeyUnavailableError, LabelService
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
 
 log = logging.getLogger("caretrace.custody")
 
 
-class PatientTransferWorker(PatientWorker):
+class PatientTransferWorker(PersistentPatientWorker):
     """Fetches the label key and the key backups of each patient who has transferred to this hospital."""
 
     name = "new_patients"
@@ -51,7 +51,7 @@ class PatientTransferWorker(PatientWorker):
         try:
             has_boxes = await self._key_boxes.take_over(patient)
             await self._labels.take_over(patient)
-        except (LabelKeyError, VaultError) as error:
+        except (LabelKeyUnavailableError, VaultError) as error:
             log.warning("the keys of transferred patient %s have not arrived: %s", patient.hex(), error)
             return False
         return has_boxes

@@ -17,21 +17,21 @@ from node.hospital.member.custodian import (
     SealedKey,
     to_peer_refusal,
 )
-from node.hospital.member.peer_service import RAW, PeerService
+from node.hospital.member.peer_service import RAW, PeerRpcMethod
 
 CONTENTS_BYTES_MAX = 1 << 20
 """The maximum ciphertext in a response with several keys, for all records together."""
 DESCRIPTIONS_BYTES_MAX = 64 * 1024
 
 
-class KeyRequest(Value, frozen=True):
+class RecordKeyRequest(Value, frozen=True):
     """Asks for a record's key with a permit that is on the ledger since ``height``."""
 
     access: Bytes32
     height: Uint
 
 
-class KeysRequest(Value, frozen=True):
+class RecordKeysRequest(Value, frozen=True):
     """Asks for the keys of several records, which one reader may read since ``height``, and for contents that fit."""
 
     accesses: Annotated[tuple[Bytes32, ...], msgspec.Meta(min_length=1, max_length=READS_MAX)]
@@ -44,7 +44,7 @@ class KeysRequest(Value, frozen=True):
         return self.accesses[0]
 
 
-class ContentRequest(Value, frozen=True):
+class CiphertextRequest(Value, frozen=True):
     """Asks for ciphertext from an offset on, with a permit that is on the ledger since ``height``."""
 
     access: Bytes32
@@ -88,26 +88,26 @@ class ReleasedKeys(Value, frozen=True, tag="keys"):
     descriptions: Annotated[bytes, msgspec.Meta(max_length=DESCRIPTIONS_BYTES_MAX)]
 
 
-KEY_REQUEST: Form[KeyRequest] = Form(KeyRequest, 64)
+KEY_REQUEST: Form[RecordKeyRequest] = Form(RecordKeyRequest, 64)
 KEY_ANSWER: Form[ReleasedKey | PeerRefusal] = Form(ReleasedKey | PeerRefusal, 1024)
-KEYS_REQUEST: Form[KeysRequest] = Form(KeysRequest, READS_MAX * 34 + 64)
+KEYS_REQUEST: Form[RecordKeysRequest] = Form(RecordKeysRequest, READS_MAX * 34 + 64)
 KEYS_ANSWER: Form[ReleasedKeys | PeerRefusal] = Form(
     ReleasedKeys | PeerRefusal, CONTENTS_BYTES_MAX + DESCRIPTIONS_BYTES_MAX + READS_MAX * 512
 )
-CONTENT_REQUEST: Form[ContentRequest] = Form(ContentRequest, 64)
+CONTENT_REQUEST: Form[CiphertextRequest] = Form(CiphertextRequest, 64)
 CONTENT_ANSWER: Form[CiphertextChunk | PeerRefusal] = Form(CiphertextChunk | PeerRefusal, CHUNK_BYTES_MAX + 1024)
 KEY_TIMEOUT_S = 30.0
-CONTENT_SERVICE = PeerService("custody.content", CONTENT_REQUEST, CONTENT_ANSWER, 15.0, to_peer_refusal)
-KEY_SERVICE = PeerService("custody.key", KEY_REQUEST, KEY_ANSWER, KEY_TIMEOUT_S, to_peer_refusal)
-KEYS_SERVICE = PeerService("custody.keys", KEYS_REQUEST, KEYS_ANSWER, KEY_TIMEOUT_S, to_peer_refusal)
+CONTENT_SERVICE = PeerRpcMethod("custody.content", CONTENT_REQUEST, CONTENT_ANSWER, 15.0, to_peer_refusal)
+KEY_SERVICE = PeerRpcMethod("custody.key", KEY_REQUEST, KEY_ANSWER, KEY_TIMEOUT_S, to_peer_refusal)
+KEYS_SERVICE = PeerRpcMethod("custody.keys", KEYS_REQUEST, KEYS_ANSWER, KEY_TIMEOUT_S, to_peer_refusal)
 
 # A member may have four requests open at another one, and a request for keys stays open until a block is committed.
 # So the requests of many readers travel in groups. Otherwise only four reads could share a block.
 GROUP_MAX = 32
 GROUPED_READS_MAX = 8
 """A request for more records travels alone."""
-KeysGroup = Annotated[tuple[KeysRequest, ...], msgspec.Meta(min_length=1, max_length=GROUP_MAX)]
-GROUP_SERVICE: PeerService[tuple[KeysRequest, ...], tuple[ReleasedKeys | PeerRefusal, ...]] = PeerService(
+KeysGroup = Annotated[tuple[RecordKeysRequest, ...], msgspec.Meta(min_length=1, max_length=GROUP_MAX)]
+GROUP_SERVICE: PeerRpcMethod[tuple[RecordKeysRequest, ...], tuple[ReleasedKeys | PeerRefusal, ...]] = PeerRpcMethod(
     "custody.keys_of_readers",
     Form(KeysGroup, GROUP_MAX * (GROUPED_READS_MAX * 34 + 64)),
     Form(tuple[ReleasedKeys | PeerRefusal, ...], CONTENTS_BYTES_MAX + GROUP_MAX * GROUPED_READS_MAX * 2048),
@@ -151,8 +151,8 @@ class DisclosureResponse(Value, frozen=True, tag="disclosed"):
 
 
 DisclosureGroup = Annotated[tuple[DisclosureRequest, ...], msgspec.Meta(min_length=1, max_length=GROUP_MAX)]
-DISCLOSE_SERVICE: PeerService[tuple[DisclosureRequest, ...], tuple[DisclosureResponse | PeerRefusal, ...]] = (
-    PeerService(
+DISCLOSE_SERVICE: PeerRpcMethod[tuple[DisclosureRequest, ...], tuple[DisclosureResponse | PeerRefusal, ...]] = (
+    PeerRpcMethod(
         "custody.disclose",
         Form(DisclosureGroup, GROUP_MAX * (GROUPED_READS_MAX * 34 + 512)),
         Form(tuple[DisclosureResponse | PeerRefusal, ...], 5 * CONTENTS_BYTES_MAX),
@@ -169,11 +169,11 @@ class ForwardedReadRequest(Value, frozen=True):
     height: Uint
 
 
-ANNOUNCE_SERVICE: PeerService[ForwardedReadRequest, bytes] = PeerService(
+ANNOUNCE_SERVICE: PeerRpcMethod[ForwardedReadRequest, bytes] = PeerRpcMethod(
     "custody.announce", Form(ForwardedReadRequest, 1100 + READS_MAX * 34), RAW, 0.5
 )
 """The response is empty, whatever the custodian has done."""
-ANNOUNCE_GROUP_SERVICE: PeerService[ForwardedReadRequest, bytes] = PeerService(
-    "custody.announce_group", ANNOUNCE_SERVICE.request_form, RAW, 2.0
+ANNOUNCE_GROUP_SERVICE: PeerRpcMethod[ForwardedReadRequest, bytes] = PeerRpcMethod(
+    "custody.announce_group", ANNOUNCE_SERVICE.request_codec, RAW, 2.0
 )
 """The same for several records. Its response waits for a block, and release 0.6.0 takes only shorter requests."""

@@ -44,13 +44,13 @@ _FILES = _LETTERS | {"Binary"}
 class VersionedRecord:
     """A record with all its versions, the newest last. ``record`` is the id of the first one.
 
-    ``is_blocked_by_erasure``: a consent or an exclusion of the patient denies this record by its id.
+    ``is_excluded``: a consent or an exclusion of the patient denies this record by its id.
     """
 
     record: str
     versions: tuple[DeduplicationKeys, ...]
     is_erased: bool = False
-    is_shut: bool = False
+    is_excluded: bool = False
 
     @property
     def newest(self) -> DeduplicationKeys:
@@ -79,7 +79,7 @@ class VersionedRecord:
 
 
 class Pairing(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """What the rest of its file tells about a resource. ``pair_resources`` finds it.
+    """What the rest of its file tells about a resource. ``match_resources_to_records`` finds it.
 
     Attributes:
         record: the record that it is, if none of its names is known.
@@ -124,16 +124,16 @@ class DeliveryOptions(msgspec.Struct, frozen=True, kw_only=True):
     may_be: frozenset[str] | None = None
 
 
-class IdentityDecision(NamedTuple):
+class DeduplicationDecision(NamedTuple):
     """The verdict, the record that it is about, and the reason or the question for the sender.
 
-    ``options`` are the records to choose from. ``version`` is the position of the earlier version that came again.
+    ``candidates`` are the records to choose from. ``version`` is the position of the earlier version that came again.
     """
 
-    answer: IdentityVerdict
+    verdict: IdentityVerdict
     record: str = ""
     why: str = ""
-    options: tuple[str, ...] = ()
+    candidates: tuple[str, ...] = ()
     version: int = -1
 
 
@@ -142,47 +142,53 @@ _ERASED = "the patient has erased it"
 _LATER = "a later version is here"
 _ELSEWHERE = "it is in another patient's chart"
 _HIDDEN = "the patient has excluded or erased a record that says the same"
-_Found = VersionedRecord | IdentityDecision | None
+_Found = VersionedRecord | DeduplicationDecision | None
 
 
 def decide_record_identity(
-    known: Sequence[VersionedRecord],
+    existing: Sequence[VersionedRecord],
     new: DeduplicationKeys,
-    how: DeliveryOptions,
+    delivery_options: DeliveryOptions,
     elsewhere: Sequence[VersionedRecord] = (),
-) -> IdentityDecision:
+) -> DeduplicationDecision:
     """Decide how a delivered resource relates to a patient's records.
 
-    ``known`` must contain all records of the patient that have one of ``duplicate_lookup_keys``, and those that ``how``
-    names. ``elsewhere`` are records of other patients with one of its names.
+    ``existing`` must contain all records of the patient that have one of ``duplicate_lookup_keys``, and those that
+    ``delivery_options`` names. ``elsewhere`` are records of other patients with one of its names.
     """
-    of_any_type, known = known, known if how.record else _of_its_type(known, new)
-    if how.record:
-        found = _chosen(known, elsewhere, new, how)
-    elif how.put:
-        found = _put(known, elsewhere, new, how)
+    of_any_type, existing = existing, existing if delivery_options.record else _of_its_type(existing, new)
+    if delivery_options.record:
+        found = _chosen(existing, elsewhere, new, delivery_options)
+    elif delivery_options.put:
+        found = _put(existing, elsewhere, new, delivery_options)
     else:
-        found = _unaddressed(known, elsewhere, new, how)
+        found = _unaddressed(existing, elsewhere, new, delivery_options)
     decision = (
-        _compared(found, new, how) if isinstance(found, VersionedRecord) else found or IdentityDecision("different")
+        _compared(found, new, delivery_options)
+        if isinstance(found, VersionedRecord)
+        else found or DeduplicationDecision("different")
     )
-    if decision.answer in ("different", "corrected") and not (how.record or how.is_new or how.pairing.erased):
+    if decision.verdict in ("different", "corrected") and not (
+        delivery_options.record or delivery_options.is_new or delivery_options.pairing.erased
+    ):
         decision = _revealing(of_any_type, new, decision) or decision
-    if how.is_new and decision.answer in ("ask", "corrected"):
-        decision = IdentityDecision("different", why="the sender says that it is new")
-    if decision.answer == "different" and new.withdrawn:
-        return IdentityDecision("nothing", why="it was entered in error, and is not here")
-    if decision.answer == "different" and how.pairing.erased and not how.is_again:
-        return IdentityDecision("erased", how.pairing.erased, "it is a part of a record that the patient has erased")
+    if delivery_options.is_new and decision.verdict in ("ask", "corrected"):
+        decision = DeduplicationDecision("different", why="the sender says that it is new")
+    if decision.verdict == "different" and new.withdrawn:
+        return DeduplicationDecision("nothing", why="it was entered in error, and is not here")
+    if decision.verdict == "different" and delivery_options.pairing.erased and not delivery_options.is_again:
+        return DeduplicationDecision(
+            "erased", delivery_options.pairing.erased, "it is a part of a record that the patient has erased"
+        )
     return decision
 
 
-def find_similar_records(known: Iterable[VersionedRecord], new: DeduplicationKeys) -> list[VersionedRecord]:
+def find_similar_records(existing: Iterable[VersionedRecord], new: DeduplicationKeys) -> list[VersionedRecord]:
     """Return the records that say the same about the same time or hold the same, whatever their names are."""
-    return [each for each in known if _is_alike(each, new) or _is_rewrapped(each, new)]
+    return [each for each in existing if _is_alike(each, new) or _is_rewrapped(each, new)]
 
 
-def find_repeated_records(known: Iterable[VersionedRecord], new: DeduplicationKeys) -> list[VersionedRecord]:
+def find_repeated_records(existing: Iterable[VersionedRecord], new: DeduplicationKeys) -> list[VersionedRecord]:
     """Return the records that a content repeats, although its sender adds it as a new record."""
 
     def is_twin(each: VersionedRecord) -> bool:
@@ -190,10 +196,10 @@ def find_repeated_records(known: Iterable[VersionedRecord], new: DeduplicationKe
         is_equal = any(version.content == new.content for version in each.versions) and not _says_nothing(new)
         return (is_equal and (is_named or _may_be(each, new))) or (is_named and _is_alike(each, new))
 
-    return [each for each in known if is_twin(each) or _is_rewrapped(each, new)]
+    return [each for each in existing if is_twin(each) or _is_rewrapped(each, new)]
 
 
-def index_keys(facts: DeduplicationKeys) -> Iterator[tuple[str, ...]]:
+def deduplication_index_keys(facts: DeduplicationKeys) -> Iterator[tuple[str, ...]]:
     """Yield the keys under which a version must be listed, so that ``duplicate_lookup_keys`` finds it."""
     yield from (("name", name) for name in facts.names)
     yield from (("replaces", name) for name in facts.replaces)
@@ -204,15 +210,15 @@ def index_keys(facts: DeduplicationKeys) -> Iterator[tuple[str, ...]]:
         yield term, "on", facts.day
 
 
-def is_unchanged(known: Iterable[VersionedRecord], new: DeduplicationKeys) -> bool:
+def is_unchanged(existing: Iterable[VersionedRecord], new: DeduplicationKeys) -> bool:
     """Tell whether a current record has this id and content. Then records that only look alike do not matter."""
     return any(
         _is_current(each) and _has_id(each, new) and _version_with(each, new) == len(each.versions) - 1
-        for each in known
+        for each in existing
     )
 
 
-def is_lookalike(document: VersionedRecord, new: DeduplicationKeys) -> bool:
+def matches_without_code_or_date(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     """Tell whether a record with another id equals a resource only because neither has a code or a date."""
     return document.newest.content == new.content and _is_apart(document, new)
 
@@ -234,14 +240,14 @@ def duplicate_lookup_keys(new: DeduplicationKeys) -> Iterator[tuple[str, ...]]:
         yield from ((term, "on", new.day),) if new.day and not new.moment else ()
 
 
-def _of_its_type(known: Iterable[VersionedRecord], new: DeduplicationKeys) -> list[VersionedRecord]:
+def _of_its_type(existing: Iterable[VersionedRecord], new: DeduplicationKeys) -> list[VersionedRecord]:
     """Return the records that a resource of this type may be a version of.
 
     Attack: a client that may only send results names a diagnosis as its record, and so withdraws it.
     """
     types = _LETTERS if new.type in _LETTERS else {new.type}
     files = {""} if new.type in _FILES else set()
-    return [each for each in known if any(version.type in types | files for version in each.versions)]
+    return [each for each in existing if any(version.type in types | files for version in each.versions)]
 
 
 def _terms(facts: DeduplicationKeys) -> list[str]:
@@ -252,35 +258,43 @@ def _terms(facts: DeduplicationKeys) -> list[str]:
 
 
 def _chosen(
-    known: Sequence[VersionedRecord], elsewhere: Sequence[VersionedRecord], new: DeduplicationKeys, how: DeliveryOptions
+    existing: Sequence[VersionedRecord],
+    elsewhere: Sequence[VersionedRecord],
+    new: DeduplicationKeys,
+    delivery_options: DeliveryOptions,
 ) -> _Found:
     """Follow a sender who has named the record."""
-    document = next((each for each in known if each.record == how.record), None)
+    document = next((each for each in existing if each.record == delivery_options.record), None)
     if document is None:
-        document = next(each for each in elsewhere if each.record == how.record)
+        document = next(each for each in elsewhere if each.record == delivery_options.record)
         if document.is_erased:
-            return IdentityDecision("erased", document.record, _ERASED)
-        if new.withdrawn or (not how.is_checked and _differences(document, new)):
+            return DeduplicationDecision("erased", document.record, _ERASED)
+        if new.withdrawn or (not delivery_options.is_checked and _differences(document, new)):
             return _ask(f"{_ELSEWHERE}, and is about something else", [])
-        copy = _copied(known, new)
+        copy = _copied(existing, new)
         if copy and not copy.is_erased and not copy.newest.withdrawn and _has_later_version(copy, new):
-            return IdentityDecision("older", copy.record, _LATER)
-        return copy or IdentityDecision("moved", document.record, f"{_ELSEWHERE}; it is withdrawn there")
-    if document.is_erased and how.is_again:
-        live = [each for each in known if not each.is_erased]
-        return _copied(live, new) or IdentityDecision("different", document.record, "added again after its erasure")
+            return DeduplicationDecision("older", copy.record, _LATER)
+        return copy or DeduplicationDecision("moved", document.record, f"{_ELSEWHERE}; it is withdrawn there")
+    if document.is_erased and delivery_options.is_again:
+        live = [each for each in existing if not each.is_erased]
+        return _copied(live, new) or DeduplicationDecision(
+            "different", document.record, "added again after its erasure"
+        )
     return document
 
 
 def _put(
-    known: Sequence[VersionedRecord], elsewhere: Sequence[VersionedRecord], new: DeduplicationKeys, how: DeliveryOptions
+    existing: Sequence[VersionedRecord],
+    elsewhere: Sequence[VersionedRecord],
+    new: DeduplicationKeys,
+    delivery_options: DeliveryOptions,
 ) -> _Found:
     """Find the record that an update names. Without one, the update creates a record, as FHIR allows."""
-    if how.put == "id":
-        found = _best_first([each for each in known if _has_id(each, new)], new)[:1]
+    if delivery_options.put == "id":
+        found = _best_first([each for each in existing if _has_id(each, new)], new)[:1]
         moved = [each for each in elsewhere if _has_id(each, new) and not each.newest.withdrawn]
     else:
-        found, moved = _live_or_all([each for each in known if how.target in each.names]), []
+        found, moved = _live_or_all([each for each in existing if delivery_options.target in each.names]), []
     if len(found) > 1:
         return _ask(SEVERAL, found)
     if found:
@@ -290,23 +304,26 @@ def _put(
         question = "it was erased in another chart: by this patient?"
         return _ask(question if moved[0].is_erased else f"{_ELSEWHERE}: was it moved?", moved)
     # It may have come before under another name. That must not bring back an erased record, or replace another.
-    return _unaddressed(known, elsewhere, new, how)
+    return _unaddressed(existing, elsewhere, new, delivery_options)
 
 
 def _unaddressed(
-    known: Sequence[VersionedRecord], elsewhere: Sequence[VersionedRecord], new: DeduplicationKeys, how: DeliveryOptions
-) -> IdentityDecision | None:
+    existing: Sequence[VersionedRecord],
+    elsewhere: Sequence[VersionedRecord],
+    new: DeduplicationKeys,
+    delivery_options: DeliveryOptions,
+) -> DeduplicationDecision | None:
     """Decide about a resource whose sender has not named an existing record. The sender's ids win."""
-    pairing, free, apart = how.pairing, list[VersionedRecord](), list[VersionedRecord]()
-    for each in known:
-        (apart if _is_another(each, new, pairing, is_put=how.put == "id") else free).append(each)
+    pairing, free, apart = delivery_options.pairing, list[VersionedRecord](), list[VersionedRecord]()
+    for each in existing:
+        (apart if _is_another(each, new, pairing, is_put=delivery_options.put == "id") else free).append(each)
     found = _named(free, new, pairing) or _moved(elsewhere, new) or _nameless(free, new, pairing)
     if not isinstance(found, VersionedRecord):
         return found or _doubt(apart, new, pairing)
     decision = _compared(found, new, DeliveryOptions(pairing=pairing))
     is_new_content = _version_with(found, new, ignores_links=True) is None
-    is_dropped = decision.answer == "older" and is_new_content and _is_same_system(found.newest, new)
-    if (is_dropped or decision.answer in ("corrected", "withdrawn")) and not _is_version(found, new, pairing):
+    is_dropped = decision.verdict == "older" and is_new_content and _is_same_system(found.newest, new)
+    if (is_dropped or decision.verdict in ("corrected", "withdrawn")) and not _is_version(found, new, pairing):
         return _ask("it may be a version of this record, or another entry of the same order", [found])
     return decision
 
@@ -328,7 +345,7 @@ def _is_another(document: VersionedRecord, new: DeduplicationKeys, pairing: Pair
     return is_lasting and any(each.name and _is_one_source(each, new.address) for each in document.addresses)
 
 
-def find_merged_versions(document: VersionedRecord) -> list[tuple[int, int]]:
+def find_wrongly_merged_versions(document: VersionedRecord) -> list[tuple[int, int]]:
     """Return the positions of neighbouring versions that may be two resources which release 0.5.0 has merged."""
 
     def may_be_two(before: DeduplicationKeys, after: DeduplicationKeys) -> bool:
@@ -351,10 +368,10 @@ def may_have_dropped_last_update(document: VersionedRecord) -> bool:
     return any(each.content != newest.content and not compare_versions(each, newest) for each in document.versions)
 
 
-def _doubt(apart: Sequence[VersionedRecord], new: DeduplicationKeys, pairing: Pairing) -> IdentityDecision | None:
+def _doubt(apart: Sequence[VersionedRecord], new: DeduplicationKeys, pairing: Pairing) -> DeduplicationDecision | None:
     """Ask before a new id brings back what the patient has excluded or erased, or leaves a wrong record uncorrected."""
     may_correct = new.corrects and not pairing.has_sibling
-    similar = [each for each in apart if may_correct or each.is_shut or each.is_erased]
+    similar = [each for each in apart if may_correct or each.is_excluded or each.is_erased]
     if pairing.has_sibling:
         similar = [each for each in similar if each.record in (pairing.record, *pairing.others)]
     similar = [
@@ -365,8 +382,8 @@ def _doubt(apart: Sequence[VersionedRecord], new: DeduplicationKeys, pairing: Pa
         or (_is_alike(each, new) and _may_open(each, new))
     ]
     if erased := [each for each in similar if each.is_erased and _version_with(each, new) is not None]:
-        return IdentityDecision("erased", erased[0].record, _ERASED)
-    if hidden := [each for each in similar if each.is_shut or each.is_erased]:
+        return DeduplicationDecision("erased", erased[0].record, _ERASED)
+    if hidden := [each for each in similar if each.is_excluded or each.is_erased]:
         return _ask(_HIDDEN, hidden)
     similar = [each for each in similar if each.record in pairing.others or each.identifiers & new.numbers]
     return _ask("it is a correction, but the record that it fits has another id", similar) if similar else None
@@ -412,35 +429,35 @@ def _is_one_source(one: ResourceOrigin, other: ResourceOrigin) -> bool:
     return bool(one.system) and one.system == other.system
 
 
-def _named(known: Sequence[VersionedRecord], new: DeduplicationKeys, pairing: Pairing) -> _Found:
+def _named(existing: Sequence[VersionedRecord], new: DeduplicationKeys, pairing: Pairing) -> _Found:
     """Find the record by what the resource calls itself, or says that it replaces."""
-    if claimed := [each for each in known if new.claims & each.names]:
+    if claimed := [each for each in existing if new.claims & each.names]:
         return claimed[0]
-    if (repeated := _repeated(known, new)) and not pairing.record:
+    if (repeated := _repeated(existing, new)) and not pairing.record:
         return repeated
-    by_id = [] if pairing.is_renumbered else _best_first([each for each in known if _has_id(each, new)], new)
-    by_number = [each for each in known if each.identifiers & new.numbers]
+    by_id = [] if pairing.is_renumbered else _best_first([each for each in existing if _has_id(each, new)], new)
+    by_number = [each for each in existing if each.identifiers & new.numbers]
     if by_id:
         others = [each for each in by_number if not _differences(each, new)]
         if others and by_id[0] not in by_number and _differences(by_id[0], new):
             return _by_number(others, new, pairing)  # The file counts its entries, but the identifier is the same.
         return by_id[0] if _is_sure(by_id[0], new) else _ask("its id belonged to something else", by_id[:1])
-    if replaced := [each for each in known if new.replaces & each.names]:
+    if replaced := [each for each in existing if new.replaces & each.names]:
         return _live_or_all(replaced)[0]
     found = _by_number(by_number, new, pairing)
     if found is None and not pairing.is_renumbered:
-        found = _by_foreign_id(known, new)
-    later = [each for each in known if any(new.names & version.replaces for version in each.versions)]
+        found = _by_foreign_id(existing, new)
+    later = [each for each in existing if any(new.names & version.replaces for version in each.versions)]
     if found is None and later:
-        return IdentityDecision(
+        return DeduplicationDecision(
             "erased" if later[0].is_erased else "older", later[0].record, "a later document replaces it"
         )
     return found
 
 
-def _repeated(known: Sequence[VersionedRecord], new: DeduplicationKeys) -> VersionedRecord | None:
+def _repeated(existing: Sequence[VersionedRecord], new: DeduplicationKeys) -> VersionedRecord | None:
     """Return the record that came with the same id and the same content before."""
-    found = [each for each in known if _has_id(each, new) and _version_with(each, new) is not None]
+    found = [each for each in existing if _has_id(each, new) and _version_with(each, new) is not None]
     return next(iter(_best_first(found, new)), None)
 
 
@@ -448,10 +465,10 @@ def _has_later_version(document: VersionedRecord, new: DeduplicationKeys) -> boo
     return _version_with(document, new) not in (None, len(document.versions) - 1)
 
 
-def _copied(known: Sequence[VersionedRecord], new: DeduplicationKeys) -> VersionedRecord | None:
+def _copied(existing: Sequence[VersionedRecord], new: DeduplicationKeys) -> VersionedRecord | None:
     """Return the record that an earlier attempt has made of a resource, which may have no id."""
-    equal = (each for each in known if _version_with(each, new) is not None and each.identifiers == new.numbers)
-    return _repeated(known, new) or next((each for each in equal if not _has_other_id(each, new)), None)
+    equal = (each for each in existing if _version_with(each, new) is not None and each.identifiers == new.numbers)
+    return _repeated(existing, new) or next((each for each in equal if not _has_other_id(each, new)), None)
 
 
 def _by_number(found: Sequence[VersionedRecord], new: DeduplicationKeys, pairing: Pairing) -> _Found:
@@ -483,9 +500,9 @@ def _is_alone(found: Sequence[VersionedRecord], pairing: Pairing) -> bool:
     return len(found) == 1 and not pairing.shares_number
 
 
-def _by_foreign_id(known: Sequence[VersionedRecord], new: DeduplicationKeys) -> _Found:
+def _by_foreign_id(existing: Sequence[VersionedRecord], new: DeduplicationKeys) -> _Found:
     """Find a record that came with the same id from another client, or before the node knew its senders."""
-    for document in _best_first(known, new):
+    for document in _best_first(existing, new):
         for address in document.addresses:
             if not address.name or address.name != new.address.name or (address.server and new.address.server):
                 continue
@@ -513,7 +530,7 @@ def _is_sure(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     return count == 1 and (new.corrects or bool(_order(document, new)) or is_recoded)
 
 
-def _moved(elsewhere: Sequence[VersionedRecord], new: DeduplicationKeys) -> IdentityDecision | None:
+def _moved(elsewhere: Sequence[VersionedRecord], new: DeduplicationKeys) -> DeduplicationDecision | None:
     found = [
         each
         for each in find_similar_records(elsewhere, new)
@@ -534,16 +551,16 @@ def _is_same_event(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     return is_written_alike or is_next_version or bool(new.address.server and _has_id(document, new))
 
 
-def _nameless(known: Sequence[VersionedRecord], new: DeduplicationKeys, pairing: Pairing) -> _Found:
+def _nameless(existing: Sequence[VersionedRecord], new: DeduplicationKeys, pairing: Pairing) -> _Found:
     """Decide about a resource whose names are not known here."""
-    partner = next((each for each in known if each.record == pairing.record), None)
+    partner = next((each for each in existing if each.record == pairing.record), None)
     if partner and (_version_with(partner, new) is not None or (pairing.is_renumbered and _fits(partner, new))):
         return partner
     # Resources without ids cannot be told apart, so equal ones are one record.
-    free = [each for each in known if each.record in pairing.others or partner or not _has_other_id(each, new)]
+    free = [each for each in existing if each.record in pairing.others or partner or not _has_other_id(each, new)]
     if twins := [each for each in free if _may_be(each, new) and _version_with(each, new) is not None]:
         return _best_first(twins, new)[0]
-    others = [each for each in known if each.record in pairing.others]
+    others = [each for each in existing if each.record in pairing.others]
     similar = find_similar_records(others, new)
     if copies := [each for each in similar if _is_copy(each, new)]:
         return _live_or_all(copies)[0]
@@ -553,23 +570,23 @@ def _nameless(known: Sequence[VersionedRecord], new: DeduplicationKeys, pairing:
     if pairing.is_renumbered and (doubts := [each for each in others if _may_be_renumbered(each, new)]):
         return _ask("its file has no lasting ids, and it may be a new version of these", doubts)
     # A question costs somebody's time. So ask only if a wrong guess would reveal an excluded record.
-    shut = [each for each in similar if (each.is_shut or each.is_erased) and _may_open(each, new)]
-    return _ask(_HIDDEN, shut) if shut else None
+    excluded = [each for each in similar if (each.is_excluded or each.is_erased) and _may_open(each, new)]
+    return _ask(_HIDDEN, excluded) if excluded else None
 
 
 def _revealing(
-    known: Sequence[VersionedRecord], new: DeduplicationKeys, decision: IdentityDecision
-) -> IdentityDecision | None:
+    existing: Sequence[VersionedRecord], new: DeduplicationKeys, decision: DeduplicationDecision
+) -> DeduplicationDecision | None:
     """Ask before a file or a result comes back in another wrapping, such as a letter with a new id and date."""
-    own = [each for each in known if each.record == decision.record]
-    if new.withdrawn or any(each.is_shut for each in own):
+    own = [each for each in existing if each.record == decision.record]
+    if new.withdrawn or any(each.is_excluded for each in own):
         return None
     # The content of a record that is not excluded is no secret. Letters may share a logo.
-    shown = {held for each in known if not (each.is_shut or each.is_erased) for held in _shared(each, new)}
-    for each in known:
-        if (each.is_shut or each.is_erased) and _shared(each, new) - shown:
+    shown = {held for each in existing if not (each.is_excluded or each.is_erased) for held in _shared(each, new)}
+    for each in existing:
+        if (each.is_excluded or each.is_erased) and _shared(each, new) - shown:
             why = f"it shares a file or a result with {each.record}, which the patient has excluded or erased"
-            return IdentityDecision("ask", each.record, why, _ids(own))
+            return DeduplicationDecision("ask", each.record, why, _ids(own))
     return None
 
 
@@ -588,37 +605,49 @@ def _is_rewrapped(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     return any(each.content in shared or (each.holds and each.holds <= shared) for each in both)
 
 
-def _compared(document: VersionedRecord, new: DeduplicationKeys, how: DeliveryOptions) -> IdentityDecision:
+def _compared(
+    document: VersionedRecord, new: DeduplicationKeys, delivery_options: DeliveryOptions
+) -> DeduplicationDecision:
     """Decide how a resource relates to its own record."""
     record, before, order = document.record, document.newest, _order(document, new)
     if document.is_erased:
-        return IdentityDecision("erased", record, _ERASED)
-    is_told = bool(how.put or how.record)
-    version = _version_with(document, new, ignores_links=how.pairing.is_renumbered)
+        return DeduplicationDecision("erased", record, _ERASED)
+    is_told = bool(delivery_options.put or delivery_options.record)
+    version = _version_with(document, new, ignores_links=delivery_options.pairing.is_renumbered)
     if version == len(document.versions) - 1 or (new.withdrawn and before.withdrawn):
-        return IdentityDecision("same", record)
-    if not how.record and (has_stable_resource_id(new) or how.pairing.has_sibling) and _was_replaced(document, new):
+        return DeduplicationDecision("same", record)
+    if (
+        not delivery_options.record
+        and (has_stable_resource_id(new) or delivery_options.pairing.has_sibling)
+        and _was_replaced(document, new)
+    ):
         return _ask("an earlier release let another resource replace it; see: caretrace record review", [document])
     if new.is_subset:
         if order == "newer" or is_told:
             return _ask("only some elements of a new version came; send the whole resource", [document])
-        return IdentityDecision("same", record, "only some of its elements came")
-    if before.replaces & new.names and not new.replaces and not how.record:
-        return IdentityDecision(
+        return DeduplicationDecision("same", record, "only some of its elements came")
+    if before.replaces & new.names and not new.replaces and not delivery_options.record:
+        return DeduplicationDecision(
             "older", record, "a later document replaces it", version=-1 if version is None else version
         )
-    if how.put and not how.is_checked and (order == "older" or (not how.is_live and _goes_back(document, new))):
+    if (
+        delivery_options.put
+        and not delivery_options.is_checked
+        and (order == "older" or (not delivery_options.is_live and _goes_back(document, new)))
+    ):
         return _ask("a later version is here; name that version (If-Match) to replace it", [document])
     if not is_told and order == "older":
-        return IdentityDecision("older", record, _LATER)
+        return DeduplicationDecision("older", record, _LATER)
     if not is_told and not order and version is not None:
-        return _returned(document, new, how.pairing, version)
+        return _returned(document, new, delivery_options.pairing, version)
     if new.withdrawn:
-        return IdentityDecision("withdrawn", record)
+        return DeduplicationDecision("withdrawn", record)
     if not is_told and new.value and not _is_same_system(before, new):
         return _of_another_system(document, new)
     is_certain = is_told or order or new.corrects or new.replaces & document.names
-    return IdentityDecision("corrected", record) if is_certain else _changed(document, new, how.pairing)
+    return (
+        DeduplicationDecision("corrected", record) if is_certain else _changed(document, new, delivery_options.pairing)
+    )
 
 
 def _goes_back(document: VersionedRecord, new: DeduplicationKeys) -> bool:
@@ -645,11 +674,13 @@ def _is_issued_earlier(before: DeduplicationKeys, new: DeduplicationKeys) -> boo
 
 def _was_replaced(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     """Tell whether a resource is one of several that share a record, and not the one that the record shows."""
-    names = {document.versions[place].address.name for pair in find_merged_versions(document) for place in pair}
+    names = {document.versions[place].address.name for pair in find_wrongly_merged_versions(document) for place in pair}
     return new.address.name in names - {document.newest.address.name}
 
 
-def _returned(document: VersionedRecord, new: DeduplicationKeys, pairing: Pairing, version: int) -> IdentityDecision:
+def _returned(
+    document: VersionedRecord, new: DeduplicationKeys, pairing: Pairing, version: int
+) -> DeduplicationDecision:
     """Decide about an earlier content that comes again without a version or a time, such as a resumed medicine."""
     before = document.newest
     # A result only moves from preliminary to final to corrected. So a message without an id shows its own age.
@@ -658,109 +689,115 @@ def _returned(document: VersionedRecord, new: DeduplicationKeys, pairing: Pairin
     # If each message has an id of its own, an earlier id is an earlier message.
     is_old_message |= "" != new.address.name == document.versions[version].address.name != before.address.name
     if is_old_message or pairing.comes_again or not _is_same_system(before, new):
-        return IdentityDecision("older", document.record, _LATER, version=version)
+        return DeduplicationDecision("older", document.record, _LATER, version=version)
     if before.arrival != "delivery":
         return _ask("it equals an earlier version, which a person may have corrected; is it right again?", [document])
     if new.corrects and not before.withdrawn:
-        return IdentityDecision("withdrawn" if new.withdrawn else "corrected", document.record)
+        return DeduplicationDecision("withdrawn" if new.withdrawn else "corrected", document.record)
     return _changed(document, new, pairing)
 
 
-def _of_another_system(document: VersionedRecord, new: DeduplicationKeys) -> IdentityDecision:
+def _of_another_system(document: VersionedRecord, new: DeduplicationKeys) -> DeduplicationDecision:
     """Compare values, because the clocks and version numbers of two systems cannot be compared."""
     values = [each.value for each in document.versions]
     if _advances(document, new) and not document.newest.withdrawn:
-        return IdentityDecision("corrected", document.record)
+        return DeduplicationDecision("corrected", document.record)
     if new.value in values:
-        return IdentityDecision(
+        return DeduplicationDecision(
             "same" if new.value == values[-1] else "older", document.record, "another system's copy"
         )
     if new.corrects or new.replaces & document.names:
-        return IdentityDecision("corrected", document.record)
+        return DeduplicationDecision("corrected", document.record)
     return _ask("two systems have different values", [document])
 
 
-def _changed(document: VersionedRecord, new: DeduplicationKeys, pairing: Pairing) -> IdentityDecision:
+def _changed(document: VersionedRecord, new: DeduplicationKeys, pairing: Pairing) -> DeduplicationDecision:
     """Decide about a change that does not say that it is a correction."""
     before = document.newest
     is_new_value = bool(new.value) and all(each.value != new.value for each in document.versions)
     if before.withdrawn and not is_new_value:
         return _ask("it was entered in error; is it right after all?", [document])
     if before.withdrawn or _advances(document, new):
-        return IdentityDecision("corrected", document.record)
+        return DeduplicationDecision("corrected", document.record)
     is_uncorrected = before.corrects and before.value != new.value
     if is_uncorrected or (before.stage is not None and new.stage is not None and new.stage < before.stage):
         return _ask("its status went back", [document])
     is_by_id = _has_id(document, new) and not (pairing.is_renumbered or new.has_position)
     if before.stage == FINAL and new.type in _RESULTS and before.value != new.value and not is_by_id:
         return _ask("two final versions differ, and neither says that it corrects the other", [document])
-    return IdentityDecision("corrected", document.record, "taken as the newer version, because it came later")
+    return DeduplicationDecision("corrected", document.record, "taken as the newer version, because it came later")
 
 
-def pair_resources(file: Sequence[DeduplicationKeys], near: Sequence[Sequence[VersionedRecord]]) -> list[Pairing]:
-    """Pair the resources of one file with a patient's records. ``near`` has the ``known`` records for each resource.
+def match_resources_to_records(
+    resources: Sequence[DeduplicationKeys], candidates: Sequence[Sequence[VersionedRecord]]
+) -> list[Pairing]:
+    """Pair the resources of one file with a patient's records. ``candidates`` has the known records for each resource.
 
     Resources that lie side by side are different things. So each record gets at most one resource whose names are
     unknown: an equal one, or in a file without lasting ids the only similar one.
     """
-    near = [_of_its_type(known, new) for known, new in zip(near, file, strict=True)]
-    pairings = _unpaired(file, near)
+    candidates = [_of_its_type(existing, new) for existing, new in zip(candidates, resources, strict=True)]
+    pairings = _unpaired(resources, candidates)
     named = [
-        _named([each for each in known if not _is_another(each, new, pairing)], new, pairing)
-        for known, new, pairing in zip(near, file, pairings, strict=True)
+        _named([each for each in existing if not _is_another(each, new, pairing)], new, pairing)
+        for existing, new, pairing in zip(candidates, resources, pairings, strict=True)
     ]
     taken = {each.record for each in named if each is not None}
     partners = dict[int, str]()
 
     def pair(fits: Callable[[int, VersionedRecord], bool]) -> None:
         for place in (place for place, each in enumerate(named) if each is None and place not in partners):
-            free = (each for each in near[place] if each.record not in taken)
-            if found := _best_first([each for each in free if fits(place, each)], file[place]):
+            free = (each for each in candidates[place] if each.record not in taken)
+            if found := _best_first([each for each in free if fits(place, each)], resources[place]):
                 partners[place] = found[0].record
                 taken.add(found[0].record)
 
     def left(place: int) -> list[VersionedRecord]:
-        return [each for each in near[place] if each.record not in taken]
+        return [each for each in candidates[place] if each.record not in taken]
 
     def is_equal(place: int, document: VersionedRecord) -> bool:
         # A converter that makes new ids may make new identifiers too.
-        may_be = pairings[place].is_renumbered or _may_be(document, file[place])
-        may_be = may_be or (pairings[place].has_sibling and _is_named_alike(document, file[place]))
-        return may_be and any(each.content == file[place].content for each in document.versions)
+        may_be = pairings[place].is_renumbered or _may_be(document, resources[place])
+        may_be = may_be or (pairings[place].has_sibling and _is_named_alike(document, resources[place]))
+        return may_be and any(each.content == resources[place].content for each in document.versions)
 
     # Only their order tells equal records apart. If the first one has changed, the second must not take its record.
     in_order = dict[str, int]()
     for place in (place for place, each in enumerate(named) if each is None and pairings[place].is_renumbered):
-        fitting = [each for each in left(place) if each.record not in in_order and _fits(each, file[place])]
+        fitting = [each for each in left(place) if each.record not in in_order and _fits(each, resources[place])]
         for each in ([each for each in fitting if is_equal(place, each)] or fitting)[:1]:
             in_order[each.record] = place
     pair(lambda place, each: in_order.get(each.record) == place and is_equal(place, each))
     pair(is_equal)
     open_places = [place for place, each in enumerate(named) if each is None and place not in partners]
     rivals = {
-        place: [each for each in left(place) if _may_be(each, file[place]) and _fits(each, file[place])]
+        place: [each for each in left(place) if _may_be(each, resources[place]) and _fits(each, resources[place])]
         for place in open_places
     }
     wanted = Counter(each.record for found in rivals.values() for each in found)
     pair(lambda place, each: pairings[place].is_renumbered and rivals[place] == [each] and wanted[each.record] == 1)
     for place in open_places:
         if place not in partners:
-            others = sorted(left(place), key=lambda each: not (each.is_shut or each.is_erased))
-            others = [each for each in others if _is_alike(each, file[place]) or _may_be_renumbered(each, file[place])]
+            others = sorted(left(place), key=lambda each: not (each.is_excluded or each.is_erased))
+            others = [
+                each
+                for each in others
+                if _is_alike(each, resources[place]) or _may_be_renumbered(each, resources[place])
+            ]
             pairings[place] = msgspec.structs.replace(pairings[place], others=_ids(others))
     for place, record in partners.items():
         pairings[place] = msgspec.structs.replace(pairings[place], record=record)
-    return _with_erased_wholes(file, near, pairings)
+    return _with_erased_wholes(resources, candidates, pairings)
 
 
-def _unpaired(file: Sequence[DeduplicationKeys], near: Sequence[Sequence[VersionedRecord]]) -> list[Pairing]:
+def _unpaired(resources: Sequence[DeduplicationKeys], candidates: Sequence[Sequence[VersionedRecord]]) -> list[Pairing]:
     """Return what the ids and identifiers of a file tell about each resource, before any gets a record."""
-    is_renumbered = _is_renumbered(file, near)
+    is_renumbered = _is_renumbered(resources, candidates)
     numbers = Counter(
-        number for _, each in {(new.address.name or new.content, new.numbers) for new in file} for number in each
+        number for _, each in {(new.address.name or new.content, new.numbers) for new in resources} for number in each
     )
-    siblings = _siblings([new for new in file if any(numbers[each] > 1 for each in new.numbers)])
-    last = {new.address: place for place, new in enumerate(file)}
+    siblings = _siblings([new for new in resources if any(numbers[each] > 1 for each in new.numbers)])
+    last = {new.address: place for place, new in enumerate(resources)}
     return [
         Pairing(
             is_renumbered=is_renumbered and bool(new.address.name),
@@ -768,14 +805,14 @@ def _unpaired(file: Sequence[DeduplicationKeys], near: Sequence[Sequence[Version
             has_sibling=(new.address, new.content) in siblings,
             comes_again=bool(new.address.name) and last[new.address] > place,
         )
-        for place, new in enumerate(file)
+        for place, new in enumerate(resources)
     ]
 
 
-def _siblings(file: Sequence[DeduplicationKeys]) -> set[tuple[ResourceOrigin, str]]:
+def _siblings(resources: Sequence[DeduplicationKeys]) -> set[tuple[ResourceOrigin, str]]:
     """Return address and content of the resources that only their ids or details tell from another of their file."""
     by_term = defaultdict[tuple[str, str], list[DeduplicationKeys]](list)
-    for new in file:
+    for new in resources:
         for key in product(new.numbers, (*new.codes, *new.words) or ("",)):
             by_term[key].append(new)
 
@@ -787,7 +824,7 @@ def _siblings(file: Sequence[DeduplicationKeys]) -> set[tuple[ResourceOrigin, st
         )
 
     found = set[tuple[ResourceOrigin, str]]()
-    for new in file:
+    for new in resources:
         others = (each for key in product(new.numbers, (*new.codes, *new.words, "")) for each in by_term.get(key, ()))
         if other := next((each for each in others if is_sibling(new, each)), None):
             found |= {(new.address, new.content), (other.address, other.content)}
@@ -795,28 +832,28 @@ def _siblings(file: Sequence[DeduplicationKeys]) -> set[tuple[ResourceOrigin, st
 
 
 def _with_erased_wholes(
-    file: Sequence[DeduplicationKeys], near: Sequence[Sequence[VersionedRecord]], pairings: Sequence[Pairing]
+    resources: Sequence[DeduplicationKeys], candidates: Sequence[Sequence[VersionedRecord]], pairings: Sequence[Pairing]
 ) -> list[Pairing]:
     erased = dict[str, str]()
-    for known, new, pairing in zip(near, file, pairings, strict=True):
-        if new.parts and any(each.is_erased for each in known):
-            decision = decide_record_identity(known, new, DeliveryOptions(pairing=pairing))
-            erased |= dict.fromkeys(new.parts if decision.answer == "erased" else (), decision.record)
-    wholes = (next((erased[name] for name in new.names if name in erased), "") for new in file)
+    for existing, new, pairing in zip(candidates, resources, pairings, strict=True):
+        if new.parts and any(each.is_erased for each in existing):
+            decision = decide_record_identity(existing, new, DeliveryOptions(pairing=pairing))
+            erased |= dict.fromkeys(new.parts if decision.verdict == "erased" else (), decision.record)
+    wholes = (next((erased[name] for name in new.names if name in erased), "") for new in resources)
     return [msgspec.structs.replace(each, erased=whole) for each, whole in zip(pairings, wholes, strict=True)]
 
 
-def _is_renumbered(file: Sequence[DeduplicationKeys], near: Sequence[Sequence[VersionedRecord]]) -> bool:
+def _is_renumbered(resources: Sequence[DeduplicationKeys], candidates: Sequence[Sequence[VersionedRecord]]) -> bool:
     """Tell whether the ids of a file are new each time, as from converters, or only count its entries.
 
     Then no id is known although contents are, or known ids stand for other things.
     """
     count = owned = equal = strange = shifted = 0
-    for new, known in zip(file, near, strict=True):
+    for new, existing in zip(resources, candidates, strict=True):
         if not new.address.name:
             continue
-        owners = _best_first([each for each in known if _has_id(each, new)], new)
-        is_known = any(each.content == new.content for document in known for each in document.versions)
+        owners = _best_first([each for each in existing if _has_id(each, new)], new)
+        is_known = any(each.content == new.content for document in existing for each in document.versions)
         count, owned, equal = count + 1, owned + bool(owners), equal + is_known
         if owners and _differences(owners[0], new) and not _repeated(owners, new):
             is_ordered = bool(_order(owners[0], new))
@@ -838,7 +875,7 @@ def _may_be_renumbered(document: VersionedRecord, new: DeduplicationKeys) -> boo
     """Tell whether to ask about a record. An excluded diagnosis must not come back under another code."""
     is_recoded = new.type in _ONE_PER_NUMBER and document.described.type == new.type
     is_recoded = is_recoded and _same_time(document.described, new) is True
-    is_named = document.is_shut or document.is_erased or _has_id(document, new)
+    is_named = document.is_excluded or document.is_erased or _has_id(document, new)
     return _may_be(document, new) and (_fits(document, new) or (is_recoded and is_named))
 
 
@@ -848,7 +885,7 @@ def _may_be(document: VersionedRecord, new: DeduplicationKeys) -> bool:
 
 
 def _is_apart(document: VersionedRecord, new: DeduplicationKeys) -> bool:
-    return _says_nothing(new) and _has_other_id(document, new) and not (document.is_erased or document.is_shut)
+    return _says_nothing(new) and _has_other_id(document, new) and not (document.is_erased or document.is_excluded)
 
 
 def _says_nothing(new: DeduplicationKeys) -> bool:
@@ -860,8 +897,8 @@ def _may_open(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     return new.type in _ONE_PER_NUMBER or bool(document.described.day) == bool(new.day)
 
 
-def _ask(why: str, options: Sequence[VersionedRecord]) -> IdentityDecision:
-    return IdentityDecision("ask", options[0].record if len(options) == 1 else "", why, _ids(options))
+def _ask(why: str, options: Sequence[VersionedRecord]) -> DeduplicationDecision:
+    return DeduplicationDecision("ask", options[0].record if len(options) == 1 else "", why, _ids(options))
 
 
 def _ids(documents: Sequence[VersionedRecord]) -> tuple[str, ...]:

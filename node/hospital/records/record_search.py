@@ -36,7 +36,7 @@ from node.formats.fhir.search import (
     may_match_categories,
 )
 from node.hospital.member.context import MemberContext
-from node.hospital.member.peer_service import PeerService
+from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.records.conversion_status import (
     CONVERSION_SERVICE,
@@ -84,7 +84,7 @@ _Value = Annotated[str, msgspec.Meta(max_length=1024)]
 _Position = Annotated[int, msgspec.Meta(gt=-(1 << 62), lt=1 << 62)]
 
 
-class SearchRequest(Value, frozen=True, kw_only=True):
+class RecordSearchRequest(Value, frozen=True, kw_only=True):
     """Asks for the first ``limit`` records that a reader may read, behind the position and the record in ``after``.
 
     ``kind`` is a FHIR type; ``category``, ``dates`` and ``order`` are as in a FHIR search. ``records`` restricts it.
@@ -102,7 +102,7 @@ class SearchRequest(Value, frozen=True, kw_only=True):
     limit: Annotated[int, msgspec.Meta(ge=1, le=FOUND_MAX)]
 
 
-class RecordMatch(Value, frozen=True):
+class RecordSearchHit(Value, frozen=True):
     """A record's position in a search, and its FHIR type: empty if it is no resource, None if that is not known."""
 
     position: _Position
@@ -110,7 +110,7 @@ class RecordMatch(Value, frozen=True):
     kind: _Name | None
 
 
-SEARCH_ANSWER: Form[tuple[RecordMatch, ...] | None] = Form(tuple[RecordMatch, ...] | None, FOUND_MAX * 128)
+SEARCH_ANSWER: Form[tuple[RecordSearchHit, ...] | None] = Form(tuple[RecordSearchHit, ...] | None, FOUND_MAX * 128)
 
 
 class RelevanceRequest(Value, frozen=True):
@@ -122,7 +122,7 @@ class RelevanceRequest(Value, frozen=True):
     records: Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=FOUND_MAX)]
 
 
-_ReadersRequest = SearchRequest | RelevanceRequest | ConversionStatusRequest
+_ReadersRequest = RecordSearchRequest | RelevanceRequest | ConversionStatusRequest
 _Relevances = tuple[tuple[Bytes32, Relevance], ...] | None
 
 
@@ -130,10 +130,10 @@ _Relevances = tuple[tuple[Bytes32, Relevance], ...] | None
 
 
 REQUEST_TIMEOUT_S = 10.0
-SEARCH_SERVICE: PeerService[SearchRequest, tuple[RecordMatch, ...] | None] = PeerService(
-    "custody.search", Form(SearchRequest, 128 * 1024), SEARCH_ANSWER, REQUEST_TIMEOUT_S, lambda _: None
+SEARCH_SERVICE: PeerRpcMethod[RecordSearchRequest, tuple[RecordSearchHit, ...] | None] = PeerRpcMethod(
+    "custody.search", Form(RecordSearchRequest, 128 * 1024), SEARCH_ANSWER, REQUEST_TIMEOUT_S, lambda _: None
 )
-RELEVANCE_SERVICE: PeerService[RelevanceRequest, _Relevances] = PeerService(
+RELEVANCE_SERVICE: PeerRpcMethod[RelevanceRequest, _Relevances] = PeerRpcMethod(
     "custody.relevance",
     Form(RelevanceRequest, 64 * 1024),
     Form(_Relevances, FOUND_MAX * 64),
@@ -148,11 +148,11 @@ CURSORS_MAX = 32
 _Knowledge = Callable[[bytes], RecordFacts | None]
 
 
-class SearchSelection(NamedTuple):
+class RecordSearchHits(NamedTuple):
     """The first records of a search. ``unsorted`` are all whose position only their content can tell."""
 
-    found: list[RecordMatch]
-    unsorted: list[RecordMatch]
+    found: list[RecordSearchHit]
+    unsorted: list[RecordSearchHit]
 
 
 class _Candidate(NamedTuple):
@@ -160,14 +160,14 @@ class _Candidate(NamedTuple):
 
     position: int
     name: str
-    line: SearchIndexEntry
-    found: RecordMatch | None = None
+    index_entry: SearchIndexEntry
+    found: RecordSearchHit | None = None
 
 
 class _Cursor(NamedTuple):
-    """Those of ``lines`` that may come behind a rank, as a heap. It has no decision about a reader's rights."""
+    """Those of ``index_entries`` that may come behind a rank, as a heap. It has no decision about a reader's rights."""
 
-    lines: Sequence[SearchIndexEntry]
+    index_entries: Sequence[SearchIndexEntry]
     after: tuple[int, str] | None
     waiting: list[_Candidate]
 
@@ -179,15 +179,15 @@ class RecordSearchService:
         index: the types and dates of the records. A node runs it as a follower.
     """
 
-    def __init__(self, context: MemberContext, held: HeldRecords, clearance: ReleasePolicyFactory) -> None:
+    def __init__(self, context: MemberContext, held: HeldRecords, release_policies: ReleasePolicyFactory) -> None:
         """Search the records in ``held``."""
         self._context = context
         self._held = held
-        self._clearance = clearance
+        self._release_policies = release_policies
         self.index = SearchIndex(context, held)
-        self._cursors = BoundedCache[SearchRequest, _Cursor](CURSORS_MAX)
+        self._cursors = BoundedCache[RecordSearchRequest, _Cursor](CURSORS_MAX)
 
-    async def select(self, request: SearchRequest) -> SearchSelection:
+    async def select(self, request: RecordSearchRequest) -> RecordSearchHits:
         """Ask all custodians of a patient, and merge their responses.
 
         If one does not answer, or runs a release that cannot, this node selects its records by what the ledger knows.
@@ -195,35 +195,35 @@ class RecordSearchService:
         Raises:
             FhirError: a date of the request is not valid.
         """
-        timing, selection = DateFilterAndSort(request.kind, request.dates, request.order), SearchSelection([], [])
+        timing, selection = DateFilterAndSort(request.kind, request.dates, request.order), RecordSearchHits([], [])
 
         async def ask(member: str) -> None:
             if member == self._context.member:
-                answer = await self._of_own(request, timing)
+                response = await self._of_own(request, timing)
             else:
-                answer = await self._of_peer(member, request)
-            if answer is None:
+                response = await self._of_peer(member, request)
+            if response is None:
                 guessed = await in_thread(self._by_ledger, member, request, timing, reads_only=True)
                 (selection.found if timing.sorted_by == ADDED else selection.unsorted).extend(guessed)
-            selection.found.extend(answer or ())
+            selection.found.extend(response or ())
 
         state = self._context.state
         async with trio.open_nursery() as nursery:
             for member in {current_member_name(name, state) for name in CUSTODIANS.get(state, request.patient)}:
                 nursery.start_soon(ask, member)
-        return SearchSelection(heapq.nsmallest(request.limit, selection.found, _rank), selection.unsorted)
+        return RecordSearchHits(heapq.nsmallest(request.limit, selection.found, _rank), selection.unsorted)
 
-    async def _of_own(self, request: SearchRequest, timing: DateFilterAndSort) -> list[RecordMatch] | None:
+    async def _of_own(self, request: RecordSearchRequest, timing: DateFilterAndSort) -> list[RecordSearchHit] | None:
         found = await in_thread(self._own, request, timing, reads_only=True)
         self.index.enqueue(request.patient)
         return found
 
-    async def _of_peer(self, member: str, request: SearchRequest) -> list[RecordMatch] | None:
-        answer = await SEARCH_SERVICE.try_request(self._context.peers, member, request)
-        if answer is None:
+    async def _of_peer(self, member: str, request: RecordSearchRequest) -> list[RecordSearchHit] | None:
+        response = await SEARCH_SERVICE.try_request(self._context.peers, member, request)
+        if response is None:
             return None
         # Attack: a custodian names records of another patient, which the reader would take for this patient's.
-        entries = ((each, RECORDS.get(self._context.state, each.record)) for each in answer)
+        entries = ((each, RECORDS.get(self._context.state, each.record)) for each in response)
         names = member_and_predecessors(member, self._context.state)
         return [
             each
@@ -232,7 +232,7 @@ class RecordSearchService:
         ]
 
     @SEARCH_SERVICE.handler
-    async def on_request(self, peer: str, request: SearchRequest) -> tuple[RecordMatch, ...] | None:
+    async def on_request(self, peer: str, request: RecordSearchRequest) -> tuple[RecordSearchHit, ...] | None:
         """Answer the member whose practitioner searches. Answer None if this node cannot tell."""
         try:
             timing = DateFilterAndSort(request.kind, request.dates, request.order)
@@ -255,11 +255,11 @@ class RecordSearchService:
         async def ask(member: str) -> None:
             its = msgspec.structs.replace(request, records=tuple(by_member[member]))
             if member == self._context.member:
-                answer = await in_thread(self._own_relevances, its, reads_only=True)
+                response = await in_thread(self._own_relevances, its, reads_only=True)
             else:
-                answer = await RELEVANCE_SERVICE.try_request(self._context.peers, member, its)
+                response = await RELEVANCE_SERVICE.try_request(self._context.peers, member, its)
             # Attack: a custodian keeps the records of another hospital out of the chart.
-            told = dict(answer or ())
+            told = dict(response or ())
             found.update({record: told[record] for record in its.records if record in told})
 
         async with trio.open_nursery() as nursery:
@@ -277,15 +277,18 @@ class RecordSearchService:
     def _own_relevances(self, request: RelevanceRequest) -> _Relevances:
         """Return the relevance of this member's records; None if it cannot read them now. This blocks on the vault."""
         named, names = frozenset(request.records), member_and_predecessors(self._context.member, self._context.state)
-        lines = self.index.entries_of(request.patient)
+        index_entries = self.index.entries_of(request.patient)
         is_offered, known = self._offer(request), self._held.knowledge().known
         try:
             return tuple(
-                (line.record, facts.relevance)
-                for line in lines
-                if line.record in named and line.custodian in names
-                if (facts := line.facts or (is_offered(line.record, lambda _: None) and self._facts(line)))
-                if facts.relevance and is_offered(line.record, known)
+                (index_entry.record, facts.relevance)
+                for index_entry in index_entries
+                if index_entry.record in named and index_entry.custodian in names
+                if (
+                    facts := index_entry.facts
+                    or (is_offered(index_entry.record, lambda _: None) and self._facts(index_entry))
+                )
+                if facts.relevance and is_offered(index_entry.record, known)
             )
         except (SealError, VaultUnreachableError) as error:
             log.error("records cannot be chosen for a chart: %s", error)
@@ -308,7 +311,7 @@ class RecordSearchService:
         if not own:
             return False
         # Only the release policy knows of holds, objections, protections and the person's other charts.
-        chart = self._clearance.for_request()(own[0].record, None)
+        chart = self._release_policies.for_request()(own[0].record, None)
         access_to = partial(PractitionerAccess, state, request.reader, reader, time_ms=now_ms)
         access, others = access_to(request.patient), chart.other_files
         if chart.objected_ms is not None or chart.protection != "open":
@@ -325,18 +328,18 @@ class RecordSearchService:
     async def conversions(self, patient: bytes, reader: bytes) -> ConversionStatus:
         """Ask all custodians about converted originals. Those of one that does not answer count as unconverted."""
         request, state = ConversionStatusRequest(patient, reader, self._context.ledger.head.height), self._context.state
-        answers = list[ConversionStatus]()
+        responses = list[ConversionStatus]()
 
         async def ask(member: str) -> None:
             if member == self._context.member:
-                answers.append(await self._own_conversions(request))
-            elif answer := await CONVERSION_SERVICE.try_request(self._context.peers, member, request):
-                answers.append(answer.limit_to(member, state))
+                responses.append(await self._own_conversions(request))
+            elif response := await CONVERSION_SERVICE.try_request(self._context.peers, member, request):
+                responses.append(response.limit_to(member, state))
 
         async with trio.open_nursery() as nursery:
             for member in {current_member_name(name, state) for name in CUSTODIANS.get(state, patient)}:
                 nursery.start_soon(ask, member)
-        return ConversionStatus.join(answers)
+        return ConversionStatus.join(responses)
 
     async def local_conversions(self, patient: bytes) -> ConversionStatus:
         """Return the status of this member's originals, for the patient's own chart."""
@@ -376,7 +379,7 @@ class RecordSearchService:
             REQUEST_TIMEOUT_S / 2,
         )
 
-    def _own(self, request: SearchRequest, timing: DateFilterAndSort) -> list[RecordMatch] | None:
+    def _own(self, request: RecordSearchRequest, timing: DateFilterAndSort) -> list[RecordSearchHit] | None:
         """Return this member's first records; None if it cannot read them now. This blocks on the vault."""
         try:
             found = self._in_order(request, timing)
@@ -387,83 +390,105 @@ class RecordSearchService:
             log.error("records cannot be sorted for a search: %s", error)
             return None
 
-    def _withheld(self, request: SearchRequest, timing: DateFilterAndSort, last: int | None) -> Iterator[RecordMatch]:
+    def _withheld(
+        self, request: RecordSearchRequest, timing: DateFilterAndSort, last: int | None
+    ) -> Iterator[RecordSearchHit]:
         """Yield the records up to the position ``last`` that may match, and whose refusal the reader must learn of.
 
         It tells only their years, and that a letter may hold the wanted type.
         """
         knowledge = self._held.knowledge()
-        if not (self._clearance.is_restricted(request.patient) or knowledge.lost_exclusions(request.patient)):
+        if not (self._release_policies.is_restricted(request.patient) or knowledge.lost_exclusions(request.patient)):
             return
         refusal, names = self._refusals(request), member_and_predecessors(self._context.member, self._context.state)
         after = _after(request)
-        for line in self.index.entries_of(request.patient):
-            is_wanted = line.custodian in names and (not request.records or line.record in request.records)
-            is_filed_so = may_match_categories(line.categories, request.kind, request.category)
-            if not is_wanted or (not is_filed_so and LETTERS.isdisjoint(line.categories)):
+        for index_entry in self.index.entries_of(request.patient):
+            is_wanted = index_entry.custodian in names and (
+                not request.records or index_entry.record in request.records
+            )
+            is_filed_so = may_match_categories(index_entry.categories, request.kind, request.category)
+            if not is_wanted or (not is_filed_so and LETTERS.isdisjoint(index_entry.categories)):
                 continue
-            position = timing.earliest_position(line.added_ms, line.years)
-            if position is None or (after and (position, line.name) <= after) or (last is not None and position > last):
+            position = timing.earliest_position(index_entry.added_ms, index_entry.years)
+            if (
+                position is None
+                or (after and (position, index_entry.name) <= after)
+                or (last is not None and position > last)
+            ):
                 continue
-            if refusal(line.record, knowledge.known) in ("", *SILENT):
+            if refusal(index_entry.record, knowledge.known) in ("", *SILENT):
                 continue
-            if is_filed_so or (facts := self._facts(line)) is None or request.kind in facts.unsearched:
+            if is_filed_so or (facts := self._facts(index_entry)) is None or request.kind in facts.unsearched:
                 # With a type, a refused read makes the result incomplete, also at a gateway of 0.6.0.
-                yield RecordMatch(position, line.record, request.kind)
+                yield RecordSearchHit(position, index_entry.record, request.kind)
 
-    def _in_order(self, request: SearchRequest, timing: DateFilterAndSort) -> list[RecordMatch]:
+    def _in_order(self, request: RecordSearchRequest, timing: DateFilterAndSort) -> list[RecordSearchHit]:
         """Return this member's first records in order. Look at each only when its years and days let it be next."""
         is_offered, known, after = self._offer(request), self._held.knowledge().known, _after(request)
         search = msgspec.structs.replace(request, height=0, after=None, limit=1)
-        lines, cursor = self.index.entries_of(request.patient), self._cursors.pop(search)
-        if cursor and after and cursor.lines is lines and (cursor.after is None or cursor.after <= after):
+        index_entries, cursor = self.index.entries_of(request.patient), self._cursors.pop(search)
+        if (
+            cursor
+            and after
+            and cursor.index_entries is index_entries
+            and (cursor.after is None or cursor.after <= after)
+        ):
             waiting = cursor.waiting
         else:
-            waiting = list(self._unopened(self._context.member, lines, request, timing, with_letters=True))
+            waiting = list(self._unopened(self._context.member, index_entries, request, timing, with_letters=True))
             heapq.heapify(waiting)
         conversions = self._conversions(request)
-        found, kept = list[RecordMatch](), list[_Candidate]()
+        found, kept = list[RecordSearchHit](), list[_Candidate]()
         while waiting and len(found) < request.limit:
             each = heapq.heappop(waiting)
             if each.found is None:
-                line = each.line
-                may_look = line.facts or _needs_days(line, timing) or is_offered(line.record, lambda _: None)
-                if not (may_look or conversions.is_orphan(line.record)):
+                index_entry = each.index_entry
+                may_look = (
+                    index_entry.facts
+                    or _needs_days(index_entry, timing)
+                    or is_offered(index_entry.record, lambda _: None)
+                )
+                if not (may_look or conversions.is_orphan(index_entry.record)):
                     kept.append(each)
-                elif closer := self._closer(line, request.kind, timing, conversions):
+                elif closer := self._closer(index_entry, request.kind, timing, conversions):
                     heapq.heappush(waiting, closer)
             elif after is None or (each.position, each.name) > after:
                 # Other custodians' records may fill this page, so the next one can begin with any of these.
                 kept.append(each)
                 found += (
                     [each.found]
-                    if is_offered(each.line.record, known) or conversions.is_orphan(each.line.record)
+                    if is_offered(each.index_entry.record, known) or conversions.is_orphan(each.index_entry.record)
                     else []
                 )
         if len(found) == request.limit and not request.records:
             for each in kept:
                 heapq.heappush(waiting, each)
-            self._cursors.put(search, _Cursor(lines, after, waiting))
+            self._cursors.put(search, _Cursor(index_entries, after, waiting))
         return found
 
     def _closer(
-        self, line: SearchIndexEntry, kind: str, timing: DateFilterAndSort, conversions: ConversionStatusReader
+        self, index_entry: SearchIndexEntry, kind: str, timing: DateFilterAndSort, conversions: ConversionStatusReader
     ) -> _Candidate | None:
         """Return a record with a more exact position; None if it does not match."""
-        if _needs_days(line, timing):
-            self.index.read_days(line)
-            lowest = _lowest_position(line, kind, timing)
-            return None if lowest is None else _Candidate(lowest, line.name, line)
-        facts = conversions.narrow_unsearched(line.record, self._facts(line), kind)
-        if (position := _position(line, facts, kind, timing)) is None:
+        if _needs_days(index_entry, timing):
+            self.index.read_days(index_entry)
+            lowest = _lowest_position(index_entry, kind, timing)
+            return None if lowest is None else _Candidate(lowest, index_entry.name, index_entry)
+        facts = conversions.narrow_unsearched(index_entry.record, self._facts(index_entry), kind)
+        if (position := _position(index_entry, facts, kind, timing)) is None:
             return None
-        return _Candidate(position, line.name, line, RecordMatch(position, line.record, facts.kind if facts else None))
+        return _Candidate(
+            position,
+            index_entry.name,
+            index_entry,
+            RecordSearchHit(position, index_entry.record, facts.kind if facts else None),
+        )
 
-    def _by_ledger(self, member: str, request: SearchRequest, timing: DateFilterAndSort) -> list[RecordMatch]:
+    def _by_ledger(self, member: str, request: RecordSearchRequest, timing: DateFilterAndSort) -> list[RecordSearchHit]:
         """Return the records of a member that may match, by what the ledger knows."""
         refusal, known = self._refusals(request), self._held.knowledge().known
         unopened = self._unopened(member, self.index.entries_of(request.patient), request, timing)
-        found = (RecordMatch(each.position, each.line.record, None) for each in sorted(unopened))
+        found = (RecordSearchHit(each.position, each.index_entry.record, None) for each in sorted(unopened))
         if timing.sorted_by != ADDED:
             return [each for each in found if refusal(each.record, known) not in SILENT]
         later = (each for each in found if _is_after(each, request) and refusal(each.record, known) not in SILENT)
@@ -472,8 +497,8 @@ class RecordSearchService:
     def _unopened(
         self,
         member: str,
-        lines: Sequence[SearchIndexEntry],
-        request: SearchRequest,
+        index_entries: Sequence[SearchIndexEntry],
+        request: RecordSearchRequest,
         timing: DateFilterAndSort,
         *,
         with_letters: bool = False,
@@ -484,13 +509,19 @@ class RecordSearchService:
         """
         named, names = frozenset(request.records), member_and_predecessors(member, self._context.state)
         may_fit = cache(partial(may_match_categories, kind=request.kind, wanted_category=request.category))
-        for line in lines:
-            is_letter = with_letters and not LETTERS.isdisjoint(line.categories)
-            if not (is_letter or may_fit(line.categories)) or (named and line.record not in named):
+        for index_entry in index_entries:
+            is_letter = with_letters and not LETTERS.isdisjoint(index_entry.categories)
+            if not (is_letter or may_fit(index_entry.categories)) or (named and index_entry.record not in named):
                 continue
-            earliest = timing.earliest_position(line.added_ms, line.time_range) if line.custodian in names else None
+            earliest = (
+                timing.earliest_position(index_entry.added_ms, index_entry.time_range)
+                if index_entry.custodian in names
+                else None
+            )
             if earliest is not None:
-                yield _Candidate(FIRST if is_letter and request.kind != DOCUMENT else earliest, line.name, line)
+                yield _Candidate(
+                    FIRST if is_letter and request.kind != DOCUMENT else earliest, index_entry.name, index_entry
+                )
 
     def _offer(self, request: _ReadersRequest) -> Callable[[bytes, _Knowledge], bool]:
         """Return a function that tells whether a record is current, and the reader may read it by what is known."""
@@ -506,9 +537,9 @@ class RecordSearchService:
         classes = AccessDecisionCache[str](state, request.reader, request.patient, now_ms // 1000, is_holder=True)
         treatment, clear = (
             PractitionerAccess(state, request.reader, reader, request.patient, now_ms),
-            self._clearance.for_request(),
+            self._release_policies.for_request(),
         )
-        has_all_versions = isinstance(request, SearchRequest) and request.kind == DOCUMENT
+        has_all_versions = isinstance(request, RecordSearchRequest) and request.kind == DOCUMENT
 
         def refusal(record: bytes, known: _Knowledge) -> str:
             holders = load_holders(state, record, self._entry(record))
@@ -523,14 +554,14 @@ class RecordSearchService:
 
         return refusal
 
-    def _facts(self, line: SearchIndexEntry) -> SearchFields | None:
+    def _facts(self, index_entry: SearchIndexEntry) -> SearchFields | None:
         """Return a record's type and dates, and what else it holds; None if the record is damaged."""
         try:
-            return self.index.read_facts(line)
+            return self.index.read_facts(index_entry)
         except VaultUnreachableError:
             raise
         except (BlobError, VaultError) as error:
-            log.error("record %s cannot be decrypted: %s; see caretrace vault verify", line.record.hex(), error)
+            log.error("record %s cannot be decrypted: %s; see caretrace vault verify", index_entry.record.hex(), error)
             return None
 
     def _entry(self, record: bytes) -> RecordEntry:
@@ -539,39 +570,41 @@ class RecordSearchService:
         return entry
 
 
-def _needs_days(line: SearchIndexEntry, timing: DateFilterAndSort) -> bool:
-    return timing.uses_days and line.days is None
+def _needs_days(index_entry: SearchIndexEntry, timing: DateFilterAndSort) -> bool:
+    return timing.uses_days and index_entry.days is None
 
 
-def _position(line: SearchIndexEntry, facts: SearchFields | None, kind: str, timing: DateFilterAndSort) -> int | None:
+def _position(
+    index_entry: SearchIndexEntry, facts: SearchFields | None, kind: str, timing: DateFilterAndSort
+) -> int | None:
     """Return the exact position of a record; None if it does not match."""
-    earliest = timing.earliest_position(line.added_ms, line.time_range)
+    earliest = timing.earliest_position(index_entry.added_ms, index_entry.time_range)
     if facts is None or earliest is None:
         # A damaged record may match. The reader who tries to open it learns that the result is incomplete.
         return earliest
     # Every record has a DocumentReference.
     if kind not in (facts.kind, DOCUMENT):
-        return _lowest_position(line, kind, timing) if kind in facts.unsearched else None
-    dates = facts.dates_for(kind, format_time_ms(line.added_ms))
+        return _lowest_position(index_entry, kind, timing) if kind in facts.unsearched else None
+    dates = facts.dates_for(kind, format_time_ms(index_entry.added_ms))
     return max(timing.position(dates), earliest) if timing.matches(dates) else None
 
 
-def _lowest_position(line: SearchIndexEntry, kind: str, timing: DateFilterAndSort) -> int | None:
+def _lowest_position(index_entry: SearchIndexEntry, kind: str, timing: DateFilterAndSort) -> int | None:
     """Return the lowest position that a record can have at its custodian; None if its days do not match."""
-    earliest = timing.earliest_position(line.added_ms, line.time_range)
-    is_letter = kind != DOCUMENT and not LETTERS.isdisjoint(line.categories)
+    earliest = timing.earliest_position(index_entry.added_ms, index_entry.time_range)
+    is_letter = kind != DOCUMENT and not LETTERS.isdisjoint(index_entry.categories)
     return FIRST if is_letter and earliest is not None else earliest
 
 
-def _rank(found: RecordMatch) -> tuple[int, str]:
+def _rank(found: RecordSearchHit) -> tuple[int, str]:
     return found.position, IdKind.RECORD.id(found.record)
 
 
-def _after(request: SearchRequest) -> tuple[int, str] | None:
+def _after(request: RecordSearchRequest) -> tuple[int, str] | None:
     return request.after and (request.after[0], IdKind.RECORD.id(request.after[1]))
 
 
-def _is_after(found: RecordMatch, request: SearchRequest) -> bool:
+def _is_after(found: RecordSearchHit, request: RecordSearchRequest) -> bool:
     return (after := _after(request)) is None or _rank(found) > after
 
 
@@ -589,12 +622,12 @@ async def wait_until_listing_logged(
     patient: bytes,
     reader: bytes,
     wall_ms: Callable[[], int],
-    reach: Callable[[int], Awaitable[bool]],
+    wait_for_height: Callable[[int], Awaitable[bool]],
     timeout_s: float,
 ) -> bool:
     """Wait until the ledger says that a reader has listed a patient's records today. Return whether it does.
 
-    ``reach`` waits for a height. If it returns False, the waiting ends early.
+    ``wait_for_height`` waits for a height. If it returns False, the waiting ends early.
     """
     with trio.move_on_after(timeout_s):
         while True:
@@ -602,12 +635,12 @@ async def wait_until_listing_logged(
             times = (now_ms, now_ms - NOTED_WITHIN_MS, now_ms + NOTED_WITHIN_MS)
             if any(is_listing_logged(ledger.state, patient, reader, each) for each in times):
                 return True
-            if not await reach(height + 1):
+            if not await wait_for_height(height + 1):
                 break
     return False
 
 
-class ListingLogger:
+class ChartListingLogger:
     """Logs on the ledger who has listed a patient's records, at most once a day per reader and patient."""
 
     def __init__(self, context: MemberContext) -> None:
@@ -628,7 +661,7 @@ class ListingLogger:
         if is_listing_logged(state, patient, reader, now_ms) or (patient, reader) in pending:
             return
         self._pending_until_ms = pending | {(patient, reader): now_ms + NOTE_LIFETIME_S * 1000}
-        answer = await self._context.send(NoteListing(patient, practitioner), now_ms // 1000 + NOTE_LIFETIME_S)
-        if not isinstance(answer, bytes):
+        response = await self._context.send(NoteListing(patient, practitioner), now_ms // 1000 + NOTE_LIFETIME_S)
+        if not isinstance(response, bytes):
             del self._pending_until_ms[patient, reader]
-            log.warning("a listing of a patient's records was not logged on the ledger: %s", answer.code)
+            log.warning("a listing of a patient's records was not logged on the ledger: %s", response.code)

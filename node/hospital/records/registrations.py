@@ -88,7 +88,7 @@ def current_record_id(data_keys: DataKeyStore, record: bytes) -> bytes:
     return record
 
 
-class RegistrationWorker(Worker[bytes]):
+class RecordRegistrationWorker(Worker[bytes]):
     """Resubmits this member's pending record registrations until the ledger has decided.
 
     Attributes:
@@ -114,15 +114,15 @@ class RegistrationWorker(Worker[bytes]):
         self.on_new_ids: Callable[[bytes, Mapping[bytes, bytes]], Awaitable[None]] | None = None
         self._on_decided = on_decided
         self._changing = trio.Lock()
-        self._owed: dict[bytes, PendingRegistration] = {}
+        self._registrations: dict[bytes, PendingRegistration] = {}
         self._by_transaction: dict[bytes, bytes] = {}
         self._transactions: dict[bytes, bytes] = {}
         # By job: the height at which its transaction was last known to be pending.
         self._pending_at: dict[bytes, int] = {}
         # If a disk is missing, ``pending_jobs`` finds them later.
         with suppress(VaultUnreachableError):
-            for key, owed in load_pending_registrations(data_keys).items():
-                self._note(key, owed)
+            for key, registration in load_pending_registrations(data_keys).items():
+                self._note(key, registration)
 
     def undecided(self) -> tuple[bytes, ...]:
         """Return the records that the ledger may still register."""
@@ -134,21 +134,21 @@ class RegistrationWorker(Worker[bytes]):
 
     def refused(self) -> list[PendingRegistration]:
         """Return what the ledger has refused after its sender had stopped waiting."""
-        return [owed for owed in self._owed.values() if owed.refusal]
+        return [registration for registration in self._registrations.values() if registration.refusal]
 
-    def patient_of(self, owed: PendingRegistration) -> bytes:
+    def patient_of(self, registration: PendingRegistration) -> bytes:
         """Return the patient of a registration; empty if its transaction is not known."""
-        call = decode_transaction(owed.envelope).arguments if owed.envelope else None
-        if isinstance(call, AmendRecord | AmendRecordOfKinds):
-            corrected = RECORDS.get(self._context.state, call.record)
+        payload = decode_transaction(registration.envelope).arguments if registration.envelope else None
+        if isinstance(payload, AmendRecord | AmendRecordOfKinds):
+            corrected = RECORDS.get(self._context.state, payload.record)
             return corrected.patient if corrected else b""
-        return call.patient if call else b""
+        return payload.patient if payload else b""
 
-    def sign(self, call: Value, accepted_ms: int | None = None) -> PendingRegistration:
+    def sign(self, payload: Value, accepted_ms: int | None = None) -> PendingRegistration:
         """Sign a transaction that registers records. This stores nothing."""
-        lifetime_s = LIFETIME_S if isinstance(call, RegisterRecords) else LASTING_S
+        lifetime_s = LIFETIME_S if isinstance(payload, RegisterRecords) else LASTING_S
         not_after_s = self._context.now_s() + lifetime_s
-        _, envelope = self._context.custodian.sign(not_after_s, DECLARED[type(call)].name, call)
+        _, envelope = self._context.custodian.sign(not_after_s, DECLARED[type(payload)].name, payload)
         signed = decode_transaction(envelope)
         return PendingRegistration(
             records=tuple(registered_records(signed)),
@@ -158,16 +158,16 @@ class RegistrationWorker(Worker[bytes]):
             accepted_ms=accepted_ms or self._context.wall_ms(),
         )
 
-    def store(self, owed: PendingRegistration, key: bytes = b"") -> None:
+    def store(self, registration: PendingRegistration, key: bytes = b"") -> None:
         """Store a registration, in the transaction that stores its records. This blocks."""
-        self._rows.put(key or owed.records[0], msgspec.msgpack.encode(owed))
+        self._rows.put(key or registration.records[0], msgspec.msgpack.encode(registration))
 
-    async def submit(self, owed: PendingRegistration) -> TransactionRejection | None:
+    async def submit(self, registration: PendingRegistration) -> TransactionRejection | None:
         """Submit a new, stored registration. If this node rejects it, remove its records and return the reason."""
-        key = owed.records[0]
-        self._note(key, owed)
+        key = registration.records[0]
+        self._note(key, registration)
         try:
-            (answer,) = await self._context.submit((owed.envelope,))
+            (answer,) = await self._context.submit((registration.envelope,))
             # After a rescan, the worker may have been faster.
             if not isinstance(answer, bytes) and not RECORDS.get(self._context.state, key):
                 await self._discard(key)
@@ -175,22 +175,22 @@ class RegistrationWorker(Worker[bytes]):
             self._pending_at[key] = -1
             return None
         finally:
-            if key in self._owed:
+            if key in self._registrations:
                 self.enqueue(key)
 
     async def retry_refused(self) -> None:
         """Ask the ledger again about all refused records whose transaction is known."""
         async with self._changing:
-            for key, owed in tuple(self._owed.items()):
-                if owed.refusal and owed.envelope:
-                    await self._sign_again(key, owed)
+            for key, registration in tuple(self._registrations.items()):
+                if registration.refusal and registration.envelope:
+                    await self._sign_again(key, registration)
                     self.enqueue(key)
 
     async def discard_refused(self) -> None:
         """Destroy all refused records now."""
         async with self._changing:
-            for key, owed in tuple(self._owed.items()):
-                if owed.refusal:
+            for key, registration in tuple(self._registrations.items()):
+                if registration.refusal:
                     await self._give_up(key)
 
     @override
@@ -199,18 +199,18 @@ class RegistrationWorker(Worker[bytes]):
         known = self._by_transaction
         keys = [known[each.id] for each in block.transactions if each.id in known] if known else []
         # At once, so that a sender who tries again after a refusal is not told to wait for the refused transaction.
-        for record in (record for key in keys for record in self._owed[key].records):
+        for record in (record for key in keys for record in self._registrations[key].records):
             self._transactions.pop(record, None)
         return keys
 
     @override
     async def pending_jobs(self) -> Iterable[bytes]:
         """Return all stored registrations, also those that came with an adoption."""
-        for key, owed in (await in_thread(self._load)).items():
+        for key, registration in (await in_thread(self._load)).items():
             # A new one may have been rejected and removed while the list was read.
-            if key not in self._owed and await in_thread(self._rows.get, key) is not None:
-                self._note(key, owed)
-        return tuple(self._owed)
+            if key not in self._registrations and await in_thread(self._rows.get, key) is not None:
+                self._note(key, registration)
+        return tuple(self._registrations)
 
     @override
     async def work(self, keys: Sequence[bytes]) -> Iterable[bytes]:
@@ -222,19 +222,19 @@ class RegistrationWorker(Worker[bytes]):
             # Only a new block can change anything. During an outage, very many jobs may be waiting.
             if self._pending_at.get(key) != height:
                 async with self._changing:
-                    if key in self._owed and not await self._settle(key):
+                    if key in self._registrations and not await self._settle(key):
                         may_submit = may_submit and await self._submit_again(key)
-        return [key for key in keys if key in self._owed]
+        return [key for key in keys if key in self._registrations]
 
     async def _settle(self, key: bytes) -> bool:
         """Carry out the ledger's decision. Return False if there is none."""
-        owed = self._owed[key]
-        if RECORDS.get(self._context.state, owed.records[0]):
+        registration = self._registrations[key]
+        if RECORDS.get(self._context.state, registration.records[0]):
             await self._remove_registered([key])
-        elif owed.refusal:
-            if self._context.ledger.head.header.time_ms > owed.refused_ms + REFUSED_DAYS * _DAY_MS:
+        elif registration.refusal:
+            if self._context.ledger.head.header.time_ms > registration.refused_ms + REFUSED_DAYS * _DAY_MS:
                 await self._give_up(key)
-        elif refusal := self._refusal_of(owed):
+        elif refusal := self._refusal_of(registration):
             await self._refuse(key, *refusal)
         else:
             return False
@@ -243,7 +243,11 @@ class RegistrationWorker(Worker[bytes]):
     async def _remove_registered(self, keys: Iterable[bytes]) -> None:
         """Remove those of some registrations that the ledger has, in one transaction."""
         state = self._context.state
-        if done := [key for key in keys if key in self._owed and RECORDS.get(state, self._owed[key].records[0])]:
+        if done := [
+            key
+            for key in keys
+            if key in self._registrations and RECORDS.get(state, self._registrations[key].records[0])
+        ]:
             with deferred_sync():  # If a row comes back, it is settled again.
                 await in_thread(self._rows.remove, *done)
         for key in done:
@@ -251,78 +255,85 @@ class RegistrationWorker(Worker[bytes]):
 
     async def _give_up(self, key: bytes) -> None:
         """Destroy refused records, unless they were registered after the backup that this store comes from."""
-        owed = self._owed[key]
-        found = await in_thread(self._registered, owed, reads_only=True) if owed.envelope else ()
+        registration = self._registrations[key]
+        found = await in_thread(self._registered, registration, reads_only=True) if registration.envelope else ()
         if found:
-            await self._sign_again(key, owed)
+            await self._sign_again(key, registration)
             await self._settle(key)
         else:
             await self._discard(key)
 
-    def _refusal_of(self, owed: PendingRegistration) -> tuple[str, int] | None:
+    def _refusal_of(self, registration: PendingRegistration) -> tuple[str, int] | None:
         """Return the code and the block time of a refusal; None if there is none, or its block is not stored."""
         ledger = self._context.ledger
-        if not owed.envelope:
-            return ("tx.expired", ledger.head.header.time_ms) if self._has_expired(owed) else None
+        if not registration.envelope:
+            return ("tx.expired", ledger.head.header.time_ms) if self._has_expired(registration) else None
         with suppress(HistoryIncompleteError):
-            if (place := ledger.locate(owed.transaction)) and (code := ledger.outcome(*place).code) != "ok":
+            if (place := ledger.locate(registration.transaction)) and (code := ledger.outcome(*place).code) != "ok":
                 return code, ledger.header(place[0]).time_ms
         return None
 
     async def _refuse(self, key: bytes, code: str, time_ms: int) -> None:
-        owed = self._owed[key]
-        if owed.envelope and time_ms <= owed.accepted_ms + PROMPT_MS:
+        registration = self._registrations[key]
+        if registration.envelope and time_ms <= registration.accepted_ms + PROMPT_MS:
             await self._discard(key)
             return
-        refused = replace(owed, refusal=code, refused_ms=time_ms)
+        refused = replace(registration, refusal=code, refused_ms=time_ms)
         await in_thread(self.store, refused, key)
         self._note(key, refused)
-        names = ", ".join(record.hex() for record in owed.records)
+        names = ", ".join(record.hex() for record in registration.records)
         log.error("the ledger has refused accepted records (%s); they stay for %d days: %s", code, REFUSED_DAYS, names)
 
-    def _has_expired(self, owed: PendingRegistration) -> bool:
+    def _has_expired(self, registration: PendingRegistration) -> bool:
         # Only a block proves it: this machine's clock may be wrong.
-        return self._context.ledger.head.header.time_ms // 1000 > owed.not_after_s
+        return self._context.ledger.head.header.time_ms // 1000 > registration.not_after_s
 
     async def _submit_again(self, key: bytes) -> bool:
         """Make sure that a transaction is pending. Return False if the mempool is full, so that newer ones wait."""
-        height, owed = self._context.ledger.head.height, self._owed[key]
-        if self._has_expired(owed):
-            owed = await self._sign_again(key, owed)
-            if RECORDS.get(self._context.state, owed.records[0]):
+        height, registration = self._context.ledger.head.height, self._registrations[key]
+        if self._has_expired(registration):
+            registration = await self._sign_again(key, registration)
+            if RECORDS.get(self._context.state, registration.records[0]):
                 return await self._settle(key)
-        is_pending = key in self._pending_at and not self._context.commits.why_dropped(owed.transaction)
-        if owed.envelope and not is_pending:
-            (answer,) = await self._context.submit((owed.envelope,))
+        is_pending = key in self._pending_at and not self._context.commits.why_dropped(registration.transaction)
+        if registration.envelope and not is_pending:
+            (answer,) = await self._context.submit((registration.envelope,))
             if not isinstance(answer, bytes):
                 self._pending_at.pop(key, None)
-                log.debug("the registration of %s is not accepted yet: %s", owed.records[0].hex(), answer.detail)
+                log.debug(
+                    "the registration of %s is not accepted yet: %s", registration.records[0].hex(), answer.detail
+                )
                 return answer.code != "mempool.full"
         self._pending_at[key] = height
         return True
 
     async def _sign_again(self, key: bytes, before: PendingRegistration) -> PendingRegistration:
-        owed = self.sign(decode_transaction(before.envelope).arguments, before.accepted_ms)
-        if owed.records != before.records:
+        registration = self.sign(decode_transaction(before.envelope).arguments, before.accepted_ms)
+        if registration.records != before.records:
             found = await in_thread(self._registered, before, reads_only=True)
-            owed = replace(owed, records=found or owed.records)
-        new_ids = {old: new for old, new in zip(before.records, owed.records, strict=True) if old != new}
+            registration = replace(registration, records=found or registration.records)
+        new_ids = {old: new for old, new in zip(before.records, registration.records, strict=True) if old != new}
         if new_ids and self.on_new_ids:
             await self.on_new_ids(self.patient_of(before), new_ids)
-        await in_thread(self._replace, key, owed, new_ids)
-        self._note(key, owed)
+        await in_thread(self._replace, key, registration, new_ids)
+        self._note(key, registration)
         log.info(
-            "the registration of record %s is signed again, for %s", before.records[0].hex(), owed.records[0].hex()
+            "the registration of record %s is signed again, for %s",
+            before.records[0].hex(),
+            registration.records[0].hex(),
         )
-        return owed
+        return registration
 
-    def _registered(self, owed: PendingRegistration) -> tuple[bytes, ...]:
+    def _registered(self, registration: PendingRegistration) -> tuple[bytes, ...]:
         """Return the ids under which the ledger has the contents of a transaction; empty if it does not.
 
         A backup may have a registration that the node signed again, with new ids, after the backup was made.
         """
-        state, commitments = self._context.state, [*registered_records(decode_transaction(owed.envelope)).values()]
-        person = PEOPLE.get(state, self.patient_of(owed))
+        state, commitments = (
+            self._context.state,
+            [*registered_records(decode_transaction(registration.envelope)).values()],
+        )
+        person = PEOPLE.get(state, self.patient_of(registration))
         newest = person.newest_record if isinstance(person, Patient) else None
         ids = {
             entry.commitment: record
@@ -332,7 +343,7 @@ class RegistrationWorker(Worker[bytes]):
         }
         return tuple(ids[each] for each in commitments) if len(ids) == len(commitments) else ()
 
-    def _replace(self, key: bytes, owed: PendingRegistration, new_ids: Mapping[bytes, bytes]) -> None:
+    def _replace(self, key: bytes, registration: PendingRegistration, new_ids: Mapping[bytes, bytes]) -> None:
         data_keys = self._data_keys
         with data_keys.store.transaction():
             for old, new in new_ids.items():
@@ -344,18 +355,18 @@ class RegistrationWorker(Worker[bytes]):
                     data_keys.destroy(old)
                 data_keys.put_value(_NEW_ID + old, new)
                 data_keys.erase_value(FACTS + old)
-            self.store(owed, key)
+            self.store(registration, key)
 
     async def _discard(self, key: bytes) -> None:
-        owed = self._owed[key]
-        await in_thread(self._remove, key, owed)
+        registration = self._registrations[key]
+        await in_thread(self._remove, key, registration)
         self._forget(key)
-        for record in owed.records:
+        for record in registration.records:
             log.info("record %s was not registered; its ciphertext and key are removed", record.hex())
 
-    def _remove(self, key: bytes, owed: PendingRegistration) -> None:
+    def _remove(self, key: bytes, registration: PendingRegistration) -> None:
         with self._data_keys.store.transaction():
-            for record in owed.records:
+            for record in registration.records:
                 destroy_record(self._vault, self._data_keys, record)
                 self._data_keys.erase_value(FACTS + record)
             self._rows.remove(key)
@@ -367,17 +378,17 @@ class RegistrationWorker(Worker[bytes]):
                 self._data_keys.confirm(record)
         return load_pending_registrations(self._data_keys)
 
-    def _note(self, key: bytes, owed: PendingRegistration) -> None:
-        self._forget(key, but=() if owed.refusal else owed.records)
-        self._owed[key] = owed
-        if not owed.refusal:
-            self._by_transaction[owed.transaction] = key
-            self._transactions |= dict.fromkeys(owed.records, owed.transaction)
+    def _note(self, key: bytes, registration: PendingRegistration) -> None:
+        self._forget(key, but=() if registration.refusal else registration.records)
+        self._registrations[key] = registration
+        if not registration.refusal:
+            self._by_transaction[registration.transaction] = key
+            self._transactions |= dict.fromkeys(registration.records, registration.transaction)
 
     def _forget(self, key: bytes, but: Sequence[bytes] = ()) -> None:
         self._pending_at.pop(key, None)
-        if owed := self._owed.pop(key, None):
-            self._by_transaction.pop(owed.transaction, None)
-            for record in owed.records:
+        if registration := self._registrations.pop(key, None):
+            self._by_transaction.pop(registration.transaction, None)
+            for record in registration.records:
                 self._transactions.pop(record, None)
-            self._on_decided({*owed.records} - {*but})
+            self._on_decided({*registration.records} - {*but})

@@ -27,7 +27,7 @@ def cached_release_refusal_code(
         policy.record,
         policy.entry,
         decide_alone,
-        known=policy.known,
+        facts=policy.known,
         other_charts=(*charts.linked, *charts.possible),
         other_facts=(_holders_facts(policy), ground),
     )

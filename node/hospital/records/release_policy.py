@@ -26,14 +26,14 @@ from node.config import ProtectionPolicy
 from node.formats.analysis.identity_keys import NOT_STRICT
 from node.hospital.member.context import MemberContext
 from node.hospital.people.linked_charts import ChartRelationStore, RelatedCharts
-from node.hospital.people.lost_mrns import LostMrnStore
+from node.hospital.people.lost_mrns import ChartsMissingMrnStore
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.protections import PROTECTED, PatientProtections
 from node.hospital.people.unclaimed import OBJECTED, ChartOptOutStore
 from node.hospital.records.chart_holds import ChartHolds
 from node.hospital.records.derived_release import ERASED, NO_LIMITS, DerivedRestrictionReader
 from node.hospital.records.held_records import find_label_key
-from node.hospital.records.label_tags import read_labels, unreadable_tags
+from node.hospital.records.label_tags import decode_label_tags, unreadable_tags
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.ledger.contracts.access_decisions import (
@@ -93,7 +93,7 @@ class RecordReleasePolicy:
     """Decides who may get one record. Its methods do no I/O, and return a refusal code or an empty string.
 
     Attributes:
-        closed: the code of the reason why nobody gets it.
+        refusal_code: the code of the reason why nobody gets it.
         objected_ms: when the patient has objected to the chart, which she has claimed. Only her later choices open it.
         protection: what opens it beside a consent: ``open`` is anything, and ``emergency`` no declared treatment.
         is_sensitive: it has a label that a private topic may mean. Only set if the person has ``other_files``.
@@ -140,9 +140,9 @@ class RecordReleasePolicy:
         if permit.requester == self.entry.patient:
             return ""
         if (permit.consent, permit.study, permit.case) == (None, None, None):
-            return self._in_other_files(state, partial(self._hides_from_delegate, state, permit, time_ms // 1000))
+            return self._in_related_charts(state, partial(self._hides_from_delegate, state, permit, time_ms // 1000))
         about = (permit.requester, permit.purpose, time_ms // 1000, permit.study)
-        return self._in_other_files(state, partial(self._excludes_reader, state, *about, permit.case is not None))
+        return self._in_related_charts(state, partial(self._excludes_reader, state, *about, permit.case is not None))
 
     def for_search(self, state: StateReader, reader: bytes, treatment: PractitionerAccess, time_s: int) -> str:
         """Decide whether a practitioner may read it for any purpose, and so may learn its type and its dates."""
@@ -164,7 +164,7 @@ class RecordReleasePolicy:
             return self.closed
         ways = [(each, False) for each in treatment.purposes] + [(EMERGENCY_PURPOSE, True)] * treatment.is_emergency
         codes = {
-            self._in_other_files(
+            self._in_related_charts(
                 state, partial(self._excludes_reader, state, reader, purpose, time_s, None, is_emergency)
             )
             for purpose, is_emergency in ways
@@ -177,25 +177,27 @@ class RecordReleasePolicy:
             return ""
         if self.through_originals or self.is_for_patient_only:
             return DERIVED if self.through_originals else ERASED
-        if self.closed or not may_have_copy(state, member, self.record, self.entry, time_s, known=self.known):
+        if self.closed or not may_have_copy(state, member, self.record, self.entry, time_s, facts=self.known):
             return self.closed or DENIED
         sharing = PolicyRequest.of_member(member, action="share", purpose="TREAT", time_s=time_s)
         if self._is_objected(state, with_record_facts(state, sharing, self.record, self.entry)):
             return OBJECTED
 
         def is_excluded(entry: RecordEntry, known: RecordFacts) -> bool:
-            wishes = (PolicyRequest.of_member(member, action=each, purpose="TREAT", time_s=time_s) for each in _COPYING)
+            requests = (
+                PolicyRequest.of_member(member, action=each, purpose="TREAT", time_s=time_s) for each in _COPYING
+            )
             return any(
-                _is_excluded(state, entry, with_record_facts(state, e, self.record, entry), known) for e in wishes
+                _is_excluded(state, entry, with_record_facts(state, e, self.record, entry), known) for e in requests
             )
 
-        return self._in_other_files(state, is_excluded)
+        return self._in_related_charts(state, is_excluded)
 
-    def for_study(self, state: StateReader, asked: PolicyRequest) -> str:
+    def for_study(self, state: StateReader, request: PolicyRequest) -> str:
         """Decide about a researcher's request in an export, which has no permit for each record."""
 
         def permits(known: RecordFacts) -> bool:
-            return not decide_for_study(state, self.entry.patient, asked, None, known)[0]
+            return not decide_for_study(state, self.entry.patient, request, None, known)[0]
 
         if self.is_for_patient_only or self.closed == ERASED:
             return DENIED
@@ -203,14 +205,14 @@ class RecordReleasePolicy:
             # A study of results must learn of those in a summary, whose other categories it does not cover.
             narrowed = tuple(replace(each, categories=self.known.categories) for each in self.through_originals)
             policy = dataclasses.replace(self, through_originals=narrowed)
-            return policy._by_any_original(lambda each: each.for_study(state, asked)) or DERIVED
+            return policy._by_any_original(lambda each: each.for_study(state, request)) or DERIVED
         if self.closed or not permits(self.known):
             return self.closed or self._denial(permits)
-        if self._is_objected(state, asked):
+        if self._is_objected(state, request):
             return OBJECTED
-        assert asked.practitioner is not None, "a researcher asks"
-        about = (asked.practitioner, asked.purpose, asked.time_s, asked.study)
-        return self._in_other_files(state, partial(self._excludes_reader, state, *about, False))
+        assert request.practitioner is not None, "a researcher asks"
+        about = (request.practitioner, request.purpose, request.time_s, request.study)
+        return self._in_related_charts(state, partial(self._excludes_reader, state, *about, False))
 
     def as_sensitive(self) -> "RecordReleasePolicy":
         """Return the policy that the record would have with a sensitive label."""
@@ -228,22 +230,22 @@ class RecordReleasePolicy:
         asked = build_read_request(state, permit.requester, reader, *about, study=permit.study)
         return permit.case is not None or self._is_objected(state, asked)
 
-    def _is_objected(self, state: StateReader, asked: PolicyRequest) -> bool:
+    def _is_objected(self, state: StateReader, request: PolicyRequest) -> bool:
         """Tell whether the patient has objected, and none of her later choices permits a request."""
         if (since_ms := self.objected_ms) is None:
             return False
         rule = SEALED_RULES.get(state, self.entry.patient) or RESEARCH_RULES.get(state, self.entry.patient)
-        if asked.study and rule and rule.ended_ms is None and since_ms <= rule.time_ms:
+        if request.study and rule and rule.ended_ms is None and since_ms <= rule.time_ms:
             return False
-        consents = applicable_consents(state, self.entry.patient, asked)
+        consents = applicable_consents(state, self.entry.patient, request)
         later = [(name, each) for name, each in consents if name != BY_TREATMENT and since_ms <= each.time_ms]
-        return not decide_at_holder(state, later, asked, self.known, evaluate_consents(later, asked)).is_permitted
+        return not decide_at_holder(state, later, request, self.known, evaluate_consents(later, request)).is_permitted
 
     def _denial(self, permits: Callable[[RecordFacts], bool]) -> str:
         """Return a denial's code. It is not silent if the record merely might belong to a lost, excluded one."""
         return DAMAGED if self.known.doubtful and permits(self.known.without_uncertain_links()) else DENIED
 
-    def _in_other_files(self, state: StateReader, is_excluded: _IsExcluded) -> str:
+    def _in_related_charts(self, state: StateReader, is_excluded: _IsExcluded) -> str:
         """Decide as if the record were in each other chart.
 
         This member cannot read the topics in their rules. So each topic counts for each sensitive record.
@@ -274,26 +276,26 @@ class RecordReleasePolicy:
         study: bytes | None,
         is_emergency: bool,
         entry: RecordEntry,
-        known: RecordFacts,
+        facts: RecordFacts,
     ) -> bool:
         person = PEOPLE.get(state, reader)
         assert isinstance(person, Practitioner), "only practitioners read for others"
         asked = build_read_request(state, reader, person, self.record, entry, purpose, time_s, study=study)
-        return _is_excluded(state, entry, asked, known, is_emergency=is_emergency)
+        return _is_excluded(state, entry, asked, facts, is_emergency=is_emergency)
 
     def _hides_from_delegate(
-        self, state: StateReader, permit: AccessEntry, time_s: int, entry: RecordEntry, known: RecordFacts
+        self, state: StateReader, permit: AccessEntry, time_s: int, entry: RecordEntry, facts: RecordFacts
     ) -> bool:
-        decision = decide_for_delegate(state, permit.requester, self.record, entry, permit.purpose, time_s, known)
+        decision = decide_for_delegate(state, permit.requester, self.record, entry, permit.purpose, time_s, facts)
         return not decision.is_permitted
 
 
 def _is_excluded(
-    state: StateReader, entry: RecordEntry, asked: PolicyRequest, known: RecordFacts, *, is_emergency: bool = False
+    state: StateReader, entry: RecordEntry, request: PolicyRequest, facts: RecordFacts, *, is_emergency: bool = False
 ) -> bool:
-    rules = applicable_consents(state, entry.patient, asked)
+    rules = applicable_consents(state, entry.patient, request)
     exclusions = [(name, rule) for name, rule in rules if rule.is_exclusion and (rule.emergency or not is_emergency)]
-    return any(evaluate_consents(exclusions, each).reason == "excluded" for each in asked.at_holder(known))
+    return any(evaluate_consents(exclusions, each).reason == "excluded" for each in request.at_holder(facts))
 
 
 class _ChartFacts(NamedTuple):
@@ -302,7 +304,7 @@ class _ChartFacts(NamedTuple):
     has_freeze: bool
     objected_ms: int | None
     protection: ProtectionPolicy
-    other_files: RelatedCharts
+    related_charts: RelatedCharts
 
 
 _OPEN_CHART = _ChartFacts(False, None, "open", RelatedCharts())
@@ -314,24 +316,24 @@ class ReleasePolicyFactory:
     Attributes:
         permit_checks: refusals that need more than ``RecordReleasePolicy`` has, such as a guardian's limits. Each
         raises
-            ``WithheldError``. ``KeyReleaseService`` awaits them for each permit.
+            ``ReleaseRefusedError``. ``KeyReleaseService`` awaits them for each permit.
     """
 
     def __init__(
         self,
         context: MemberContext,
         data_keys: DataKeyStore,
-        closures: ChartHolds,
-        files: ChartRelationStore,
+        holds: ChartHolds,
+        relation_store: ChartRelationStore,
         protections: PatientProtections,
     ) -> None:
         """Use a node's components."""
         self._context = context
         self._data_keys = data_keys
-        self._numbers, self._objections = MrnIndex(data_keys), ChartOptOutStore(data_keys)
-        self._lost_mrns = LostMrnStore(data_keys)
-        self.closures = closures
-        self.other_files = files
+        self._mrn_index, self._objections = MrnIndex(data_keys), ChartOptOutStore(data_keys)
+        self._lost_mrns = ChartsMissingMrnStore(data_keys)
+        self.holds = holds
+        self.relation_store = relation_store
         self.protections = protections
         self.permit_checks: list[Callable[[AccessEntry, RecordEntry], Awaitable[None]]] = []
 
@@ -353,75 +355,77 @@ class ReleasePolicyFactory:
     def chart_block_reason(self, patient: bytes) -> str:
         """Return the code of a freeze or of damage that blocks this member's part of a chart. Reads the disk."""
         try:
-            return FROZEN if self._of_chart(patient).has_freeze and self.closures.is_frozen(patient) else ""
+            return FROZEN if self._of_chart(patient).has_freeze and self.holds.is_frozen(patient) else ""
         except _DAMAGE:
             return DAMAGED
 
     def is_frozen(self, record: bytes, entry: RecordEntry) -> bool:
         """Tell whether a record is in a frozen chart, and has not left it for the right patient's. This blocks."""
-        return self.closures.is_frozen(entry.patient, entry.custodian) and not self.closures.is_misfiled(record)
+        return self.holds.is_frozen(entry.patient, entry.custodian) and not self.holds.is_misfiled(record)
 
     def _of_chart(self, patient: bytes) -> _ChartFacts:
         state = self._context.state
-        relations, is_keyless = self.other_files.relations(patient), is_unclaimed(state, patient)
-        numbers = [each for chart in (patient, *relations.matched) for each in self._numbers.mrns_of(chart)]
+        relations, is_keyless = self.relation_store.relations(patient), is_unclaimed(state, patient)
+        numbers = [each for chart in (patient, *relations.matched) for each in self._mrn_index.mrns_of(chart)]
         objection, protection = (
             self._objections.for_chart(state, patient, numbers),
             self.protections.policy_for(numbers),
         )
         if protection == "closed" and not is_keyless:
             protection = "emergency"  # A patient with a key decides about emergencies herself.
-        files = self.other_files.related_charts(state, patient)
+        files = self.relation_store.related_charts(state, patient)
         if relations.follows_restore and is_keyless and self._lost_mrns.hides_exclusions(state):
             files = files._replace(unanswered=files.unanswered | {self._context.member})
         return _ChartFacts(
-            bool(self.closures.freezes(patient)), objection.cause.time_ms if objection else None, protection, files
+            bool(self.holds.freezes(patient)), objection.cause.time_ms if objection else None, protection, files
         )
 
     def _of_record(
         self,
-        of_file: Callable[[bytes], _ChartFacts],
+        facts_of_chart: Callable[[bytes], _ChartFacts],
         derivations: DerivedRestrictionReader,
         record: bytes,
-        known: RecordFacts | None,
+        facts: RecordFacts | None,
     ) -> RecordReleasePolicy:
         state = self._context.state
         entry = RECORDS.get(state, record)
         assert entry is not None, "the caller has found the record"
-        known = known or replace(load_record_facts(state, record, entry), marks=marks_in(entry.tags))
+        facts = facts or replace(load_record_facts(state, record, entry), marks=marks_in(entry.tags))
         try:
-            file, limits = of_file(entry.patient), derivations.limits_of(record, entry, known)
-            closed = limits.closed or self._why_closed(record, entry, file)
+            chart_facts, limits = facts_of_chart(entry.patient), derivations.limits_of(record, entry, facts)
+            closed = limits.refusal_code or self._why_closed(record, entry, chart_facts)
         except _DAMAGE as error:
             log.error("record %s is withheld, because its restrictions cannot be read: %s", record.hex(), error)
-            file, closed, limits = _OPEN_CHART, DAMAGED, NO_LIMITS
+            chart_facts, closed, limits = _OPEN_CHART, DAMAGED, NO_LIMITS
         return RecordReleasePolicy(
             record=record,
             entry=entry,
-            known=known,
+            known=facts,
             closed=closed,
             is_for_patient_only=limits.is_for_patient_only,
             through_originals=limits.through_originals,
-            objected_ms=file.objected_ms,
-            protection=file.protection,
-            other_files=file.other_files,
-            is_sensitive=any(file.other_files) and self._is_sensitive(entry.patient, record, known.together),
+            objected_ms=chart_facts.objected_ms,
+            protection=chart_facts.protection,
+            other_files=chart_facts.related_charts,
+            is_sensitive=any(chart_facts.related_charts) and self._is_sensitive(entry.patient, record, facts.together),
         )
 
-    def _why_closed(self, record: bytes, entry: RecordEntry, file: _ChartFacts) -> str:
+    def _why_closed(self, record: bytes, entry: RecordEntry, chart_facts: _ChartFacts) -> str:
         if self._is_misfiled(record):
             return MISFILED
-        if file.has_freeze and self.closures.is_frozen(entry.patient, entry.custodian):
+        if chart_facts.has_freeze and self.holds.is_frozen(entry.patient, entry.custodian):
             return FROZEN
-        return OBJECTED if file.objected_ms is not None and is_unclaimed(self._context.state, entry.patient) else ""
+        return (
+            OBJECTED if chart_facts.objected_ms is not None and is_unclaimed(self._context.state, entry.patient) else ""
+        )
 
     def _is_misfiled(self, record: bytes) -> bool:
-        return self.closures.is_misfiled(record) or self._has_moved(record)
+        return self.holds.is_misfiled(record) or self._has_moved(record)
 
     def _has_moved(self, record: bytes) -> bool:
         """Tell whether a version has moved with an MRN. Releases before 0.7.0 stored no hold for that."""
         versions = load_versions(self._context.state, record)
-        move = self._numbers.record_move(versions[0]) if len(versions) > 1 else None
+        move = self._mrn_index.record_move(versions[0]) if len(versions) > 1 else None
         if move is None or not move.result or move.version not in versions:
             return False
         return record in versions[: versions.index(move.version) + 2]
@@ -433,5 +437,5 @@ class ReleasePolicyFactory:
             return False
         key = find_label_key(self._data_keys, patient)
         return bool(unreadable_tags(tags, key)) or any(
-            each.code not in NOT_STRICT for each in read_labels(tags, key).values()
+            each.code not in NOT_STRICT for each in decode_label_tags(tags, key).values()
         )

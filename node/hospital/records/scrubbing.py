@@ -23,7 +23,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, Worker
 from node.hospital.records.held_records import HeldRecords, IntegrityReport, transactions_at
-from node.hospital.records.inspection import find_damage
+from node.hospital.records.inspection import check_record_integrity
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError, DataKeyDamagedError
 from node.hospital.vault.inventory import LOST_RECORDS, MISSING_RECORDS, read_record_ids
@@ -48,7 +48,7 @@ ROUND = b""
 """The job for one round of checks. All other jobs are record ids."""
 
 
-class Scrubber(Worker[bytes]):
+class VaultScrubber(Worker[bytes]):
     """Checks samples of this member's records, and keeps the list of the missing ones.
 
     Attributes:
@@ -209,7 +209,7 @@ class Scrubber(Worker[bytes]):
         except (BlobNotFoundError, BlobDamagedError, DataKeyDamagedError, SealError):
             return False
         is_large = size_bytes > SMALL_BYTES_MAX
-        if (is_large and record not in self.missing) or find_damage(self._held, record, entry) is None:
+        if (is_large and record not in self.missing) or check_record_integrity(self._held, record, entry) is None:
             return True
         if is_large:
             self._damaged.add(record)

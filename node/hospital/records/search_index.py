@@ -101,18 +101,18 @@ _decode_page = msgspec.msgpack.Decoder(_Page).decode
 class _ChartIndex:
     """A patient's entries. ``stored`` has the size of each page, and ``tried`` counts the completed entries."""
 
-    lines: list[SearchIndexEntry] = field(default_factory=list)
+    entries: list[SearchIndexEntry] = field(default_factory=list)
     stored: list[tuple[int, int]] = field(default_factory=list)
     tried: int = 0
 
 
-def _size(lines: Sequence[SearchIndexEntry]) -> tuple[int, int]:
-    return len(lines), sum(line.facts is not None for line in lines)
+def _size(index_entries: Sequence[SearchIndexEntry]) -> tuple[int, int]:
+    return len(index_entries), sum(index_entry.facts is not None for index_entry in index_entries)
 
 
-def _page_name(patient: bytes, number: int) -> bytes:
+def _page_name(patient: bytes, page_number: int) -> bytes:
     # One byte longer than the names of the index of facts.
-    return patient + number.to_bytes(5)
+    return patient + page_number.to_bytes(5)
 
 
 def _has_row(rows: ErasableRows, name: bytes) -> bool:
@@ -124,13 +124,13 @@ def _has_row(rows: ErasableRows, name: bytes) -> bool:
 
 def erase_search_index(data_keys: DataKeyStore, patient: bytes) -> None:
     """Destroy a patient's pages, because they may have the type and the dates of an erased record. This blocks."""
-    rows, names = ErasableRows(data_keys.store, INDEX), (_page_name(patient, number) for number in count())
+    rows, names = ErasableRows(data_keys.store, INDEX), (_page_name(patient, page_number) for page_number in count())
     with _WRITING:
         if stored := [*takewhile(lambda name: _has_row(rows, name), names)]:
             rows.erase(*stored)
 
 
-def request_indexing(data_keys: DataKeyStore) -> None:
+def request_full_index_scan(data_keys: DataKeyStore) -> None:
     """Let the next scan pass over all patients, because records have come from elsewhere. This blocks."""
     data_keys.store.set_metadata(_NOTE, None)
 
@@ -148,69 +148,71 @@ class SearchIndex(Worker[bytes]):
         self._held = held
         self._store = held.data_keys.store
         self._rows = held.data_keys.rows(INDEX)
-        self._files: dict[bytes, _ChartIndex] = {}
-        self._lines_count = 0
+        self._chart_indexes: dict[bytes, _ChartIndex] = {}
+        self._entry_count = 0
         self._listing = Lock()
 
     # --- Reading ------------------------------------------------------------------------------------------------------
 
     def entries_of(self, patient: bytes) -> Sequence[SearchIndexEntry]:
         """Return all records of a patient, the oldest first. The result is the same object until there is a new one."""
-        return self._file_of(patient).lines
+        return self._chart_index_of(patient).entries
 
-    def read_days(self, line: SearchIndexEntry) -> None:
+    def read_days(self, index_entry: SearchIndexEntry) -> None:
         """Fill in an entry's days."""
-        entry, days = self._entry(line.record), line.years
+        entry, days = self._entry(index_entry.record), index_entry.years
         # Without the key of a predecessor, the years on the ledger are all that is known.
         with suppress(SealError):
-            location = self._held.data_keys.describe(line.record, entry.pointer, entry.commitment)
+            location = self._held.data_keys.describe(index_entry.record, entry.pointer, entry.commitment)
             days = span_of_days(*read_record_details(entry, location).days)
-        line.days = days
+        index_entry.days = days
 
-    def read_facts(self, line: SearchIndexEntry) -> SearchFields:
+    def read_facts(self, index_entry: SearchIndexEntry) -> SearchFields:
         """Fill in an entry's facts, and return them.
 
         Raises:
             BlobError, SealError, VaultError: the record cannot be decrypted.
         """
-        line.facts = facts = line.facts or self._held.just_filed.pop(line.record) or self._opened(line)
+        index_entry.facts = facts = (
+            index_entry.facts or self._held.just_ingested.pop(index_entry.record) or self._opened(index_entry)
+        )
         return facts
 
-    def _opened(self, line: SearchIndexEntry) -> SearchFields:
-        pieces = self._held.content(line.record, self._entry(line.record))
+    def _opened(self, index_entry: SearchIndexEntry) -> SearchFields:
+        pieces = self._held.content(index_entry.record, self._entry(index_entry.record))
         first = next(filter(None, pieces), b"")
         try:
             # A search does not look into PDFs, so their other chunks are not needed.
             resource = None if first.startswith(PDF) else read_stream_as_resource(joined([first], pieces))
         except FhirError:
             return AMBIGUOUS
-        return search_fields_of(resource, line.categories)
+        return search_fields_of(resource, index_entry.categories)
 
-    def _file_of(self, patient: bytes) -> _ChartIndex:
+    def _chart_index_of(self, patient: bytes) -> _ChartIndex:
         with self._listing:
-            file = self._files.get(patient) or self._load(patient)
-            new = self._new_lines(patient, file.lines)
-            if self._files.pop(patient, None):
-                self._lines_count -= len(file.lines) + 1
-            while self._files and self._lines_count > LINES_MAX:
-                self._lines_count -= len(self._files.pop(next(iter(self._files))).lines) + 1
-            file.lines = file.lines + new if new else file.lines
-            self._files[patient] = file
-            self._lines_count += len(file.lines) + 1
-            return file
+            chart_index = self._chart_indexes.get(patient) or self._load(patient)
+            new = self._new_entries(patient, chart_index.entries)
+            if self._chart_indexes.pop(patient, None):
+                self._entry_count -= len(chart_index.entries) + 1
+            while self._chart_indexes and self._entry_count > LINES_MAX:
+                self._entry_count -= len(self._chart_indexes.pop(next(iter(self._chart_indexes))).entries) + 1
+            chart_index.entries = chart_index.entries + new if new else chart_index.entries
+            self._chart_indexes[patient] = chart_index
+            self._entry_count += len(chart_index.entries) + 1
+            return chart_index
 
-    def _new_lines(self, patient: bytes, known: Sequence[SearchIndexEntry]) -> list[SearchIndexEntry]:
+    def _new_entries(self, patient: bytes, known: Sequence[SearchIndexEntry]) -> list[SearchIndexEntry]:
         state, new = self._context.state, list[SearchIndexEntry]()
         person = PEOPLE.get(state, patient)
         newest = person.newest_record if isinstance(person, Patient) else None
         if known and known[-1].record == newest:
             return []
-        listed = {line.record for line in known}
+        listed = {index_entry.record for index_entry in known}
         for record, entry in walk_linked_list(newest, lambda each: RECORDS.get(state, each), 1 << 40):
             if record in listed:
                 break
             kinds = load_record_classification(state, record, entry)
-            line = SearchIndexEntry(
+            index_entry = SearchIndexEntry(
                 record=record,
                 name=IdKind.RECORD.id(record),
                 custodian=entry.custodian,
@@ -218,28 +220,31 @@ class SearchIndex(Worker[bytes]):
                 categories=kinds.categories,
                 years=span_of_days(*possible_day_range(kinds)),
             )
-            new.append(line)
+            new.append(index_entry)
         return new[::-1]
 
     def _load(self, patient: bytes) -> _ChartIndex:
         """Read the pages as far as they are intact, of this release, and on this node's ledger."""
-        file = _ChartIndex()
+        chart_index = _ChartIndex()
         try:
-            while stored := self._rows.get(_page_name(patient, len(file.stored))):
+            while stored := self._rows.get(_page_name(patient, len(chart_index.stored))):
                 page = _decode_page(stored)
-                if (page.release, page.after) != (_RELEASE, file.lines[-1].record if file.lines else None):
+                if (page.release, page.after) != (
+                    _RELEASE,
+                    chart_index.entries[-1].record if chart_index.entries else None,
+                ):
                     break
                 # The ledger may come from an older backup than the store.
                 entry = RECORDS.get(self._context.state, page.lines[-1].record)
                 if entry is None or entry.time_ms != page.lines[-1].added_ms:
                     break
-                file.lines += page.lines
-                file.stored.append(_size(page.lines))
+                chart_index.entries += page.lines
+                chart_index.stored.append(_size(page.lines))
         except (RowDamagedError, DataKeyDamagedError, msgspec.DecodeError) as error:
             log.warning("a patient's search index is being rebuilt: %s", error)
         except VaultError as error:
             log.debug("a patient's records are listed from the ledger: %s", error)  # The node's status names the disk.
-        return file
+        return chart_index
 
     def _entry(self, record: bytes) -> RecordEntry:
         entry = RECORDS.get(self._context.state, record)
@@ -267,9 +272,9 @@ class SearchIndex(Worker[bytes]):
         """Complete and store the entries of these patients."""
         origin, is_pass = self._origin(), _EVERYBODY in keys
         for patient in await in_thread(self._own_patients, reads_only=True) if is_pass else keys:
-            file = await in_thread(self._file_of, patient, reads_only=True)
-            file.tried = 0 if is_pass else file.tried
-            while await in_thread(self._advance, patient, file):  # noqa: ASYNC110
+            chart_index = await in_thread(self._chart_index_of, patient, reads_only=True)
+            chart_index.tried = 0 if is_pass else chart_index.tried
+            while await in_thread(self._advance, patient, chart_index):  # noqa: ASYNC110
                 await trio.sleep(PAUSE_S)
         if is_pass:
             await in_thread(self._store.set_metadata, _NOTE, origin)
@@ -287,65 +292,76 @@ class SearchIndex(Worker[bytes]):
             did for did, _ in all_patients(self._context.ledger) if not names.isdisjoint(CUSTODIANS.get(state, did))
         ]
 
-    def _advance(self, patient: bytes, file: _ChartIndex) -> bool:
+    def _advance(self, patient: bytes, chart_index: _ChartIndex) -> bool:
         """Index some of a patient's records, and write the pages after the last one. Return whether more are left."""
-        lines, names = file.lines, self._own_names()
-        if len(lines) - file.tried < UNSAVED_MAX:
+        index_entries, names = chart_index.entries, self._own_names()
+        if len(index_entries) - chart_index.tried < UNSAVED_MAX:
             return False
         opened = 0
-        for place in range(file.tried, len(lines)):
-            line = lines[place]
-            if line.custodian in names and (line.facts is None or line.days is None):
-                opened += self._complete(line)
-            if opened >= OPENED_PER_TURN and len(lines) - place > UNSAVED_MAX:
-                file.tried = place + 1
+        for place in range(chart_index.tried, len(index_entries)):
+            index_entry = index_entries[place]
+            if index_entry.custodian in names and (index_entry.facts is None or index_entry.days is None):
+                opened += self._complete(index_entry)
+            if opened >= OPENED_PER_TURN and len(index_entries) - place > UNSAVED_MAX:
+                chart_index.tried = place + 1
                 return True
-        self._save(patient, file, lines)
-        file.tried = len(lines)
+        self._save(patient, chart_index, index_entries)
+        chart_index.tried = len(index_entries)
         return False
 
-    def _complete(self, line: SearchIndexEntry) -> bool:
+    def _complete(self, index_entry: SearchIndexEntry) -> bool:
         """Fill in an entry's days and facts. Return whether that has needed the record's content."""
-        if self._is_erased(line):
+        if self._is_erased(index_entry):
             return False
-        line.facts = line.facts or self._held.just_filed.pop(line.record)
-        self.read_days(line)
-        if line.facts:
+        index_entry.facts = index_entry.facts or self._held.just_ingested.pop(index_entry.record)
+        self.read_days(index_entry)
+        if index_entry.facts:
             return False
         try:
-            if self._held.locate(line.record, self._entry(line.record)).size_bytes <= OPENED_BYTES_MAX:
-                self.read_facts(line)
+            if self._held.locate(index_entry.record, self._entry(index_entry.record)).size_bytes <= OPENED_BYTES_MAX:
+                self.read_facts(index_entry)
         except VaultUnreachableError:
             raise
         except (BlobError, SealError, VaultError) as error:
             # A search tries again, and tells its reader. The scrubber tells the operator.
-            log.debug("record %s is not indexed: %s", line.record.hex(), error)
+            log.debug("record %s is not indexed: %s", index_entry.record.hex(), error)
         return True
 
-    def _is_erased(self, line: SearchIndexEntry) -> bool:
-        return load_holders(self._context.state, line.record, self._entry(line.record)).requested_ms is not None
+    def _is_erased(self, index_entry: SearchIndexEntry) -> bool:
+        return (
+            load_holders(self._context.state, index_entry.record, self._entry(index_entry.record)).requested_ms
+            is not None
+        )
 
-    def _save(self, patient: bytes, file: _ChartIndex, lines: Sequence[SearchIndexEntry]) -> None:
-        pages = [lines[first : first + PAGE_LINES] for first in range(0, len(lines), PAGE_LINES)]
+    def _save(self, patient: bytes, chart_index: _ChartIndex, index_entries: Sequence[SearchIndexEntry]) -> None:
+        pages = [index_entries[first : first + PAGE_LINES] for first in range(0, len(index_entries), PAGE_LINES)]
         sizes = [*map(_size, pages)]
         with _WRITING, deferred_sync(), self._store.transaction():
             is_there = _has_row(ErasableRows(self._store, INDEX), _page_name(patient, 0))
-            stored = file.stored if is_there else []
+            stored = chart_index.stored if is_there else []
             changed = {
-                number: [*map(self._storable, page)]
-                for number, page in enumerate(pages)
-                if stored[number : number + 1] != [sizes[number]]
+                page_number: [*map(self._storable, page)]
+                for page_number, page in enumerate(pages)
+                if stored[page_number : page_number + 1] != [sizes[page_number]]
             }
-            if not is_there and not any(line.facts for page in changed.values() for line in page):
+            if not is_there and not any(index_entry.facts for page in changed.values() for index_entry in page):
                 return
-            for number, page in changed.items():
-                after = pages[number - 1][-1].record if number else None
-                self._rows.put(_page_name(patient, number), msgspec.msgpack.encode(_Page(_RELEASE, after, page)))
-        file.stored = sizes
+            for page_number, page in changed.items():
+                after = pages[page_number - 1][-1].record if page_number else None
+                self._rows.put(_page_name(patient, page_number), msgspec.msgpack.encode(_Page(_RELEASE, after, page)))
+        chart_index.stored = sizes
 
-    def _storable(self, line: SearchIndexEntry) -> SearchIndexEntry:
+    def _storable(self, index_entry: SearchIndexEntry) -> SearchIndexEntry:
         """Leave out what is known about an erased record, and dates that would fill a page or cannot be encoded."""
-        if self._is_erased(line):
-            line.days = line.facts = None
-        dates = "".join(joined.from_iterable(joined.from_iterable(line.facts.dates.values()))) if line.facts else ""
-        return replace(line) if dates.isascii() and len(dates) <= _DATES_CHARACTERS_MAX else replace(line, facts=None)
+        if self._is_erased(index_entry):
+            index_entry.days = index_entry.facts = None
+        dates = (
+            "".join(joined.from_iterable(joined.from_iterable(index_entry.facts.dates.values())))
+            if index_entry.facts
+            else ""
+        )
+        return (
+            replace(index_entry)
+            if dates.isascii() and len(dates) <= _DATES_CHARACTERS_MAX
+            else replace(index_entry, facts=None)
+        )

@@ -28,15 +28,15 @@ def find_sensitive_topics(
     state: StateReader,
     records: Iterable[tuple[bytes, RecordEntry]],
     denials: Mapping[str, Provision],
-    known: Callable[[bytes], RecordFacts | None],
+    facts_of: Callable[[bytes], RecordFacts | None],
 ) -> dict[bytes, list[str]]:
     """Return, for each sensitive record, the topics whose exclusion would cover it. This blocks on the disk.
 
-    ``denials`` has the exclusion of each label, and ``known`` returns what this member knows of a record.
+    ``denials`` has the exclusion of each label, and ``facts_of`` returns what this member knows of a record.
     """
     found = {}
     for record, entry in records:
-        facts = (known(record) if entry.tags else None) or load_record_facts(state, record, entry)
+        facts = (facts_of(record) if entry.tags else None) or load_record_facts(state, record, entry)
         aspects = CategoryLabelMask(facts, entry.category, (*entry.tags, *facts.suspected))
         topics = [label for label, denial in denials.items() if aspects.named_by(denial)]
         topics += [GENETICS] if GENETICS in facts.categories else []

@@ -41,7 +41,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.records.derivation_table import ConversionRoleFlags
 from node.hospital.records.held_records import (
-    RecordDetails,
+    RecordCategoriesAndDates,
     find_label_key,
     format_record_date,
     pack_record_details,
@@ -50,7 +50,7 @@ from node.hospital.records.held_records import (
 from node.hospital.records.id_checks import new_blob_id
 from node.hospital.records.label_tags import Group, rule_tags_by_sensitivity, without_labels
 from node.hospital.records.labels import LabelService
-from node.hospital.records.registrations import PendingRegistration, RegistrationWorker, current_record_id
+from node.hospital.records.registrations import PendingRegistration, RecordRegistrationWorker, current_record_id
 from node.hospital.vault.data_keys import DataKey, DataKeyStore
 from node.hospital.vault.errors import VaultError, VaultFullError
 from node.hospital.vault.store import deferred_sync
@@ -146,7 +146,7 @@ class PlannedRecord:
 
 
 @dataclass(frozen=True, slots=True)
-class RecordGroup:
+class RecordRegistrationBatch:
     """New records of one patient that one transaction will register. The ledger accepts all of them or none."""
 
     patient: bytes
@@ -170,7 +170,7 @@ class UploadService:
         self._labels = labels
         self._abouts: dict[bytes, RecordMetadata] = {}
         self._joint = RequestBatcher[_Storing, Exception | None]()
-        self.registrations = RegistrationWorker(context, vault, data_keys, self._forget_abouts)
+        self.registrations = RecordRegistrationWorker(context, vault, data_keys, self._forget_abouts)
 
     def _forget_abouts(self, records: Iterable[bytes]) -> None:
         for record in records:
@@ -197,7 +197,7 @@ class UploadService:
     async def upload(
         self,
         content: AsyncIterable[bytes],
-        about: RecordMetadata,
+        metadata: RecordMetadata,
         *,
         decide: Callable[[str, int], Awaitable[RecordMetadata | UploadedRecord]] | None = None,
         remember: Callable[[bytes], Awaitable[None]] | None = None,
@@ -212,15 +212,15 @@ class UploadService:
 
         Raises:
             UploadError: the content is empty, or the node rejects the transaction.
-            LabelError: a sensitivity is unknown.
-            LabelKeyError: the record needs labels, and no member can provide their key now.
+            InvalidLabelError: a sensitivity is unknown.
+            LabelKeyUnavailableError: the record needs labels, and no member can provide their key now.
             VaultFullError: no space is left.
         """
-        about = self.complete_metadata(about)
-        tags = await self._labels.for_record(about.patient, about.sensitivities)
+        metadata = self.complete_metadata(metadata)
+        tags = await self._labels.for_record(metadata.patient, metadata.sensitivities)
         key = new_data_key()
         sealer, digest = BlobSealer(key), new_content_hasher()
-        blob, file = self._begin(about)
+        blob, file = self._begin(metadata)
         with file:
             await self._write(file, sealer, content, digest.update)
             if not sealer.size_bytes:
@@ -229,27 +229,29 @@ class UploadService:
                 decided = await decide(digest.hexdigest(), sealer.size_bytes)
                 if isinstance(decided, UploadedRecord):
                     return decided
-                about = self.complete_metadata(decided)
-                tags = await self._labels.for_record(about.patient, about.sensitivities)
-            pointer = self._pointer(about, blob, sealer.size_bytes, sealer.commitment)
-            call = partial(self._registration, about, tags, sealer.commitment, pointer)
+                metadata = self.complete_metadata(decided)
+                tags = await self._labels.for_record(metadata.patient, metadata.sensitivities)
+            pointer = self._pointer(metadata, blob, sealer.size_bytes, sealer.commitment)
+            payload = partial(self._registration, metadata, tags, sealer.commitment, pointer)
             # Only labels and corrections need the disk.
-            owed = self.registrations.sign(await in_thread(call) if tags or about.amends else call())
-            (record,) = owed.records
+            registration = self.registrations.sign(await in_thread(payload) if tags or metadata.amends else payload())
+            (record,) = registration.records
             with deferred_sync():
-                if about.amends:
-                    note = partial(_mark_correction, self._data_keys, record, about.amends, withdraws=about.withdraws)
+                if metadata.amends:
+                    note = partial(
+                        _mark_correction, self._data_keys, record, metadata.amends, withdraws=metadata.withdraws
+                    )
                     await in_thread(note)
                 if remember:
                     await remember(record)
-            store = partial(self._store, owed, [(DataKey(key, blob, 0), file)], partial(keep, record))
+            store = partial(self._store, registration, [(DataKey(key, blob, 0), file)], partial(keep, record))
             if gather and sealer.size_bytes <= JOINT_BYTES_MAX:
                 await gather()
                 await self._store_with_others(store)
             else:
                 await in_thread(store)
-        await self._submit(owed, [about])
-        return UploadedRecord(record, owed.transaction, sealer.size_bytes)
+        await self._submit(registration, [metadata])
+        return UploadedRecord(record, registration.transaction, sealer.size_bytes)
 
     async def _store_with_others(self, store: _Storing) -> None:
         with trio.CancelScope(shield=True):  # Another task may store it, and a stored record must be submitted.
@@ -269,49 +271,54 @@ class UploadService:
                     errors[store] = error
         return errors
 
-    async def _submit(self, owed: PendingRegistration, abouts: Sequence[RecordMetadata]) -> None:
-        self._abouts |= zip(owed.records, abouts, strict=True)
-        if rejection := await self.registrations.submit(owed):
+    async def _submit(self, registration: PendingRegistration, metadata_list: Sequence[RecordMetadata]) -> None:
+        self._abouts |= zip(registration.records, metadata_list, strict=True)
+        if rejection := await self.registrations.submit(registration):
             raise UploadError(rejection.code, rejection.detail)
 
-    async def plan(self, patient: bytes, abouts: Sequence[RecordMetadata]) -> list[RecordGroup]:
+    async def plan(self, patient: bytes, metadata_list: Sequence[RecordMetadata]) -> list[RecordRegistrationBatch]:
         """Decide which new records of a patient one transaction registers together, and give them their ids.
 
         Raises:
             LabelError, LabelKeyError: as for ``upload``.
         """
-        distinct = dict.fromkeys(about.sensitivities for about in abouts)
+        distinct = dict.fromkeys(metadata.sensitivities for metadata in metadata_list)
         tags = {labels: await self._labels.for_record(patient, labels) for labels in distinct}
-        return await in_thread(self._plan, patient, abouts, [tags[about.sensitivities] for about in abouts])
+        return await in_thread(
+            self._plan, patient, metadata_list, [tags[metadata.sensitivities] for metadata in metadata_list]
+        )
 
     def _plan(
-        self, patient: bytes, abouts: Sequence[RecordMetadata], tags: Sequence[tuple[bytes, ...]]
-    ) -> list[RecordGroup]:
+        self, patient: bytes, metadata_list: Sequence[RecordMetadata], tags: Sequence[tuple[bytes, ...]]
+    ) -> list[RecordRegistrationBatch]:
         most = max_records_per_transaction(self._ledger.state, patient, self._custodian.member)
-        most = min(most, REPEATED_MAX) if self._names_erased(abouts) else most
+        most = min(most, REPEATED_MAX) if self._names_erased(metadata_list) else most
         labels = {each: self._rule_tags(patient, each) for each in {*tags}}
-        stated = [(self._kinds(about, labels[each]), each) for about, each in zip(abouts, tags, strict=True)]
+        stated = [
+            (self._kinds(metadata, labels[each]), each) for metadata, each in zip(metadata_list, tags, strict=True)
+        ]
         return _grouped(patient, self._custodian.service_key, stated, most)
 
-    def _names_erased(self, abouts: Sequence[RecordMetadata]) -> bool:
+    def _names_erased(self, metadata_list: Sequence[RecordMetadata]) -> bool:
         """Tell whether a record is added again, and the network's protocol version can show that in the trail."""
         can_name = version_in_force(self._ledger.state) >= DECLARED[RegisterRepeatingRecords].since
-        return can_name and any(about.repeats for about in abouts)
+        return can_name and any(metadata.repeats for metadata in metadata_list)
 
-    def _joint_call(
-        self, group: RecordGroup, abouts: Sequence[RecordMetadata], said: Sequence[NewRecord]
+    def _group_payload(
+        self, group: RecordRegistrationBatch, metadata_list: Sequence[RecordMetadata], new_records: Sequence[NewRecord]
     ) -> RegisterRecords:
-        if not self._names_erased(abouts):
-            return RegisterRecords(group.patient, group.salt, tuple(said))
+        if not self._names_erased(metadata_list):
+            return RegisterRecords(group.patient, group.salt, tuple(new_records))
         records = (
-            RepeatingRecord(**asdict(each), repeats=about.repeats) for each, about in zip(said, abouts, strict=True)
+            RepeatingRecord(**asdict(each), repeats=metadata.repeats)
+            for each, metadata in zip(new_records, metadata_list, strict=True)
         )
         return RegisterRepeatingRecords(group.patient, group.salt, tuple(records))
 
     async def upload_group(
         self,
-        group: RecordGroup,
-        abouts: Sequence[RecordMetadata],
+        group: RecordRegistrationBatch,
+        metadata_list: Sequence[RecordMetadata],
         contents: Sequence[bytes],
         keep: Callable[[], None],
     ) -> list[UploadedRecord]:
@@ -324,59 +331,65 @@ class UploadService:
             DepositError, VaultFullError: as for ``upload``. Then none of the records is stored.
         """
         with ExitStack() as files:
-            stated = zip(group.planned, abouts, contents, strict=True)
-            sealed = await in_thread(lambda: [self._seal(files, *each) for each in stated])
-            owed = self.registrations.sign(self._joint_call(group, abouts, [said for said, _, _ in sealed]))
-            await in_thread(self._store, owed, [(data_key, file) for _, data_key, file in sealed], keep)
-        await self._submit(owed, abouts)
-        sizes = zip(owed.records, map(len, contents), strict=True)
-        return [UploadedRecord(record, owed.transaction, size_bytes) for record, size_bytes in sizes]
+            stated = zip(group.planned, metadata_list, contents, strict=True)
+            sealed = await in_thread(lambda: [self._encrypt(files, *each) for each in stated])
+            registration = self.registrations.sign(
+                self._group_payload(group, metadata_list, [new_records for new_records, _, _ in sealed])
+            )
+            await in_thread(self._store, registration, [(data_key, file) for _, data_key, file in sealed], keep)
+        await self._submit(registration, metadata_list)
+        sizes = zip(registration.records, map(len, contents), strict=True)
+        return [UploadedRecord(record, registration.transaction, size_bytes) for record, size_bytes in sizes]
 
-    def _seal(
-        self, files: ExitStack, planned: PlannedRecord, about: RecordMetadata, content: bytes
+    def _encrypt(
+        self, files: ExitStack, planned: PlannedRecord, metadata: RecordMetadata, content: bytes
     ) -> tuple[NewRecord, DataKey, BlobWriter]:
         """Write the ciphertext of one record under a temporary name. ``_store`` makes it permanent. This blocks."""
         if not content:
             raise UploadError("record.empty", "the record is empty")
-        key, (blob, file) = new_data_key(), self._begin(about)
+        key, (blob, file) = new_data_key(), self._begin(metadata)
         sealer = BlobSealer(key)
         files.enter_context(file).write(sealer.update(content) + sealer.finish())
-        pointer = self._pointer(about, blob, len(content), sealer.commitment)
+        pointer = self._pointer(metadata, blob, len(content), sealer.commitment)
         return NewRecord(planned.kinds, planned.tags, sealer.commitment, pointer), DataKey(key, blob, 0), file
 
-    def _begin(self, about: RecordMetadata) -> tuple[bytes, BlobWriter]:
-        blob = new_blob_id(self._data_keys.digest, about.resource_id)
+    def _begin(self, metadata: RecordMetadata) -> tuple[bytes, BlobWriter]:
+        blob = new_blob_id(self._data_keys.digest, metadata.resource_id)
         return blob, self._vault.begin_with_id(blob)
 
-    def _pointer(self, about: RecordMetadata, blob: bytes, size_bytes: int, commitment: bytes) -> bytes:
-        details = pack_record_details(RecordDetails(about.categories, about.days)) | about.role.value
-        location = Location(details, blob, size_bytes, format_record_date(about.days))
+    def _pointer(self, metadata: RecordMetadata, blob: bytes, size_bytes: int, commitment: bytes) -> bytes:
+        details = (
+            pack_record_details(RecordCategoriesAndDates(metadata.categories, metadata.days)) | metadata.role.value
+        )
+        location = Location(details, blob, size_bytes, format_record_date(metadata.days))
         return self._data_keys.encrypt_pointer(location, commitment)
 
     def _registration(
-        self, about: RecordMetadata, tags: tuple[bytes, ...], commitment: bytes, pointer: bytes
+        self, metadata: RecordMetadata, tags: tuple[bytes, ...], commitment: bytes, pointer: bytes
     ) -> RegisterRecord | RegisterRecordOfKinds | RegisterRecords | AmendRecord | AmendRecordOfKinds:
         """Return the payload that registers a record, in the form of the network's protocol version."""
         state = self._ledger.state
-        before = RECORDS.get(state, about.amends) if about.amends else None
+        before = RECORDS.get(state, metadata.amends) if metadata.amends else None
         if before is not None:
             # A correction keeps the labels of the record, unless they were wrong. Otherwise more people could read it.
-            key = find_label_key(self._data_keys, about.patient) if about.not_about else None
-            tags = tuple(sorted({*tags, *without_labels(before.tags, key, about.not_about)}))
+            key = find_label_key(self._data_keys, metadata.patient) if metadata.not_about else None
+            tags = tuple(sorted({*tags, *without_labels(before.tags, key, metadata.not_about)}))
         content = tags, commitment, pointer
         if version_in_force(state):
-            labels = load_record_classification(state, about.amends, before).labels if about.amends and before else ()
-            kinds = self._kinds(about, self._rule_tags(about.patient, tags, labels))
-            if about.amends and before:
-                return AmendRecordOfKinds(about.amends, kinds, *content)
+            labels = (
+                load_record_classification(state, metadata.amends, before).labels if metadata.amends and before else ()
+            )
+            kinds = self._kinds(metadata, self._rule_tags(metadata.patient, tags, labels))
+            if metadata.amends and before:
+                return AmendRecordOfKinds(metadata.amends, kinds, *content)
             if version_in_force(state) < DECLARED[RegisterRecords].since:
-                return RegisterRecordOfKinds(about.patient, kinds, *content)
+                return RegisterRecordOfKinds(metadata.patient, kinds, *content)
             # The record's id then survives a new signature.
-            return RegisterRecords(about.patient, random(SALT_BYTES), (NewRecord(kinds, *content),))
-        category = about.categories[0]
-        if about.amends is None or before is None:
-            return RegisterRecord(about.patient, category, tags, about.year, commitment, pointer)
-        return AmendRecord(about.amends, category, tags, about.year, commitment, pointer)
+            return RegisterRecords(metadata.patient, random(SALT_BYTES), (NewRecord(kinds, *content),))
+        category = metadata.categories[0]
+        if metadata.amends is None or before is None:
+            return RegisterRecord(metadata.patient, category, tags, metadata.year, commitment, pointer)
+        return AmendRecord(metadata.amends, category, tags, metadata.year, commitment, pointer)
 
     def _rule_tags(self, patient: bytes, tags: tuple[bytes, ...], before: tuple[Group, ...] = ()) -> tuple[Group, ...]:
         """Return the tags by which rules name a record's labels. ``before``: those of the corrected record."""
@@ -386,38 +399,38 @@ class UploadService:
         # Without the label key, no label can have been added. Then keep the labels of the corrected record.
         return rule_tags_by_sensitivity(tags, key, before) if key or marks_in(tags) else before
 
-    def _kinds(self, about: RecordMetadata, labels: tuple[Group, ...]) -> Kinds:
+    def _kinds(self, metadata: RecordMetadata, labels: tuple[Group, ...]) -> Kinds:
         """Return the description of a record for the ledger."""
-        first, last = (0 if day in UNDATED else day // 10_000 for day in about.days)
-        return Kinds(about.categories, labels, first, last)
+        first, last = (0 if day in UNDATED else day // 10_000 for day in metadata.days)
+        return Kinds(metadata.categories, labels, first, last)
 
-    def complete_metadata(self, about: RecordMetadata) -> RecordMetadata:
+    def complete_metadata(self, metadata: RecordMetadata) -> RecordMetadata:
         """Leave out categories that the network's protocol version does not have.
 
         A correction keeps the categories and days of the record that it corrects. Otherwise more people could read it.
         """
-        if about.categories:
+        if metadata.categories:
             version = version_in_force(self._ledger.state)
-            about = replace(about, categories=supported_categories(about.categories, version))
-        before = RECORDS.get(self._ledger.state, about.amends) if about.amends else None
-        if about.amends is None or before is None:
-            return about
-        kinds = load_record_classification(self._ledger.state, about.amends, before)
-        known = RecordDetails(kinds.categories, possible_day_range(kinds))
+            metadata = replace(metadata, categories=supported_categories(metadata.categories, version))
+        before = RECORDS.get(self._ledger.state, metadata.amends) if metadata.amends else None
+        if metadata.amends is None or before is None:
+            return metadata
+        kinds = load_record_classification(self._ledger.state, metadata.amends, before)
+        known = RecordCategoriesAndDates(kinds.categories, possible_day_range(kinds))
         if is_member_or_successor(self._custodian.member, before.custodian, self._ledger.state):
             # The key of a predecessor may be missing.
             with suppress(SealError):
                 known = read_record_details(
-                    before, self._data_keys.locate(about.amends, before.pointer, before.commitment)
+                    before, self._data_keys.locate(metadata.amends, before.pointer, before.commitment)
                 )
-        kept = [name for name in known.categories if name not in about.not_about]
-        if "category" in about.overrides:
+        kept = [name for name in known.categories if name not in metadata.not_about]
+        if "category" in metadata.overrides:
             kept = [name for name in kept if name == "genetics"]
-        categories = about.categories
+        categories = metadata.categories
         if not {*kept} <= {*categories}:
             categories = sort_strictest_first((*categories, *kept)) if categories else tuple(kept)
-        days = about.days if "date" in about.overrides else _spanning(known.days, about)
-        return replace(about, categories=categories or ("document",), days=days)
+        days = metadata.days if "date" in metadata.overrides else _spanning(known.days, metadata)
+        return replace(metadata, categories=categories or ("document",), days=days)
 
     async def _write(
         self, file: BlobWriter, sealer: BlobSealer, content: AsyncIterable[bytes], listen: Callable[[bytes], None]
@@ -436,15 +449,15 @@ class UploadService:
             await in_thread(file.write, bytes(waiting))
 
     def _store(
-        self, owed: PendingRegistration, parts: Sequence[tuple[DataKey, BlobWriter]], keep: Callable[[], None]
+        self, registration: PendingRegistration, parts: Sequence[tuple[DataKey, BlobWriter]], keep: Callable[[], None]
     ) -> None:
         is_complete = False
         try:
             with self._data_keys.store.transaction():
-                for record, (data_key, file) in zip(owed.records, parts, strict=True):
+                for record, (data_key, file) in zip(registration.records, parts, strict=True):
                     self._data_keys.keep(record, data_key)
                     file.keep()
-                self.registrations.store(owed)
+                self.registrations.store(registration)
                 keep()
                 is_complete = True
         except VaultError as error:
@@ -457,12 +470,12 @@ class UploadService:
             raise
 
 
-def _spanning(before: tuple[int, int], about: RecordMetadata) -> tuple[int, int]:
+def _spanning(before: tuple[int, int], metadata: RecordMetadata) -> tuple[int, int]:
     """Return the days that span a record and its correction. A known end closes an open one."""
-    if about.days == UNDATED or (about.is_written_date and before != UNDATED):
+    if metadata.days == UNDATED or (metadata.is_written_date and before != UNDATED):
         return before
-    first = min(filter(None, (before[0], about.days[0])), default=0)
-    return first, about.days[1] if before[1] == DAY_MAX else max(before[1], about.days[1])
+    first = min(filter(None, (before[0], metadata.days[0])), default=0)
+    return first, metadata.days[1] if before[1] == DAY_MAX else max(before[1], metadata.days[1])
 
 
 # --- Several records in one transaction -------------------------------------------------------------------------------
@@ -475,14 +488,14 @@ _CALL_BYTES = 80
 
 def _grouped(
     patient: bytes, service_key: bytes, stated: Sequence[tuple[Kinds, tuple[bytes, ...]]], count_max: int
-) -> list[RecordGroup]:
+) -> list[RecordRegistrationBatch]:
     """Group new records of a patient by the transactions that will register them, in their order."""
     groups = []
     for places in _fitting([_record_bytes(*each) for each in stated], count_max):
         salt = random(SALT_BYTES)
         ids = joint_ids(service_key, salt, len(places))
         planned = (PlannedRecord(*stated[place], record) for place, record in zip(places, ids, strict=True))
-        groups.append(RecordGroup(patient, salt, tuple(planned)))
+        groups.append(RecordRegistrationBatch(patient, salt, tuple(planned)))
     return groups
 
 
@@ -524,7 +537,7 @@ def _mark_correction(data_keys: DataKeyStore, record: bytes, corrected: bytes, *
         data_keys.put_value(_WITHDRAWS + record, b"\x01" if withdraws else b"\x00")
 
 
-def is_withdrawal(data_keys: DataKeyStore, record: bytes, corrected: bytes) -> bool:
+def is_entered_in_error_version(data_keys: DataKeyStore, record: bytes, corrected: bytes) -> bool:
     """Tell whether a correction says that the record was entered in error."""
     noted = data_keys.get_value(_WITHDRAWS + record)
     return (data_keys.get_value(_BY_NEXT + corrected) if noted is None else noted) == b"\x01"
@@ -541,7 +554,7 @@ def inherit_entered_in_error_mark(
 ) -> None:
     """Copy a predecessor's mark that one of a record's ``versions`` withdraws the one before."""
     place = versions.index(record)
-    if place and is_withdrawal(old, record, versions[place - 1]):
+    if place and is_entered_in_error_version(old, record, versions[place - 1]):
         _mark_correction(own, record, versions[place - 1], withdraws=True)
 
 

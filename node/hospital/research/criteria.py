@@ -67,9 +67,9 @@ def age_band(birth_date: str, year: int) -> str:
     return f"{low}+" if low > AGE_MAX else f"{low}-{AGE_BANDS[AGE_BANDS.index(low) + 1] - 1}"
 
 
-def eligibility_facts(sex: str, views: Iterable[Resource]) -> set[str]:
+def eligibility_facts(sex: str, extracts: Iterable[Resource]) -> set[str]:
     """Return the terms that are true of a patient, apart from their age."""
-    return {f"sex:{sex}", *(code for view in views if _is_fact(view) for code in codes_of(view))}
+    return {f"sex:{sex}", *(code for view in extracts if _is_fact(view) for code in codes_of(view))}
 
 
 def _is_fact(view: Resource) -> bool:

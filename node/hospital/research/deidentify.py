@@ -129,7 +129,7 @@ class Deidentifier:
         self._born = born
         self._secret, self._dates, self._today, self._local = secret, dates, today, local or {}
         self._shift = timedelta(1 + int.from_bytes(derive_from_secret(secret, b"shift")[:8]) % SHIFT_DAYS_MAX)
-        self._numbers = {digits for each in numbers if len(digits := _digits(each.rpartition("|")[2])) >= 5}
+        self._mrns = {digits for each in numbers if len(digits := _digits(each.rpartition("|")[2])) >= 5}
         self.pseudonym = pseudonym_of(secret)
         self.left_out = Counter[str]()
         self.names = set[tuple[str, str]]()
@@ -146,36 +146,41 @@ class Deidentifier:
         if source.get("focus"):
             self.left_out["results about somebody or something else, such as a donor"] += 1
             return None
-        view = self._element(with_contained_medicine(source), kind) or {}
-        if _is_modified(source) or any(name in source and name not in view for name in _MODIFIERS):
+        extract = self._element(with_contained_medication_code(source), kind) or {}
+        if _is_modified(source) or any(name in source and name not in extract for name in _MODIFIERS):
             self.left_out["records with an unknown status or modifier"] += 1
             return None
-        if not codes_of(view) and kind != "Encounter":
+        if not codes_of(extract) and kind != "Encounter":
             self.left_out["records without a code of a known system"] += 1
             return None
         # An Encounter and the references to it get the same id.
         is_visit = kind == "Encounter" and "id" in source
         own = self._id(b"visit", str(source["id"])) if is_visit else self._id(b"record", record.hex())
-        view = {"resourceType": kind, "id": own, _subject(kind): {"reference": f"Patient/{self.pseudonym}"}, **view}
+        extract = {
+            "resourceType": kind,
+            "id": own,
+            _subject(kind): {"reference": f"Patient/{self.pseudonym}"},
+            **extract,
+        }
         visit = next(values_at_paths(source, "encounter.reference", "context.reference"), None)
         if isinstance(visit, str) and kind != "Encounter":
             element = "context" if kind in ("MedicationStatement", "MedicationAdministration") else "encounter"
-            view[element] = {"reference": "Encounter/" + self._id(b"visit", reference_id(visit))}
-        return view
+            extract[element] = {"reference": "Encounter/" + self._id(b"visit", reference_id(visit))}
+        return extract
 
     def single_view(self, record: bytes, source: Resource) -> bytes | None:
         """Return an extract as JSON, without pseudonym or encounter, for a reader who knows the patient's DID."""
-        view = self.view(record, source)
-        if view is None:
+        extract = self.view(record, source)
+        if extract is None:
             return None
-        kept = {name: value for name, value in view.items() if name not in ("encounter", "context")}
-        return to_json(kept | {_subject(view["resourceType"]): {"type": "Patient"}})
+        kept = {name: value for name, value in extract.items() if name not in ("encounter", "context")}
+        return to_json(kept | {_subject(extract["resourceType"]): {"type": "Patient"}})
 
     def _id(self, kind: bytes, text: str) -> str:
         return "x" + derive_from_secret(self._secret, kind, text.encode(errors="replace"))[:8].hex()
 
     def _element(self, source: Resource, kind: str) -> Resource | None:
-        defined, view = type_definition_of(kind), Resource()
+        defined, extract = type_definition_of(kind), Resource()
         assert defined is not None, "the allow list names types of R4"
         has_result = "valueQuantity" in ALLOWED[kind]
         source = _with_coded_result(_with_number(source)) if has_result else source
@@ -185,17 +190,17 @@ class Deidentifier:
             element = defined.elements[name]
             found = (self._value(each, element.type, element.codes) for each in values_at(source, name))
             if values := [each for each in found if each is not None]:
-                view[name] = values if element.is_list else values[0]
-        if has_result and _tells_high_age(source, view):
-            view = {name: value for name, value in view.items() if not name.startswith("value")}
+                extract[name] = values if element.is_list else values[0]
+        if has_result and _tells_high_age(source, extract):
+            extract = {name: value for name, value in extract.items() if not name.startswith("value")}
         if has_result and (
-            lost := next((name for name in source if name.startswith("value") and name not in view), "")
+            lost := next((name for name in source if name.startswith("value") and name not in extract), "")
         ):
             is_number = lost in ("valueQuantity", "valueInteger", "valueRange")
             self.left_out[
                 "numbers with an unknown unit, or that may identify" if is_number else "results in words"
             ] += 1
-        return view or None
+        return extract or None
 
     def _value(self, value: Any, kind: str, words: frozenset[str]) -> Any:
         match kind:
@@ -223,8 +228,8 @@ class Deidentifier:
                 found = (self._coding(each) for each in values_at(value, "coding") if isinstance(each, dict))
                 codings = {(each["system"], each["code"]): each for each in found if each}
                 return {"coding": list(codings.values())} if codings else None
-        view = self._element(value, kind) if kind in ALLOWED else None
-        return None if kind in ("Ratio", "Range") and len(view or ()) < _stated_parts(value, kind) else view
+        extract = self._element(value, kind) if kind in ALLOWED else None
+        return None if kind in ("Ratio", "Range") and len(extract or ()) < _stated_parts(value, kind) else extract
 
     def _quantity(self, source: Resource) -> Resource | None:
         written = [str(source[name])[:_CODE_LENGTH_MAX] for name in ("code", "unit") if name in source] or [""]
@@ -235,8 +240,8 @@ class Deidentifier:
         value, comparator = _number(source.get("value"), strip_ucum_annotations(unit)), source.get("comparator")
         if value is None or comparator not in (None, "<", "<=", ">=", ">"):
             return None
-        view: Resource = {"value": value, **({"comparator": comparator} if comparator else {})}
-        return view | ({"unit": unit, "system": UCUM, "code": unit} if unit else {})
+        extract: Resource = {"value": value, **({"comparator": comparator} if comparator else {})}
+        return extract | ({"unit": unit, "system": UCUM, "code": unit} if unit else {})
 
     def _coding(self, source: Resource) -> Resource | None:
         address, typed = str(source.get("system", "")), str(source.get("code", ""))[:_CODE_LENGTH_MAX]
@@ -245,7 +250,7 @@ class Deidentifier:
             mapped = self._local.get((address, typed)) or self._local.get(("", typed))
             return {"system": LOINC, "code": mapped} if mapped else None
         code = normalise_code(system, typed)
-        if code is None or (self._numbers and _digits(code) in self._numbers):
+        if code is None or (self._mrns and _digits(code) in self._mrns):
             self.left_out["codes that are not valid"] += 1
             return None
         if (prefix := SYSTEMS[system].prefix) and isinstance(name := source.get("display"), str):
@@ -294,11 +299,11 @@ def _stated_parts(source: Resource, kind: str) -> int:
     return 2 if kind == "Ratio" else len(source.keys() & {"low", "high"})
 
 
-def _tells_high_age(source: Resource, view: Resource) -> bool:
+def _tells_high_age(source: Resource, extract: Resource) -> bool:
     """Tell whether a result is an age that has no unit, and may be above the limit."""
-    quantities = values_at_paths(view, "valueQuantity", "valueRange.low", "valueRange.high")
+    quantities = values_at_paths(extract, "valueQuantity", "valueRange.low", "valueRange.high")
     numbers = [each["value"] for each in quantities if strip_ucum_annotations(each.get("code", "")) in ("", "1")]
-    if max([*numbers, view.get("valueInteger", 0)]) <= AGE_MAX:
+    if max([*numbers, extract.get("valueInteger", 0)]) <= AGE_MAX:
         return False
     codes = {str(each).strip() for each in values_at_paths(source, "code.coding.code")}
     names = " ".join(map(str, values_at_paths(source, "code.text", "code.coding.display")))
@@ -330,11 +335,11 @@ def _with_coded_result(source: Resource) -> Resource:
     return kept | {concept: {"coding": [{"system": SNOMED, "code": codes.pop()}]}}
 
 
-def with_contained_medicine(source: Resource) -> Resource:
+def with_contained_medication_code(source: Resource) -> Resource:
     """Give a prescription the code of the Medication that it contains."""
     named = medication_reference(source)
     contained = (each for each in values_at(source, "contained") if isinstance(each, dict)) if named else ()
-    return with_medicine(source, next((each for each in contained if named == f"#{each.get('id')}"), None))
+    return with_medication_code(source, next((each for each in contained if named == f"#{each.get('id')}"), None))
 
 
 def medication_reference(source: Resource) -> str:
@@ -342,7 +347,7 @@ def medication_reference(source: Resource) -> str:
     return str(next(values_at(source, "medicationReference.reference"), ""))
 
 
-def with_medicine(source: Resource, medicine: Resource | None) -> Resource:
+def with_medication_code(source: Resource, medicine: Resource | None) -> Resource:
     """Put the code of a Medication in the place of the reference to it."""
     return source | {"medicationCodeableConcept": medicine.get("code")} if medicine else source
 
@@ -360,19 +365,19 @@ def values_at_paths(resource: Resource, *paths: str) -> Iterator[Any]:
     return (each for path in paths if path.partition(".")[0] in resource for each in values_at(resource, path))
 
 
-def codes_at_paths(view: Resource, *paths: str) -> list[str]:
+def codes_at_paths(extract: Resource, *paths: str) -> list[str]:
     """Return the codes at some paths of an extract, such as ``loinc:4548-4``."""
-    concepts = (each for each in values_at_paths(view, *paths) if isinstance(each, dict))
+    concepts = (each for each in values_at_paths(extract, *paths) if isinstance(each, dict))
     codings = (coding for each in concepts for coding in each.get("coding", [each]))
     return [SYSTEMS[each["system"]].prefix + each["code"] for each in codings]
 
 
-def codes_of(view: Resource) -> list[str]:
+def codes_of(extract: Resource) -> list[str]:
     """Return the codes that say what an extract is about."""
-    return codes_at_paths(view, *CODED_BY)
+    return codes_at_paths(extract, *CODED_BY)
 
 
-def without_newer_code_systems(view: Resource) -> Resource | None:
+def without_newer_code_systems(extract: Resource) -> Resource | None:
     """Return an extract without the codes of ``NEWER_SYSTEMS``; None if it then says nothing."""
 
     def older(value: Any) -> Any:
@@ -384,5 +389,5 @@ def without_newer_code_systems(view: Resource) -> Resource | None:
             return None
         return {name: kept for name, each in value.items() if (kept := older(each)) is not None} or None
 
-    kept: Resource = older(view)
+    kept: Resource = older(extract)
     return kept if codes_of(kept) or kept["resourceType"] == "Encounter" else None

@@ -28,7 +28,7 @@ SEALED_BYTES_MAX = 3 << 19
 _SIGNATURE_BYTES = 64
 
 
-class RecordExtract(Value, frozen=True, tag="view"):
+class DeidentifiedRecord(Value, frozen=True, tag="view"):
     """The extract of the record with this commitment, as JSON."""
 
     commitment: Bytes32
@@ -44,14 +44,14 @@ def sign_and_encrypt_study_message(
 
 
 def decrypt_signed_study_message(
-    key: bytes, service_keys: Iterable[bytes], chain_id: bytes, subject: bytes, sealed: bytes, form: type[T]
+    key: bytes, service_keys: Iterable[bytes], chain_id: bytes, subject: bytes, encrypted: bytes, form: type[T]
 ) -> T:
     """Decrypt and verify a message that one of some members has signed.
 
     Raises:
         SealError, DecodeError: it is for somebody else, is malformed, or none of these keys has signed it.
     """
-    content = open_research([key], sealed, b"data" + subject)
+    content = open_research([key], encrypted, b"data" + subject)
     signature, body = content[:_SIGNATURE_BYTES], content[_SIGNATURE_BYTES:]
     for service_key in service_keys:
         with suppress(SignatureError):
@@ -118,11 +118,11 @@ class PatientExtracts(msgspec.Struct):
     newer: list[dict[str, Any]] = []
 
     @classmethod
-    def of(cls, age: str, sex: str, views: Sequence[dict[str, Any]], left_out: Mapping[str, int]) -> Self:
+    def of(cls, age: str, sex: str, extracts: Sequence[dict[str, Any]], left_out: Mapping[str, int]) -> Self:
         """Pack extracts so that older releases can read what they know, and are told of the rest."""
-        pairs = [(view, without_newer_code_systems(view)) for view in views]
+        pairs = [(view, without_newer_code_systems(view)) for view in extracts]
         resources, newer = [old for _, old in pairs if old], [view for view, old in pairs if view != old]
-        unread = {_ONLY_NEWER: len(views) - len(resources)} if len(views) > len(resources) else {}
+        unread = {_ONLY_NEWER: len(extracts) - len(resources)} if len(extracts) > len(resources) else {}
         return cls(age, sex, resources, {**left_out, **unread}, newer)
 
     @property
@@ -174,24 +174,30 @@ def encode_gap_counts(gaps: Iterable[Iterable[RecordGap]]) -> tuple[tuple[str, s
 _PATIENT_VIEWS = msgspec.json.Decoder(PatientExtracts, float_hook=Decimal)
 
 
-def encrypt_extracts(secret: bytes, version: int, views: PatientExtracts, met: Sequence[bool]) -> EncryptedExtracts:
+def encrypt_extracts(
+    secret: bytes, version: int, extracts: PatientExtracts, criteria_met: Sequence[bool]
+) -> EncryptedExtracts:
     """Encrypt extracts so that they decrypt only if each criterion is met somewhere. No custodian learns that."""
-    shares = [derive_from_secret(secret, b"criterion", encode((version, number))) for number in range(len(met))]
-    given = tuple(share if is_met else None for share, is_met in zip(shares, met, strict=True))
-    return EncryptedExtracts(pseudonym_of(secret), given, bytes(_cipher(shares).encrypt(zlib.compress(to_json(views)))))
+    shares = [
+        derive_from_secret(secret, b"criterion", encode((version, number))) for number in range(len(criteria_met))
+    ]
+    given = tuple(share if is_met else None for share, is_met in zip(shares, criteria_met, strict=True))
+    return EncryptedExtracts(
+        pseudonym_of(secret), given, bytes(_cipher(shares).encrypt(zlib.compress(to_json(extracts))))
+    )
 
 
-def decrypt_extracts(locked: Mapping[str, EncryptedExtracts], criteria: int) -> dict[str, PatientExtracts] | None:
+def decrypt_extracts(encrypted: Mapping[str, EncryptedExtracts], criteria: int) -> dict[str, PatientExtracts] | None:
     """Decrypt what the custodians have about one patient, by member; None if a criterion is met nowhere.
 
     Raises:
         DecodeError: a custodian has sent something malformed.
     """
     try:
-        shares = [next(filter(None, (each.shares[n] for each in locked.values())), b"") for n in range(criteria)]
+        shares = [next(filter(None, (each.shares[n] for each in encrypted.values())), b"") for n in range(criteria)]
         if not all(shares):
             return None
-        packed = {member: _cipher(shares).decrypt(each.locked) for member, each in locked.items()}
+        packed = {member: _cipher(shares).decrypt(each.locked) for member, each in encrypted.items()}
         texts = {member: zlib.decompressobj().decompress(each, _VIEWS_BYTES_MAX) for member, each in packed.items()}
         return {member: _PATIENT_VIEWS.decode(text) for member, text in texts.items()}
     except (CryptoError, IndexError, zlib.error, msgspec.DecodeError) as error:

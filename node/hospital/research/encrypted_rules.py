@@ -71,7 +71,7 @@ _LIST: Form[tuple[ListedParticipant, ...]] = Form(tuple[ListedParticipant, ...],
 
 
 @dataclass(frozen=True, slots=True)
-class DecryptedChoices:
+class DecryptedResearchChoices:
     """A patient's decrypted rule, with the height at which it was set, and their decrypted withdrawals.
 
     ``withdrawn`` has the number of each withdrawal, by study. ``secrets`` has each decrypted choice with its secret.
@@ -96,18 +96,18 @@ class DecryptedChoices:
     def wrap_secrets(self, reader: bytes) -> tuple[WrappedChoiceSecret, ...]:
         """Wrap the secret of each choice for one more X25519 key."""
         return tuple(
-            WrappedChoiceSecret(choice.commitment, _seal_secret(reader, secret, choice.commitment))
+            WrappedChoiceSecret(choice.commitment, _wrap_secret(reader, secret, choice.commitment))
             for choice, secret in self.secrets
         )
 
 
 def encrypt_research_choice(
-    said: ResearchRule | bytes,
+    rule_or_study_id: ResearchRule | bytes,
     chain_id: bytes,
     patient: bytes,
     readers: Sequence[bytes],
     verdicts: Mapping[bytes, bool],
-    earlier: DecryptedChoices | None = None,
+    earlier: DecryptedResearchChoices | None = None,
 ) -> SealedChoice:
     """Encrypt a rule, or the id of the study that a patient leaves, to X25519 keys.
 
@@ -117,18 +117,21 @@ def encrypt_research_choice(
     Raises:
         SealError: one of the keys is invalid.
     """
-    secret, content = random(_SECRET_BYTES), said if isinstance(said, bytes) else _rule_content(said, earlier)
+    secret, content = (
+        random(_SECRET_BYTES),
+        rule_or_study_id if isinstance(rule_or_study_id, bytes) else _rule_content(rule_or_study_id, earlier),
+    )
     commitment = _commitment(secret, chain_id, patient, content)
-    sealed = _cipher(secret).encrypt(_padded(content, (len(content) // PADDED_BYTES + 1) * PADDED_BYTES))
-    secrets = tuple(_seal_secret(reader, secret, commitment) for reader in readers)
+    encrypted = _cipher(secret).encrypt(_padded(content, (len(content) // PADDED_BYTES + 1) * PADDED_BYTES))
+    secrets = tuple(_wrap_secret(reader, secret, commitment) for reader in readers)
     locks = tuple(
         Lock(study, lock_digest(_key(secret, study, patient)) if is_permitted else random(32))
         for study, is_permitted in sorted(verdicts.items())
     )
-    return SealedChoice(commitment, bytes(sealed), secrets, locks)
+    return SealedChoice(commitment, bytes(encrypted), secrets, locks)
 
 
-def _rule_content(rule: ResearchRule, earlier: DecryptedChoices | None) -> bytes:
+def _rule_content(rule: ResearchRule, earlier: DecryptedResearchChoices | None) -> bytes:
     secrets = tuple(secret for _, secret in earlier.secrets[1:]) if earlier else ()
     content = encode((rule, secrets))
     # Without the secrets, a hospital that cannot decrypt a withdrawal signs no ticket. So leaving them out is safe.
@@ -142,10 +145,10 @@ def _read_rule(content: bytes) -> tuple[ResearchRule, tuple[bytes, ...]]:
 
 
 def decrypt_research_choices(
-    keys: Sequence[bytes], sealed: Sequence[SealedChoice], chain_id: bytes, patient: bytes, height: int
-) -> DecryptedChoices | None:
+    keys: Sequence[bytes], encrypted: Sequence[SealedChoice], chain_id: bytes, patient: bytes, height: int
+) -> DecryptedResearchChoices | None:
     """Decrypt a rule of this height and the later withdrawals. Return None unless that gives a valid rule."""
-    first = _open_choice(keys, sealed[0], chain_id, patient)
+    first = _open_choice(keys, encrypted[0], chain_id, patient)
     if first is None:
         return None
     try:
@@ -154,13 +157,13 @@ def decrypt_research_choices(
         return None
     if find_fault(rule, "") is not None:
         return None
-    others = [_open_choice(keys, each, chain_id, patient, carried) for each in sealed[1:]]
+    others = [_open_choice(keys, each, chain_id, patient, carried) for each in encrypted[1:]]
     withdrawn = {each[1]: number for number, each in enumerate(others, 1) if each is not None}
-    secrets = tuple((choice, each[0]) for choice, each in zip(sealed, (first, *others), strict=True) if each)
-    return DecryptedChoices(rule, height, withdrawn, None not in others, secrets)
+    secrets = tuple((choice, each[0]) for choice, each in zip(encrypted, (first, *others), strict=True) if each)
+    return DecryptedResearchChoices(rule, height, withdrawn, None not in others, secrets)
 
 
-def _seal_secret(reader: bytes, secret: bytes, commitment: bytes) -> bytes:
+def _wrap_secret(reader: bytes, secret: bytes, commitment: bytes) -> bytes:
     return seal_research(reader, secret, b"choice" + commitment)
 
 
@@ -192,13 +195,13 @@ def encrypt_ticket(researcher: bytes, ticket: Ticket | None, study: bytes, patie
     return seal_research(researcher, _padded(encode(ticket), TICKET_BYTES), b"ticket" + study + patient)
 
 
-def decrypt_ticket(key: bytes, sealed: bytes, study: bytes, patient: bytes) -> Ticket | None:
+def decrypt_ticket(key: bytes, encrypted: bytes, study: bytes, patient: bytes) -> Ticket | None:
     """Decrypt a hospital's response about one patient. None means that the patient does not take part.
 
     Raises:
         SealError, DecodeError: it is encrypted to another key, is about somebody else, or is malformed.
     """
-    return _TICKET.decode(_unpadded(open_research([key], sealed, b"ticket" + study + patient)))
+    return _TICKET.decode(_unpadded(open_research([key], encrypted, b"ticket" + study + patient)))
 
 
 def encrypt_participant_list(
@@ -208,13 +211,13 @@ def encrypt_participant_list(
     return seal_research(researcher, _padded(encode(listed), (candidates + 1) * LISTED_BYTES), b"list" + study)
 
 
-def decrypt_participant_list(key: bytes, sealed: bytes, study: bytes) -> tuple[ListedParticipant, ...]:
+def decrypt_participant_list(key: bytes, encrypted: bytes, study: bytes) -> tuple[ListedParticipant, ...]:
     """Decrypt a chunk of a hospital's list of participants.
 
     Raises:
         SealError, DecodeError: it is encrypted to another key, is about another study, or is malformed.
     """
-    return _LIST.decode(_unpadded(open_research([key], sealed, b"list" + study)))
+    return _LIST.decode(_unpadded(open_research([key], encrypted, b"list" + study)))
 
 
 def _commitment(secret: bytes, chain_id: bytes, patient: bytes, content: bytes) -> bytes:
@@ -266,7 +269,7 @@ class StudyParticipation(Value, frozen=True, kw_only=True):
     admitted_ms: Uint | None
 
 
-class EncryptedRuleHistory(Value, frozen=True):
+class EncryptedRuleAndWithdrawals(Value, frozen=True):
     """An encrypted rule and then the encrypted withdrawals, with the time of each, and the rule's height and end."""
 
     choices: tuple[SealedChoice, ...]
@@ -275,7 +278,7 @@ class EncryptedRuleHistory(Value, frozen=True):
     ended_ms: Uint | None
 
 
-class ResearchProfile(Value, frozen=True):
+class PatientResearchProfile(Value, frozen=True):
     """Everything that is needed to decrypt a patient's choices, and to compare them with the open studies.
 
     ``rule`` is None if the patient never had an encrypted rule, or has replaced it by a public one. ``delegates`` are
@@ -285,16 +288,16 @@ class ResearchProfile(Value, frozen=True):
     patient: Bytes32
     member: MemberName
     delegates: tuple[Bytes32, ...]
-    rule: EncryptedRuleHistory | None
+    rule: EncryptedRuleAndWithdrawals | None
     studies: tuple[StudyParticipation, ...]
 
-    def decrypt_choices(self, keys: Sequence[bytes], chain_id: bytes) -> DecryptedChoices | None:
+    def decrypt_choices(self, keys: Sequence[bytes], chain_id: bytes) -> DecryptedResearchChoices | None:
         """Decrypt the choices with a reader's X25519 secrets; None if there are none, or decryption fails."""
         if self.rule is None or not self.rule.choices or not keys:
             return None
         return decrypt_research_choices(keys, self.rule.choices, chain_id, self.patient, self.rule.height)
 
-    def with_secrets(self, secrets: Mapping[bytes, bytes]) -> "ResearchProfile":
+    def with_secrets(self, secrets: Mapping[bytes, bytes]) -> "PatientResearchProfile":
         """Return the profile with one more wrapped secret for each choice whose commitment is in ``secrets``."""
         assert self.rule is not None, "only sealed choices have secrets"
         choices = tuple(
@@ -304,34 +307,37 @@ class ResearchProfile(Value, frozen=True):
         return replace(self, rule=replace(self.rule, choices=choices))
 
 
-RESEARCH_PROFILE: Form[ResearchProfile] = Form(ResearchProfile, 1 << 20)
+RESEARCH_PROFILE: Form[PatientResearchProfile] = Form(PatientResearchProfile, 1 << 20)
 
 
 class ResearchProfileView:
     """Shows a profile with an encrypted rule, with the same fields as a public rule has."""
 
     def __init__(
-        self, file: ResearchProfile, choices: DecryptedChoices | None, show_time_ms: Callable[[int], str]
+        self,
+        profile: PatientResearchProfile,
+        choices: DecryptedResearchChoices | None,
+        show_time_ms: Callable[[int], str],
     ) -> None:
         """Without ``choices``, show only what the ledger says."""
-        assert file.rule is not None, "a public rule has a view of its own"
-        self._file, self._rule, self._choices = file, file.rule, choices
+        assert profile.rule is not None, "a public rule has a view of its own"
+        self._profile, self._rule, self._choices = profile, profile.rule, choices
         self._show_time_ms = show_time_ms
         self.is_opened = choices is not None and choices.is_complete
 
     def show(self) -> answers.PatientResearch:
         """Show the rule, the open studies that the patient takes part in, and tickets that the rule did not permit."""
-        parts = [self.show_participation(study) for study in self._file.studies if study.is_open]
+        parts = [self.show_participation(study) for study in self._profile.studies if study.is_open]
         withdrawals = [
             answers.Withdrawal(study=IdKind.STUDY.id(study), time=self._time(self._rule.times_ms[number]))
             for study, number in (self._choices.withdrawn.items() if self._choices else ())
         ]
         return answers.PatientResearch(
-            patient=encode_did(self._file.patient),
+            patient=encode_did(self._profile.patient),
             rule=self._show_rule(),
             studies=[part for part in parts if part is not None and part.takes_part],
-            sealed=answers.SealedChoices(member=self._file.member, opened=self.is_opened, withdrawals=withdrawals),
-            wrongly_matched=[IdKind.STUDY.id(each.study) for each in self._file.studies if self._is_wrong(each)],
+            sealed=answers.SealedChoices(member=self._profile.member, opened=self.is_opened, withdrawals=withdrawals),
+            wrongly_matched=[IdKind.STUDY.id(each.study) for each in self._profile.studies if self._is_wrong(each)],
         )
 
     def show_participation(self, study: StudyParticipation) -> answers.Participation | None:
@@ -346,7 +352,7 @@ class ResearchProfileView:
         is_pulled = takes_part and joined_ms is not None and joined_ms <= (study.pulled_ms or 0)
         return answers.Participation(
             study=IdKind.STUDY.id(study.study),
-            patient=encode_did(self._file.patient),
+            patient=encode_did(self._profile.patient),
             takes_part=takes_part,
             version=study.version if takes_part else study.admitted_version,
             reason=self._reason() if takes_part else None,

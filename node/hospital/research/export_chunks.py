@@ -34,7 +34,7 @@ from node.ledger.contracts.entries import (
 )
 from node.ledger.contracts.record_state import load_versions
 from node.ledger.contracts.signers import is_removed
-from node.ledger.contracts.study import hospital_of, plan_of
+from node.ledger.contracts.study import hospital_of, load_study_data_plan
 from node.ledger.contracts.study_export import EXPORT_VALID_MS, export_logged_ms
 from node.ledger.views.rendering import walk_linked_list
 
@@ -118,7 +118,7 @@ class ExportChunkBuilder:
     def _locked(
         self, state: StateReader, study_id: bytes, study: StudyEntry, patient: ExportedPatient, *, is_closed: bool
     ) -> tuple[EncryptedExtracts, Deidentifier, int]:
-        plan = plan_of(state, study_id, study)
+        plan = load_study_data_plan(state, study_id, study)
         deidentifier, person = self._records.deidentifier(patient.did, patient.secret, plan.dates)
         # The wrong person may have claimed the chart, so age and sex may be those of somebody who has agreed to
         # nothing.

@@ -12,7 +12,7 @@ from caretrace.protocol.codec import Value, encode
 from caretrace.protocol.declaring import ARGUMENTS_BYTES_MAX, DECLARED, StateReader
 from caretrace.protocol.study import PORTION, AdmitToExport, Applicant, PullCohort
 from node.hospital.member.context import MemberContext
-from node.hospital.member.custodian import COMMIT_TIMEOUT_S, WithheldError, await_acceptance_or_refusal
+from node.hospital.member.custodian import COMMIT_TIMEOUT_S, ReleaseRefusedError, await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.research.deidentify import pseudonym_of
 from node.hospital.research.encrypted_extracts import ExportAuditProgress, ParticipantRoster, RosterEntry
@@ -25,12 +25,12 @@ from node.ledger.contracts.study import (
     COHORTS,
     RESEARCH_RULES,
     SEALED_RULES,
+    count_encrypted_rules_by_member,
     hospital_of,
     is_public_participant,
-    is_valid_ticket,
-    needs_ticket,
-    rule_permits,
-    sealed_rules_by_member,
+    is_valid_participation_ticket,
+    needs_participation_ticket,
+    public_research_rule_permits,
     withdrawn_ms,
 )
 from node.ledger.contracts.study_export import EXPORT_LENGTHS, EXPORT_LIST, EXPORT_VALID_MS, EXPORTS, export_logged_ms
@@ -42,7 +42,7 @@ PLACES_TOGETHER = 4096
 def participating_hospitals(state: StateReader, study_id: bytes, study: StudyEntry) -> list[str]:
     """Return the members whose patients may take part in a study, or were exported."""
     patients = chain(_cohort(state, study_id, study), _listed(state, study_id, 0, EXPORT_LENGTHS.get(state, study_id)))
-    names = {hospital_of(state, patient) for patient in patients} | sealed_rules_by_member(state).keys()
+    names = {hospital_of(state, patient) for patient in patients} | count_encrypted_rules_by_member(state).keys()
     return sorted(name for name in names if not is_removed(name, state))
 
 
@@ -74,7 +74,7 @@ def _changed_ms(state: StateReader, study_id: bytes, patient: bytes) -> int:
     return max([withdrawn_ms(state, study_id, patient), *times, newest.time_ms if newest else 0])
 
 
-class ExportParticipants:
+class ExportParticipantService:
     """Acts for this member's patients. Methods that are not ``async`` block on the disk."""
 
     def __init__(self, context: MemberContext, matching: StudyMatcher, data_keys: DataKeyStore) -> None:
@@ -90,10 +90,10 @@ class ExportParticipants:
         """Write an audit entry for the next participants, unless theirs has half of its validity left.
 
         Raises:
-            WithheldError: the ledger has refused, or has not committed in time.
+            ReleaseRefusedError: the ledger has refused, or has not committed in time.
         """
         async with self._writing:
-            count = study.lines + sealed_rules_by_member(self._context.state).get(self._context.member, 0)
+            count = study.lines + count_encrypted_rules_by_member(self._context.state).get(self._context.member, 0)
             due = await in_thread(self._due, study_id, study, start, reads_only=True)
             state = self._context.state
             new = [each for each in due if each.ticket or EXPORTS.get(state, study_id, each.patient) is None]
@@ -118,29 +118,33 @@ class ExportParticipants:
         """Return a patient with the ticket that the ledger lacks; None if they do not take part."""
         about = (study_id, study, patient)
         # The ledger no longer follows a public rule after the study's end.
-        if is_public_participant(state, *about) and rule_permits(state, *about):
+        if is_public_participant(state, *about) and public_research_rule_permits(state, *about):
             return Applicant(patient, None)
         if not self._matching.takes_part(state, *about):
             return None
-        if not needs_ticket(state, *about):
+        if not needs_participation_ticket(state, *about):
             return Applicant(patient, None)
         ticket = self._matching.own_ticket(state, *about)
         # Attack: a patient encrypts a rule that permits the study with a lock that does not, so that no export
         # finishes.
-        is_valid = ticket is not None and is_valid_ticket(ticket, state, self._context.custodian.chain_id, *about)
+        is_valid = ticket is not None and is_valid_participation_ticket(
+            ticket, state, self._context.custodian.chain_id, *about
+        )
         return Applicant(patient, ticket) if is_valid else None
 
-    async def _commit(self, calls: Sequence[Value]) -> None:
+    async def _commit(self, payloads: Sequence[Value]) -> None:
         context = self._context
         not_after_s = context.now_s() + int(COMMIT_TIMEOUT_S)
-        envelopes = [context.custodian.sign(not_after_s, DECLARED[type(call)].name, call)[1] for call in calls]
-        for answer in await context.submit(envelopes) if envelopes else ():
-            if not isinstance(answer, bytes):
-                raise WithheldError(answer.code, answer.detail)
-            refused = await await_acceptance_or_refusal(context.ledger, context.commits, answer)
+        envelopes = [
+            context.custodian.sign(not_after_s, DECLARED[type(payload)].name, payload)[1] for payload in payloads
+        ]
+        for response in await context.submit(envelopes) if envelopes else ():
+            if not isinstance(response, bytes):
+                raise ReleaseRefusedError(response.code, response.detail)
+            refused = await await_acceptance_or_refusal(context.ledger, context.commits, response)
             # A patient who has just withdrawn is left out. After any other refusal, participants would be missing.
             if refused and refused[0] != "study.not_participant":
-                raise WithheldError(*refused)
+                raise ReleaseRefusedError(*refused)
 
     def roster(
         self, state: StateReader, study_id: bytes, study: StudyEntry, start: int, nonce: bytes
@@ -150,17 +154,17 @@ class ExportParticipants:
         Setting a rule again ends a patient's ticket. That must not look like a withdrawal.
         """
         patients, following = self._exported(state, study_id, start)
-        since_ms, lines, custodians = self._context.now_s() * 1000 - EXPORT_VALID_MS, list[RosterEntry](), set[str]()
+        since_ms, entries, custodians = self._context.now_s() * 1000 - EXPORT_VALID_MS, list[RosterEntry](), set[str]()
         for patient, exported_ms in patients:
             pseudonym = pseudonym_of(self._data_keys.study_secret(study_id, patient))
             if self._participant(state, study_id, study, patient):
-                lines.append(RosterEntry(pseudonym, export_logged_ms(state, study_id, study, patient, since_ms)))
+                entries.append(RosterEntry(pseudonym, export_logged_ms(state, study_id, study, patient, since_ms)))
                 custodians |= _custodians_of(state, patient)
             elif _changed_ms(state, study_id, patient) < exported_ms:
-                lines.append(RosterEntry(pseudonym, None))
+                entries.append(RosterEntry(pseudonym, None))
         # The order of the list is that of the audit entries on the ledger, which would tell each pseudonym's DID.
-        lines.sort(key=lambda line: line.pseudonym)
-        return ParticipantRoster(nonce, start, following, tuple(lines), tuple(sorted(custodians)))
+        entries.sort(key=lambda line: line.pseudonym)
+        return ParticipantRoster(nonce, start, following, tuple(entries), tuple(sorted(custodians)))
 
     def secrets(
         self, state: StateReader, study_id: bytes, study: StudyEntry, start: int, custodian: str

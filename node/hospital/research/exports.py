@@ -17,14 +17,18 @@ from caretrace.protocol.codec import Bytes16, Bytes32, DecodeError, Form, Uint, 
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.refusals import refusal_of
 from node.hospital.member.context import MemberContext
-from node.hospital.member.custodian import DETAIL_CHARACTERS_MAX, PeerRefusal, WithheldError
-from node.hospital.member.peer_service import PeerService
+from node.hospital.member.custodian import DETAIL_CHARACTERS_MAX, PeerRefusal, ReleaseRefusedError
+from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.records.key_release import KeyReleaseService
 from node.hospital.research.deidentify import pseudonym_of
 from node.hospital.research.encrypted_extracts import SEALED_BYTES_MAX, ExportChunk, sign_and_encrypt_study_message
 from node.hospital.research.export_chunks import ExportChunkBuilder, ExportedPatient
-from node.hospital.research.export_participants import PLACES_TOGETHER, ExportParticipants, participating_hospitals
+from node.hospital.research.export_participants import (
+    PLACES_TOGETHER,
+    ExportParticipantService,
+    participating_hospitals,
+)
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import PEOPLE, STUDIES, StudyEntry, is_member_or_successor
 from node.ledger.contracts.signers import enrolment_refusal_code
@@ -58,7 +62,7 @@ class ExportResponse(Value, frozen=True, tag="answer"):
     height: Uint
 
 
-EXPORT_SERVICE: PeerService[ExportRequest, ExportResponse | PeerRefusal] = PeerService(
+EXPORT_SERVICE: PeerRpcMethod[ExportRequest, ExportResponse | PeerRefusal] = PeerRpcMethod(
     "custody.study-export", Form(ExportRequest, 128), Form(ExportResponse | PeerRefusal, SEALED_BYTES_MAX + 128), 120.0
 )
 _Secrets = tuple[tuple[Bytes32, Bytes32], ...]
@@ -75,16 +79,16 @@ class StudyExportService:
     def __init__(
         self,
         context: MemberContext,
-        gatekeeper: KeyReleaseService,
-        lines: ExportParticipants,
-        parts: ExportChunkBuilder,
+        key_release: KeyReleaseService,
+        participants: ExportParticipantService,
+        chunks: ExportChunkBuilder,
         foreseen: Callable[[], StateReader],
     ) -> None:
         """``foreseen`` returns the state after the withdrawals and exclusions that are still pending."""
         self._context = context
-        self._gatekeeper = gatekeeper
-        self._lines = lines
-        self._parts = parts
+        self._gatekeeper = key_release
+        self._participants = participants
+        self._chunks = chunks
         self._foreseen = foreseen
         self.copy_files: SyncCharts | None = None
         self._runs = OrderedDict[tuple[bytes, bytes], list[ExportedPatient]]()
@@ -93,24 +97,24 @@ class StudyExportService:
         """Return a member's response.
 
         Raises:
-            WithheldError: it refuses, or does not answer.
+            ReleaseRefusedError: it refuses, or does not answer.
         """
         if member == self._context.member:
             return await self._answer(member, request)
-        answer = await EXPORT_SERVICE.try_request(self._context.peers, member, request)
-        if answer is None:
-            raise WithheldError("research.unreachable", f"no response from {member}")
-        if isinstance(answer, PeerRefusal):
-            raise WithheldError(answer.code, f"{member}: {answer.detail}")
-        await self._gatekeeper.wait_until_ready(answer.height)
-        return answer.data
+        response = await EXPORT_SERVICE.try_request(self._context.peers, member, request)
+        if response is None:
+            raise ReleaseRefusedError("research.unreachable", f"no response from {member}")
+        if isinstance(response, PeerRefusal):
+            raise ReleaseRefusedError(response.code, f"{member}: {response.detail}")
+        await self._gatekeeper.wait_until_ready(response.height)
+        return response.data
 
     @EXPORT_SERVICE.handler
     async def on_request(self, peer: str, request: ExportRequest) -> ExportResponse | PeerRefusal:
         """Answer another member."""
         try:
             return ExportResponse(await self._answer(peer, request), self._context.ledger.head.header.height)
-        except WithheldError as error:
+        except ReleaseRefusedError as error:
             return PeerRefusal(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
 
     async def _answer(self, peer: str, request: ExportRequest) -> bytes:
@@ -121,16 +125,16 @@ class StudyExportService:
         try:
             match request.step:
                 case "secrets":
-                    return encode(await in_thread(self._lines.secrets, state, *about, peer, reads_only=True))
+                    return encode(await in_thread(self._participants.secrets, state, *about, peer, reads_only=True))
                 case "lines":
-                    message: Value = await self._lines.write_audit_entries(*about, request.nonce)
+                    message: Value = await self._participants.write_audit_entries(*about, request.nonce)
                 case "roll":
-                    message = await in_thread(self._lines.roster, state, *about, request.nonce, reads_only=True)
+                    message = await in_thread(self._participants.roster, state, *about, request.nonce, reads_only=True)
                 case _:
                     message = await self._part(peer, request, study)
         except VaultError as error:
             log.error("cannot serve a study export: %s", error)
-            raise WithheldError(error.code, "the vault cannot be read; its operator was notified") from None
+            raise ReleaseRefusedError(error.code, "the vault cannot be read; its operator was notified") from None
         custodian, reader = self._context.custodian, researcher_of(self._context.state, study).sealing_key
         return sign_and_encrypt_study_message(
             reader, custodian.service_seed, custodian.chain_id, request.study, message
@@ -148,21 +152,21 @@ class StudyExportService:
         else:
             code = study_refusal_code(state, study, now_s)
         if code or study is None:
-            raise WithheldError(code, refusal_of(code).words)
+            raise ReleaseRefusedError(code, refusal_of(code).words)
         return study
 
     async def _part(self, peer: str, request: ExportRequest, study: StudyEntry) -> ExportChunk:
         patients = await self._patients(request, study)
         about = (request.study, study, patients, request.after, request.nonce)
-        part = await in_thread(self._parts.build_chunk, self._foreseen(), *about, reads_only=True)
+        chunk = await in_thread(self._chunks.build_chunk, self._foreseen(), *about, reads_only=True)
         # Check again: meanwhile a patient may have withdrawn, or the study may have been stopped.
-        state, built = self._foreseen(), {each.pseudonym for each in part.patients}
+        state, built = self._foreseen(), {each.pseudonym for each in chunk.patients}
         study = self._permitted(peer, request, state)
         still = (each for each in patients if each.pseudonym in built)
-        released = {each.pseudonym for each in still if self._parts.is_released(state, request.study, study, each)}
-        if part.next is None:
+        released = {each.pseudonym for each in still if self._chunks.is_released(state, request.study, study, each)}
+        if chunk.next is None:
             self._runs.pop((request.study, request.nonce), None)
-        return replace(part, patients=tuple(each for each in part.patients if each.pseudonym in released))
+        return replace(chunk, patients=tuple(each for each in chunk.patients if each.pseudonym in released))
 
     async def _patients(self, request: ExportRequest, study: StudyEntry) -> list[ExportedPatient]:
         """Return this custodian's patients in the order of their pseudonyms. They are kept for the next chunks."""
@@ -176,7 +180,9 @@ class StudyExportService:
                 try:
                     secrets = _SECRETS.decode(data)
                 except DecodeError:
-                    raise WithheldError("research.unreachable", f"the response of {hospital} is malformed") from None
+                    raise ReleaseRefusedError(
+                        "research.unreachable", f"the response of {hospital} is malformed"
+                    ) from None
                 # Attack: a hospital gives a secret of its own for another hospital's patient.
                 own = (
                     each for each in secrets if PEOPLE.get(state, each[0]) and hospital_of(state, each[0]) == hospital

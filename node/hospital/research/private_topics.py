@@ -10,14 +10,16 @@ from node.formats.analysis.sensitive_topics import find_sensitive_topics
 from node.formats.fhir.elements import values_at
 from node.hospital.research.code_names import code_display_name
 from node.hospital.research.codes import SYSTEMS, canonical_code_system, normalise_code
-from node.hospital.research.deidentify import CODED_BY, Resource, values_at_paths, with_contained_medicine
+from node.hospital.research.deidentify import CODED_BY, Resource, values_at_paths, with_contained_medication_code
 
 _CONCEPTS = (*CODED_BY, "valueCodeableConcept", "conclusionCode", "component.code", "component.valueCodeableConcept")
 
 
 def may_have_sensitive_code(source: Resource) -> bool:
     """Tell whether a resource has a code without a name, of which no table says that it is harmless."""
-    concepts = (each for each in values_at_paths(with_contained_medicine(source), *_CONCEPTS) if isinstance(each, dict))
+    concepts = (
+        each for each in values_at_paths(with_contained_medication_code(source), *_CONCEPTS) if isinstance(each, dict)
+    )
     return not all(map(_is_judged, concepts))
 
 

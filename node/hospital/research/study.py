@@ -23,16 +23,16 @@ from caretrace.protocol.signatures import sign
 from caretrace.protocol.study import PORTION, WITHDRAWALS_MAX, CountParticipants, Ticket, ticket_preimage
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import COMMIT_TIMEOUT_S, await_acceptance_or_refusal
-from node.hospital.member.peer_service import PeerService
+from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import SingleJobWorker
 from node.hospital.research.encrypted_rules import (
     LIST_PATIENTS_MAX,
     LISTED_BYTES,
-    DecryptedChoices,
-    EncryptedRuleHistory,
+    DecryptedResearchChoices,
+    EncryptedRuleAndWithdrawals,
     ListedParticipant,
-    ResearchProfile,
+    PatientResearchProfile,
     StudyParticipation,
     WrappedChoiceSecret,
     decrypt_research_choices,
@@ -60,15 +60,15 @@ from node.ledger.contracts.study import (
     SEALED_RULE_COUNTS,
     SEALED_RULE_PAGES,
     SEALED_RULES,
+    EncryptedResearchRuleEntry,
     ParticipantCount,
-    SealedRuleEntry,
+    applicable_encrypted_research_rule,
+    count_encrypted_rules_by_member,
+    encrypted_rule_and_withdrawals,
+    has_accepted_participation_ticket,
     hospital_of,
-    is_admitted,
     is_known_participant,
     is_study_open,
-    sealed_choices_of,
-    sealed_rule_for,
-    sealed_rules_by_member,
     withdrawn_ms,
 )
 
@@ -83,7 +83,7 @@ ANSWER_TIMEOUT_S = 10.0
 _SEALED_BYTES_MAX = (LIST_PATIENTS_MAX + 2) * LISTED_BYTES
 
 
-class ParticipationRequest(Value, frozen=True, tag="study"):
+class ParticipantLookupRequest(Value, frozen=True, tag="study"):
     """Asks for the ticket of one patient, or else for one chunk of the list of participants."""
 
     study: Bytes32
@@ -100,10 +100,10 @@ class ChoiceSecretsRequest(Value, frozen=True, tag="secrets"):
     reader: Bytes32
 
 
-Q = TypeVar("Q", ParticipationRequest, ChoiceSecretsRequest)
+Q = TypeVar("Q", ParticipantLookupRequest, ChoiceSecretsRequest)
 
 
-class ParticipationResponse(Value, frozen=True):
+class ParticipantLookupResponse(Value, frozen=True):
     """An encrypted ticket or list chunk. The first chunk also counts the participants, up to the minimum."""
 
     sealed: Annotated[bytes, msgspec.Meta(max_length=_SEALED_BYTES_MAX)]
@@ -119,17 +119,17 @@ class EncryptedParticipantLists(NamedTuple):
 
 
 _Secrets = tuple[WrappedChoiceSecret, ...]
-RESEARCH_SERVICE: PeerService[ParticipationRequest | ChoiceSecretsRequest, ParticipationResponse | _Secrets | None] = (
-    PeerService(
-        "custody.research",
-        Form(ParticipationRequest | ChoiceSecretsRequest, 128),
-        Form(ParticipationResponse | None, _SEALED_BYTES_MAX + 32),
-        ANSWER_TIMEOUT_S,
-        if_malformed=lambda _: None,
-    )
+RESEARCH_SERVICE: PeerRpcMethod[
+    ParticipantLookupRequest | ChoiceSecretsRequest, ParticipantLookupResponse | _Secrets | None
+] = PeerRpcMethod(
+    "custody.research",
+    Form(ParticipantLookupRequest | ChoiceSecretsRequest, 128),
+    Form(ParticipantLookupResponse | None, _SEALED_BYTES_MAX + 32),
+    ANSWER_TIMEOUT_S,
+    if_malformed=lambda _: None,
 )
 # The same service. Both kinds of responses are arrays, so only the request tells them apart.
-_SECRETS = dataclasses.replace(RESEARCH_SERVICE, answer_form=Form(_Secrets | None, (1 + WITHDRAWALS_MAX) * 128))
+_SECRETS = dataclasses.replace(RESEARCH_SERVICE, response_codec=Form(_Secrets | None, (1 + WITHDRAWALS_MAX) * 128))
 OPENED_MAX = 2048
 """Patients whose decrypted choices are cached. An export step asks several times about each of its patients."""
 
@@ -141,18 +141,18 @@ class StudyMatcher:
         """Use the network's ``parameters``."""
         self._context = context
         self._parameters = parameters
-        self._opened: dict[bytes, tuple[int, DecryptedChoices | None]] = {}
+        self._opened: dict[bytes, tuple[int, DecryptedResearchChoices | None]] = {}
 
-    def choices(self, state: StateReader, patient: bytes) -> DecryptedChoices | None:
+    def choices(self, state: StateReader, patient: bytes) -> DecryptedResearchChoices | None:
         """Decrypt the choices of one of this member's patients; None for other patients, or if decryption fails."""
         entry = SEALED_RULES.get(state, patient)
         if entry is None or hospital_of(state, patient) != self._context.member:
             return None
         revision, choices = self._opened.get(patient, (None, None))
         if revision != entry.revision:
-            sealed = [each.choice for each in sealed_choices_of(state, patient, entry)]
+            encrypted = [each.choice for each in encrypted_rule_and_withdrawals(state, patient, entry)]
             keys, chain_id = self._context.custodian.encryption_secrets, self._context.custodian.chain_id
-            choices = decrypt_research_choices(keys, sealed, chain_id, patient, entry.height)
+            choices = decrypt_research_choices(keys, encrypted, chain_id, patient, entry.height)
             if choices is None or not choices.is_complete:
                 log.warning("cannot decrypt the research rule of patient %s, who joins no study", patient.hex())
             if len(self._opened) >= OPENED_MAX:
@@ -162,7 +162,7 @@ class StudyMatcher:
 
     def takes_part(self, state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> bool:
         """Tell whether one of this member's patients takes part in a study by an encrypted rule."""
-        if sealed_rule_for(state, study_id, study, patient) is None:
+        if applicable_encrypted_research_rule(state, study_id, study, patient) is None:
             return False
         choices = self.choices(state, patient)
         return choices is not None and choices.permit(study_id, study)
@@ -178,89 +178,92 @@ class StudyMatcher:
 
     async def ticket(self, study: bytes, patient: bytes) -> bytes | None:
         """Return the encrypted response of a patient's hospital; None if it does not answer."""
-        question = ParticipationRequest(study, self._context.ledger.head.header.height, patient, 0)
-        answer = await self._ask(hospital_of(self._context.state, patient), question, RESEARCH_SERVICE, self._answer)
-        return None if answer is None else answer.sealed
+        request = ParticipantLookupRequest(study, self._context.ledger.head.header.height, patient, 0)
+        response = await self._ask(hospital_of(self._context.state, patient), request, RESEARCH_SERVICE, self._answer)
+        return None if response is None else response.sealed
 
     async def secrets(self, patient: bytes, reader: bytes) -> tuple[WrappedChoiceSecret, ...] | None:
         """Return the secrets that a patient's hospital has wrapped for a reader; None if it does not answer."""
-        question = ChoiceSecretsRequest(self._context.ledger.head.header.height, patient, reader)
-        return await self._ask(hospital_of(self._context.state, patient), question, _SECRETS, self._secrets)
+        request = ChoiceSecretsRequest(self._context.ledger.head.header.height, patient, reader)
+        return await self._ask(hospital_of(self._context.state, patient), request, _SECRETS, self._secrets)
 
     async def lists(self, study: bytes) -> EncryptedParticipantLists:
         """Ask all hospitals for their participants at the same time."""
-        counts, height = sealed_rules_by_member(self._context.state), self._context.ledger.head.header.height
-        answers: dict[str, list[ParticipationResponse]] = {}
+        counts, height = count_encrypted_rules_by_member(self._context.state), self._context.ledger.head.header.height
+        responses: dict[str, list[ParticipantLookupResponse]] = {}
 
         async def ask(member: str) -> None:
             parts = []
             for part in range(-(-counts[member] // LIST_PATIENTS_MAX)):
-                answer = await self._ask(
-                    member, ParticipationRequest(study, height, None, part), RESEARCH_SERVICE, self._answer
+                response = await self._ask(
+                    member, ParticipantLookupRequest(study, height, None, part), RESEARCH_SERVICE, self._answer
                 )
-                if answer is None:
+                if response is None:
                     return
-                parts.append(answer)
-            answers[member] = parts
+                parts.append(response)
+            responses[member] = parts
 
         async with trio.open_nursery() as nursery:
             for member in counts:
                 nursery.start_soon(ask, member)
-        parts = [part for member in sorted(answers) for part in answers[member]]
-        missing = sorted(counts.keys() - answers.keys())
+        parts = [part for member in sorted(responses) for part in responses[member]]
+        missing = sorted(counts.keys() - responses.keys())
         return EncryptedParticipantLists([part.sealed for part in parts], sum(part.at_least for part in parts), missing)
 
     async def _ask(
-        self, member: str, question: Q, service: PeerService[Any, Any], own: Callable[[str, Q], A | None]
+        self, member: str, request: Q, service: PeerRpcMethod[Any, Any], own: Callable[[str, Q], A | None]
     ) -> A | None:
         if member == self._context.member:
-            return await in_thread(own, member, question, reads_only=True)
-        return await service.try_request(self._context.peers, member, question)
+            return await in_thread(own, member, request, reads_only=True)
+        return await service.try_request(self._context.peers, member, request)
 
     @RESEARCH_SERVICE.handler
     async def on_request(
-        self, peer: str, question: ParticipationRequest | ChoiceSecretsRequest
-    ) -> ParticipationResponse | _Secrets | None:
+        self, peer: str, request: ParticipantLookupRequest | ChoiceSecretsRequest
+    ) -> ParticipantLookupResponse | _Secrets | None:
         """Handle another member's request. Return None if it is not authorised, or this node is behind."""
-        if not await self._context.catch_up(question.height):
+        if not await self._context.catch_up(request.height):
             return None
-        if isinstance(question, ChoiceSecretsRequest):
-            return await in_thread(self._secrets, peer, question, reads_only=True)
-        return await in_thread(self._answer, peer, question, reads_only=True)
+        if isinstance(request, ChoiceSecretsRequest):
+            return await in_thread(self._secrets, peer, request, reads_only=True)
+        return await in_thread(self._answer, peer, request, reads_only=True)
 
-    def _secrets(self, _peer: str, question: ChoiceSecretsRequest) -> tuple[WrappedChoiceSecret, ...]:
+    def _secrets(self, _peer: str, request: ChoiceSecretsRequest) -> tuple[WrappedChoiceSecret, ...]:
         """Serve any member, because only the reader's current key on this node's ledger unwraps the secrets."""
         state, time_s = self._context.state, self._context.ledger.head.header.time_ms // 1000
-        if not reads_as_patient(state, question.patient, question.reader, time_s):
+        if not reads_as_patient(state, request.patient, request.reader, time_s):
             return ()
-        choices = self.choices(state, question.patient)
-        return () if choices is None else choices.wrap_secrets(_sealing_key(state, question.reader))
+        choices = self.choices(state, request.patient)
+        return () if choices is None else choices.wrap_secrets(_sealing_key(state, request.reader))
 
-    def _answer(self, peer: str, question: ParticipationRequest) -> ParticipationResponse | None:
+    def _answer(self, peer: str, request: ParticipantLookupRequest) -> ParticipantLookupResponse | None:
         state, time_ms = self._context.state, self._context.ledger.head.header.time_ms
-        study = STUDIES.get(state, question.study)
+        study = STUDIES.get(state, request.study)
         if study is None or not is_study_open(study, time_ms // 1000):
             return None
         researcher = PEOPLE.get(state, study.researcher)
         assert isinstance(researcher, Practitioner), "only practitioners register studies"
         if enrolment_refusal_code(researcher, time_ms // 1000, state):
             return None
-        if question.patient is not None:
-            ticket = self.own_ticket(state, question.study, study, question.patient)
-            return ParticipationResponse(
-                encrypt_ticket(researcher.sealing_key, ticket, question.study, question.patient), 0
+        if request.patient is not None:
+            ticket = self.own_ticket(state, request.study, study, request.patient)
+            return ParticipantLookupResponse(
+                encrypt_ticket(researcher.sealing_key, ticket, request.study, request.patient), 0
             )
         # Attack: a member keeps asking for the number of participants, and compares it with who has just set a rule.
-        pull = PULLS.get(state, question.study)
+        pull = PULLS.get(state, request.study)
         if not is_member_or_successor(peer, study.member, state) or pull is None or pull.version != study.version:
             return None
         if time_ms > pull.time_ms + self._parameters.permit_s * 1000:
             return None
-        return self._list(state, question, study, researcher.sealing_key)
+        return self._list(state, request, study, researcher.sealing_key)
 
     def own_ticket(self, state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> Ticket | None:
         """Return the ticket of one of this member's patients; None unless their encrypted rule permits the study."""
-        entry, choices = sealed_rule_for(state, study_id, study, patient), self.choices(state, patient)
+        entry, choices = (
+            applicable_encrypted_research_rule(state, study_id, study, patient),
+            self.choices(state, patient),
+        )
         if entry is None or choices is None or not choices.permit(study_id, study):
             return None
         keys = choices.keys(study_id, patient)
@@ -268,28 +271,28 @@ class StudyMatcher:
         return Ticket(keys, sign(self._context.custodian.service_seed, preimage))
 
     def _list(
-        self, state: StateReader, question: ParticipationRequest, study: StudyEntry, researcher: bytes
-    ) -> ParticipationResponse:
+        self, state: StateReader, request: ParticipantLookupRequest, study: StudyEntry, researcher: bytes
+    ) -> ParticipantLookupResponse:
         def takes_part(patient: bytes) -> bool:
-            return self.takes_part(state, question.study, study, patient)
+            return self.takes_part(state, request.study, study, patient)
 
-        candidates = list(islice(self.candidates(state, question.part * LIST_PATIENTS_MAX), LIST_PATIENTS_MAX))
+        candidates = list(islice(self.candidates(state, request.part * LIST_PATIENTS_MAX), LIST_PATIENTS_MAX))
         listed = [
             ListedParticipant(
-                patient, _sealing_key(state, patient), is_known_participant(state, question.study, patient)
+                patient, _sealing_key(state, patient), is_known_participant(state, request.study, patient)
             )
             for patient in filter(takes_part, candidates)
         ]
-        counted = 0 if question.part else self._parameters.study_count_min
+        counted = 0 if request.part else self._parameters.study_count_min
         at_least = len(list(islice(filter(takes_part, self.candidates(state)), counted)))
-        return ParticipationResponse(
-            encrypt_participant_list(researcher, listed, question.study, len(candidates)), at_least
+        return ParticipantLookupResponse(
+            encrypt_participant_list(researcher, listed, request.study, len(candidates)), at_least
         )
 
 
 def load_research_profile(
     state: StateReader, patient: bytes, time_s: int, study: bytes | None = None
-) -> ResearchProfile | None:
+) -> PatientResearchProfile | None:
     """Return a patient's research profile with the open studies and ``study``; None if the DID is no patient's."""
     person = PEOPLE.get(state, patient)
     if not isinstance(person, Patient):
@@ -298,27 +301,29 @@ def load_research_profile(
         each for each in DELEGATES.get(state, patient) if may_act_for_patient(state, patient, each, "read", time_s)
     ]
     studies = [line.study for line in OPEN_STUDIES.get(state) if line.end_s >= time_s]
-    return ResearchProfile(
+    return PatientResearchProfile(
         patient,
         hospital_of(state, patient),
         tuple(delegates),
-        _filed_rule(state, patient, SEALED_RULES.get(state, patient)),
-        tuple(_filed_study(state, each, patient, time_s) for each in dict.fromkeys([*studies, study]) if each),
+        _profile_rule(state, patient, SEALED_RULES.get(state, patient)),
+        tuple(_profile_study(state, each, patient, time_s) for each in dict.fromkeys([*studies, study]) if each),
     )
 
 
-def _filed_rule(state: StateReader, patient: bytes, entry: SealedRuleEntry | None) -> EncryptedRuleHistory | None:
+def _profile_rule(
+    state: StateReader, patient: bytes, entry: EncryptedResearchRuleEntry | None
+) -> EncryptedRuleAndWithdrawals | None:
     if entry is None:
         return None
     public = RESEARCH_RULES.get(state, patient)
     if public is not None and entry.ended_ms is not None and public.height >= entry.height and not entry.withdrawals:
         return None
-    choices = list(sealed_choices_of(state, patient, entry))
+    choices = list(encrypted_rule_and_withdrawals(state, patient, entry))
     times_ms = tuple(each.time_ms for each in choices)
-    return EncryptedRuleHistory(tuple(each.choice for each in choices), times_ms, entry.height, entry.ended_ms)
+    return EncryptedRuleAndWithdrawals(tuple(each.choice for each in choices), times_ms, entry.height, entry.ended_ms)
 
 
-def _filed_study(state: StateReader, study_id: bytes, patient: bytes, time_s: int) -> StudyParticipation:
+def _profile_study(state: StateReader, study_id: bytes, patient: bytes, time_s: int) -> StudyParticipation:
     study = STUDIES.get(state, study_id)
     assert study is not None, "the study exists"
     admission, pull = ADMISSIONS.get(state, study_id, patient), PULLS.get(state, study_id)
@@ -337,7 +342,7 @@ def _filed_study(state: StateReader, study_id: bytes, patient: bytes, time_s: in
             admission or PARTICIPANTS.get(state, study_id, patient) or FOR_STUDY.get(state, patient, study_id)
         ),
         withdrawn_ms=None if withdrawn < 0 else withdrawn,
-        is_admitted=is_admitted(state, study_id, study, patient),
+        is_admitted=has_accepted_participation_ticket(state, study_id, study, patient),
         admitted_version=None if admission is None else admission.version,
         admitted_ms=None if admission is None else admission.time_ms,
     )
@@ -364,11 +369,11 @@ class ParticipantCountWorker(SingleJobWorker):
     needs_current_ledger = True  # Counts of old states would tell too much.
     gather_s = retry_s = COUNT_EVERY_S
 
-    def __init__(self, context: MemberContext, matching: StudyMatcher, least: int) -> None:
-        """``least`` is the network's ``study_count_min``."""
+    def __init__(self, context: MemberContext, matching: StudyMatcher, participants_min: int) -> None:
+        """``participants_min`` is the network's ``study_count_min``."""
         super().__init__(context)
         self._matching = matching
-        self._least = least
+        self._least = participants_min
         self._counted: object = None
 
     @override
@@ -387,12 +392,12 @@ class ParticipantCountWorker(SingleJobWorker):
         if not due:
             return True
         not_after_s = self._context.wall_ms() // 1000 + int(COMMIT_TIMEOUT_S)
-        answers = [await self._context.send(call, not_after_s) for call in due]
+        responses = [await self._context.send(payload, not_after_s) for payload in due]
         refusals = [
             await await_acceptance_or_refusal(self._context.ledger, self._context.commits, each)
             if isinstance(each, bytes)
             else (each.code, each.detail)
-            for each in answers
+            for each in responses
         ]
         for code, _ in filter(None, refusals):
             log.warning("a count of participants was not accepted, and is repeated: %s", code)

@@ -10,7 +10,7 @@ from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.study import Dates
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.member.context import MemberContext
-from node.hospital.member.custodian import WithheldError
+from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.records.held_records import HeldRecords, StoredRecordInfo
 from node.hospital.records.release_policy import DENIED, DERIVED, FROZEN, ReleasePolicyFactory
@@ -21,7 +21,7 @@ from node.hospital.research.deidentify import (
     medication_reference,
     parse_source_resource,
     reference_id,
-    with_medicine,
+    with_medication_code,
 )
 from node.hospital.research.loinc_map import LoincMap, LoincMapError
 from node.hospital.research.private_topics import may_have_sensitive_code
@@ -43,14 +43,14 @@ class StudyRecordReader:
         self,
         context: MemberContext,
         held: HeldRecords,
-        clearance: ReleasePolicyFactory,
+        release_policy: ReleasePolicyFactory,
         names: DemographicsStore,
         loinc_map: LoincMap,
     ) -> None:
         """Use one member's custody."""
         self._context = context
         self._held = held
-        self._clearance = clearance
+        self._release_policy = release_policy
         self._names = names
         self.loinc_map = loinc_map
 
@@ -58,25 +58,25 @@ class StudyRecordReader:
         """Return the de-identifier for a patient's records, and what this member knows about the person.
 
         Raises:
-            WithheldError: the hospital's table of LOINC codes cannot be used, so results would be missing.
+            ReleaseRefusedError: the hospital's table of LOINC codes cannot be used, so results would be missing.
         """
         try:
             local = self.loinc_map.codes()
         except LoincMapError as error:
             log.error("studies get no records until the file of the setting loinc_map is corrected: %s", error)
-            raise WithheldError("study.loinc_map", refusal_of("study.loinc_map").words) from None
+            raise ReleaseRefusedError("study.loinc_map", refusal_of("study.loinc_map").words) from None
         known = self._names.by_did(patient)
-        numbers, person = (known.numbers, known.person) if known else ((), Demographics())
-        return Deidentifier(secret, dates, utc_date(self._context.now_s()), numbers, local, person.birth_date), person
+        mrns, person = (known.mrns, known.person) if known else ((), Demographics())
+        return Deidentifier(secret, dates, utc_date(self._context.now_s()), mrns, local, person.birth_date), person
 
     def gap_cause(self, patient: bytes) -> str:
         """Return why a whole chart is withheld, as the cause of a gap; empty if the patient's rules decide."""
-        code = self._clearance.chart_block_reason(patient)
+        code = self._release_policy.chart_block_reason(patient)
         return "identity" if code == FROZEN else "lost" if code else ""
 
     def other_chart_causes(self, patient: bytes) -> list[str]:
         """Return the causes of the gaps that a person's other charts leave: a research rule covers only one chart."""
-        grades = {each.grade for each in self._clearance.other_files.relations(patient).graded}
+        grades = {each.grade for each in self._release_policy.relation_store.relations(patient).graded}
         return ["linked"] * ("match" in grades) + ["possible_match"] * ("possible" in grades)
 
     def kept(self, record: bytes) -> StoredRecordInfo | None:
@@ -100,7 +100,7 @@ class StudyRecordReader:
         opened = (self._open(each, its) for each, its in related if its and not self.refusal(state, study, each, its))
         medicines = [each for each in opened if each and each.get("resourceType") == "Medication"]
         named = [each for each in medicines if each.get("id") == reference_id(reference)] or medicines
-        return with_medicine(source, named[0] if len(named) == 1 else None)
+        return with_medication_code(source, named[0] if len(named) == 1 else None)
 
     def refusal(
         self,
@@ -115,9 +115,9 @@ class StudyRecordReader:
             load_holders(state, record, entry), is_own=False
         ):
             return DENIED
-        known = kept.known if kept else self._held.known(record)
-        clearance = self._clearance.for_request()(record, known)
-        return clearance.for_study(state, self._request(state, study_id, record, entry))
+        known = kept.facts if kept else self._held.known(record)
+        release_policy = self._release_policy.for_request()(record, known)
+        return release_policy.for_study(state, self._request(state, study_id, record, entry))
 
     def may_be_private(
         self, state: StateReader, study_id: bytes, record: bytes, entry: RecordEntry, source: Resource
@@ -125,8 +125,14 @@ class StudyRecordReader:
         """Tell whether a record's codes cannot be judged, and its patient would exclude it if it had some label."""
         if not may_have_sensitive_code(source):
             return False
-        asked, clearance = self._request(state, study_id, record, entry), self._clearance.for_request()(record, None)
-        if any(clearance.other_files) and clearance.as_sensitive().for_study(state, asked) not in ("", DERIVED):
+        asked, release_policy = (
+            self._request(state, study_id, record, entry),
+            self._release_policy.for_request()(record, None),
+        )
+        if any(release_policy.other_files) and release_policy.as_sensitive().for_study(state, asked) not in (
+            "",
+            DERIVED,
+        ):
             return True
         exclusions = [each for each in applicable_consents(state, entry.patient, asked) if each[1].is_exclusion]
         tags = tuple(tag for _, exclusion in exclusions for tag in _tags_in(exclusion.provision))

@@ -7,7 +7,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.records.fetcher import RecordFetcher
 from node.hospital.records.key_release import KeyReleaseService
 from node.hospital.research.export_chunks import ExportChunkBuilder
-from node.hospital.research.export_participants import ExportParticipants
+from node.hospital.research.export_participants import ExportParticipantService
 from node.hospital.research.exports import StudyExportService
 from node.hospital.research.single_extracts import RecordExtractService
 from node.hospital.research.study import StudyMatcher
@@ -25,7 +25,7 @@ class ResearchComponents:
     def __init__(
         self,
         context: MemberContext,
-        gatekeeper: KeyReleaseService,
+        key_release: KeyReleaseService,
         reader: RecordFetcher,
         records: StudyRecordReader,
         matching: StudyMatcher,
@@ -34,7 +34,7 @@ class ResearchComponents:
     ) -> None:
         """``foreseen`` returns the state after the urgent transactions that are still pending."""
         self.records = records
-        self.views = RecordExtractService(context, gatekeeper, reader, records)
-        lines, parts = ExportParticipants(context, matching, data_keys), ExportChunkBuilder(context, records)
-        self.exports = StudyExportService(context, gatekeeper, lines, parts, foreseen)
+        self.views = RecordExtractService(context, key_release, reader, records)
+        lines, parts = ExportParticipantService(context, matching, data_keys), ExportChunkBuilder(context, records)
+        self.exports = StudyExportService(context, key_release, lines, parts, foreseen)
         self.answering = (self.views, self.exports)

@@ -33,14 +33,14 @@ from node.hospital.ehr.gaps import ChartCompleteness
 from node.hospital.ehr.sync_triggers import types_in_categories
 from node.hospital.ehr.unserved import gaps_of_departed_members
 from node.hospital.member.batching import SubmissionBarrier, run_both, run_concurrently
-from node.hospital.member.custodian import WithheldError
+from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.member.threads import in_thread
 from node.hospital.records.fetcher import CustodianUnreachableError
 from node.hospital.records.key_release import NOT_LOGGED
 from node.hospital.records.read_messages import ReleasedKeyWithContent
-from node.hospital.records.record_search import RecordMatch, SearchRequest, SearchSelection
+from node.hospital.records.record_search import RecordSearchHit, RecordSearchHits, RecordSearchRequest
 from node.hospital.services import NodeServices, add_custodian_fields
-from node.hospital.sso.disclosures import DisclosedRecord, DisclosureRead, ReadError
+from node.hospital.sso.disclosures import DisclosedRecord, DisclosureReadOperation, ReadError
 from node.hospital.sso.emergency import BreakGlassService
 from node.hospital.sso.read_alarm import ExcessiveReadingAlarm
 from node.hospital.sso.schemas import (
@@ -90,7 +90,7 @@ from node.ledger.views.rendering import format_time_ms
 from node.metrics import Metrics
 
 K = TypeVar("K")
-V = TypeVar("V", "_PendingRequest", "_Usable")
+V = TypeVar("V", "_PendingRequest", "_UsablePermit")
 log = logging.getLogger("caretrace.logins")
 
 
@@ -122,7 +122,7 @@ _WITHHELD = {
 """The same for a custodian's refusals."""
 
 
-class ReleasedRecord(NamedTuple):
+class ReleasedKeyAndCiphertext(NamedTuple):
     """A record's data key in hexadecimal, and its ciphertext if the custodian sent that too."""
 
     key: str
@@ -137,7 +137,7 @@ class PermitDecisions(NamedTuple):
     disclosed: Mapping[str, "_Disclosed"]
 
 
-_Disclosed = tuple[Permit, ReleasedRecord] | SsoRequestError
+_Disclosed = tuple[Permit, ReleasedKeyAndCiphertext] | SsoRequestError
 
 
 class _PermitKey(NamedTuple):
@@ -147,13 +147,13 @@ class _PermitKey(NamedTuple):
     token_id: str
     record: bytes
     purpose: str
-    case: str
+    emergency_id: str
 
 
 class _ExpectedDecision(NamedTuple):
     """The emergency to cite for a record, and the code with which it would be refused; empty if it is permitted."""
 
-    case: bytes | None
+    emergency_id: bytes | None
     code: str
 
 
@@ -174,7 +174,7 @@ class _PendingRequest(NamedTuple):
         return self.sent.until_s
 
 
-class _Usable(NamedTuple):
+class _UsablePermit(NamedTuple):
     """A permit that belongs to one login, and the latest time at which the ledger gave it."""
 
     access: bytes
@@ -186,7 +186,7 @@ class _BatchKey(NamedTuple):
 
     patient: bytes
     custodian: str
-    case: bytes | None
+    emergency_id: bytes | None
 
 
 class _SentBatch(NamedTuple):
@@ -197,13 +197,13 @@ class _SentBatch(NamedTuple):
     wanted: Sequence[_PermitKey]
 
 
-class PermitService:
+class ReadPermitService:
     """Requests permits and unwraps data keys for SSO users, with the keys that this node holds for them."""
 
     def __init__(
         self,
         services: NodeServices,
-        calls: UserTransactionSender,
+        sender: UserTransactionSender,
         journal: LoginJournal,
         emergencies: BreakGlassService,
         metrics: Metrics,
@@ -212,21 +212,21 @@ class PermitService:
         """Raise an alarm if somebody reads the records of more than ``reads_per_hour`` patients in an hour."""
         self._services = services
         self._ledger = services.ledger
-        self._calls = calls
+        self._sender = sender
         self._journal = journal
         self._emergencies = emergencies
         self._alarm = ExcessiveReadingAlarm(metrics, reads_per_hour)
         self._with_disclosures = StateWithDisclosures(services.ledger)
-        self._asked = OrderedDict[_PermitKey, _PendingRequest]()
+        self._pending_requests = OrderedDict[_PermitKey, _PendingRequest]()
         # By token and permit: this login's permit for the same read. It differs if the permit is an earlier login's.
-        self._of_logins = OrderedDict[tuple[str, bytes], _Usable]()
+        self._of_logins = OrderedDict[tuple[str, bytes], _UsablePermit]()
         self._pending_refusals: list[_SentBatch] = []
         self._counting_refusals = trio.Lock()
         self._gathering = SubmissionBarrier()
 
     async def request_permits(
         self,
-        who: UserWithKeys,
+        user: UserWithKeys,
         request: PermitRequest,
         *,
         traces_refusals: bool = True,
@@ -245,65 +245,65 @@ class PermitService:
             ScopeError: the token is for other purposes.
             SsoRequestError: the ledger has not decided in time.
         """
-        purpose = _purpose_of(who, request.purpose)
+        purpose = _purpose_of(user, request.purpose)
         permits, refused, new = list[Permit](), list[FailedRead](), dict[_PermitKey, RecordEntry]()
         for text in dict.fromkeys(request.records):
             record_id = parse_id_field(IdKind.RECORD, text, "records")
-            wanted = _PermitKey(who.did, who.login.token_id, record_id, purpose, request.case)
-            await self._settle(self._asked.get(wanted))
+            wanted = _PermitKey(user.did, user.login.token_id, record_id, purpose, request.case)
+            await self._settle(self._pending_requests.get(wanted))
             record = RECORDS.get(self._ledger.state, wanted.record)
             if record is None:
                 refused.append(_refused(text, "record.not_found"))
-            elif known := self._valid_permit(wanted, record) or await self._inherit(who, wanted, record):
+            elif known := self._valid_permit(wanted, record) or await self._inherit(user, wanted, record):
                 permits.append(self._to_permit(*known, record))
             else:
                 new[wanted] = record
         with self._gathering.preparing():
-            foreseen = await self._predict_decisions(who, new)
-            if new and not any(each.case for each in foreseen.values()):
+            foreseen = await self._predict_decisions(user, new)
+            if new and not any(each.emergency_id for each in foreseen.values()):
                 await self._gathering.wait(len(new))
         together = defaultdict[tuple[bool, _BatchKey], list[_PermitKey]](list)
-        for wanted, (case, code) in foreseen.items():
-            together[bool(code), _BatchKey(new[wanted].patient, new[wanted].custodian, case)].append(wanted)
+        for wanted, (emergency_id, code) in foreseen.items():
+            together[bool(code), _BatchKey(new[wanted].patient, new[wanted].custodian, emergency_id)].append(wanted)
         # Refusals have transactions of their own, and come last, so that they cannot fail what is permitted.
-        allowed = [(common, some) for (is_shut, common), some in together.items() if not is_shut]
+        allowed = [(common, some) for (is_denied, common), some in together.items() if not is_denied]
         disclosed = dict[str, _Disclosed]()
         if discloses:
-            for results in await run_concurrently([partial(self._disclose, who, *each) for each in allowed]):
+            for results in await run_concurrently([partial(self._disclose, user, *each) for each in allowed]):
                 disclosed |= results
         else:
-            send = partial(self._send, who, is_announced=is_announced)
+            send = partial(self._send, user, is_announced=is_announced)
             sendings = [partial(send, common, part) for common, some in allowed for part in _in_groups(some)]
             for each in await run_concurrently(sendings):
-                await self._collect_decisions(who, each, permits, refused)
+                await self._collect_decisions(user, each, permits, refused)
         with trio.move_on_after(PATIENCE_S):
-            for (is_shut, common), some in together.items():
-                if is_shut and traces_refusals:
-                    await self._trace(who, common, some, permits, refused)
+            for (is_denied, common), some in together.items():
+                if is_denied and traces_refusals:
+                    await self._trace(user, common, some, permits, refused)
         answered = {each.record for each in permits} | {each.record for each in refused} | disclosed.keys()
         left = {IdKind.RECORD.id(wanted.record): each.code for wanted, each in foreseen.items()}
         refused += (_refused(record, code) for record, code in left.items() if record not in answered)
         return PermitDecisions(permits=tuple(permits), refused=tuple(refused), disclosed=disclosed)
 
     async def _disclose(
-        self, who: UserWithKeys, common: _BatchKey, wanted: Sequence[_PermitKey]
+        self, user: UserWithKeys, common: _BatchKey, wanted: Sequence[_PermitKey]
     ) -> dict[str, _Disclosed]:
         """Have records of one patient and one custodian disclosed. This login can use their permits again."""
         keys, answered, began_s = {each.record: each for each in wanted}, trio.Event(), trio.current_time()
 
         def on_signed(sent: SentTransaction, records: Sequence[bytes]) -> None:
             for place, record in enumerate(records):
-                pending = _PendingRequest(sent, disclosed_access_id(sent.tx_id, place), who.login.expires_s, answered)
-                for key in (keys[record], _of_session(who, keys[record])):
+                pending = _PendingRequest(sent, disclosed_access_id(sent.tx_id, place), user.login.expires_s, answered)
+                for key in (keys[record], _of_session(user, keys[record])):
                     self._assign(key, pending)
 
-        read = DisclosureRead(
+        read = DisclosureReadOperation(
             services=self._services,
-            who=who,
+            user=user,
             patient=common.patient,
-            purpose=wanted[0].purpose if common.case is None else EMERGENCY_PURPOSE,
-            case=common.case,
-            login=await self._log_request(who, common.patient),
+            purpose=wanted[0].purpose if common.emergency_id is None else EMERGENCY_PURPOSE,
+            emergency_id=common.emergency_id,
+            login=await self._log_request(user, common.patient),
             on_signed=on_signed,
         )
 
@@ -318,43 +318,43 @@ class PermitService:
                 await read.run(tuple(keys))
                 watching.cancel_scope.cancel()
         finally:
-            self._keep_pending(who, common.patient, [each for each in wanted if each.record not in read.results])
+            self._keep_pending(user, common.patient, [each for each in wanted if each.record not in read.results])
             answered.set()
         return {IdKind.RECORD.id(each): self._to_disclosed(read.results.get(each), began_s) for each in keys}
 
-    def _keep_pending(self, who: UserWithKeys, patient: bytes, unanswered: Sequence[_PermitKey]) -> None:
+    def _keep_pending(self, user: UserWithKeys, patient: bytes, unanswered: Sequence[_PermitKey]) -> None:
         """Make a repeated request wait for the block of an unanswered disclosure, if another would spend a use."""
         if unanswered:
-            rights = PractitionerAccess(self._ledger.state, who.did, who.person, patient, self._services.wall_ms())
-            for key in (key for each in unanswered for key in (each, _of_session(who, each))):
-                if key in self._asked and rights.is_counted(key.record):
-                    self._asked[key] = self._asked[key]._replace(answered=None)
+            rights = PractitionerAccess(self._ledger.state, user.did, user.person, patient, self._services.wall_ms())
+            for key in (key for each in unanswered for key in (each, _of_session(user, each))):
+                if key in self._pending_requests and rights.is_counted(key.record):
+                    self._pending_requests[key] = self._pending_requests[key]._replace(answered=None)
 
     def _to_disclosed(self, result: DisclosedRecord | ReadError | None, began_s: float) -> _Disclosed:
         if isinstance(result, DisclosedRecord):
             permit = self._to_permit(result.access, result.permit, self._record(result.permit))
-            return replace(permit, is_new=True), ReleasedRecord(result.key.hex(), result.data)
+            return replace(permit, is_new=True), ReleasedKeyAndCiphertext(result.key.hex(), result.data)
         if result is not None:
             return record_unavailable_error(result)
         if reasons := "; ".join(self._services.why_not_ready()):
             return SsoRequestError(FailureKind.UNAVAILABLE, "node.not_ready", reasons, retry_after_s=SOON_S)
         return _slow_custodian_error(began_s)
 
-    async def _settle(self, asked: _PendingRequest | None) -> None:
+    async def _settle(self, pending: _PendingRequest | None) -> None:
         """Wait for an earlier request for the same read. Clients repeat a slow request."""
-        if asked is not None:
-            await (self._calls.settle(asked.sent) if asked.answered is None else asked.answered.wait())
+        if pending is not None:
+            await (self._sender.wait_if_pending(pending.sent) if pending.answered is None else pending.answered.wait())
 
-    async def _log_request(self, who: UserWithKeys, patient: bytes) -> bytes:
+    async def _log_request(self, user: UserWithKeys, patient: bytes) -> bytes:
         """Count a request for the alarm, and return the digest of its login once the journal has that."""
-        self._alarm.count_request(who.did, patient, trio.current_time())
-        if stored := self._journal.stored_digest(who.login):
+        self._alarm.count_request(user.did, patient, trio.current_time())
+        if stored := self._journal.stored_digest(user.login):
             return stored
-        return await in_thread(self._journal.record_login, who.login, self._now_s)
+        return await in_thread(self._journal.record_login, user.login, self._now_s)
 
     async def _trace(
         self,
-        who: UserWithKeys,
+        user: UserWithKeys,
         common: _BatchKey,
         wanted: Sequence[_PermitKey],
         permits: list[Permit],
@@ -363,113 +363,124 @@ class PermitService:
         """Request records that will be refused, so that the patient's trail shows it. Add the ledger's decisions."""
         try:
             async with self._counting_refusals:
-                some = wanted[: max(0, min(READS_MAX, self._room(who, common)))]
+                some = wanted[: max(0, min(READS_MAX, self._room(user, common)))]
                 if not some:
                     return
-                sent = await self._send(who, common, some)
+                sent = await self._send(user, common, some)
                 self._pending_refusals.append(sent)
-            await self._collect_decisions(who, sent, permits, refused)
+            await self._collect_decisions(user, sent, permits, refused)
         except SsoRequestError as error:
             # If the ledger has refused the whole transaction, it has only counted the refusals.
             if error.failure is not FailureKind.NOT_PERMITTED:
-                log.warning("a refused read of %s may be missing in the trail: %s", encode_did(who.did), error.code)
+                log.warning("a refused read of %s may be missing in the trail: %s", encode_did(user.did), error.code)
 
     async def _predict_decisions(
-        self, who: UserWithKeys, new: Mapping[_PermitKey, RecordEntry]
+        self, user: UserWithKeys, new: Mapping[_PermitKey, RecordEntry]
     ) -> dict[_PermitKey, _ExpectedDecision]:
         """Return how the ledger would answer. Cite the given emergency, or an open one if no consent permits a read."""
         if not new:
             return {}
         await self._services.wholes.refresh_for(wanted.record for wanted in new)
         first = next(iter(new))
-        given = parse_id_field(IdKind.CASE, first.case, "case") if first.case else None
-        codes = await self._refusals(who, new, first.purpose, given)
+        given = parse_id_field(IdKind.CASE, first.emergency_id, "case") if first.emergency_id else None
+        codes = await self._refusals(user, new, first.purpose, given)
         found = {wanted: _ExpectedDecision(given, codes.get(wanted.record, "")) for wanted in new}
         patients = () if given else {new[wanted].patient for wanted, each in found.items() if each.code}
         for patient in patients:
-            for case, _ in self._emergencies.active_emergencies(who.did, patient):
+            for emergency_id, _ in self._emergencies.active_emergencies(user.did, patient):
                 left = [wanted for wanted, each in found.items() if each.code and new[wanted].patient == patient]
-                codes = await self._refusals(who, left, first.purpose, case)
-                found |= {wanted: _ExpectedDecision(case, "") for wanted in left if wanted.record not in codes}
+                codes = await self._refusals(user, left, first.purpose, emergency_id)
+                found |= {wanted: _ExpectedDecision(emergency_id, "") for wanted in left if wanted.record not in codes}
         return found
 
     async def _refusals(
-        self, who: UserWithKeys, wanted: Iterable[_PermitKey], purpose: str, case: bytes | None
+        self, user: UserWithKeys, wanted: Iterable[_PermitKey], purpose: str, emergency_id: bytes | None
     ) -> dict[bytes, str]:
         records, now_ms = [each.record for each in wanted], self._services.wall_ms()
-        about = (purpose if case is None else EMERGENCY_PURPOSE, now_ms, self._services.held.knowledge().known, case)
+        about = (
+            purpose if emergency_id is None else EMERGENCY_PURPOSE,
+            now_ms,
+            self._services.held.knowledge().known,
+            emergency_id,
+        )
         return await in_thread(
-            lambda: predict_refused_reads(self._ledger.state, who.did, records, *about), reads_only=True
+            lambda: predict_refused_reads(self._ledger.state, user.did, records, *about), reads_only=True
         )
 
-    def _room(self, who: UserWithKeys, common: _BatchKey) -> int:
+    def _room(self, user: UserWithKeys, common: _BatchKey) -> int:
         """Return how many more refusals the ledger can record without blocking this person."""
         state = self._ledger.state
-        self._pending_refusals = [each for each in self._pending_refusals if self._calls.is_pending(each.sent)]
+        self._pending_refusals = [each for each in self._pending_refusals if self._sender.is_pending(each.sent)]
         if version_in_force(state) >= 3:
             return READS_MAX
-        asker = RecordRequester(common.patient, who.did, who.person.member, in_emergency=common.case is not None)
+        asker = RecordRequester(
+            common.patient, user.did, user.person.member, in_emergency=common.emergency_id is not None
+        )
         pending = sum(len(each.wanted) for each in self._pending_refusals if each.common.patient == common.patient)
         return remaining_denial_quota(state, self._services.genesis.parameters, self._now_s, asker) - pending
 
     async def _send(
         self,
-        who: UserWithKeys,
+        user: UserWithKeys,
         common: _BatchKey,
         wanted: Sequence[_PermitKey],
         *,
         is_announced: bool = False,
     ) -> _SentBatch:
         """Submit one transaction for records of one patient at one custodian."""
-        login = await self._log_request(who, common.patient)
-        purpose = wanted[0].purpose if common.case is None else EMERGENCY_PURPOSE
-        call = RequestReads(tuple(each.record for each in wanted), purpose, common.case, login)
+        login = await self._log_request(user, common.patient)
+        purpose = wanted[0].purpose if common.emergency_id is None else EMERGENCY_PURPOSE
+        payload = RequestReads(tuple(each.record for each in wanted), purpose, common.emergency_id, login)
         announce, is_group = partial(self._services.reader.announce, common.custodian), len(wanted) > 1
-        sent = await self._calls.send(call, [who.keys.signing], announce if is_announced and not is_group else None)
+        sent = await self._sender.send(
+            payload, [user.keys.signing], announce if is_announced and not is_group else None
+        )
         for place, each in enumerate(wanted):
-            for key in (each, _of_session(who, each)):
-                self._assign(key, _PendingRequest(sent, derived_id(sent.tx_id, place), who.login.expires_s))
+            for key in (each, _of_session(user, each)):
+                self._assign(key, _PendingRequest(sent, derived_id(sent.tx_id, place), user.login.expires_s))
         if is_announced and is_group:
             await announce(sent.envelope, is_group=True)
         return _SentBatch(sent, common, wanted)
 
-    def _assign(self, wanted: _PermitKey, asked: _PendingRequest) -> None:
+    def _assign(self, wanted: _PermitKey, pending: _PendingRequest) -> None:
         """Let a login use the permit that a request gets."""
-        self._remember(self._asked, wanted, asked)
-        self._remember(self._of_logins, (wanted.token_id, asked.access), _Usable(asked.access, asked.until_s))
+        self._remember(self._pending_requests, wanted, pending)
+        self._remember(
+            self._of_logins, (wanted.token_id, pending.access), _UsablePermit(pending.access, pending.until_s)
+        )
 
     async def _inherit(
-        self, who: UserWithKeys, wanted: _PermitKey, record: RecordEntry
+        self, user: UserWithKeys, wanted: _PermitKey, record: RecordEntry
     ) -> tuple[bytes, AccessEntry] | None:
         """Give a renewed token the valid permit of its login, if the consent limits the number of reads.
 
         A provider may renew tokens each minute, and the physician would lose a record that is still on the screen.
         """
-        session = _of_session(who, wanted)
-        asked = self._asked.get(session)
+        session = _of_session(user, wanted)
+        pending = self._pending_requests.get(session)
         # A token that does not end later renews nothing: it is of another login in the same second.
-        if asked is None or who.login.logged_in_s is None or who.login.expires_s <= asked.token_ends_s:
+        if pending is None or user.login.logged_in_s is None or user.login.expires_s <= pending.token_ends_s:
             return None
-        await self._settle(asked)
+        await self._settle(pending)
         known = self._valid_permit(session, record)
-        if known is None or known[0] != asked.access or known[1].consent is None:
+        if known is None or known[0] != pending.access or known[1].consent is None:
             return None
         consent = CONSENTS.get(self._ledger.state, known[1].consent)
         if consent is None or consent.uses is None:
             return None
-        await in_thread(self._journal.record_login, who.login, self._now_s)
-        self._assign(wanted, asked)
+        await in_thread(self._journal.record_login, user.login, self._now_s)
+        self._assign(wanted, pending)
         return known
 
     async def _collect_decisions(
-        self, who: UserWithKeys, asked: _SentBatch, permits: list[Permit], refused: list[FailedRead]
+        self, user: UserWithKeys, batch: _SentBatch, permits: list[Permit], refused: list[FailedRead]
     ) -> None:
         """Wait for the ledger's decisions, and add them to ``permits`` and ``refused``."""
-        outcome = await self._calls.wait(asked.sent)
-        if outcome.code == "access.too_many" and len(asked.wanted) > 1:
-            half = len(asked.wanted) // 2
-            for some in (asked.wanted[:half], asked.wanted[half:]):
-                await self._collect_decisions(who, await self._send(who, asked.common, some), permits, refused)
+        outcome = await self._sender.wait(batch.sent)
+        if outcome.code == "access.too_many" and len(batch.wanted) > 1:
+            half = len(batch.wanted) // 2
+            for some in (batch.wanted[:half], batch.wanted[half:]):
+                await self._collect_decisions(user, await self._send(user, batch.common, some), permits, refused)
             return
         decided = next((event for event in outcome.events if isinstance(event, ReadsDecided)), None)
         if decided is None:
@@ -492,14 +503,14 @@ class PermitService:
 
     def _valid_permit(self, wanted: _PermitKey, record: RecordEntry) -> tuple[bytes, AccessEntry] | None:
         """Return an earlier permit if it is still valid. It relies on one consent, which the patient may have ended."""
-        asked = self._asked.get(wanted)
-        if asked is None or (wanted.token_id, asked.access) not in self._of_logins:
+        pending = self._pending_requests.get(wanted)
+        if pending is None or (wanted.token_id, pending.access) not in self._of_logins:
             return None
-        entry = ACCESSES.get(self._with_disclosures, asked.access)
+        entry = ACCESSES.get(self._with_disclosures, pending.access)
         now_ms = self._services.wall_ms() + MARGIN_MS
         if entry is None or permit_refusal_code(self._ledger.state, entry, record, now_ms):
             return None
-        return asked.access, entry
+        return pending.access, entry
 
     def _to_permit(self, access: bytes, entry: AccessEntry, record: RecordEntry) -> Permit:
         return Permit(
@@ -516,7 +527,7 @@ class PermitService:
     def _now_s(self) -> int:
         return self._services.wall_ms() // 1000
 
-    async def fetch_keys(self, who: UserWithKeys, accesses: Sequence[str]) -> Keys:
+    async def fetch_keys(self, user: UserWithKeys, accesses: Sequence[str]) -> Keys:
         """Request records from their custodians, and unwrap the data keys that they wrap for the reader.
 
         For permits of an earlier login, such as before a token was renewed, the node requests new ones.
@@ -524,35 +535,37 @@ class PermitService:
         Raises:
             SsoRequestError: no key is available, or none in time.
         """
-        renewed = await self._renew(who, self._own(who, accesses))
+        renewed = await self._renew(user, self._own(user, accesses))
         usable = [each for each in renewed.values() if isinstance(each, str)]
-        opened = await self.fetch_records(who, usable, with_contents=False)
+        opened = await self.fetch_records(user, usable, with_contents=False)
         found = {access: opened[each] if isinstance(each, str) else each for access, each in renewed.items()}
         keys = {
-            IdKind.ACCESS.id(access): each.key for access, each in found.items() if isinstance(each, ReleasedRecord)
+            IdKind.ACCESS.id(access): each.key
+            for access, each in found.items()
+            if isinstance(each, ReleasedKeyAndCiphertext)
         }
         if not keys:
             raise next(each for each in found.values() if isinstance(each, SsoRequestError))
         return Keys(keys=keys)
 
     async def _renew(
-        self, who: UserWithKeys, permits: Mapping[bytes, AccessEntry]
+        self, user: UserWithKeys, permits: Mapping[bytes, AccessEntry]
     ) -> dict[bytes, str | SsoRequestError]:
         """Return for each of a person's permits the one that this login can use, or why there is none."""
-        token, found = who.login.token_id, dict[bytes, str | SsoRequestError]()
+        token, found = user.login.token_id, dict[bytes, str | SsoRequestError]()
         of_others = defaultdict[tuple[str, bytes | None, bool], dict[bytes, str]](dict)
         for access, permit in permits.items():
             if code := permit_refusal_code(self._ledger.state, permit, self._record(permit), self._services.wall_ms()):
-                found[access] = record_unavailable_error(WithheldError(code, "the permit is no longer valid"))
+                found[access] = record_unavailable_error(ReleaseRefusedError(code, "the permit is no longer valid"))
             elif usable := self._of_logins.get((token, access)):
                 found[access] = IdKind.ACCESS.id(usable.access)
             else:
                 alike = (permit.purpose, permit.case, permit.served_height is not None)
                 of_others[alike][access] = IdKind.RECORD.id(permit.record)
-        for (purpose, case, is_served), records in of_others.items():
-            why_asked, cited = (purpose, "") if case is None else ("", IdKind.CASE.id(case))
-            request = PermitRequest(records=tuple(records.values()), purpose=why_asked, case=cited)
-            decided = await self.request_permits(who, request, traces_refusals=is_served)
+        for (purpose, emergency_id, is_served), records in of_others.items():
+            stated_purpose, cited = (purpose, "") if emergency_id is None else ("", IdKind.CASE.id(emergency_id))
+            request = PermitRequest(records=tuple(records.values()), purpose=stated_purpose, case=cited)
+            decided = await self.request_permits(user, request, traces_refusals=is_served)
             new = {each.record: parse_id_field(IdKind.ACCESS, each.access, "access") for each in decided.permits}
             refused = {each.record: each for each in decided.refused}
             for access, record in records.items():
@@ -560,17 +573,17 @@ class PermitService:
                     found[access] = refused[record].error
                     continue
                 if record not in new:
-                    await self._take_over(who, access)
-                self._remember(self._of_logins, (token, access), _Usable(new.get(record, access), self._now_s))
+                    await self._take_over(user, access)
+                self._remember(self._of_logins, (token, access), _UsablePermit(new.get(record, access), self._now_s))
                 found[access] = IdKind.ACCESS.id(new.get(record, access))
         return found
 
-    async def _take_over(self, who: UserWithKeys, access: bytes) -> None:
+    async def _take_over(self, user: UserWithKeys, access: bytes) -> None:
         """Take a permit away from the earlier login that has not used it.
 
         The consent may permit only one read, and a renewed token must not cost the physician that read.
         """
-        await in_thread(self._journal.record_login, who.login, self._now_s)
+        await in_thread(self._journal.record_login, user.login, self._now_s)
         self._forget(access)
 
     def _forget(self, access: bytes) -> None:
@@ -579,31 +592,33 @@ class PermitService:
             del self._of_logins[key]
 
     async def fetch_records(
-        self, who: UserWithKeys, accesses: Sequence[str], *, with_contents: bool
-    ) -> dict[str, ReleasedRecord | SsoRequestError]:
+        self, user: UserWithKeys, accesses: Sequence[str], *, with_contents: bool
+    ) -> dict[str, ReleasedKeyAndCiphertext | SsoRequestError]:
         """Request records from their custodians. Return for each permit the record's key, or why it is not available.
 
         Raises:
             SsoRequestError: one of the permits does not belong to this person.
         """
-        permits = self._own(who, accesses)
-        found, began_s = dict[bytes, ReleasedRecord | SsoRequestError](), trio.current_time()
+        permits = self._own(user, accesses)
+        found, began_s = dict[bytes, ReleasedKeyAndCiphertext | SsoRequestError](), trio.current_time()
 
         async def fetch(some: Mapping[bytes, AccessEntry]) -> None:
             try:
-                answers = await self._services.reader.fetch_keys(tuple(some), with_contents=with_contents)
-            except (WithheldError, CustodianUnreachableError) as error:
+                responses = await self._services.reader.fetch_keys(tuple(some), with_contents=with_contents)
+            except (ReleaseRefusedError, CustodianUnreachableError) as error:
                 for access in some:
                     found[access] = record_unavailable_error(error)
                 return
-            for answer in answers:
-                for refused in answer.withheld:
+            for response in responses:
+                for refused in response.withheld:
                     if refused.code == NOT_LOGGED:  # The next request then gets a new permit.
                         self._forget(refused.access)
                     if refused.access in some:
-                        found[refused.access] = record_unavailable_error(WithheldError(refused.code, refused.detail))
-                for read in answer.reads:
-                    found[read.access] = self._unwrap_key(who, read, some[read.access])
+                        found[refused.access] = record_unavailable_error(
+                            ReleaseRefusedError(refused.code, refused.detail)
+                        )
+                for read in response.reads:
+                    found[read.access] = self._unwrap_key(user, read, some[read.access])
 
         def is_receiving() -> bool:
             return self._services.reader.is_receiving(permits.keys() - found.keys())
@@ -622,12 +637,12 @@ class PermitService:
         slow = _slow_custodian_error(began_s)
         return {IdKind.ACCESS.id(access): each for access, each in (dict.fromkeys(permits, slow) | found).items()}
 
-    def _own(self, who: UserWithKeys, accesses: Iterable[str]) -> dict[bytes, AccessEntry]:
+    def _own(self, user: UserWithKeys, accesses: Iterable[str]) -> dict[bytes, AccessEntry]:
         """Return this person's permits by their ids."""
         permits = {}
         for access in dict.fromkeys(parse_id_field(IdKind.ACCESS, text, "accesses") for text in accesses):
             entry = ACCESSES.get(self._with_disclosures, access)
-            if entry is None or entry.requester != who.did:
+            if entry is None or entry.requester != user.did:
                 # Do not reveal whether another person has this permit.
                 code = "access.not_found"
                 raise SsoRequestError(FailureKind.NOT_FOUND, code, refusal_of(code).words, hint=USUAL_HINT)
@@ -647,27 +662,27 @@ class PermitService:
         return record
 
     def _unwrap_key(
-        self, who: UserWithKeys, read: ReleasedKeyWithContent, permit: AccessEntry
-    ) -> ReleasedRecord | SsoRequestError:
+        self, user: UserWithKeys, read: ReleasedKeyWithContent, permit: AccessEntry
+    ) -> ReleasedKeyAndCiphertext | SsoRequestError:
         """Unwrap a data key that a custodian has wrapped for the reader."""
         release = Release(
             chain_id=self._services.custodian.chain_id,
             access=read.access,
             record=permit.record,
             version=RECORD_VERSION,
-            recipient=who.did,
-            sealing_key=who.person.sealing_key,
+            recipient=user.did,
+            sealing_key=user.person.sealing_key,
             purpose=permit.purpose,
             commitment=self._record(permit).commitment,
         )
         try:
-            return ReleasedRecord(open_data_key(who.keys.sealing, read.sealed_key, release).hex(), read.data)
+            return ReleasedKeyAndCiphertext(open_data_key(user.keys.sealing, read.sealed_key, release).hex(), read.data)
         except SealError as error:
             return SsoRequestError(
                 FailureKind.BAD_CUSTODIAN, error.code, f"cannot unwrap the custodian's data key: {error}"
             )
 
-    def confirm_if_intact(self, who: UserWithKeys, read: ReadRecord) -> ReadRecord:
+    def confirm_if_intact(self, user: UserWithKeys, read: ReadRecord) -> ReadRecord:
         """Check a small content against its commitment, and confirm it soon. That saves the reader a request."""
         access = IdKind.ACCESS.parse(read.permit.access)
         # A permit that is not new may have been served for a request that failed afterwards.
@@ -678,7 +693,7 @@ class PermitService:
             list(decrypt_stream(bytes.fromhex(read.key), [read.content], bytes.fromhex(read.permit.commitment)))
         except BlobError:
             return read  # The reader finds the damage too, and reports it.
-        self._calls.owed.add(access, who.keys.signing)
+        self._sender.outbox.add(access, user.keys.signing)
         return replace(read, is_confirmed=True)
 
     def _needs_confirmation(self, access: bytes) -> bool:
@@ -686,7 +701,7 @@ class PermitService:
         permit = ACCESSES.get(self._ledger.state, access)
         return permit is not None and permit.received_height is None
 
-    async def confirm_receipt(self, who: UserWithKeys, accesses: Sequence[str], *, waits: bool = True) -> None:
+    async def confirm_receipt(self, user: UserWithKeys, accesses: Sequence[str], *, waits: bool = True) -> None:
         """Confirm on the ledger that the reader has received records. Earlier confirmations are not repeated.
 
         Unless the caller ``waits``, they are confirmed within a second, together with others.
@@ -694,17 +709,17 @@ class PermitService:
         Raises:
             SsoRequestError: a record was not served, or the ledger has not committed the confirmation in time.
         """
-        named = {access: self._of_logins.get((who.login.token_id, access)) for access in self._own(who, accesses)}
+        named = {access: self._of_logins.get((user.login.token_id, access)) for access in self._own(user, accesses)}
         used = self._own(
-            who, (IdKind.ACCESS.id(usable.access if usable else access) for access, usable in named.items())
+            user, (IdKind.ACCESS.id(usable.access if usable else access) for access, usable in named.items())
         )
         new = {access: permit for access, permit in used.items() if self._needs_confirmation(access)}
         if not waits and all(permit.served_height is not None for permit in new.values()):
             for access in new:
-                self._calls.owed.add(access, who.keys.signing)
+                self._sender.outbox.add(access, user.keys.signing)
             return
         for some in self._served_together(new):
-            outcome = await self._calls.commit(ReceiveReads(tuple(some)), [who.keys.signing])
+            outcome = await self._sender.commit(ReceiveReads(tuple(some)), [user.keys.signing])
             if outcome.code != "access.already_received":
                 require_accepted(outcome)
 
@@ -728,23 +743,25 @@ def _slow_custodian_error(began_s: float) -> SsoRequestError:
     return SsoRequestError(FailureKind.TIMED_OUT, "custodian.slow", detail, retry_after_s=SOON_S)
 
 
-def _purpose_of(who: UserWithKeys, asked: str) -> str:
+def _purpose_of(user: UserWithKeys, requested: str) -> str:
     """Return the purpose of a read: the requested one, or else the token's first one.
 
     Raises:
         ScopeError: the token is for other purposes.
     """
-    purposes = who.login.purposes
-    if asked and asked not in purposes:
-        raise ScopeError("token.purpose", f"the token is for {', '.join(purposes) or 'no known purpose'}, not {asked}")
+    purposes = user.login.purposes
+    if requested and requested not in purposes:
+        raise ScopeError(
+            "token.purpose", f"the token is for {', '.join(purposes) or 'no known purpose'}, not {requested}"
+        )
     if not purposes:
         raise ScopeError("token.purpose", "the token names no valid HL7 purpose of use")
-    return asked or purposes[0]
+    return requested or purposes[0]
 
 
-def _of_session(who: UserWithKeys, wanted: _PermitKey) -> _PermitKey:
+def _of_session(user: UserWithKeys, wanted: _PermitKey) -> _PermitKey:
     """Return the key that all tokens of one login share: they have the same client and ``auth_time``."""
-    return wanted._replace(token_id=f"session {who.login.client} {who.login.logged_in_s}")
+    return wanted._replace(token_id=f"session {user.login.client} {user.login.logged_in_s}")
 
 
 def _refused(record: str, code: str, transaction: bytes | None = None) -> FailedRead:
@@ -754,7 +771,7 @@ def _refused(record: str, code: str, transaction: bytes | None = None) -> Failed
     return FailedRead(record, error, None if transaction is None else transaction.hex())
 
 
-def record_unavailable_error(error: WithheldError | CustodianUnreachableError) -> SsoRequestError:
+def record_unavailable_error(error: ReleaseRefusedError | CustodianUnreachableError) -> SsoRequestError:
     """Return the error for a reader whose record or key is not available."""
     if isinstance(error, CustodianUnreachableError):
         detail, hint = f"{error}; unreachable since {format_time_ms(error.since_ms)}", "retry before the permit expires"
@@ -781,10 +798,10 @@ class BatchReadResult(NamedTuple):
     versions: dict[str, str]
 
 
-class BatchReader:
+class BatchRecordReader:
     """Reads several records for a person who is logged in."""
 
-    def __init__(self, services: NodeServices, reads: PermitService, emergencies: BreakGlassService) -> None:
+    def __init__(self, services: NodeServices, reads: ReadPermitService, emergencies: BreakGlassService) -> None:
         """Use a node's services."""
         self._services = services
         self._reads = reads
@@ -792,16 +809,16 @@ class BatchReader:
         self._reading = 0
         self._counting = WeakValueDictionary[tuple[bytes, bytes], trio.Lock]()
 
-    async def read(self, who: UserWithKeys, request: ReadingRequest, *, confirms: bool = False) -> BatchReadResult:
+    async def read(self, user: UserWithKeys, request: ReadingRequest, *, confirms: bool = False) -> BatchReadResult:
         """Read records of any patients. If the node ``confirms``, it does so for the small ones.
 
         Raises:
             ScopeError: the token is for other purposes.
         """
-        purpose, of_patients = _purpose_of(who, request.purpose), defaultdict[bytes, list[str]](list)
+        purpose, of_patients = _purpose_of(user, request.purpose), defaultdict[bytes, list[str]](list)
         found, versions = dict[str, _Found](), dict[str, str]()
         if request.newest and not request.is_search:
-            await self._ask_ehrs(who, request.records)
+            await self._ask_ehrs(user, request.records)
         for text in dict.fromkeys(request.records):
             try:
                 patient, versions[text] = self._locate(text, newest=request.newest)
@@ -812,8 +829,8 @@ class BatchReader:
         async def read_some(patient: bytes, records: Sequence[str]) -> None:
             self._reading += 1
             try:
-                async with self._turn(who, patient, records) if request.is_search else nullcontext():
-                    found.update(await self._read_of(who, patient, records, purpose, is_search=request.is_search))
+                async with self._turn(user, patient, records) if request.is_search else nullcontext():
+                    found.update(await self._read_of(user, patient, records, purpose, is_search=request.is_search))
             finally:
                 self._reading -= 1
 
@@ -828,7 +845,7 @@ class BatchReader:
         )
         return BatchReadResult(
             read=tuple(
-                self._reads.confirm_if_intact(who, each) if confirms and not each.is_confirmed else each
+                self._reads.confirm_if_intact(user, each) if confirms and not each.is_confirmed else each
                 for each in read
             ),
             refused=tuple(each._replace(record=text) for text, each in refused.items()),
@@ -836,19 +853,19 @@ class BatchReader:
             versions={text: name for text, name in versions.items() if text not in refused},
         )
 
-    def _turn(self, who: UserWithKeys, patient: bytes, records: Sequence[str]) -> AbstractAsyncContextManager[object]:
+    def _turn(self, user: UserWithKeys, patient: bytes, records: Sequence[str]) -> AbstractAsyncContextManager[object]:
         """Let the groups of a search wait for each other if a consent counts their reads.
 
         Otherwise each would expect to get the last ones, and the patient's trail would be full of refusals.
         """
         treatment = PractitionerAccess(
-            self._services.ledger.state, who.did, who.person, patient, self._services.wall_ms()
+            self._services.ledger.state, user.did, user.person, patient, self._services.wall_ms()
         )
         if not any(treatment.is_counted(IdKind.RECORD.parse(each)) for each in records):
             return nullcontext()
-        return self._counting.setdefault((who.did, patient), trio.Lock())
+        return self._counting.setdefault((user.did, patient), trio.Lock())
 
-    async def _ask_ehrs(self, who: UserWithKeys, records: Sequence[str]) -> None:
+    async def _ask_ehrs(self, user: UserWithKeys, records: Sequence[str]) -> None:
         """Have the hospitals ask their EHRs again if allergies or medicines are read by their ids."""
         services, kinds = self._services, defaultdict[bytes, set[str]](set)
         state = services.ledger.state
@@ -860,7 +877,7 @@ class BatchReader:
                         types_in_categories(load_record_classification(state, record, entry).categories, FRESH_KINDS)
                     )
         for patient, fresh in kinds.items():
-            if fresh and PractitionerAccess(state, who.did, who.person, patient, services.wall_ms()).is_under_way:
+            if fresh and PractitionerAccess(state, user.did, user.person, patient, services.wall_ms()).is_under_way:
                 await services.gaps.find(patient, SyncCoverageQuery(fresh=tuple(sorted(fresh))))
 
     async def _ids_of(self, patients: Iterable[bytes]) -> dict[str, str]:
@@ -877,20 +894,20 @@ class BatchReader:
         return record.patient, IdKind.RECORD.id(load_versions(state, name)[-1] if newest else name)
 
     async def _read_of(
-        self, who: UserWithKeys, patient: bytes, records: Sequence[str], purpose: str, *, is_search: bool
+        self, user: UserWithKeys, patient: bytes, records: Sequence[str], purpose: str, *, is_search: bool
     ) -> dict[str, _Found]:
         """Read records of one patient. If the custodian refuses a permit, try whatever else may permit the read."""
         found, left = dict[str, _Found](), records
         try:
-            withheld = await self._read(who, left, purpose, found, traces=not is_search)
+            withheld = await self._read(user, left, purpose, found, traces=not is_search)
             # A permit relies on one consent. The patient may have ended it since, and granted another.
             if left := [record for record, is_new in withheld.items() if not is_new]:
                 withheld = {record: is_new for record, is_new in withheld.items() if is_new}
-                withheld |= await self._read(who, left, purpose, found, traces=not is_search)
+                withheld |= await self._read(user, left, purpose, found, traces=not is_search)
             # The ledger knows less than the custodian. A consent that only seemed to fit must not block an emergency.
-            for case, _ in self._emergencies.active_emergencies(who.did, patient) if withheld else ():
+            for emergency_id, _ in self._emergencies.active_emergencies(user.did, patient) if withheld else ():
                 if left := [record for record in withheld if isinstance(found[record], FailedRead)]:
-                    await self._read(who, left, purpose, found, IdKind.CASE.id(case), traces=False)
+                    await self._read(user, left, purpose, found, IdKind.CASE.id(emergency_id), traces=False)
         except SsoRequestError as error:
             # A failure for one patient does not affect the others.
             found |= {record: FailedRead(record, error) for record in left}
@@ -898,25 +915,25 @@ class BatchReader:
 
     async def _read(
         self,
-        who: UserWithKeys,
+        user: UserWithKeys,
         records: Sequence[str],
         purpose: str,
         found: dict[str, _Found],
-        case: str = "",
+        emergency_id: str = "",
         *,
         traces: bool,
         may_disclose: bool = True,
     ) -> dict[str, bool]:
         """Read records of one patient into ``found``. Return for each withheld one whether its request was new."""
-        wanted = PermitRequest(records=tuple(records), purpose=purpose, case=case)
+        wanted = PermitRequest(records=tuple(records), purpose=purpose, case=emergency_id)
         # Concurrent single reads share blocks anyway, and each announcement costs a request.
         is_announced = self._reading == 1 or len(records) > 1
         discloses = may_disclose and version_in_force(self._services.ledger.state) >= DISCLOSURES_SINCE
         permitted = await self._reads.request_permits(
-            who, wanted, traces_refusals=traces, is_announced=is_announced, discloses=discloses
+            user, wanted, traces_refusals=traces, is_announced=is_announced, discloses=discloses
         )
         # A record outside the emergency keeps its first refusal.
-        found |= {} if case else {each.record: each for each in permitted.refused}
+        found |= {} if emergency_id else {each.record: each for each in permitted.refused}
         permits, withheld = {each.access: each for each in permitted.permits}, dict[str, bool]()
         for record, result in permitted.disclosed.items():
             if isinstance(result, SsoRequestError):
@@ -926,10 +943,12 @@ class BatchReader:
                 found[record] = replace(self._shown(*result), is_confirmed=True)
         if withheld and traces:
             # The holder has signed nothing about these. A request of the reader alone shows the attempt in the trail.
-            withheld = await self._read(who, [*withheld], purpose, found, case, traces=True, may_disclose=False)
-        for access, each in (await self._reads.fetch_records(who, tuple(permits), with_contents=True)).items():
+            withheld = await self._read(
+                user, [*withheld], purpose, found, emergency_id, traces=True, may_disclose=False
+            )
+        for access, each in (await self._reads.fetch_records(user, tuple(permits), with_contents=True)).items():
             permit = permits[access]
-            if isinstance(each, ReleasedRecord):
+            if isinstance(each, ReleasedKeyAndCiphertext):
                 found[permit.record] = self._shown(permit, each)
                 continue
             found[permit.record] = FailedRead(permit.record, each)
@@ -937,7 +956,7 @@ class BatchReader:
                 withheld[permit.record] = permit.is_new
         return withheld
 
-    def _shown(self, permit: Permit, opened: ReleasedRecord) -> ReadRecord:
+    def _shown(self, permit: Permit, opened: ReleasedKeyAndCiphertext) -> ReadRecord:
         state, name = self._services.ledger.state, IdKind.RECORD.parse(permit.record)
         record, versions = RECORDS.get(state, name), load_versions(state, name)
         assert record is not None, "a permitted record is in the state"
@@ -956,7 +975,7 @@ class BatchReader:
 # --- The records that a search has to decrypt -------------------------------------------------------------------------
 
 
-async def list_candidate_records(services: NodeServices, who: LoggedInPerson, asked: CandidateRequest) -> Candidates:
+async def list_search_candidates(services: NodeServices, user: LoggedInPerson, asked: CandidateRequest) -> Candidates:
     """List the next records of a search without decrypting them. The listing appears in the patient's trail.
 
     Raises:
@@ -967,7 +986,7 @@ async def list_candidate_records(services: NodeServices, who: LoggedInPerson, as
         raise SsoRequestError(
             FailureKind.INVALID, "request.invalid", f"kind must be one of {', '.join(DATES)}", field="kind"
         )
-    treatment = PractitionerAccess(state, who.did, who.person, patient, services.wall_ms())
+    treatment = PractitionerAccess(state, user.did, user.person, patient, services.wall_ms())
     if not treatment.is_under_way:
         detail = "only the people concerned and the node's operator can request this"
         raise SsoRequestError(FailureKind.NOT_PERMITTED, "http.not_yours", detail)
@@ -975,9 +994,9 @@ async def list_candidate_records(services: NodeServices, who: LoggedInPerson, as
     async def is_seen(record: bytes) -> bool:
         return await in_thread(treatment.covers, record, reads_only=True)
 
-    request = SearchRequest(
+    request = RecordSearchRequest(
         patient=patient,
-        reader=who.did,
+        reader=user.did,
         height=services.ledger.head.header.height,
         kind=asked.kind,
         category=asked.category,
@@ -987,27 +1006,27 @@ async def list_candidate_records(services: NodeServices, who: LoggedInPerson, as
         after=None if asked.after is None else (asked.after[0], parse_id_field(IdKind.RECORD, asked.after[1], "after")),
         limit=asked.limit + 1,
     )
-    await services.listings.log_listing(patient, who.did)
+    await services.listings.log_listing(patient, user.did)
     try:
         (gaps, ehr_copies), (found, unsorted) = await _select_with_gaps(services, request)
     except FhirError as error:
         raise SsoRequestError(FailureKind.INVALID, error.code, str(error), field=error.field) from None
     gaps += await gaps_of_departed_members(state, patient, is_seen)
     shown = partial(_candidate, services.ledger.state, treatment, with_entry=asked.kind == DOCUMENT)
-    answer = Candidates(
+    response = Candidates(
         sorted=tuple(shown(each, is_placed=True) for each in found[: asked.limit]),
         unsorted=tuple(shown(each, is_placed=False) for each in unsorted),
         goes_on=len(found) > asked.limit,
         gaps=tuple(gaps),
         ehr_copies=tuple(ehr_copies),
     )
-    await add_custodian_fields(services, [each.entry for each in (*answer.sorted, *answer.unsorted) if each.entry])
-    return answer
+    await add_custodian_fields(services, [each.entry for each in (*response.sorted, *response.unsorted) if each.entry])
+    return response
 
 
 async def _select_with_gaps(
-    services: NodeServices, request: SearchRequest
-) -> tuple[ChartCompleteness, SearchSelection]:
+    services: NodeServices, request: RecordSearchRequest
+) -> tuple[ChartCompleteness, RecordSearchHits]:
     """Ask for a chart's gaps and for its records in one round trip.
 
     Once the gaps are known, this node's ledger has all other records. If it got new ones, the search is repeated.
@@ -1015,7 +1034,7 @@ async def _select_with_gaps(
     ledger, patient = services.ledger, request.patient
     before = PEOPLE.get(ledger.state, patient)
 
-    async def select() -> SearchSelection:
+    async def select() -> RecordSearchHits:
         return await services.catalogue.select(replace(request, height=ledger.head.height))
 
     is_whole_chart = request.kind == DOCUMENT and not request.records
@@ -1029,7 +1048,7 @@ async def _select_with_gaps(
 
 
 def _candidate(
-    state: StateReader, treatment: PractitionerAccess, match: RecordMatch, *, is_placed: bool, with_entry: bool
+    state: StateReader, treatment: PractitionerAccess, match: RecordSearchHit, *, is_placed: bool, with_entry: bool
 ) -> Candidate:
     entry = RECORDS.get(state, match.record)
     assert entry is not None, "a search finds only registered records"

@@ -15,13 +15,13 @@ from node.ledger.contracts.entries import MEMBERS, PEOPLE, Patient, current_memb
 class ConsentRequester:
     """Signs requests for a consent with the keys that this node keeps."""
 
-    def __init__(self, services: NodeServices, calls: UserTransactionSender, journal: LoginJournal) -> None:
+    def __init__(self, services: NodeServices, sender: UserTransactionSender, journal: LoginJournal) -> None:
         """Use a node's services."""
         self._services = services
-        self._calls = calls
+        self._sender = sender
         self._journal = journal
 
-    async def request_consent(self, who: UserWithKeys, request: ConsentRequest) -> ConsentRequestId:
+    async def request_consent(self, user: UserWithKeys, request: ConsentRequest) -> ConsentRequestId:
         """Ask a patient for a consent. The message is encrypted to them, their hospital and the requester.
 
         Raises:
@@ -34,14 +34,14 @@ class ConsentRequester:
                 FailureKind.NOT_FOUND, "identity.not_patient", "the ledger has no such patient", field="patient"
             )
         hospital = MEMBERS.get(state, current_member_name(patient.member, state))
-        readers = [patient.sealing_key, who.keys.sealing_key, *([hospital.encryption_key] if hospital else [])]
-        about = Words(self._services.custodian.chain_id, did, who.did)
+        readers = [patient.sealing_key, user.keys.sealing_key, *([hospital.encryption_key] if hospital else [])]
+        about = Words(self._services.custodian.chain_id, did, user.did)
         try:
-            words = tuple(SealedWords(reader, seal_words(reader, request.words, about)) for reader in readers)
+            justification = tuple(SealedWords(reader, seal_words(reader, request.words, about)) for reader in readers)
         except SealError as error:
             raise SsoRequestError(FailureKind.INVALID, "request.invalid", str(error), field="words") from None
-        login = await in_thread(self._journal.record_login, who.login, self._services.wall_ms() // 1000)
-        call = AskForConsent(did, request.purpose, request.categories, request.until_s, words, login)
-        outcome = await self._calls.commit(call, [who.keys.signing])
+        login = await in_thread(self._journal.record_login, user.login, self._services.wall_ms() // 1000)
+        payload = AskForConsent(did, request.purpose, request.categories, request.until_s, justification, login)
+        outcome = await self._sender.commit(payload, [user.keys.signing])
         require_accepted(outcome)
         return ConsentRequestId(request=IdKind.REQUEST.id(derived_id(outcome.id)))

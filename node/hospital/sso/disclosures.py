@@ -14,17 +14,22 @@ from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import encode_body, sign_body, transaction_id
 from node.hospital.member.batching import run_concurrently
-from node.hospital.member.custodian import NONCE_BYTES, WithheldError
+from node.hospital.member.custodian import NONCE_BYTES, ReleaseRefusedError
 from node.hospital.records.fetcher import ASK_ANOTHER, CustodianUnreachableError
 from node.hospital.records.read_messages import DisclosureRequest, DisclosureResponse
 from node.hospital.services import NodeServices
 from node.hospital.sso.users import TRANSACTION_LIFETIME_S, SentTransaction, UserWithKeys
 from node.ledger.contracts.access_decisions import max_decisions_per_transaction
 from node.ledger.contracts.entries import AccessEntry, load_member
-from node.ledger.contracts.record_state import legal_claim_ends_s, load_holders, members_with_valid_copy, require_record
+from node.ledger.contracts.record_state import (
+    legal_hold_access_end_s,
+    load_holders,
+    members_with_valid_copy,
+    require_record,
+)
 from node.ledger.views.disclosure import Disclosure
 
-ReadError = WithheldError | CustodianUnreachableError
+ReadError = ReleaseRefusedError | CustodianUnreachableError
 
 
 class DisclosedRecord(NamedTuple):
@@ -37,7 +42,7 @@ class DisclosedRecord(NamedTuple):
 
 
 @dataclass(kw_only=True, slots=True)
-class DisclosureRead:
+class DisclosureReadOperation:
     """One read of records that have one patient and one custodian. It usually takes one transaction.
 
     Attributes:
@@ -47,10 +52,10 @@ class DisclosureRead:
     """
 
     services: NodeServices
-    who: UserWithKeys
+    user: UserWithKeys
     patient: bytes
     purpose: str
-    case: bytes | None
+    emergency_id: bytes | None
     login: bytes
     on_signed: Callable[[SentTransaction, Sequence[bytes]], None]
     results: dict[bytes, DisclosedRecord | ReadError] = field(default_factory=dict)
@@ -61,14 +66,14 @@ class DisclosureRead:
         state, held_by = self.services.ledger.state, defaultdict[tuple[str, ...], list[bytes]](list)
         for record in records:
             held_by[self._holders_of(record)].append(record)
-        most = max_decisions_per_transaction(state, self.patient, self.who.did, self.who.person.member)
+        most = max_decisions_per_transaction(state, self.patient, self.user.did, self.user.person.member)
         size = max(1, min(most, DISCLOSED_MAX))
         pages = [(names, some[at : at + size]) for names, some in held_by.items() for at in range(0, len(some), size)]
         await run_concurrently([partial(self._ask_holders, *page) for page in pages])
 
     def _holders_of(self, record: bytes) -> tuple[str, ...]:
         context = self.services.context
-        if legal_claim_ends_s(context.state, record, self.who.person, self.purpose, context.now_s()) is not None:
+        if legal_hold_access_end_s(context.state, record, self.user.person, self.purpose, context.now_s()) is not None:
             return (context.member,)
         entry = require_record(context.state, record)
         holders = members_with_valid_copy(context.state, record, load_holders(context.state, record, entry))
@@ -90,7 +95,7 @@ class DisclosureRead:
                 answered = self._unwrap(response, committed)
                 self.results |= answered
                 records = [each for each in records if each not in answered]
-        except (WithheldError, CustodianUnreachableError) as error:
+        except (ReleaseRefusedError, CustodianUnreachableError) as error:
             if error.code != "access.too_many" or len(records) == 1:
                 self.results |= dict.fromkeys(records, error)
                 return
@@ -98,12 +103,12 @@ class DisclosureRead:
                 await self._ask_holder(holder, half)
 
     def _sign(self, holder: str, records: Sequence[bytes]) -> DisclosureRequest:
-        context, seed = self.services.context, self.who.keys.signing
-        call = DiscloseRecords(tuple(records), holder, self.purpose, self.case, self.login)
+        context, seed = self.services.context, self.user.keys.signing
+        payload = DiscloseRecords(tuple(records), holder, self.purpose, self.emergency_id, self.login)
         signers = (public_key_of(seed), load_member(context.state, holder).service_key)
         until_s = context.now_s() + TRANSACTION_LIFETIME_S
-        about = (context.custodian.chain_id, random(NONCE_BYTES), until_s, self.who.person.member, signers)
-        body = encode_body(*about, DECLARED[DiscloseRecords].name, call)
+        about = (context.custodian.chain_id, random(NONCE_BYTES), until_s, self.user.person.member, signers)
+        body = encode_body(*about, DECLARED[DiscloseRecords].name, payload)
         self.on_signed(SentTransaction(transaction_id(body), until_s, envelope=b""), records)
         return DisclosureRequest(body, sign_body(body, seed), context.ledger.head.height)
 
@@ -111,15 +116,15 @@ class DisclosureRead:
         self, response: DisclosureResponse, committed: Disclosure | None
     ) -> dict[bytes, DisclosedRecord | ReadError]:
         found: dict[bytes, DisclosedRecord | ReadError] = {
-            each.record: WithheldError(each.code, each.detail) for each in response.withheld
+            each.record: ReleaseRefusedError(each.code, each.detail) for each in response.withheld
         }
         if committed is None:
             return found
         try:
             about = (response.sealed_keys, committed.transaction, len(response.contents))
-            keys = open_disclosed_keys(self.who.keys.sealing, *about)
+            keys = open_disclosed_keys(self.user.keys.sealing, *about)
         except SealError as error:
-            raise WithheldError(error.code, f"cannot unwrap the custodian's data keys: {error}") from None
+            raise ReleaseRefusedError(error.code, f"cannot unwrap the custodian's data keys: {error}") from None
         permits = {permit.record: (access, permit) for access, permit in committed.permits().items()}
         for content, key in zip(response.contents, keys, strict=True):
             found[content.record] = DisclosedRecord(*permits[content.record], key, content.data)
@@ -128,5 +133,5 @@ class DisclosureRead:
 
 def _may_be_elsewhere(result: DisclosedRecord | ReadError) -> bool:
     return isinstance(result, CustodianUnreachableError) or (
-        isinstance(result, WithheldError) and result.code in ASK_ANOTHER
+        isinstance(result, ReleaseRefusedError) and result.code in ASK_ANOTHER
     )

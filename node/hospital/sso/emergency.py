@@ -43,11 +43,11 @@ _WITH_OWN_KEYS = (
 class BreakGlassService:
     """Opens emergencies (break-glass access), vouches for them, and finds the active ones."""
 
-    def __init__(self, services: NodeServices, calls: UserTransactionSender, journal: LoginJournal) -> None:
+    def __init__(self, services: NodeServices, sender: UserTransactionSender, journal: LoginJournal) -> None:
         """Use a node's services."""
         self._services = services
         self._ledger = services.ledger
-        self._calls = calls
+        self._sender = sender
         self._journal = journal
         self._opening: dict[tuple[bytes, bytes], SentTransaction] = {}
 
@@ -62,36 +62,36 @@ class BreakGlassService:
             if entry.patient == patient and entry.practitioner == did and emergency_permits_reads(entry, now_ms)
         ]
 
-    async def open(self, who: UserWithKeys, request: EmergencyRequest) -> Emergency:
+    async def open(self, user: UserWithKeys, request: EmergencyRequest) -> Emergency:
         """Open an emergency for a person who has just logged in, or return one that is already open.
 
         Raises:
             ScopeError: the login is too old, or its time is unknown.
             SsoRequestError: the ledger refuses, or has not decided in time.
         """
-        self._require_fresh(who)
+        self._require_fresh(user)
         did = parse_did_field(request.patient, "patient")
         # Each emergency must be reviewed, so a client that asks twice opens only one.
-        await self._calls.settle(self._opening.get((who.did, did)))
-        for case, entry in self.active_emergencies(who.did, did):
+        await self._sender.wait_if_pending(self._opening.get((user.did, did)))
+        for case, entry in self.active_emergencies(user.did, did):
             if self._services.wall_ms() < entry.review_by_ms:
                 return Emergency(case=IdKind.CASE.id(case), until_s=entry.until_ms // 1000)
-        login = await in_thread(self._journal.record_login, who.login, self._services.wall_ms() // 1000)
-        call = OpenEmergencyByLogin(
-            did, request.reason, (), self._encrypt_justification(who, did, request.words), login
+        login = await in_thread(self._journal.record_login, user.login, self._services.wall_ms() // 1000)
+        payload = OpenEmergencyByLogin(
+            did, request.reason, (), self._encrypt_justification(user, did, request.words), login
         )
-        self._opening[who.did, did] = sent = await self._calls.send(call, [who.keys.signing])
-        outcome = await self._calls.wait(sent)
-        self._opening.pop((who.did, did), None)
+        self._opening[user.did, did] = sent = await self._sender.send(payload, [user.keys.signing])
+        outcome = await self._sender.wait(sent)
+        self._opening.pop((user.did, did), None)
         if outcome.code == "emergency.second_needed":
-            raise self._second_needed(who, outcome)
+            raise self._second_needed(user, outcome)
         require_accepted(outcome)
         case = derived_id(outcome.id)
         opened = CASES.get(self._ledger.state, case)
         assert opened is not None, "an opened emergency is in the state"
         return Emergency(case=IdKind.CASE.id(case), until_s=opened.until_ms // 1000)
 
-    async def vouch(self, who: UserWithKeys, request: VouchRequest) -> Agreement:
+    async def vouch(self, user: UserWithKeys, request: VouchRequest) -> Agreement:
         """Agree to the emergency that a practitioner of another hospital is about to open.
 
         Raises:
@@ -99,24 +99,24 @@ class BreakGlassService:
             SsoRequestError: the protocol version is too old, or the ledger refuses or has not decided in time.
         """
         if version_in_force(self._ledger.state) < (needed := DECLARED[Vouch].since):
-            detail = f"agreeing to an emergency with a login requires protocol version {needed}"
+            detail = f"vouching for an emergency through single sign-on requires protocol version {needed}"
             raise SsoRequestError(FailureKind.CONFLICT, "login.protocol_too_old", detail, hint=_WITH_OWN_KEYS)
-        self._require_fresh(who)
+        self._require_fresh(user)
         about = parse_did_field(request.patient, "patient"), parse_did_field(request.practitioner, "practitioner")
-        login = await in_thread(self._journal.record_login, who.login, self._services.wall_ms() // 1000)
-        outcome = await self._calls.commit(Vouch(*about, login), [who.keys.signing])
+        login = await in_thread(self._journal.record_login, user.login, self._services.wall_ms() // 1000)
+        outcome = await self._sender.commit(Vouch(*about, login), [user.keys.signing])
         require_accepted(outcome)
         (event,) = outcome.events
         assert isinstance(event, EmergencyVouched), "this is the only event of the transaction"
         return Agreement(transaction=outcome.id.hex(), until_s=event.until_ms // 1000)
 
-    def _require_fresh(self, who: UserWithKeys) -> None:
-        require_recent_login(who.login, self._services.wall_ms() // 1000, "an emergency")
+    def _require_fresh(self, user: UserWithKeys) -> None:
+        require_recent_login(user.login, self._services.wall_ms() // 1000, "an emergency")
 
-    def _second_needed(self, who: UserWithKeys, outcome: Outcome) -> SsoRequestError:
+    def _second_needed(self, user: UserWithKeys, outcome: Outcome) -> SsoRequestError:
         """Return the refusal with what this person can do now."""
         (field, detail), transaction = explain(outcome), outcome.id.hex()
-        hospitals = other_treating_members(self._ledger.state, who.person.member)
+        hospitals = other_treating_members(self._ledger.state, user.person.member)
         hint = how_to_get_a_second(transaction, hospitals) if hospitals else _WITH_OWN_KEYS
         facts = {"number": transaction[:NUMBER_DIGITS], "hospitals": hospitals} if hospitals else {}
         return SsoRequestError(
@@ -129,7 +129,7 @@ class BreakGlassService:
             facts=facts,
         )
 
-    def _encrypt_justification(self, who: UserWithKeys, patient: bytes, words: str) -> tuple[SealedWords, ...]:
+    def _encrypt_justification(self, user: UserWithKeys, patient: bytes, justification: str) -> tuple[SealedWords, ...]:
         """Encrypt the justification to the patient, and to every member that is notified of the emergency.
 
         If only this member knows the patient, another member reviews the emergency.
@@ -140,17 +140,17 @@ class BreakGlassService:
             raise SsoRequestError(
                 FailureKind.NOT_FOUND, "identity.not_patient", "the ledger has no such patient", field="patient"
             )
-        names = (who.person.member, known.member, *CUSTODIANS.get(state, patient))
-        told = dict.fromkeys(current_member_name(name, state) for name in names)
-        told = (
-            told
-            if len(told) > 1
-            else told | dict.fromkeys(other_treating_members(state, known.member) or MEMBER_NAMES.get(state))
+        names = (user.person.member, known.member, *CUSTODIANS.get(state, patient))
+        recipients = dict.fromkeys(current_member_name(name, state) for name in names)
+        recipients = (
+            recipients
+            if len(recipients) > 1
+            else recipients | dict.fromkeys(other_treating_members(state, known.member) or MEMBER_NAMES.get(state))
         )
-        members = [entry for name in told if (entry := MEMBERS.get(state, name)) is not None]
+        members = [entry for name in recipients if (entry := MEMBERS.get(state, name)) is not None]
         readers = [known.sealing_key, *(entry.encryption_key for entry in members)][:WORDS_READERS_MAX]
-        about = Words(self._services.custodian.chain_id, patient, who.did)
+        about = Words(self._services.custodian.chain_id, patient, user.did)
         try:
-            return tuple(SealedWords(reader, seal_words(reader, words, about)) for reader in readers)
+            return tuple(SealedWords(reader, seal_words(reader, justification, about)) for reader in readers)
         except SealError as error:
             raise SsoRequestError(FailureKind.INVALID, "request.invalid", str(error), field="words") from None

@@ -19,10 +19,10 @@ from node.hospital.sso.provider import (
     ProviderError,
     ProviderRefusedError,
     format_oauth_error,
-    request_provider,
+    send_provider_request,
 )
 from node.hospital.sso.schemas import PagesSettings
-from node.hospital.sso.tokens import LEEWAY_S, Claims, TokenError, decode_claims, is_audience, parse_unverified_jwt
+from node.hospital.sso.tokens import LEEWAY_S, Claims, TokenError, audience_matches, decode_claims, parse_unverified_jwt
 
 log = logging.getLogger("caretrace.gateway")
 
@@ -36,7 +36,7 @@ _IN_HEADER, _IN_BODY = "client_secret_basic", "client_secret_post"
 
 
 @dataclass(frozen=True, slots=True)
-class LoginAttempt:
+class PendingLogin:
     """A login that has begun. The browser keeps it in a cookie, so that strangers cannot fill the gateway's memory.
 
     ``replaces`` is the id of the session that ends if the login succeeds.
@@ -52,7 +52,7 @@ class LoginAttempt:
         return cls(secrets.token_urlsafe(32), now_s, replaces)
 
     @classmethod
-    def read(cls, cookie: str) -> Self | None:
+    def from_cookie(cls, cookie: str) -> Self | None:
         """Return the attempt in a cookie; None if there is none."""
         try:
             secret, began_s, replaces = cookie.split(".")
@@ -65,7 +65,7 @@ class LoginAttempt:
         """The attempt as the value of a cookie."""
         return f"{self.secret}.{self.began_s}.{self.replaces}"
 
-    def value(self, name: str) -> str:
+    def derive_parameter(self, name: str) -> str:
         """Return the ``state``, ``nonce`` or ``verifier``. None of them reveals another."""
         return _base64_digest(f"{name} {self.secret}")
 
@@ -90,7 +90,7 @@ class OpenIdClient:
     pages: PagesSettings
     secret: str
 
-    def login_address(self, attempt: LoginAttempt, state_prefix: str = "") -> str:
+    def login_url(self, attempt: PendingLogin, state_prefix: str = "") -> str:
         """Return the provider's address at which a person logs in.
 
         Raises:
@@ -101,14 +101,14 @@ class OpenIdClient:
             "client_id": self.pages.client_id,
             "redirect_uri": self.pages.url + REDIRECT_PATH,
             "scope": self.pages.scope,
-            "state": state_prefix + attempt.value("state"),
-            "nonce": attempt.value("nonce"),
-            "code_challenge": _base64_digest(attempt.value("verifier")),
+            "state": state_prefix + attempt.derive_parameter("state"),
+            "nonce": attempt.derive_parameter("nonce"),
+            "code_challenge": _base64_digest(attempt.derive_parameter("verifier")),
             "code_challenge_method": "S256",
         }
         return _with_query(self._address("authorization_endpoint"), self._parameters | query)
 
-    def logout_address(self, tokens: OpenIdTokens) -> str:
+    def logout_url(self, tokens: OpenIdTokens) -> str:
         """Return the address at which a person's session at the provider ends (OpenID Connect RP-Initiated Logout).
 
         Providers want the ID token in it. It grants no access there, and the gateway accepts none from outside.
@@ -120,8 +120,8 @@ class OpenIdClient:
         hint = {"id_token_hint": tokens.id_token} if tokens.id_token else {}
         return _with_query(self._address("end_session_endpoint"), query | hint)
 
-    async def redeem(self, attempt: LoginAttempt, answer: Mapping[str, str], now_s: int) -> OpenIdTokens:
-        """Return the tokens of a login. ``answer`` is the query with which the provider has sent the browser back.
+    async def redeem(self, attempt: PendingLogin, response: Mapping[str, str], now_s: int) -> OpenIdTokens:
+        """Return the tokens of a login. ``response`` is the query with which the provider has sent the browser back.
 
         Attack: at a shared PC, the provider still knows the previous person. So the login must be a new one.
 
@@ -129,13 +129,13 @@ class OpenIdClient:
             TokenError: the provider refuses, or its ID token is not for this attempt.
             ProviderError: it does not answer.
         """
-        if "code" not in answer:
+        if "code" not in response:
             raise TokenError(
-                "login.refused", f"the provider sent no code, but the error {format_oauth_error(answer)!r}"
+                "login.refused", f"the provider sent no code, but the error {format_oauth_error(response)!r}"
             )
         form = {
-            "code": answer["code"],
-            "code_verifier": attempt.value("verifier"),
+            "code": response["code"],
+            "code_verifier": attempt.derive_parameter("verifier"),
             "redirect_uri": self.pages.url + REDIRECT_PATH,
         }
         tokens = await self._tokens({"grant_type": "authorization_code", **form})
@@ -147,8 +147,8 @@ class OpenIdClient:
             raise TokenError("login.id_token", f"the provider sent no usable ID token: {error}") from None
         for is_wrong, claim in (
             (claims.iss != self.issuer, "iss"),
-            (not is_audience((self.pages.client_id,), claims.aud), "aud"),
-            (claims.nonce != attempt.value("nonce"), "nonce"),
+            (not audience_matches((self.pages.client_id,), claims.aud), "aud"),
+            (claims.nonce != attempt.derive_parameter("nonce"), "nonce"),
             ((claims.exp or 0) + LEEWAY_S < now_s, "exp"),
             (logged_in_s is not None and logged_in_s + LEEWAY_S < attempt.began_s, "auth_time"),
         ):
@@ -156,11 +156,11 @@ class OpenIdClient:
                 raise TokenError("login.id_token", f"the ID token does not belong to this login ({claim})")
         return tokens
 
-    def proof(self, tokens: OpenIdTokens) -> LoginCredential:
+    def select_credential(self, tokens: OpenIdTokens) -> LoginCredential:
         """Return the token for the node: the access token if it is a JWT for the gateway, and else the ID token."""
         with suppress(TokenError):
             stated = decode_claims(parse_unverified_jwt(tokens.access_token).payload, Claims).aud
-            if is_audience(self.pages.audiences or (f"{self.pages.url}/fhir",), stated):
+            if audience_matches(self.pages.audiences or (f"{self.pages.url}/fhir",), stated):
                 return LoginCredential(tokens.access_token)
         return LoginCredential(tokens.id_token or "", is_id_token=True, access_token=tokens.access_token)
 
@@ -172,7 +172,7 @@ class OpenIdClient:
             ProviderError: it does not answer.
         """
         new = await self._tokens({"grant_type": "refresh_token", "refresh_token": refresh_token})
-        if not self.proof(new).token:
+        if not self.select_credential(new).token:
             raise TokenError("login.id_token", "the provider renews neither the ID token nor a token for the gateway")
         return OpenIdTokens(new.access_token, new.refresh_token or refresh_token, new.id_token)
 
@@ -210,7 +210,7 @@ class OpenIdClient:
             form, headers = form | {"client_id": client} | ({"client_secret": self.secret} if self.secret else {}), {}
         try:
             return await trio.to_thread.run_sync(
-                request_provider, address, self.pages.ca, urlencode(form).encode(), headers
+                send_provider_request, address, self.pages.ca, urlencode(form).encode(), headers
             )
         except ProviderRefusedError as error:
             raise TokenError("login.refused", str(error)) from None

@@ -6,10 +6,10 @@ from msgspec.structs import replace
 
 from caretrace.answers.gaps import RecordGap
 from caretrace.keys.did import encode_did
-from node.hospital.ehr.discovery import hospital_of_chart
+from node.hospital.ehr.discovery import sponsor_of_chart
 from node.hospital.ehr.matched_charts import LINKED
 from node.hospital.services import NodeServices
-from node.hospital.sso.access import list_candidate_records
+from node.hospital.sso.access import list_search_candidates
 from node.hospital.sso.schemas import CandidateRequest, Candidates, parse_did_field
 from node.hospital.sso.users import LoggedInPerson
 from node.ledger.contracts.people import LINKS
@@ -17,24 +17,24 @@ from node.ledger.contracts.signers import is_unclaimed
 
 
 async def list_records_of_matched_charts(
-    services: NodeServices, who: LoggedInPerson, asked: CandidateRequest
+    services: NodeServices, user: LoggedInPerson, request: CandidateRequest
 ) -> Candidates:
     """List the next records of a search. A matched chart that the caller may not read is a gap.
 
     Raises:
         SsoRequestError: the caller may read none of these charts, or the request is not valid.
     """
-    finder, named = services.source.matches, parse_did_field(asked.patient, "patient")
+    finder, named = services.source.matches, parse_did_field(request.patient, "patient")
     found = dict[bytes, Candidates]()
-    if finder.may_read(who.did, named):
-        found[named] = await list_candidate_records(services, who, asked)
-    matches = {named: await finder.find(named, who.did, found[named].gaps if found else ())}
+    if finder.may_read(user.did, named):
+        found[named] = await list_search_candidates(services, user, request)
+    matches = {named: await finder.find(named, user.did, found[named].gaps if found else ())}
     charts = [*dict.fromkeys((named, *(each for some in matches[named].values() for each in some)))]
-    for chart in (each for each in charts[1:] if finder.may_read(who.did, each)):
-        found[chart] = await list_candidate_records(services, who, replace(asked, patient=encode_did(chart)))
-        matches[chart] = await finder.find(chart, who.did, found[chart].gaps)
+    for chart in (each for each in charts[1:] if finder.may_read(user.did, each)):
+        found[chart] = await list_search_candidates(services, user, replace(request, patient=encode_did(chart)))
+        matches[chart] = await finder.find(chart, user.did, found[chart].gaps)
     if not found:
-        return await list_candidate_records(services, who, asked)
+        return await list_search_candidates(services, user, request)
 
     def is_followed(chart: bytes, gap: RecordGap) -> bool:
         """A match of a match is not read, so it stays a gap."""
@@ -45,10 +45,10 @@ async def list_records_of_matched_charts(
     with_key = [each for each in charts if not is_unclaimed(state, each)]
     if len(with_key) == 1 and LINKS.get(state, with_key[0]):
         # The ledger shows that the patient has linked another key. Only a break-glass access learns which.
-        gaps.append(RecordGap(member=hospital_of_chart(state, with_key[0]), cause=LINKED, types=[]))
-    closed = (hospital_of_chart(state, each) for each in charts if each not in found)
+        gaps.append(RecordGap(member=sponsor_of_chart(state, with_key[0]), cause=LINKED, types=[]))
+    closed = (sponsor_of_chart(state, each) for each in charts if each not in found)
     gaps += [RecordGap(member=member, cause="not_permitted", types=[]) for member in closed]
-    return replace(_merge_pages([*found.values()], asked.limit), gaps=tuple(gaps))
+    return replace(_merge_pages([*found.values()], request.limit), gaps=tuple(gaps))
 
 
 def _merge_pages(pages: Sequence[Candidates], limit: int) -> Candidates:

@@ -22,13 +22,13 @@ from node.config import GatewaySettings, is_https_or_loopback
 from node.home import Home
 from node.hospital.sso.tokens import (
     BY_PERSON,
-    Login,
     TokenError,
     UserinfoRequiredError,
     UserTokenRules,
+    VerifiedUserLogin,
     check_token,
     parse_jwks,
-    sanitise_line,
+    sanitise_claim_text,
 )
 
 log = logging.getLogger("caretrace.logins")
@@ -84,9 +84,9 @@ class LoginCredential(NamedTuple):
     access_token: str = ""
 
 
-def check_login(
-    proof: LoginCredential, provider: ProviderMetadata, rules: UserTokenRules, now_s: float, userinfo: bytes = b""
-) -> Login:
+def verify_login_credential(
+    credential: LoginCredential, provider: ProviderMetadata, rules: UserTokenRules, now_s: float, userinfo: bytes = b""
+) -> VerifiedUserLogin:
     """Return the login that a token of this provider proves.
 
     Raises:
@@ -94,17 +94,17 @@ def check_login(
     """
     rules = add_access_token_issuer(provider, rules)
     return check_token(
-        proof.token,
+        credential.token,
         provider.keys,
         rules,
         now_s,
-        is_id_token=proof.is_id_token,
+        is_id_token=credential.is_id_token,
         userinfo=userinfo,
         secret=provider.secret,
     )
 
 
-def fetch_userinfo(provider: ProviderMetadata, proof: LoginCredential) -> bytes:
+def fetch_userinfo(provider: ProviderMetadata, credential: LoginCredential) -> bytes:
     """Return what the provider says about the person of an ID token; empty if it has no userinfo endpoint.
 
     Raises:
@@ -112,10 +112,12 @@ def fetch_userinfo(provider: ProviderMetadata, proof: LoginCredential) -> bytes:
         ProviderError: it does not answer.
     """
     address = str(provider.document.get("userinfo_endpoint", ""))
-    if not (_BEARER.fullmatch(proof.access_token) and is_https_or_loopback(address)):
+    if not (_BEARER.fullmatch(credential.access_token) and is_https_or_loopback(address)):
         return b""
     try:
-        return request_provider(address, provider.ca, headers={"Authorization": f"Bearer {proof.access_token}"})
+        return send_provider_request(
+            address, provider.ca, headers={"Authorization": f"Bearer {credential.access_token}"}
+        )
     except ProviderRefusedError as error:
         raise TokenError("token.role", f"the ID token proves no role, and {error}") from None
     except ProviderError as error:
@@ -169,7 +171,7 @@ def discover_provider(issuer: str, ca: str = "", query: str = "", *, needs_keys:
     Raises:
         ProviderError: it does not answer in time, or its answer cannot be used.
     """
-    document = request_provider(f"{issuer.rstrip('/')}/.well-known/openid-configuration{query}", ca)
+    document = send_provider_request(f"{issuer.rstrip('/')}/.well-known/openid-configuration{query}", ca)
     try:
         found = msgspec.json.decode(document, type=dict[str, Any])
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -181,12 +183,14 @@ def discover_provider(issuer: str, ca: str = "", query: str = "", *, needs_keys:
     if not is_https_or_loopback(address) or urlsplit(address).scheme != urlsplit(issuer).scheme:
         raise ProviderError(f"{issuer} publishes no https:// URL for its keys (jwks_uri)")
     try:
-        return ProviderMetadata(found, parse_jwks(request_provider(address, ca), needs_keys=needs_keys), ca)
+        return ProviderMetadata(found, parse_jwks(send_provider_request(address, ca), needs_keys=needs_keys), ca)
     except ValueError as error:
         raise ProviderError(f"the keys of {issuer}: {error}") from None
 
 
-def request_provider(url: str, ca: str, form: bytes | None = None, headers: Mapping[str, str] | None = None) -> bytes:
+def send_provider_request(
+    url: str, ca: str, form: bytes | None = None, headers: Mapping[str, str] | None = None
+) -> bytes:
     """Return the provider's response to a GET, or to a POST of ``form``. ``ca`` is a private CA as PEM, or empty.
 
     Raises:
@@ -196,11 +200,11 @@ def request_provider(url: str, ca: str, form: bytes | None = None, headers: Mapp
     headers = of_form | {name.title(): value for name, value in (headers or {}).items()}
     try:
         tls = http_client.tls_context(ca) if url.startswith("https:") else None
-        with http_client.send("GET" if form is None else "POST", url, headers, form, tls, TIMEOUT_S) as answer:
-            if answer.status < 300:
-                return http_client.read_body(answer, ANSWER_BYTES_MAX, TIMEOUT_S)
-            kind = ProviderRefusedError if answer.status in (400, 401) else ProviderError
-            raise kind(f"{url} answers with status {answer.status}{_reason_in(answer)}")
+        with http_client.send("GET" if form is None else "POST", url, headers, form, tls, TIMEOUT_S) as response:
+            if response.status < 300:
+                return http_client.read_body(response, ANSWER_BYTES_MAX, TIMEOUT_S)
+            kind = ProviderRefusedError if response.status in (400, 401) else ProviderError
+            raise kind(f"{url} answers with status {response.status}{_reason_in(response)}")
     except http_client.ResponseTooLargeError as error:
         raise ProviderError(f"{url} answers with {error}") from None
     except ssl.SSLCertVerificationError as error:
@@ -210,10 +214,10 @@ def request_provider(url: str, ca: str, form: bytes | None = None, headers: Mapp
         raise ProviderError(f"{url} does not answer: {error}") from None
 
 
-def _reason_in(answer: BaseHTTPResponse) -> str:
+def _reason_in(response: BaseHTTPResponse) -> str:
     """Return what an error response says about its cause, after a colon; empty if it is no OAuth error."""
     try:
-        body = http_client.read_body(answer, _ERROR_BYTES_MAX, TIMEOUT_S)
+        body = http_client.read_body(response, _ERROR_BYTES_MAX, TIMEOUT_S)
         reason = format_oauth_error(msgspec.json.decode(body, type=dict[str, Any]))
     except (OSError, http_client.ResponseTooLargeError, ValueError, msgspec.DecodeError, RecursionError):
         return ""
@@ -222,7 +226,7 @@ def _reason_in(answer: BaseHTTPResponse) -> str:
 
 def format_oauth_error(fields: Mapping[str, Any]) -> str:
     """Return a provider's ``error`` and ``error_description`` (RFC 6749, 5.2) as one line for the log."""
-    texts = (sanitise_line(fields.get(name), _REASON_LENGTH_MAX) for name in ("error", "error_description"))
+    texts = (sanitise_claim_text(fields.get(name), _REASON_LENGTH_MAX) for name in ("error", "error_description"))
     return ": ".join(filter(None, texts))
 
 
@@ -259,7 +263,7 @@ class CachedProvider:
         self._userinfo_threads = trio.CapacityLimiter(8)
         self._userinfos: dict[str, bytes] = {}
 
-    async def check(self, proof: LoginCredential) -> Login:
+    async def check(self, credential: LoginCredential) -> VerifiedUserLogin:
         """Return the login that an access token proves, or an ID token of the pages.
 
         The provider's userinfo is asked once for each ID token that has no role, or is signed with the client's secret.
@@ -269,32 +273,32 @@ class CachedProvider:
             ProviderError: the provider's keys are not known, or its userinfo does not answer.
         """
         with suppress(UserinfoRequiredError):
-            login = await self._check_token(proof)
-            if not proof.is_id_token or (login.roles and self._rules.role_claims != (BY_PERSON,)):
+            login = await self._check_token(credential)
+            if not credential.is_id_token or (login.roles and self._rules.role_claims != (BY_PERSON,)):
                 return login
         known = await self.get()
-        userinfo = self._userinfos.get(proof.token)
+        userinfo = self._userinfos.get(credential.token)
         if userinfo is None:
-            userinfo = await trio.to_thread.run_sync(fetch_userinfo, known, proof, limiter=self._userinfo_threads)
-        login = check_login(proof, known, self._rules, self._wall_s(), userinfo)
+            userinfo = await trio.to_thread.run_sync(fetch_userinfo, known, credential, limiter=self._userinfo_threads)
+        login = verify_login_credential(credential, known, self._rules, self._wall_s(), userinfo)
         if userinfo:
-            self._userinfos[proof.token] = userinfo
+            self._userinfos[credential.token] = userinfo
         if len(self._userinfos) > USERINFOS_REMEMBERED:
             del self._userinfos[next(iter(self._userinfos))]
         return login
 
-    async def _check_token(self, proof: LoginCredential) -> Login:
+    async def _check_token(self, credential: LoginCredential) -> VerifiedUserLogin:
         began_s = trio.current_time()
         known = await self.get()
         try:
-            return check_login(proof, known, self._rules, self._wall_s())
+            return verify_login_credential(credential, known, self._rules, self._wall_s())
         except TokenError as error:
             if error.code not in _BY_OLD_KEYS or self._known_s >= began_s:
                 raise
         # The provider may have a new key, also under the name of an old one.
         newer = await self._refreshed(known)
         try:
-            return check_login(proof, newer, self._rules, self._wall_s())
+            return verify_login_credential(credential, newer, self._rules, self._wall_s())
         except TokenError as error:
             if error.code not in _BY_OLD_KEYS or self._known_s >= began_s:
                 raise

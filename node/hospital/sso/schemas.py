@@ -86,7 +86,7 @@ def is_smart_scope(text: str) -> bool:
     return found is not None and found[3] != ""
 
 
-def scope_grants(scope: str, context: str, resource_type: str, act: str) -> bool:
+def scope_grants(scope: str, context: str, resource_type: str, interaction: str) -> bool:
     """Tell whether a SMART scope grants an interaction (one of ``cruds``) on a FHIR resource type.
 
     ``context`` is ``user`` for people and ``system`` for service clients. A scope with a filter, such as
@@ -95,7 +95,7 @@ def scope_grants(scope: str, context: str, resource_type: str, act: str) -> bool
     found = _SCOPE.fullmatch(scope)
     if found is None or found[1] != context or found[2] not in (resource_type, "*"):
         return False
-    return act in _ACTS.get(found[3], found[3])
+    return interaction in _ACTS.get(found[3], found[3])
 
 
 _DISCOVERY = "https://openid.net/specs/openid-connect-discovery-1_0.html#ProviderMetadata"
@@ -526,10 +526,10 @@ class FailedRead(NamedTuple):
     transaction: str | None = None
 
 
-def parse_id_field(thing: IdKind, text: str, field: str) -> bytes:
+def parse_id_field(id_kind: IdKind, text: str, field: str) -> bytes:
     """Parse a complete id of one kind from a request's field."""
     try:
-        return thing.parse(text)
+        return id_kind.parse(text)
     except DecodeError as error:
         raise SsoRequestError(FailureKind.INVALID, error.code, str(error), field=field) from None
 

@@ -21,11 +21,11 @@ from node.hospital.sso.provider import CachedProvider, LoginCredential
 from node.hospital.sso.schemas import NAMED_SCOPES, IssuedToken, is_smart_scope, scope_grants
 from node.hospital.sso.tokens import (
     LEEWAY_S,
-    Login,
     RegisteredClaims,
     TokenError,
+    VerifiedUserLogin,
+    audience_matches,
     decode_claims,
-    is_audience,
     parse_jwks,
     parse_unverified_jwt,
     verify_signature,
@@ -72,9 +72,11 @@ class ServiceClientLogin:
 class ServiceTokenIssuer:
     """Issues tokens to service clients, and finds the client for a token."""
 
-    def __init__(self, programs: Mapping[str, ServiceClient], token_url: str, wall_s: Callable[[], float]) -> None:
+    def __init__(
+        self, service_clients: Mapping[str, ServiceClient], token_url: str, wall_s: Callable[[], float]
+    ) -> None:
         """Accept assertions with the audience ``token_url``; ``wall_s`` is this machine's clock."""
-        self._programs = programs
+        self._service_clients = service_clients
         self._token_url = token_url
         self._wall_s = wall_s
         self._since_s = int(wall_s())
@@ -111,7 +113,7 @@ class ServiceTokenIssuer:
             name = self._check(form.get("client_assertion", ""))
         except TokenError as error:
             raise TokenRequestError("invalid_client", f"client_assertion: {error}") from None
-        scopes = _granted(form.get("scope", ""), self._programs[name].scopes)
+        scopes = _granted(form.get("scope", ""), self._service_clients[name].scopes)
         now_s = int(self._wall_s())
         self._issued = {token: login for token, login in self._issued.items() if login.expires_s > now_s}
         token = _ISSUED + secrets.token_urlsafe(_TOKEN_BYTES)
@@ -122,11 +124,11 @@ class ServiceTokenIssuer:
         """Return the client that has signed an assertion. Each assertion can be used once."""
         signed = parse_unverified_jwt(assertion)
         claims = decode_claims(signed.payload, RegisteredClaims)
-        program = self._programs.get(claims.iss)
-        if program is None or claims.sub != claims.iss:
+        service_client = self._service_clients.get(claims.iss)
+        if service_client is None or claims.sub != claims.iss:
             raise _invalid_client("iss and sub must both be the name of a client in gateway.programs")
-        verify_signature(signed, program.keys)
-        if not is_audience((self._token_url,), claims.aud):
+        verify_signature(signed, service_client.keys)
+        if not audience_matches((self._token_url,), claims.aud):
             raise _invalid_client(f"aud must be {self._token_url}")
         now_s = self._wall_s()
         if claims.exp is None or claims.exp > now_s + ASSERTION_S_MAX + LEEWAY_S:
@@ -172,9 +174,9 @@ def _read_form(body: bytes) -> dict[str, str]:
     return dict(pairs)
 
 
-def _granted(asked: str, registered: tuple[str, ...]) -> tuple[str, ...]:
+def _granted(requested: str, registered: tuple[str, ...]) -> tuple[str, ...]:
     """Return those requested scopes that the client may have."""
-    scopes = tuple(dict.fromkeys(each for each in asked.split() if _is_covered(each, registered)))
+    scopes = tuple(dict.fromkeys(each for each in requested.split() if _is_covered(each, registered)))
     if not scopes:
         raise TokenRequestError("invalid_scope", f"this service client may request only {' '.join(registered)}")
     return scopes
@@ -236,11 +238,11 @@ class BearerAuthenticator:
     """Checks tokens. Without a ``provider``, only service clients can have one."""
 
     provider: CachedProvider | None
-    programs: ServiceTokenIssuer
+    token_issuer: ServiceTokenIssuer
 
     async def find_login(
         self, header: str, *, is_id_token: bool = False, access_token: str = ""
-    ) -> Login | ServiceClientLogin:
+    ) -> VerifiedUserLogin | ServiceClientLogin:
         """Return the person or service client whose token is in a request's ``Authorization`` header.
 
         ``is_id_token``: the pages for staff say that they send the ID token of their client. The
@@ -253,8 +255,8 @@ class BearerAuthenticator:
         scheme, _, token = header.partition(" ")
         if scheme.lower() != "bearer" or not token.strip():
             raise TokenError("token.missing", "requests need an access token: Authorization: Bearer ...")
-        if program := self.programs.find(token.strip()):
-            return program
+        if service_client := self.token_issuer.find(token.strip()):
+            return service_client
         if self.provider is None:
             raise TokenError(
                 "token.issuer", "people cannot log in here: config.toml names no provider (gateway.issuer)"
@@ -262,12 +264,12 @@ class BearerAuthenticator:
         return await self.provider.check(LoginCredential(token.strip(), is_id_token, access_token))
 
 
-def has_scope_for(login: Login | ServiceClientLogin, resource_type: str, acts: str) -> bool:
+def has_scope_for(login: VerifiedUserLogin | ServiceClientLogin, resource_type: str, interactions: str) -> bool:
     """Tell whether a login's scopes grant one of these interactions on a FHIR type; without a type, on any."""
-    context = "user" if isinstance(login, Login) else "system"
+    context = "user" if isinstance(login, VerifiedUserLogin) else "system"
     return any(
         scope_grants(scope, context, resource_type or scope.partition("/")[2].partition(".")[0], act)
         for scope in login.scopes
         if scope not in NAMED_SCOPES
-        for act in acts
+        for act in interactions
     )

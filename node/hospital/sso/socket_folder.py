@@ -6,7 +6,7 @@ from pathlib import Path
 from node.home import Home
 
 
-def missing_socket_folder(home: Home, socket: Path) -> tuple[str, str] | None:
+def diagnose_missing_socket_folder(home: Home, socket: Path) -> tuple[str, str] | None:
     """Return the problem and its remedy if a socket's folder is missing, and the node does not create it itself."""
     folder = socket.parent
     if folder.is_dir() or folder == home.run_folder.absolute():

@@ -25,16 +25,16 @@ from node.hospital.sso.schemas import (
 )
 from node.hospital.sso.tokens import (
     FRESH_LOGIN_S,
-    Login,
     ScopeError,
+    VerifiedUserLogin,
     require_recent_login,
 )
 from node.hospital.sso.users import (
     DAY_S,
     LoginJournal,
-    UserEnrolment,
+    UserEnrolmentService,
+    explain_missing_role,
     staff_key_file_name,
-    why_no_role,
 )
 from node.ledger.contracts.emergency import CASES
 from node.ledger.contracts.protocol import version_in_force
@@ -65,7 +65,7 @@ class StaffRoleAuthoriser:
         self,
         services: NodeServices,
         settings: GatewaySettings,
-        people: UserEnrolment,
+        people: UserEnrolmentService,
         journal: LoginJournal,
         metrics: Metrics,
     ) -> None:
@@ -79,16 +79,16 @@ class StaffRoleAuthoriser:
         self._signed = staff_signing_entries_since(services.logins_folder, self._now_s() - DAY_S, secrets)
         self._signing = trio.Lock()
 
-    def roles_of(self, login: Login) -> tuple[str, ...]:
+    def roles_of(self, login: VerifiedUserLogin) -> tuple[str, ...]:
         """Return a person's staff roles.
 
         Attack: an app that a clerk has logged in to uses its token to register patients. Only the pages' tokens count.
         """
         if not self.is_staff_pages_token(login):
             return ()
-        return tuple(sorted({office for role, office in self._settings.offices.items() if role in login.roles}))
+        return tuple(sorted({staff_role for role, staff_role in self._settings.offices.items() if role in login.roles}))
 
-    async def describe(self, login: Login) -> StaffLogin:
+    async def describe(self, login: VerifiedUserLogin) -> StaffLogin:
         """Return what the pages need to know about a person. Enrol those who will read records.
 
         Raises:
@@ -98,10 +98,10 @@ class StaffRoleAuthoriser:
         if not self.is_staff_pages_token(login):
             detail = f"the token is for the client {login.client!r}, which is not gateway.client_id in config.toml"
             raise ScopeError("token.client", detail)
-        offices = self.roles_of(login)
-        if not (offices or login.role):
-            raise ScopeError("token.role", f"{why_no_role(login)}, and neither has [gateway.offices]")
-        reads = login.role in CLINICAL_ROLES or not offices
+        staff_roles = self.roles_of(login)
+        if not (staff_roles or login.role):
+            raise ScopeError("token.role", f"{explain_missing_role(login)}, and neither has [gateway.offices]")
+        reads = login.role in CLINICAL_ROLES or not staff_roles
         person, custodian = staff_key_file_name(login.issuer, login.subject), self._services.custodian
         has_vouches = version_in_force(self._services.ledger.state) >= DECLARED[Vouch].since
         return StaffLogin(
@@ -110,7 +110,7 @@ class StaffRoleAuthoriser:
             member=custodian.member,
             did=encode_did((await self._people.identify_with_keys(login)).did) if reads else None,
             role=login.role or None,
-            offices=offices,
+            offices=staff_roles,
             may_open_emergency=login.role in EMERGENCY_ROLES,
             may_vouch=has_vouches and login.role in EMERGENCY_ROLES,
             logged_in_s=login.logged_in_s,
@@ -118,7 +118,7 @@ class StaffRoleAuthoriser:
         )
 
     async def authorise_signature(
-        self, login: Login, office: str, request: bytes, sign: Callable[[], Awaitable[bool]]
+        self, login: VerifiedUserLogin, staff_role: str, request: bytes, sign: Callable[[], Awaitable[bool]]
     ) -> None:
         """Authorise the transaction in a ``/v1/sponsor`` request, run ``sign``, and on success record who asked.
 
@@ -128,58 +128,60 @@ class StaffRoleAuthoriser:
             ScopeError: the staff role may not have this transaction signed now.
             SsoRequestError: the request is malformed, the role has reached its limit, or the journal cannot be written.
         """
-        call = _parse_transaction(request)
-        if isinstance(call.arguments, ReviewCase):
-            case = CASES.get(self._services.ledger.state, call.arguments.case)
+        transaction = _parse_transaction(request)
+        if isinstance(transaction.arguments, ReviewCase):
+            case = CASES.get(self._services.ledger.state, transaction.arguments.case)
             if case and (did := await self._people.find(login)) and did in (case.practitioner, case.second):
                 raise ScopeError(
                     "review.own", "you have opened this emergency, or agreed to it: a colleague must review it"
                 )
         async with self._signing:
-            self._require_permitted(login, office, call)
+            self._require_permitted(login, staff_role, transaction)
             if await sign():
-                await self._record_signature(login, office, call)
+                await self._record_signature(login, staff_role, transaction)
 
-    def _require_permitted(self, login: Login, office: str, call: Transaction) -> None:
+    def _require_permitted(self, login: VerifiedUserLogin, staff_role: str, transaction: Transaction) -> None:
         # The desk appoints only the parent of a child without a key. A court's guardian needs two hospitals' operators.
-        is_of_court = isinstance(call.arguments, AppointGuardian) and len(call.body.signers) > 1
-        if call.method.name not in SIGNED_FOR.get(office, ()) or is_of_court:
-            raise ScopeError("office.not_permitted", f"the hospital does not sign {call.method.name} for the {office}")
-        age_max_s = 60 * self._settings.desk_minutes if office == "desk" else FRESH_LOGIN_S
+        is_of_court = isinstance(transaction.arguments, AppointGuardian) and len(transaction.body.signers) > 1
+        if transaction.method.name not in SIGNED_FOR.get(staff_role, ()) or is_of_court:
+            raise ScopeError(
+                "office.not_permitted", f"the hospital does not sign {transaction.method.name} for the {staff_role}"
+            )
+        age_max_s = 60 * self._settings.desk_minutes if staff_role == "desk" else FRESH_LOGIN_S
         require_recent_login(login, self._now_s(), "a signature in the hospital's name", age_max_s)
         self._signed = [each for each in self._signed if each.time_s > self._now_s() - DAY_S]
         # A transaction that is signed twice counts once.
-        others = {each.transaction: each.sub for each in self._signed if each.office == office}
-        others.pop(call.id.hex(), None)
+        others = {each.transaction: each.sub for each in self._signed if each.office == staff_role}
+        others.pop(transaction.id.hex(), None)
         most, own = self._settings.signatures_per_day, list(others.values()).count(login.subject)
         # Attack: somebody who controls the provider invents clerks. So the limit is for the whole staff role.
         if len(others) >= most:
-            code, detail = "office.limit_reached", f"the hospital has signed {most} transactions for the {office}"
+            code, detail = "office.limit_reached", f"the hospital has signed {most} transactions for the {staff_role}"
         # Attack: one clerk uses up the limit, and nobody can register patients for a day.
         elif own >= most - most // 4:
             code, detail = "office.share_used", f"the hospital has signed {own} transactions for you"
         else:
             return
         self._metrics.office_signatures_refused.inc()
-        log.warning("refused a signature for %r at the %s: %s", login.subject, office, code)
+        log.warning("refused a signature for %r at the %s: %s", login.subject, staff_role, code)
         hint = "ask the node's operator to raise gateway.signatures_per_day, or to sign with caretrace web"
         raise SsoRequestError(FailureKind.NOT_PERMITTED, code, f"{detail} within 24 hours", hint=hint)
 
-    async def _record_signature(self, login: Login, office: str, call: Transaction) -> None:
+    async def _record_signature(self, login: VerifiedUserLogin, staff_role: str, transaction: Transaction) -> None:
         now_s = self._now_s()
         signature = StaffSigningEntry(
             time_s=now_s,
-            office=office,
+            office=staff_role,
             sub=login.subject,
             name=login.name,
             login=(await in_thread(self._journal.record_login, login, now_s)).hex(),
-            method=call.method.name,
-            transaction=call.id.hex(),
+            method=transaction.method.name,
+            transaction=transaction.id.hex(),
         )
         await in_thread(self._journal.record_signature, signature)
         self._signed.append(signature)
 
-    def is_staff_pages_token(self, login: Login) -> bool:
+    def is_staff_pages_token(self, login: VerifiedUserLogin) -> bool:
         """Tell whether a token is one of the pages for staff."""
         return bool(self._settings.client_id) and login.client == self._settings.client_id
 

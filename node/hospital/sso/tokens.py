@@ -87,7 +87,7 @@ class UserTokenRules:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Login:
+class VerifiedUserLogin:
     """A person's login, from a valid token. Times are in seconds since 1970.
 
     ``roles`` are those that the provider states. ``role`` is empty if the settings have none of them.
@@ -185,7 +185,7 @@ def check_token(
     is_id_token: bool = False,
     userinfo: bytes = b"",
     secret: str = "",
-) -> Login:
+) -> VerifiedUserLogin:
     """Return the login that an access token proves, or an ID token for the pages' client.
 
     ``userinfo`` is the provider's response about the same person. It then states their roles and name. ``secret`` is
@@ -194,13 +194,13 @@ def check_token(
     Raises:
         TokenError: the token is not valid. After ``token.unknown_key`` or ``token.signature``, try newer keys.
     """
-    found = PersonToken(token, rules, is_id_token=is_id_token, userinfo=userinfo)
+    found = UserTokenValidator(token, rules, is_id_token=is_id_token, userinfo=userinfo)
     found.check_issuer()
     found.check_signature(keys, secret)
     found.check_kind()
     found.check_audience()
     expires_s, subject, fhir_user, roles = found.expiry(now_s), found.person(), found.practitioner(), found.roles()
-    return Login(
+    return VerifiedUserLogin(
         issuer=rules.issuer,
         subject=subject,
         client=found.client,
@@ -215,11 +215,11 @@ def check_token(
         logged_in_s=found.claims.logged_in_s,
         acr=str(found.claims.acr),
         name=found.name,
-        no_roles="" if roles else found.no_roles(),
+        no_roles="" if roles else found.explain_missing_roles(),
     )
 
 
-class PersonToken:
+class UserTokenValidator:
     """A person's token, read by the rules. Each method applies one rule, and raises ``TokenError`` if it is broken.
 
     Only ``check_token`` applies all of them.
@@ -236,9 +236,12 @@ class PersonToken:
         if self.uses_secret:
             # Attack: the gateway knows that secret too, and invents a person or a role. So only userinfo states them.
             self._profile = self._profile if userinfo else {}
-            practitioner, extensions = sanitise_line(self._profile.get("fhirUser")), self._profile.get("extensions")
+            practitioner, extensions = (
+                sanitise_claim_text(self._profile.get("fhirUser")),
+                self._profile.get("extensions"),
+            )
             self.claims = replace(self.claims, name=None, fhir_user=practitioner, extensions=extensions)
-        self.name = sanitise_line(self.claims.name) or sanitise_line(self._profile.get("name"))
+        self.name = sanitise_claim_text(self.claims.name) or sanitise_claim_text(self._profile.get("name"))
         self._rules = rules
         self._is_id_token = is_id_token
         self._is_of_pages = bool(self.client) and self.client == rules.pages_client
@@ -293,7 +296,7 @@ class PersonToken:
         if self._is_id_token and not self._is_of_pages:
             raise TokenError("token.client", "only the pages' client (gateway.client_id) can use an ID token")
         wanted = (self.client,) if self._is_id_token else self._rules.audiences
-        if not is_audience(wanted, self.claims.aud):
+        if not audience_matches(wanted, self.claims.aud):
             stated = ", ".join(_listed(self.claims.aud)) or "nobody"
             raise TokenError("token.audience", f"the token is for {stated}, not {' or '.join(wanted)}")
 
@@ -341,7 +344,7 @@ class PersonToken:
         usual = stated("caretrace_role") or stated("subject_role") or _iua(stated("extensions")).get("subject_role")
         return tuple(_codes([_claim(self._profile, name) for name in names] if names else usual))
 
-    def no_roles(self) -> str:
+    def explain_missing_roles(self) -> str:
         """Say where roles were looked for. Entra ID sends a link instead of more than 200 groups."""
         names, elsewhere = self._rules.role_claims or ("caretrace_role", "subject_role"), self.claims.elsewhere
         linked = [name for name in names if isinstance(elsewhere, dict) and name in elsewhere]
@@ -381,30 +384,30 @@ def _claim(fields: Any, name: str) -> Any:
     return next((each for each in inner if each is not None), None)
 
 
-def is_audience(wanted: Sequence[str], stated: str | Sequence[str]) -> bool:
-    """Tell whether the claim ``aud`` names one of ``wanted``. An address counts with or without its default port."""
-    return not set(map(without_default_port, wanted)).isdisjoint(map(without_default_port, _listed(stated)))
+def audience_matches(accepted: Sequence[str], aud_claim: str | Sequence[str]) -> bool:
+    """Tell whether the claim ``aud`` names one of ``accepted``. An address counts with or without its default port."""
+    return not set(map(without_default_port, accepted)).isdisjoint(map(without_default_port, _listed(aud_claim)))
 
 
 def _listed(claim: str | Sequence[str]) -> Sequence[str]:
     return (claim,) if isinstance(claim, str) else claim
 
 
-def require_recent_login(login: Login, now_s: int, what: str, age_max_s: int = FRESH_LOGIN_S) -> None:
+def require_recent_login(login: VerifiedUserLogin, now_s: int, action: str, age_max_s: int = FRESH_LOGIN_S) -> None:
     """Check that a person has logged in just now. Attack: somebody uses an unlocked screen.
 
     Raises:
         ScopeError: the login is too old, or its time is unknown or in the future.
     """
     if login.logged_in_s is None or login.logged_in_s < now_s - age_max_s:
-        detail = f"{what} needs a login within the last {age_max_s // 60} minutes (auth_time)"
+        detail = f"{action} needs a login within the last {age_max_s // 60} minutes (auth_time)"
         raise ScopeError("token.old_login", detail)
     if login.logged_in_s > now_s + LEEWAY_S:
-        detail = f"{what} needs a recent login, but auth_time is in the future; the provider must state it in seconds"
+        detail = f"{action} needs a recent login, but auth_time is in the future; the provider must state it in seconds"
         raise ScopeError("token.old_login", detail)
 
 
-def sanitise_line(claim: Any, length_max: int = NAME_LENGTH_MAX) -> str:
+def sanitise_claim_text(claim: Any, length_max: int = NAME_LENGTH_MAX) -> str:
     """Return a provider's text on one line, as a staff list and a log accept it; empty if it is no text."""
     text = re.sub(r"[\x00-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]", " ", claim) if isinstance(claim, str) else ""
     return " ".join(text.split())[:length_max]

@@ -46,7 +46,7 @@ from node.hospital.people.staff import StaffListError
 from node.hospital.services import NodeServices
 from node.hospital.sso.confirmations import ReadConfirmationBatcher
 from node.hospital.sso.schemas import SOON_S, USUAL_HINT, FailureKind, SsoRequestError
-from node.hospital.sso.tokens import Login, ScopeError
+from node.hospital.sso.tokens import ScopeError, VerifiedUserLogin
 from node.hospital.vault.errors import BlobNotFoundError, VaultError
 from node.hospital.vault.folder import PrivateFolder
 from node.hospital.vault.line_files import APPENDING
@@ -78,7 +78,7 @@ class StaffKeyError(Exception):
         self.code = code
 
 
-class StaffKey(Value, frozen=True):
+class StaffSecretKeys(Value, frozen=True):
     """A person's secret keys, and their identity at the provider."""
 
     issuer: _Text
@@ -97,14 +97,14 @@ class StaffKey(Value, frozen=True):
         return public_key("sealing", self.sealing)
 
 
-class _KeptKey(Value, frozen=True):
+class _EncryptedStaffKeys(Value, frozen=True):
     made_s: Uint
     did: Bytes32
     sealed: Annotated[bytes, msgspec.Meta(max_length=_FILE_BYTES_MAX)]
 
 
-_STAFF_KEY: Form[StaffKey] = Form(StaffKey, _FILE_BYTES_MAX)
-_KEPT: Form[_KeptKey] = Form(_KeptKey, _FILE_BYTES_MAX)
+_STAFF_KEY: Form[StaffSecretKeys] = Form(StaffSecretKeys, _FILE_BYTES_MAX)
+_KEPT: Form[_EncryptedStaffKeys] = Form(_EncryptedStaffKeys, _FILE_BYTES_MAX)
 
 
 class StaffKeyStore:
@@ -144,7 +144,7 @@ class StaffKeyStore:
         except BlobNotFoundError:
             return None
 
-    def load_or_create(self, issuer: str, subject: str, now_s: int) -> StaffKey:
+    def load_or_create(self, issuer: str, subject: str, now_s: int) -> StaffSecretKeys:
         """Return a person's keys, and create them on the first login.
 
         Raises:
@@ -168,22 +168,22 @@ class StaffKeyStore:
                     return self._decrypt(name, kept).signing
         return None
 
-    def _decrypt(self, name: str, kept: _KeptKey) -> StaffKey:
+    def _decrypt(self, name: str, kept: _EncryptedStaffKeys) -> StaffSecretKeys:
         try:
             return _STAFF_KEY.decode(open_at_rest(self._secrets, kept.sealed, _subject(name)))
         except (SealError, DecodeError) as error:
             raise StaffKeyError("login.key_damaged", f"{self._folder.path / name}: {error}") from None
 
-    def _make(self, name: str, issuer: str, subject: str, now_s: int) -> StaffKey:
+    def _make(self, name: str, issuer: str, subject: str, now_s: int) -> StaffSecretKeys:
         self._made_s = [made_s for made_s in self._made_s if made_s > now_s - DAY_S]
-        key = StaffKey(issuer, subject, random(32), random(32))
-        sealed = seal_at_rest(self._public, encode(key), _subject(name))
-        self._folder.write(name, encode(_KeptKey(now_s, key.did, sealed)))
+        key = StaffSecretKeys(issuer, subject, random(32), random(32))
+        encrypted = seal_at_rest(self._public, encode(key), _subject(name))
+        self._folder.write(name, encode(_EncryptedStaffKeys(now_s, key.did, encrypted)))
         self._made_s.append(now_s)
         self._on_new(len(self._made_s))
         return key
 
-    def _read(self, name: str) -> _KeptKey:
+    def _read(self, name: str) -> _EncryptedStaffKeys:
         try:
             return _KEPT.decode(self._folder.read(name, 0, _FILE_BYTES_MAX))
         except DecodeError as error:
@@ -225,24 +225,24 @@ class UserTransactionSender:
     def __init__(self, services: NodeServices, folder: Path, keys: StaffKeyStore) -> None:
         """Transactions that are retried until they commit are stored in ``folder``."""
         self._services = services
-        self.owed = ReadConfirmationBatcher(services.context, folder, keys.signing_seed)
+        self.outbox = ReadConfirmationBatcher(services.context, folder, keys.signing_seed)
 
-    async def commit(self, call: Value, seeds: Sequence[bytes]) -> Outcome:
+    async def commit(self, payload: Value, seeds: Sequence[bytes]) -> Outcome:
         """Submit a payload and return its outcome, which may be a refusal.
 
         Raises:
             SsoRequestError: as for ``send`` and ``wait``.
         """
-        if not isinstance(call, ReceiveReads):
-            return await self.wait(await self.send(call, seeds))
+        if not isinstance(payload, ReceiveReads):
+            return await self.wait(await self.send(payload, seeds))
         (seed,) = seeds
-        signed = await self.owed.submit(call, seed)
+        signed = await self.outbox.submit(payload, seed)
         if not isinstance(signed, Transaction):
             raise _refused(signed)
         return await self.wait(SentTransaction(signed.id, signed.body.not_after_s, signed.envelope), hint=_OWED)
 
     async def send(
-        self, call: Value, seeds: Sequence[bytes], announce: Callable[[bytes], Awaitable[None]] | None = None
+        self, payload: Value, seeds: Sequence[bytes], announce: Callable[[bytes], Awaitable[None]] | None = None
     ) -> SentTransaction:
         """Sign a payload with all of ``seeds`` and submit it. The member pays.
 
@@ -256,14 +256,14 @@ class UserTransactionSender:
         signers = list(map(public_key_of, seeds))
         payer = payer_for(custodian, signers, self._services.ledger.state)
         about = (custodian.chain_id, random(NONCE_BYTES), until_s, payer, signers)
-        body = encode_body(*about, DECLARED[type(call)].name, call)
+        body = encode_body(*about, DECLARED[type(payload)].name, payload)
         envelope = encode_envelope(body, [sign_body(body, seed) for seed in seeds])
         if announce:
             await announce(envelope)
-        (answer,) = await self._services.submit([envelope])
-        if isinstance(answer, bytes) or answer.code == "tx.replayed":
+        (result,) = await self._services.submit([envelope])
+        if isinstance(result, bytes) or result.code == "tx.replayed":
             return SentTransaction(transaction_id(body), until_s, envelope)
-        raise _refused(answer)
+        raise _refused(result)
 
     async def wait(self, sent: SentTransaction, hint: str = "") -> Outcome:
         """Return the outcome of a transaction. ``hint`` tells the caller what happens if it takes too long.
@@ -276,7 +276,7 @@ class UserTransactionSender:
             raise self._not_committed(sent.tx_id, hint)
         return outcome
 
-    async def settle(self, sent: SentTransaction | None) -> None:
+    async def wait_if_pending(self, sent: SentTransaction | None) -> None:
         """Wait for an earlier transaction, if it is still pending. Clients repeat a slow request.
 
         Raises:
@@ -311,11 +311,11 @@ class UserTransactionSender:
         )
 
 
-def _refused(answer: TransactionRejection) -> SsoRequestError:
-    wait_s = _BUSY.get(answer.code)
+def _refused(result: TransactionRejection) -> SsoRequestError:
+    wait_s = _BUSY.get(result.code)
     failure = FailureKind.CONFLICT if wait_s is None else FailureKind.BUSY
     return SsoRequestError(
-        failure, answer.code, answer.detail, field=answer.field, hint=USUAL_HINT, retry_after_s=wait_s
+        failure, result.code, result.detail, field=result.field, hint=USUAL_HINT, retry_after_s=wait_s
     )
 
 
@@ -347,7 +347,7 @@ ROLES_NAMED = 10
 class LoggedInPerson:
     """A person who is logged in, with their entry on the ledger."""
 
-    login: Login
+    login: VerifiedUserLogin
     did: bytes
     person: Practitioner
 
@@ -356,25 +356,25 @@ class LoggedInPerson:
 class UserWithKeys(LoggedInPerson):
     """A logged-in person, with the keys that sign and decrypt for them."""
 
-    keys: StaffKey
+    keys: StaffSecretKeys
 
 
-class UserEnrolment:
+class UserEnrolmentService:
     """Finds or creates the keys of people who log in, and renews their enrolment."""
 
     def __init__(
-        self, services: NodeServices, keys: StaffKeyStore, calls: UserTransactionSender, *, lists_names: bool
+        self, services: NodeServices, keys: StaffKeyStore, sender: UserTransactionSender, *, lists_names: bool
     ) -> None:
         """Enrol people of this member. With ``lists_names``, put the names in their tokens on its staff list."""
         self._lists_names = lists_names
         self._services = services
         self._keys = keys
-        self._calls = calls
+        self._sender = sender
         self._enrolling: dict[tuple[str, str], trio.Lock] = {}
-        self._opened: dict[tuple[str, str], StaffKey] = {}
+        self._opened: dict[tuple[str, str], StaffSecretKeys] = {}
         self._opened_since_s = 0
 
-    async def find(self, login: Login) -> bytes | None:
+    async def find(self, login: VerifiedUserLogin) -> bytes | None:
         """Return the DID of a person; None if they have no keys yet.
 
         Raises:
@@ -387,7 +387,7 @@ class UserEnrolment:
         except StaffKeyError as error:
             raise _damaged(error) from None
 
-    async def require_not_revoked(self, login: Login) -> None:
+    async def require_not_revoked(self, login: VerifiedUserLogin) -> None:
         """Check that a person may still work here, without enrolling them.
 
         Raises:
@@ -397,7 +397,7 @@ class UserEnrolment:
         if did is not None:
             self._enrolled(login, did)
 
-    async def identify(self, login: Login) -> LoggedInPerson:
+    async def identify(self, login: VerifiedUserLogin) -> LoggedInPerson:
         """Return a person's entry, for requests that do not need their keys. On their first login, enrol them.
 
         Raises:
@@ -410,7 +410,7 @@ class UserEnrolment:
             return await self.identify_with_keys(login)
         return LoggedInPerson(login, did, person)
 
-    async def identify_with_keys(self, login: Login) -> UserWithKeys:
+    async def identify_with_keys(self, login: VerifiedUserLogin) -> UserWithKeys:
         """Return a person's entry and keys. On their first login, enrol them.
 
         Raises:
@@ -437,16 +437,16 @@ class UserEnrolment:
                 # The person must be able to work all the same.
                 log.warning("the staff list does not have the name of %s: %s", encode_did(did), error)
 
-    def _require_role(self, login: Login) -> None:
+    def _require_role(self, login: VerifiedUserLogin) -> None:
         if not login.role:
-            raise ScopeError("token.role", why_no_role(login))
+            raise ScopeError("token.role", explain_missing_role(login))
         needed, in_force = DECLARED[EnrolWithKeeper].since, version_in_force(self._services.ledger.state)
         if in_force < needed:
             detail = f"single sign-on requires protocol version {needed}; the network follows version {in_force}"
             hint = "the members must vote for the upgrade: see docs/upgrading.md"
             raise SsoRequestError(FailureKind.CONFLICT, "login.protocol_too_old", detail, hint=hint)
 
-    async def _open(self, login: Login) -> StaffKey:
+    async def _open(self, login: VerifiedUserLogin) -> StaffSecretKeys:
         now_s, who = self._services.wall_ms() // 1000, (login.issuer, login.subject)
         try:
             if (keys := self._recently_opened(login)) is None:
@@ -456,13 +456,13 @@ class UserEnrolment:
         self._opened[who] = keys
         return keys
 
-    def _recently_opened(self, login: Login) -> StaffKey | None:
+    def _recently_opened(self, login: VerifiedUserLogin) -> StaffSecretKeys | None:
         now_s = self._services.wall_ms() // 1000
         if not 0 <= now_s - self._opened_since_s < OPENED_S:
             self._opened, self._opened_since_s = {}, now_s
         return self._opened.get((login.issuer, login.subject))
 
-    def _enrolled(self, login: Login, did: bytes) -> Practitioner | None:
+    def _enrolled(self, login: VerifiedUserLogin, did: bytes) -> Practitioner | None:
         """Return a person's entry; None if they must be enrolled, for the first time or again.
 
         Raises:
@@ -484,13 +484,13 @@ class UserEnrolment:
         is_good = person.valid_until_s >= now_s + RENEWED_S and person.role == login.role
         return person if is_good else None
 
-    async def _enrol(self, keys: StaffKey, role: str) -> None:
+    async def _enrol(self, keys: StaffSecretKeys, role: str) -> None:
         now_s = self._services.wall_ms() // 1000
-        call = EnrolWithKeeper(keys.sealing_key, role, now_s - CLOCK_S, now_s + ENROLLED_S, kept_by_member=True)
-        require_accepted(await self._calls.commit(call, [keys.signing, self._services.custodian.service_seed]))
+        payload = EnrolWithKeeper(keys.sealing_key, role, now_s - CLOCK_S, now_s + ENROLLED_S, kept_by_member=True)
+        require_accepted(await self._sender.commit(payload, [keys.signing, self._services.custodian.service_seed]))
 
     @asynccontextmanager
-    async def _alone(self, login: Login) -> AsyncIterator[None]:
+    async def _alone(self, login: VerifiedUserLogin) -> AsyncIterator[None]:
         """Enrol a person only once, even if their EHR sends its first thirty requests at once."""
         who = login.issuer, login.subject
         lock = self._enrolling.setdefault(who, trio.Lock())
@@ -521,7 +521,7 @@ def _damaged(error: StaffKeyError) -> SsoRequestError:
     return SsoRequestError(FailureKind.DAMAGED, error.code, "the stored key of this person is damaged", hint=hint)
 
 
-def why_no_role(login: Login) -> str:
+def explain_missing_role(login: VerifiedUserLogin) -> str:
     """Explain why a person has no role on the ledger; empty if they have one."""
     if login.role:
         return ""
@@ -550,12 +550,12 @@ class LoginJournal:
         self._writing = Lock()
         self._noted: dict[tuple[str, str], tuple[bytes, int]] = {}
 
-    def stored_digest(self, login: Login) -> bytes | None:
+    def stored_digest(self, login: VerifiedUserLogin) -> bytes | None:
         """Return the digest of a login whose proof is stored; else None. This does not block."""
         found = self._noted.get((login.subject, login.token_id))
         return found[0] if found else None
 
-    def record_login(self, login: Login, now_s: int) -> bytes:
+    def record_login(self, login: VerifiedUserLogin, now_s: int) -> bytes:
         """Store the proof of a login, and return the digest that names the login on the ledger.
 
         Raises:
@@ -565,7 +565,7 @@ class LoginJournal:
             token = login.subject, login.token_id
             if token in self._noted:
                 return self._noted[token][0]
-            said = TokenClaims(
+            claims = TokenClaims(
                 iss=login.issuer,
                 sub=login.subject,
                 jti=login.token_id,
@@ -573,7 +573,7 @@ class LoginJournal:
                 acr=login.acr,
                 client_id=login.client,
             )
-            proof = Proof(login="", key=random(PROOF_KEY_BYTES).hex(), said=msgspec.json.encode(said).decode())
+            proof = Proof(login="", key=random(PROOF_KEY_BYTES).hex(), said=msgspec.json.encode(claims).decode())
             digest = proof.digest
             self._append("journal", msgspec.structs.replace(proof, login=digest.hex()), now_s)
             self._noted = {name: noted for name, noted in self._noted.items() if noted[1] > now_s}
@@ -589,10 +589,10 @@ class LoginJournal:
         with self._writing:
             self._append(JOURNAL, signature, signature.time_s)
 
-    def _append(self, name: str, line: Proof | StaffSigningEntry, now_s: int) -> None:
+    def _append(self, name: str, entry: Proof | StaffSigningEntry, now_s: int) -> None:
         path = journal_path(self._folder, name, now_s)
         try:
-            self._write(path, line)
+            self._write(path, entry)
         except OSError as error:
             code, hint = "disk.failed", "check the node's disk"
             if error.errno in _FULL:
@@ -602,14 +602,14 @@ class LoginJournal:
                 FailureKind.UNAVAILABLE, code, detail, hint=hint, retry_after_s=FULL_AGAIN_S
             ) from None
 
-    def _write(self, path: Path, line: Proof | StaffSigningEntry) -> None:
-        sealed = encrypt_journal_entry(msgspec.json.encode(line), self._encryption_key)
+    def _write(self, path: Path, entry: Proof | StaffSigningEntry) -> None:
+        encrypted = encrypt_journal_entry(msgspec.json.encode(entry), self._encryption_key)
         with APPENDING, open(os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND, 0o600), "a+b") as file:
             size_bytes = file.seek(0, os.SEEK_END)
             file.seek(max(0, size_bytes - 1))
             # A full disk or a crash may have cut off the last line. The next one must not continue it.
             start = b"" if file.read() in (b"", b"\n") else b"\n"
-            file.write(start + sealed + b"\n")
+            file.write(start + encrypted + b"\n")
             file.flush()
             os.fsync(file.fileno())
         if not size_bytes:

@@ -13,30 +13,30 @@ from storage.ledger import Ledger
 SERIALS_LISTED_MAX = 200
 
 
-class IncomingGoods:
+class IncomingGoodsQueries:
     """The goods that are in transit to this member, or here in closed containers. Prices are left out."""
 
-    def __init__(self, ledger: Ledger, book: StockStore, serials: SerialListStore, stock: StockLocator) -> None:
+    def __init__(self, ledger: Ledger, stock_store: StockStore, serials: SerialListStore, stock: StockLocator) -> None:
         """Read only."""
         self._ledger = ledger
-        self._book = book
+        self._stock_store = stock_store
         self._serials = serials
         self._stock = stock
 
     def shipments_in_transit(self, *, leaving: bool = False) -> list[tuple[bytes, HoldingEntry]]:
         """Return the shipments to this member that it can still receive, or else those from it, the oldest first."""
         state, time_ms, found = self._ledger.state, self._ledger.head.header.time_ms, []
-        for shipment in self._book.shipments():
+        for shipment in self._stock_store.shipments():
             entry = HOLDINGS.get(state, shipment)
             transfer = entry and entry.on_its_way(time_ms)
-            if entry and transfer and self._book.is_own(entry.holder if leaving else transfer.receiver):
+            if entry and transfer and self._stock_store.is_own(entry.holder if leaving else transfer.receiver):
                 found.append((shipment, entry))
         return sorted(found, key=lambda each: each[1].since_ms)
 
     def listed(self) -> answers.Arrivals:
         """Return the shipments, and the closed containers that are in no other closed one."""
         state = self._ledger.state
-        holdings = ((holding, HOLDINGS.get(state, holding)) for holding in self._book.holdings())
+        holdings = ((holding, HOLDINGS.get(state, holding)) for holding in self._stock_store.holdings())
         containers = [
             self._container(holding)
             for holding, entry in holdings
@@ -46,7 +46,7 @@ class IncomingGoods:
         return answers.Arrivals(shipments=shipments, containers=sorted(containers, key=lambda each: each.sscc or ""))
 
     def _shipment(self, shipment: bytes, entry: HoldingEntry) -> answers.ArrivingShipment:
-        terms = self._book.terms_of(shipment)
+        terms = self._stock_store.terms_of(shipment)
         assert terms is not None, "the book lists the shipments whose terms it has"
         assert entry.transfer is not None, "it is on its way"
         return answers.ArrivingShipment(
@@ -61,7 +61,7 @@ class IncomingGoods:
 
     def _container(self, holding: bytes) -> answers.ClosedContainer:
         lines = self._lines((entry for _, entry in self._stock.inside([holding])), 0)
-        return answers.ClosedContainer(sscc=self._book.label_of(holding), lines=lines)
+        return answers.ClosedContainer(sscc=self._stock_store.label_of(holding), lines=lines)
 
     def _lines(self, entries: Iterable[HoldingEntry], serials_max: int) -> list[answers.GoodsLine]:
         by_lot = defaultdict[LotEntry, list[tuple[bytes, Runs]]](list)
@@ -81,7 +81,7 @@ class IncomingGoods:
         has_serials = any(self._stock.has_serials(series) for series, _ in parts)
         return answers.GoodsLine(
             gtin=lot.gtin,
-            product=self._book.product(lot.gtin),
+            product=self._stock_store.product(lot.gtin),
             lot=lot.lot,
             expires=format_time_s(lot.expiry_s),
             packs=count,

@@ -25,9 +25,9 @@ from caretrace.protocol.product_state import (
 )
 from caretrace.protocol.transaction import calls_of, derived_id
 from node.hospital.member.context import MemberContext
-from node.hospital.member.peer_service import RAW, PeerService, collect_peer_handlers
+from node.hospital.member.peer_service import RAW, PeerRpcMethod, collect_peer_handlers
 from node.hospital.member.workers import CommittedBlock, Worker
-from node.hospital.supply_chain.serials import SerialListWorker
+from node.hospital.supply_chain.serials import SerialListSyncWorker
 from node.hospital.supply_chain.stock import (
     DELIVERY,
     EarlierShipment,
@@ -61,9 +61,9 @@ class RecallStockReport(Value, frozen=True):
 
 
 REPORT: Form[RecallStockReport] = Form(RecallStockReport, 512 * 1024)
-KEY_SERVICE = PeerService("trade.key", RAW, RAW, timeout_s=10.0, logger=log.name)
-DELIVERY_SERVICE = PeerService("trade.delivery", DELIVERY, RAW, timeout_s=15.0, logger=log.name)
-REPORT_SERVICE = PeerService("trade.report", REPORT, RAW, timeout_s=15.0, logger=log.name)
+KEY_SERVICE = PeerRpcMethod("trade.key", RAW, RAW, timeout_s=10.0, logger=log.name)
+DELIVERY_SERVICE = PeerRpcMethod("trade.delivery", DELIVERY, RAW, timeout_s=15.0, logger=log.name)
+REPORT_SERVICE = PeerRpcMethod("trade.report", REPORT, RAW, timeout_s=15.0, logger=log.name)
 
 
 class PartnerMessageWorker(Worker[bytes]):
@@ -72,10 +72,12 @@ class PartnerMessageWorker(Worker[bytes]):
     name = "deliveries"
     retry_s = 5.0
 
-    def __init__(self, context: MemberContext, book: StockStore, stock: StockLocator, lists: SerialListWorker) -> None:
+    def __init__(
+        self, context: MemberContext, stock_store: StockStore, stock: StockLocator, lists: SerialListSyncWorker
+    ) -> None:
         """Send and receive messages as the member."""
         super().__init__(context)
-        self._book = book
+        self._stock_store = stock_store
         self._stock = stock
         self._lists = lists
 
@@ -83,7 +85,7 @@ class PartnerMessageWorker(Worker[bytes]):
     async def on_key_request(self, peer: str, _payload: bytes) -> bytes:
         """Send a new key to a member that wants to ship goods to this one. The key will hold the goods."""
         log.info("%s asks for a key to ship to", peer)
-        return await trio.to_thread.run_sync(self._book.new_key)
+        return await trio.to_thread.run_sync(self._stock_store.new_key)
 
     @DELIVERY_SERVICE.handler
     async def on_delivery(self, peer: str, delivery: ShipmentNotice) -> bytes:
@@ -97,7 +99,7 @@ class PartnerMessageWorker(Worker[bytes]):
                 is_member_or_successor(peer, parties.sender, state)
                 and is_member_or_successor(self._context.member, parties.receiver, state)
             )
-            or not self._book.is_own(entry.transfer.receiver if entry.transfer else entry.holder)
+            or not self._stock_store.is_own(entry.transfer.receiver if entry.transfer else entry.holder)
         ):
             log.warning("%s announced a shipment that does not match the ledger", peer)
             return b""
@@ -120,7 +122,7 @@ class PartnerMessageWorker(Worker[bytes]):
         labels = {label.holding: label.sscc for label in delivery.labels}
         for holding, entry in inside:
             series = [stock.series for stock in entry.stock]
-            self._book.record_holding(holding, series, lineage, labels.get(holding))
+            self._stock_store.record_holding(holding, series, lineage, labels.get(holding))
         # Record the terms last: from then on the shipment can be received, and receiving needs the holdings.
         state = self._context.state
         earlier = [
@@ -128,7 +130,7 @@ class PartnerMessageWorker(Worker[bytes]):
             for each in delivery.lineage
             if not is_member_or_successor(self._context.member, each.terms.parties.receiver, state)
         ]
-        self._book.record_terms([EarlierShipment(delivery.shipment, delivery.terms), *earlier])
+        self._stock_store.record_terms([EarlierShipment(delivery.shipment, delivery.terms), *earlier])
 
     @override
     def jobs_in_block(self, block: CommittedBlock) -> list[bytes]:
@@ -138,16 +140,16 @@ class PartnerMessageWorker(Worker[bytes]):
     @override
     async def pending_jobs(self) -> list[bytes]:
         """Return the subjects of all stored messages."""
-        return [each.subject for each in self._book.outgoing()]
+        return [each.subject for each in self._stock_store.outgoing()]
 
     @override
     async def work(self, keys: Sequence[bytes]) -> list[bytes]:
         """Send the stored messages about these subjects."""
         subjects, unfinished = set(keys), []
-        for each in self._book.outgoing():
+        for each in self._stock_store.outgoing():
             if each.subject in subjects:
                 if await self._is_finished(each):
-                    self._book.remove_from_outbox(each.number)
+                    self._stock_store.remove_from_outbox(each.number)
                 else:
                     unfinished.append(each.subject)
         return unfinished
@@ -157,7 +159,7 @@ class PartnerMessageWorker(Worker[bytes]):
         is_late = self._context.ledger.head.header.time_ms > each.not_after_s * 1000
         if each.service == REPORT_SERVICE.name:
             # An old message that is sent late must not replace a newer one.
-            payload = self._book.own_report(each.subject) or each.payload
+            payload = self._stock_store.own_report(each.subject) or each.payload
             answer = await self._send(REPORT_SERVICE, each.member, payload)
         elif HOLDINGS.get(self._context.state, each.subject) is not None:
             answer = await self._send(DELIVERY_SERVICE, each.member, each.payload)
@@ -165,11 +167,11 @@ class PartnerMessageWorker(Worker[bytes]):
             return is_late  # The transaction that ships the goods may still be committed until then.
         return answer == DONE or (answer is not None and is_late)
 
-    async def _send(self, service: PeerService[Any, bytes], member: str, payload: bytes) -> bytes | None:
+    async def _send(self, service: PeerRpcMethod[Any, bytes], member: str, payload: bytes) -> bytes | None:
         member = current_member_name(member, self._context.state)
         if member == self._context.member:
             return await collect_peer_handlers(self)[service.name](member, payload)
-        return await service.try_request(self._context.peers, member, service.request_form.decode(payload))
+        return await service.try_request(self._context.peers, member, service.request_codec.decode(payload))
 
     @REPORT_SERVICE.handler
     async def on_report(self, peer: str, report: RecallStockReport) -> bytes:
@@ -181,5 +183,5 @@ class PartnerMessageWorker(Worker[bytes]):
             or self._context.member in REGULATORS.get(state)
         ):
             return b""
-        await trio.to_thread.run_sync(self._book.record_report, report.lot, peer, encode(report))
+        await trio.to_thread.run_sync(self._stock_store.record_report, report.lot, peer, encode(report))
         return DONE

@@ -35,9 +35,9 @@ from caretrace.protocol.refusals import REFUSALS
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.context import MemberContext
 from node.hospital.member.workers import Worker
-from node.hospital.supply_chain.operations import UndoService
+from node.hospital.supply_chain.operations import PackOperationUndoService
 from node.hospital.supply_chain.sending import CommitWaiter, Submission, TransactionSubmitter
-from node.hospital.supply_chain.serials import Unit, is_placeholder
+from node.hospital.supply_chain.serials import Unit, is_placeholder_serial
 from node.hospital.supply_chain.stock import (
     SALT_BYTES,
     Pack,
@@ -45,7 +45,7 @@ from node.hospital.supply_chain.stock import (
     PharmacistDispensingAction,
     StockLocator,
     StockStore,
-    TradeError,
+    SupplyChainError,
     chunk_runs,
     consecutive_runs,
     unit_ranges_by_series,
@@ -80,14 +80,14 @@ class DispensingService:
     """Dispenses, takes back, decommissions, quarantines and recalls packs for one member."""
 
     def __init__(
-        self, member: str, ledger: Ledger, book: StockStore, stock: StockLocator, sending: TransactionSubmitter
+        self, member: str, ledger: Ledger, stock_store: StockStore, stock: StockLocator, submitter: TransactionSubmitter
     ) -> None:
-        """Act for ``member``: find packs with ``stock``, and submit transactions with ``sending``."""
+        """Act for ``member``: find packs with ``stock``, and submit transactions with ``submitter``."""
         self._member = member
         self._ledger = ledger
-        self._book = book
+        self._stock_store = stock_store
         self._stock = stock
-        self._sending = sending
+        self._submitter = submitter
 
     async def dispense(
         self, pack: Pack, patient: bytes, *, implanted_by: str | None = None, given_s: int | None = None
@@ -99,46 +99,46 @@ class DispensingService:
         does not stop that.
 
         Raises:
-            TradeError: this member does not hold the pack.
+            SupplyChainError: this member does not hold the pack.
         """
         unit = self._stock.unit(pack)
         held, salt = self._stock.holding_of(unit), random(SALT_BYTES)
         commitment = patient_commitment(patient, salt)
 
         async def note(_tx_id: bytes) -> None:
-            if self._book.recipient_of(commitment) is None:
+            if self._stock_store.recipient_of(commitment) is None:
                 given = PackRecipient(patient, salt, *unit)
-                self._book.record_recipient(commitment, given)
+                self._stock_store.record_recipient(commitment, given)
                 if implanted_by is not None:
-                    self._book.record_implants(implanted_by, [(commitment, given)])
-                    self._book.mark_scanned([] if is_placeholder(pack.serial) else [commitment])
+                    self._stock_store.record_implants(implanted_by, [(commitment, given)])
+                    self._stock_store.mark_scanned([] if is_placeholder_serial(pack.serial) else [commitment])
 
         call = Dispense(held.holding, unit.series, unit.number, commitment)
         if given_s is not None and version_in_force(self._ledger.state) >= 3:
             late = DispenseLate(held.holding, unit.series, unit.number, commitment, given_s)
             return Submission(
-                await self._sending.submit_as_holder("product.dispense/2", late, [held.key], note), held.holding
+                await self._submitter.submit_as_holder("product.dispense/2", late, [held.key], note), held.holding
             )
         return Submission(
-            await self._sending.submit_as_holder("product.dispense", call, [held.key], note), held.holding
+            await self._submitter.submit_as_holder("product.dispense", call, [held.key], note), held.holding
         )
 
     async def issue(self, packs: Sequence[Pack], ward: str) -> list[Submission]:
         """Dispense packs to a ward. All are checked first, so that one unusable pack stops the others too.
 
         Raises:
-            TradeError: this member does not hold one of the packs, or it may not be dispensed.
+            SupplyChainError: this member does not hold one of the packs, or it may not be dispensed.
         """
         for pack in packs:
             self.check_usable(pack)
-        recipient, limit = self._book.ward(ward), trio.CapacityLimiter(TOGETHER_MAX)
-        done, refused = list[Submission](), list[TradeError]()
+        recipient, limit = self._stock_store.ward(ward), trio.CapacityLimiter(TOGETHER_MAX)
+        done, refused = list[Submission](), list[SupplyChainError]()
 
         async def give(pack: Pack) -> None:
             async with limit:
                 try:
                     done.append(await self.dispense(pack, recipient))
-                except TradeError as error:
+                except SupplyChainError as error:
                     refused.append(error)
 
         async with trio.open_nursery() as nursery:
@@ -152,55 +152,55 @@ class DispensingService:
         """Record that a patient got a part of a pack, so that a recall finds them. The pack stays here.
 
         Raises:
-            TradeError: this member does not hold the pack, or it may not be dispensed.
+            SupplyChainError: this member does not hold the pack, or it may not be dispensed.
         """
         self.check_usable(pack)
-        self._book.record_partial_dispensing(*self._stock.unit(pack), patient)
+        self._stock_store.record_partial_dispensing(*self._stock.unit(pack), patient)
 
     def check_usable(self, pack: Pack) -> None:
         """Check a pack as the ledger does before it is dispensed.
 
         Raises:
-            TradeError: this member does not hold it, it is in a closed container, or it may not be dispensed.
+            SupplyChainError: this member does not hold it, it is in a closed container, or it may not be dispensed.
         """
         unit = self._stock.unit(pack)
         held = self._stock.holding_of(unit)
         if held.entry.is_closed:
-            raise TradeError("product.in_container", f"take {pack} out of its container first", "serial")
+            raise SupplyChainError("product.in_container", f"take {pack} out of its container first", "serial")
         shown = show_unit_verdict(self._ledger.state, *unit, self._ledger.head.header.time_ms // 1000)
         if (code := _REFUSALS.get(shown.verdict)) is not None:
-            raise TradeError(code, f"{pack} of {pack.gtin}: {REFUSALS[code].words}", "serial")
+            raise SupplyChainError(code, f"{pack} of {pack.gtin}: {REFUSALS[code].words}", "serial")
 
     async def take_back(self, pack: Pack) -> Submission:
         """Take back a pack that was dispensed here.
 
         Raises:
-            TradeError: this member has not dispensed it.
+            SupplyChainError: this member has not dispensed it.
         """
         unit, holder = self._stock.unit(pack), self.dispensed_by(pack)
 
         async def note(tx_id: bytes) -> None:
-            self._book.record_holding(derived_id(tx_id), [unit.series])
+            self._stock_store.record_holding(derived_id(tx_id), [unit.series])
 
-        tx_id = await self._sending.submit_as_holder("product.take_back", TakeBack(*unit), [holder], note)
+        tx_id = await self._submitter.submit_as_holder("product.take_back", TakeBack(*unit), [holder], note)
         return Submission(tx_id, derived_id(tx_id), derived_id(tx_id, 1))
 
     def dispensed_by(self, pack: Pack) -> bytes:
         """Return the key of this member that held a pack until it was dispensed.
 
         Raises:
-            TradeError: this member has not dispensed it.
+            SupplyChainError: this member has not dispensed it.
         """
         dispensed = UNITS.get(self._ledger.state, unit_id(*self._stock.unit(pack))).dispensed
-        if dispensed is None or not self._book.is_own(dispensed.holder):
-            raise TradeError("product.not_dispensed", f"this member has not dispensed {pack}", "serial")
+        if dispensed is None or not self._stock_store.is_own(dispensed.holder):
+            raise SupplyChainError("product.not_dispensed", f"this member has not dispensed {pack}", "serial")
         return dispensed.holder
 
     async def decommission(self, packs: Sequence[Pack], ending: Ending) -> list[Submission]:
         """Decommission packs, with one transaction for each holding and series.
 
         Raises:
-            TradeError: this member does not hold one of them.
+            SupplyChainError: this member does not hold one of them.
         """
         done = []
         found = await trio.to_thread.run_sync(self._stock.parts, packs)
@@ -208,9 +208,9 @@ class DispensingService:
         for part, key in parts:
 
             async def note(tx_id: bytes, part: Part = part) -> None:
-                self._book.record_decommissioning(derived_id(tx_id), part.series, part.runs)
+                self._stock_store.record_decommissioning(derived_id(tx_id), part.series, part.runs)
 
-            tx_id = await self._sending.submit_as_holder(
+            tx_id = await self._submitter.submit_as_holder(
                 "product.decommission", Decommission(part, ending), [key], note
             )
             done.append(Submission(tx_id, part.holding))
@@ -220,27 +220,28 @@ class DispensingService:
         """Report that this member has a pack in hand: as its holder, or in its own name if it is not.
 
         Raises:
-            TradeError: no such pack was commissioned; or this member itself took it out of use or shipped it. A scan
+            SupplyChainError: no such pack was commissioned; or this member itself took it out of use or shipped it. A
+            scan
                 would then report a genuine pack as a copy.
         """
         unit = self._stock.unit(pack)
         series = SERIES.get(self._ledger.state, unit.series)
-        if series is not None and holds(series.ended, unit.number) and self._book.endings(unit):
-            detail = f"this member itself took pack {pack.serial} of {pack.gtin} out of use"
-            raise TradeError("product.ended_here", detail, "serial")
+        if series is not None and holds(series.ended, unit.number) and self._stock_store.endings(unit):
+            detail = f"this member itself decommissioned pack {pack.serial} of {pack.gtin}"
+            raise SupplyChainError("product.ended_here", detail, "serial")
         if self._stock.find(unit, leaving=True) and not self._stock.find(unit):
-            raise TradeError("product.not_holder", "this member has shipped it, and nobody has received it", "serial")
+            raise SupplyChainError("product.not_holder", "this member has shipped the pack; it is in transit", "serial")
         held = self._stock.find(unit, arriving=True)
         if held is None:
-            return Submission(await self._sending.submit_as_member("product.scan", Scan(None, *unit)))
+            return Submission(await self._submitter.submit_as_member("product.scan", Scan(None, *unit)))
         call = Scan(held.holding, *unit)
-        return Submission(await self._sending.submit_as_holder("product.scan", call, [held.key]), held.holding)
+        return Submission(await self._submitter.submit_as_holder("product.scan", call, [held.key]), held.holding)
 
     async def quarantine(self, packs: Sequence[Pack], reason: Reason) -> list[Submission]:
         """Put packs into quarantine: those that are held here, or any of a lot that this member makes or oversees.
 
         Raises:
-            TradeError: one pack was never commissioned.
+            SupplyChainError: one pack was never commissioned.
         """
         # Looking up a long list takes a second. Use a thread, so that the node can vote meanwhile.
         named = await trio.to_thread.run_sync(self._places_to_put_aside, packs)
@@ -252,9 +253,9 @@ class DispensingService:
             for some in chunk_runs(runs):
                 call = Quarantine(None if place is None else place[0], series, some, reason)
                 if place is None:
-                    tx_id = await self._sending.submit_as_member("product.quarantine", call)
+                    tx_id = await self._submitter.submit_as_member("product.quarantine", call)
                 else:
-                    tx_id = await self._sending.submit_as_holder("product.quarantine", call, [place[1]])
+                    tx_id = await self._submitter.submit_as_holder("product.quarantine", call, [place[1]])
                 done.append(Submission(tx_id, quarantine=derived_id(tx_id)))
         return done
 
@@ -290,9 +291,9 @@ class DispensingService:
         """Decide about packs in quarantine, as their maker or a regulator.
 
         Raises:
-            TradeError: this node rejects the transaction.
+            SupplyChainError: this node rejects the transaction.
         """
-        return Submission(await self._sending.submit_as_member("product.resolve", Resolve(quarantine, finding)))
+        return Submission(await self._submitter.submit_as_member("product.resolve", Resolve(quarantine, finding)))
 
     async def recall(
         self, gtin: str, lot: str, packs: Sequence[Pack], level: Level, reason: RecallReason | None = None
@@ -302,18 +303,18 @@ class DispensingService:
         Nobody can tell packs without serial numbers apart, so their recall concerns the whole lot.
 
         Raises:
-            TradeError: one of the packs was never commissioned, or the protocol version has no reasons.
+            SupplyChainError: one of the packs was never commissioned, or the protocol version has no reasons.
         """
         if reason and version_in_force(self._ledger.state) < 6:
             detail = "nothing was recalled: a reason requires protocol version 6, so repeat the recall without it"
-            raise TradeError("product.later_version", detail, "reason")
+            raise SupplyChainError("product.later_version", detail, "reason")
 
         async def submit(series: bytes | None, runs: tuple[Run, ...]) -> Submission:
             recalled = (gtin, lot, series, runs, level)
             payload = RecallWithReason(*recalled, reason) if reason else Recall(*recalled)
-            return Submission(await self._sending.submit_as_member(DECLARED[type(payload)].name, payload))
+            return Submission(await self._submitter.submit_as_member(DECLARED[type(payload)].name, payload))
 
-        if not packs or is_placeholder(packs[0].serial):
+        if not packs or is_placeholder_serial(packs[0].serial):
             return [await submit(None, ())]
         named = await trio.to_thread.run_sync(lambda: unit_ranges_by_series(map(self._stock.unit, packs)))
         new = {series: without(runs, self._series(series).recalled) for series, runs in named.items()}
@@ -346,29 +347,29 @@ class PharmacistActionRecorder(Worker[Unit]):
     def __init__(
         self,
         context: MemberContext,
-        book: StockStore,
+        stock_store: StockStore,
         stock: StockLocator,
-        counter: DispensingService,
-        mistakes: UndoService,
-        settlement: CommitWaiter,
+        dispensing: DispensingService,
+        mistakes: PackOperationUndoService,
+        commit_waiter: CommitWaiter,
     ) -> None:
-        """Dispense with ``counter``, and undo with ``mistakes``."""
+        """Dispense with ``dispensing``, and undo with ``mistakes``."""
         super().__init__(context)
         self.is_connected = context.is_current
-        self._book = book
+        self._stock_store = stock_store
         self._stock = stock
-        self._counter = counter
+        self._dispensing = dispensing
         self._mistakes = mistakes
-        self._settlement = settlement
+        self._commit_waiter = commit_waiter
         self._reporting = trio.Lock()
 
     async def give(self, pack: Pack, pharmacist: bytes, patient: bytes | None, now_s: int, *, later: bool) -> None:
         """Dispense a pack and wait for the ledger. With ``later``, only record it for ``work``.
 
         Raises:
-            TradeError: this member does not hold the pack, or the ledger refused it or did not answer in time.
+            SupplyChainError: this member does not hold the pack, or the ledger refused it or did not answer in time.
         """
-        unit, recipient = self._stock.unit(pack), patient or self._book.ward(WARD)
+        unit, recipient = self._stock.unit(pack), patient or self._stock_store.ward(WARD)
         noted = PharmacistDispensingAction(
             gtin=pack.gtin,
             serial=pack.serial,
@@ -380,18 +381,18 @@ class PharmacistActionRecorder(Worker[Unit]):
             recipient=recipient,
         )
         if later:
-            self._book.record_handover(noted)
+            self._stock_store.record_handover(noted)
             self.enqueue(unit)
             return
-        done = await self._counter.dispense(pack, recipient)
-        self._book.record_handover(replace(noted, tx_id=done.transaction))
-        await self._settlement.wait_for(done.transaction)
+        done = await self._dispensing.dispense(pack, recipient)
+        self._stock_store.record_handover(replace(noted, tx_id=done.transaction))
+        await self._commit_waiter.wait_for(done.transaction)
 
     async def undo(self, pack: Pack, pharmacist: bytes, now_s: int) -> None:
         """Return a pack to stock that was dispensed by mistake.
 
         Raises:
-            TradeError: this member has not dispensed it, or the ledger refused it or did not answer in time.
+            SupplyChainError: this member has not dispensed it, or the ledger refused it or did not answer in time.
         """
         unit = self._stock.unit(pack)
         noted = PharmacistDispensingAction(
@@ -406,36 +407,36 @@ class PharmacistActionRecorder(Worker[Unit]):
             tx_id=b"",
         )
         async with self._reporting:
-            if self._book.unreported(unit):
+            if self._stock_store.unreported(unit):
                 dispensing = self._own_dispensing(unit)
-                self._book.close_handover(unit, dispensing or b"")
+                self._stock_store.close_handover(unit, dispensing or b"")
                 if dispensing is None:
-                    self._book.record_handover(noted)
+                    self._stock_store.record_handover(noted)
                     return
         for done in await self._mistakes.undo([pack]):
-            self._book.record_handover(replace(noted, tx_id=done.transaction))
-            await self._settlement.wait_for(done.transaction)
+            self._stock_store.record_handover(replace(noted, tx_id=done.transaction))
+            await self._commit_waiter.wait_for(done.transaction)
 
     def current(self, unit: Unit) -> PharmacistDispensingAction | None:
         """Return how a pack was dispensed; None if it is in stock, or was not dispensed at this counter."""
         dispensing = self._own_dispensing(unit)
-        return next((each for each in self._book.handovers(unit) if each.tx_id in (None, dispensing)), None)
+        return next((each for each in self._stock_store.handovers(unit) if each.tx_id in (None, dispensing)), None)
 
     def _own_dispensing(self, unit: Unit) -> bytes | None:
         dispensed = UNITS.get(self._context.state, unit_id(*unit)).dispensed
-        return dispensed.transaction if dispensed is not None and self._book.is_own(dispensed.holder) else None
+        return dispensed.transaction if dispensed is not None and self._stock_store.is_own(dispensed.holder) else None
 
     @override
     async def pending_jobs(self) -> list[Unit]:
         """Return the packs that were dispensed while offline, and that the ledger has neither accepted nor refused."""
-        return [Unit(each.series, each.number) for each in self._book.unreported() if each.refusal is None]
+        return [Unit(each.series, each.number) for each in self._stock_store.unreported() if each.refusal is None]
 
     @override
     async def work(self, keys: Sequence[Unit]) -> set[Unit]:
         """Report the packs. A refused pack stays in the stock store, with the reason."""
         for unit in keys:
             async with self._reporting:
-                for each in self._book.unreported(unit):  # It may have been undone meanwhile.
+                for each in self._stock_store.unreported(unit):  # It may have been undone meanwhile.
                     if each.refusal is None and self.is_connected():
                         await self._report(each, unit)
         return {*await self.pending_jobs()}
@@ -445,19 +446,21 @@ class PharmacistActionRecorder(Worker[Unit]):
         try:
             # An earlier attempt may have been committed after its time limit.
             if self._own_dispensing(unit) is None:
-                done = await self._counter.dispense(pack, handover.recipient, given_s=handover.time_s)
-                await self._settlement.wait_for(done.transaction)
-        except TradeError as error:
+                done = await self._dispensing.dispense(pack, handover.recipient, given_s=handover.time_s)
+                await self._commit_waiter.wait_for(done.transaction)
+        except SupplyChainError as error:
             log.warning(
                 "%s of %s was dispensed offline, and could not be reported to the ledger: %s", pack, pack.gtin, error
             )
             if error.code.startswith("product.") and self._own_dispensing(unit) is None:
-                self._book.close_handover(unit, None, error.code)
-                self._book.record_partial_dispensing(*unit, handover.recipient)  # A recall must still find the patient.
+                self._stock_store.close_handover(unit, None, error.code)
+                self._stock_store.record_partial_dispensing(
+                    *unit, handover.recipient
+                )  # A recall must still find the patient.
         if dispensing := self._own_dispensing(unit):
             booked = UNITS.get(self._context.state, unit_id(*unit)).dispensed
-            given = booked and self._book.recipient_of(booked.patient)
+            given = booked and self._stock_store.recipient_of(booked.patient)
             if not given or given.patient != handover.recipient:
                 # Somebody else has booked the pack out meanwhile. A recall must still find who really got it.
-                self._book.record_partial_dispensing(*unit, handover.recipient)
-            self._book.close_handover(unit, dispensing)
+                self._stock_store.record_partial_dispensing(*unit, handover.recipient)
+            self._stock_store.close_handover(unit, dispensing)

@@ -25,13 +25,20 @@ from caretrace.protocol.product import Gtin, LotNumber, LotRecalled, lot_id, uni
 from caretrace.protocol.product_state import LOTS, SERIES, UNITS, Dispensing, holds
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
-from node.hospital.member.peer_service import RAW, PeerService, optional_codec
-from node.hospital.records.record_search import ListingLogger, wait_until_listing_logged
+from node.hospital.member.peer_service import RAW, PeerRpcMethod, optional_codec
+from node.hospital.records.record_search import ChartListingLogger, wait_until_listing_logged
 from node.hospital.supply_chain.dispensing import DispensingService, patient_commitment
-from node.hospital.supply_chain.lot_stock import LotStock
+from node.hospital.supply_chain.lot_stock import LotStockLocator
 from node.hospital.supply_chain.sending import Submission
 from node.hospital.supply_chain.serials import SerialListStore, Unit
-from node.hospital.supply_chain.stock import LotImplant, Pack, PackRecipient, StockStore, TradeError, check_expiry
+from node.hospital.supply_chain.stock import (
+    Pack,
+    PackRecipient,
+    StockStore,
+    StoredLotOnlyImplant,
+    SupplyChainError,
+    check_expiry_matches_lot,
+)
 from node.ledger.contracts.access_decisions import applicable_consents
 from node.ledger.contracts.entries import MEMBERS, is_member_or_successor
 from node.ledger.contracts.policy import PolicyRequest, evaluate_consents
@@ -62,7 +69,7 @@ class LotOnlyImplant(Value, frozen=True):
     time_ms: Annotated[int, msgspec.Meta(ge=0, lt=1 << 47)]
 
 
-class ImplantDetails(Value, frozen=True):
+class OffLedgerImplantDetails(Value, frozen=True):
     """What the ledger cannot show: the commitments whose serial number was scanned, and devices known by lot."""
 
     scanned: Annotated[tuple[Bytes32, ...], _AT_MOST]
@@ -72,9 +79,9 @@ class ImplantDetails(Value, frozen=True):
 OPENINGS: Form[tuple[ImplantCommitmentOpening, ...]] = Form(
     Annotated[tuple[ImplantCommitmentOpening, ...], _AT_MOST], 80 * IMPLANTS_MAX
 )
-NOTES: Form[ImplantDetails] = Form(ImplantDetails, 100 * IMPLANTS_MAX)
-IMPLANTS_SERVICE = PeerService("trade.implants", RAW, optional_codec(OPENINGS), IMPLANTS_TIMEOUT_S, logger=log.name)
-NOTES_SERVICE = PeerService("trade.implant_notes", RAW, optional_codec(NOTES), IMPLANTS_TIMEOUT_S, logger=log.name)
+NOTES: Form[OffLedgerImplantDetails] = Form(OffLedgerImplantDetails, 100 * IMPLANTS_MAX)
+IMPLANTS_SERVICE = PeerRpcMethod("trade.implants", RAW, optional_codec(OPENINGS), IMPLANTS_TIMEOUT_S, logger=log.name)
+NOTES_SERVICE = PeerRpcMethod("trade.implant_notes", RAW, optional_codec(NOTES), IMPLANTS_TIMEOUT_S, logger=log.name)
 
 
 def _may_follow(state: StateReader, patient: bytes, member: str, time_s: int) -> bool:
@@ -106,25 +113,25 @@ class ImplantRegistry:
     def __init__(
         self,
         context: MemberContext,
-        book: StockStore,
+        stock_store: StockStore,
         serials: SerialListStore,
-        lots: LotStock,
-        counter: DispensingService,
-        listings: ListingLogger,
+        lots: LotStockLocator,
+        dispensing: DispensingService,
+        listings: ChartListingLogger,
     ) -> None:
         """Track implants for the member."""
         self._context = context
-        self._book = book
+        self._stock_store = stock_store
         self._serials = serials
         self._lots = lots
-        self._counter = counter
+        self._counter = dispensing
         self._listings = listings
 
     async def implant(self, pack: Pack, patient: bytes) -> Submission:
         """Dispense a device to the patient who gets it, and track it.
 
         Raises:
-            TradeError: the patient does not permit it, or this member does not hold the device.
+            SupplyChainError: the patient does not permit it, or this member does not hold the device.
         """
         self._check_consent(patient)
         return await self._counter.dispense(pack, patient, implanted_by=self._context.member)
@@ -133,25 +140,29 @@ class ImplantRegistry:
         """Record that a patient has one device of a lot, whose serial number is unknown. Nothing is dispensed.
 
         Raises:
-            TradeError: the patient does not permit it, or the ledger has no such lot or another expiry.
+            SupplyChainError: the patient does not permit it, or the ledger has no such lot or another expiry.
         """
         self._check_consent(patient)
         entry = self._lots.entry(gtin, lot)
         if expiry is not None:
-            check_expiry(entry, expiry)
+            check_expiry_matches_lot(entry, expiry)
         # Each entry needs a time of its own: a patient may get two devices of one lot.
-        time_ms = max([self._context.wall_ms(), *(each.time_ms + 1 for each in self._book.lot_implants(patient))])
-        self._book.change_lot_implants(add=[LotImplant(patient, gtin, lot, self._context.member, time_ms)])
+        time_ms = max(
+            [self._context.wall_ms(), *(each.time_ms + 1 for each in self._stock_store.lot_implants(patient))]
+        )
+        self._stock_store.change_lot_implants(
+            add=[StoredLotOnlyImplant(patient, gtin, lot, self._context.member, time_ms)]
+        )
 
     def remove_by_lot(self, gtin: str, lot: str, patient: bytes) -> bool:
         """Remove the newest entry that a patient has a device of a lot. Return whether there was one."""
-        noted = [each for each in self._book.lot_implants(patient) if (each.gtin, each.lot) == (gtin, lot)]
-        self._book.change_lot_implants(remove=noted[-1:])
+        noted = [each for each in self._stock_store.lot_implants(patient) if (each.gtin, each.lot) == (gtin, lot)]
+        self._stock_store.change_lot_implants(remove=noted[-1:])
         return bool(noted)
 
     def _check_consent(self, patient: bytes) -> None:
         if not self.has_tracking_consent(patient):
-            raise TradeError("product.no_consent", NO_CONSENT.format(self._context.member), "patient")
+            raise SupplyChainError("product.no_consent", NO_CONSENT.format(self._context.member), "patient")
 
     def _may_know(self, patient: bytes, member: str) -> bool:
         return _may_follow(self._context.state, patient, member, self._context.ledger.head.header.time_ms // 1000)
@@ -159,35 +170,38 @@ class ImplantRegistry:
     async def import_from_hospital(self, patient: bytes, hospital: str) -> bool:
         """Ask another hospital which devices it has implanted in a patient, and track them.
 
-        Return whether it also sent its ``ImplantDetails``. Releases up to 0.5.0 have none.
+        Return whether it also sent its ``OffLedgerImplantDetails``. Releases up to 0.5.0 have none.
 
         Raises:
-            TradeError: the patient does not permit it, the hospital does not answer, or the ledger contradicts it.
+            SupplyChainError: the patient does not permit it, the hospital does not answer, or the ledger contradicts
+            it.
         """
         self._check_consent(patient)
         await self._listings.log_listing(patient, None)
         try:
             openings = await IMPLANTS_SERVICE.request(self._context.peers, hospital, patient)
         except (PeerUnreachableError, DecodeError) as error:
-            raise TradeError("product.not_told", f"{hospital}: {error}", "from") from None
+            raise SupplyChainError("product.not_told", f"{hospital}: {error}", "from") from None
         if openings is None:
             why = "its ledger lacks the consent, or the audit entry for this request. Try again in a minute"
-            raise TradeError("product.not_told", f"{hospital}: {why}", "from")
+            raise SupplyChainError("product.not_told", f"{hospital}: {why}", "from")
         found = {
             patient_commitment(patient, each.salt): PackRecipient(patient, each.salt, each.series, each.number)
             for each in openings
         }
         # Check each device on the ledger, because the hospital may be wrong or lie.
         if not all(self._dispensing(commitment, given) for commitment, given in found.items()):
-            raise TradeError("product.not_told", f"{hospital} reported implants that do not match the ledger", "from")
-        self._book.record_implants(hospital, found.items())
+            raise SupplyChainError(
+                "product.not_told", f"{hospital} reported implants that do not match the ledger", "from"
+            )
+        self._stock_store.record_implants(hospital, found.items())
         notes = await NOTES_SERVICE.try_request(self._context.peers, hospital, patient)
         if notes is None:
             return False
-        self._book.mark_scanned(found.keys() & set(notes.scanned))
-        self._book.change_lot_implants(
-            remove=[each for each in self._book.lot_implants(patient) if each.hospital == hospital],
-            add=[LotImplant(patient, each.gtin, each.lot, hospital, each.time_ms) for each in notes.by_lot],
+        self._stock_store.mark_scanned(found.keys() & set(notes.scanned))
+        self._stock_store.change_lot_implants(
+            remove=[each for each in self._stock_store.lot_implants(patient) if each.hospital == hospital],
+            add=[StoredLotOnlyImplant(patient, each.gtin, each.lot, hospital, each.time_ms) for each in notes.by_lot],
         )
         return True
 
@@ -206,23 +220,23 @@ class ImplantRegistry:
         )[:IMPLANTS_MAX]
 
     @NOTES_SERVICE.handler
-    async def on_notes_request(self, peer: str, patient: bytes) -> ImplantDetails | None:
+    async def on_notes_request(self, peer: str, patient: bytes) -> OffLedgerImplantDetails | None:
         """Tell another hospital which serial numbers were scanned, and which devices are known only by lot."""
         if not await self._may_tell(peer, patient):
             return None
-        scanned = tuple(filter(self._book.is_scanned, self._own(patient)))
+        scanned = tuple(filter(self._stock_store.is_scanned, self._own(patient)))
         by_lot = tuple(
             LotOnlyImplant(each.gtin, each.lot, each.time_ms)
-            for each in self._book.lot_implants(patient)
+            for each in self._stock_store.lot_implants(patient)
             if self._is_own(each.hospital)
         )
-        return ImplantDetails(scanned[:IMPLANTS_MAX], by_lot[:IMPLANTS_MAX])
+        return OffLedgerImplantDetails(scanned[:IMPLANTS_MAX], by_lot[:IMPLANTS_MAX])
 
     def _own(self, patient: bytes) -> dict[bytes, PackRecipient]:
         return {
             commitment: given
-            for series in self._book.implanted_series(patient)
-            for commitment, given, hospital in self._book.implants(series, patient)
+            for series in self._stock_store.implanted_series(patient)
+            for commitment, given, hospital in self._stock_store.implants(series, patient)
             if self._is_own(hospital) and self._dispensing(commitment, given)
         }
 
@@ -289,12 +303,12 @@ class ImplantRegistry:
 
     def _implants(self, patient: bytes | None, is_wanted: Callable[[str, str], bool]) -> Iterator[Implant]:
         state = self._context.state
-        for series in self._book.implanted_series(patient):
+        for series in self._stock_store.implanted_series(patient):
             entry = SERIES.get(state, series)
             lot = None if entry is None else LOTS.get(state, entry.lot)
             if entry is None or lot is None or not (entry.recalled or is_wanted(lot.gtin, lot.lot)):
                 continue
-            for commitment, given, hospital in self._book.implants(series, patient):
+            for commitment, given, hospital in self._stock_store.implants(series, patient):
                 if dispensed := self._dispensing(commitment, given):
                     yield Implant(
                         patient=given.patient,
@@ -303,17 +317,17 @@ class ImplantRegistry:
                         hospital=hospital,
                         time_ms=dispensed.time_ms,
                         serial=self._serials.printed(Unit(series, given.number)),
-                        is_scanned=self._book.is_scanned(commitment),
+                        is_scanned=self._stock_store.is_scanned(commitment),
                         is_named_by_recall=holds(entry.recalled, given.number),
                     )
-        yield from (Implant(**each._asdict()) for each in self._book.lot_implants(patient))
+        yield from (Implant(**each._asdict()) for each in self._stock_store.lot_implants(patient))
 
     def is_unconfirmed(self, unit: Unit) -> bool:
         """Tell whether a unit is in a patient by a serial number that may have been chosen instead of scanned."""
         dispensed = UNITS.get(self._context.state, unit_id(*unit)).dispensed
-        if dispensed is None or self._book.is_scanned(dispensed.patient) or self._serials.printed(unit) is None:
+        if dispensed is None or self._stock_store.is_scanned(dispensed.patient) or self._serials.printed(unit) is None:
             return False
-        return any(commitment == dispensed.patient for commitment, *_ in self._book.implants(unit.series))
+        return any(commitment == dispensed.patient for commitment, *_ in self._stock_store.implants(unit.series))
 
     def has_tracking_consent(self, patient: bytes) -> bool:
         """Tell whether a patient permits this member to know which devices they have."""

@@ -30,14 +30,14 @@ class LotDistribution(msgspec.Struct):
     here: answers.LotHere
 
 
-class Inventory:
+class InventoryQueries:
     """Lists the entries of the stock store, each with its current status on the ledger."""
 
     def __init__(
         self,
         member: str,
         ledger: Ledger,
-        book: StockStore,
+        stock_store: StockStore,
         serials: SerialListStore,
         stock: StockLocator,
         reports: RecallReportWorker,
@@ -46,7 +46,7 @@ class Inventory:
         """Read only."""
         self._member = member
         self._ledger = ledger
-        self._book = book
+        self._stock_store = stock_store
         self._serials = serials
         self._stock = stock
         self._reports = reports
@@ -57,7 +57,7 @@ class Inventory:
         state = self._ledger.state
         lots, recalled = Counter[bytes](), Counter[bytes]()
         containers = []
-        for holding in self._book.holdings():
+        for holding in self._stock_store.holdings():
             entry = HOLDINGS.get(state, holding)
             if entry is None or not (entry.stock or entry.holdings) or not self._stock.key_of(state, entry):
                 continue
@@ -67,7 +67,7 @@ class Inventory:
                 lots[series.lot] += unit_count(stock.runs)
                 recalled[series.lot] += unit_count(self._stock.recalled(stock.series, stock.runs))
             if entry.is_closed:
-                sscc, units = self._book.label_of(holding), sum(unit_count(stock.runs) for stock in entry.stock)
+                sscc, units = self._stock_store.label_of(holding), sum(unit_count(stock.runs) for stock in entry.stock)
                 containers.append(answers.ContainerInStock(sscc=sscc, packs=units, containers=len(entry.holdings)))
         listed = [self._lot(lot, count, recalled[lot]) for lot, count in lots.items()]
         return answers.StockList(lots=listed, containers=containers)
@@ -86,7 +86,7 @@ class Inventory:
 
     def shipments(self) -> list[answers.Shipment]:
         """Return the shipments from and to this member, the newest first."""
-        found = [(shipment, self._book.terms_of(shipment)) for shipment in self._book.shipments()]
+        found = [(shipment, self._stock_store.terms_of(shipment)) for shipment in self._stock_store.shipments()]
         shown = (self._shipment(shipment, terms) for shipment, terms in found if terms is not None)
         return sorted(filter(None, shown), key=lambda each: each.time, reverse=True)
 
@@ -97,13 +97,13 @@ class Inventory:
         parties = terms.parties
         transfer = entry.on_its_way(self._ledger.head.header.time_ms)
         # Afterwards, a key of the receiver holds the shipment if it was accepted, else a key of the sender.
-        is_taken = self._book.is_own(entry.holder) == is_member_or_successor(
+        is_taken = self._stock_store.is_own(entry.holder) == is_member_or_successor(
             self._member, parties.receiver, self._ledger.state
         )
         answer = "received" if is_taken else "refused"
         status = "on-its-way" if transfer else "returned" if entry.transfer else answer
         until = None if transfer is None else format_time_ms(transfer.until_ms)
-        inside = [self._book.label_of(holding) for holding in entry.holdings]
+        inside = [self._stock_store.label_of(holding) for holding in entry.holdings]
         arriving = self._stock.inside([shipment]) if transfer else ()
         stocks = (stock for _, each in arriving for stock in each.stock)
         return answers.Shipment(
@@ -126,7 +126,7 @@ class Inventory:
         the patients whose implant may be one of them; they are in ``patients`` too.
         """
         holders = []
-        for member, report in self._book.reports(lot):
+        for member, report in self._stock_store.reports(lot):
             shares = REPORT.decode(report).shares
             held, dispensed = sum(share.held for share in shares), sum(share.dispensed for share in shares)
             holders.append(answers.RecallReport(member=member, held=held, dispensed=dispensed))
@@ -135,7 +135,7 @@ class Inventory:
 
     def _series_by_lot(self) -> defaultdict[bytes, dict[bytes, SeriesEntry]]:
         found = defaultdict[bytes, dict[bytes, SeriesEntry]](dict)
-        for series in self._book.series():
+        for series in self._stock_store.series():
             if entry := SERIES.get(self._ledger.state, series):
                 found[entry.lot][series] = entry
         return found
@@ -152,7 +152,7 @@ class Inventory:
         if any(entry.recalled and self._stock.has_serials(series) for series, entry in of_lot.items()):
             given = [each for each in given if self._stock.recalled(each[0], (Run(each[1], 1),))]
         recipients = {who for *_, who in given}
-        wards = {each: name for each in recipients if (name := self._book.ward_name(each)) is not None}
+        wards = {each: name for each in recipients if (name := self._stock_store.ward_name(each)) is not None}
         stock = {series: self._reports.held(series) for series in of_lot}
         recalled = (
             Unit(series, number)
@@ -220,8 +220,8 @@ class Inventory:
 
         Patients with an implant are included only if they permit it.
         """
-        yield from self._book.parts_of(series)
-        implanted = {given.number for _, given, _ in self._book.implants(series)}
+        yield from self._stock_store.parts_of(series)
+        implanted = {given.number for _, given, _ in self._stock_store.implants(series)}
         for number, patient in self._reports.patients(self._ledger.state, series).items():
             if number not in implanted or self._implants.has_tracking_consent(patient):
                 yield number, patient

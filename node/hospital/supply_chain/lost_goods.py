@@ -23,10 +23,10 @@ _ADVICE_FOR_REST = (
 class LostStockRecovery:
     """Compares one member's stock store with the ledger."""
 
-    def __init__(self, member: str, book: StockStore, serials: SerialListStore) -> None:
+    def __init__(self, member: str, stock_store: StockStore, serials: SerialListStore) -> None:
         """Compare nothing yet."""
         self._member = member
-        self._book = book
+        self._stock_store = stock_store
         self._serials = serials
         self._settled: set[bytes] = set()
 
@@ -43,13 +43,13 @@ class LostStockRecovery:
             if (entry := SERIES.get(state, series)) is None:
                 continue
             lot, holding, line = lot_of(entry, state), derived_id(entry.transaction), f"series {series.hex()}"
-            if lot.member != self._member or self._book.knows(holding):
+            if lot.member != self._member or self._stock_store.knows(holding):
                 self._settled.add(series)
                 continue
             held, advice = HOLDINGS.get(state, holding), _ADVICE
-            if held and self._book.regain_key(series, held.holder):
+            if held and self._stock_store.regain_key(series, held.holder):
                 if held.transaction == entry.transaction or line in accepted:
-                    self._book.record_holding(holding, [series])
+                    self._stock_store.record_holding(holding, [series])
                     continue
                 advice = _ADVICE_FOR_REST
             what = f"trade/book.db lacks {entry.count} packs of {lot.gtin}, lot {lot.lot}, that were commissioned here"

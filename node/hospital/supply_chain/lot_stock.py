@@ -25,8 +25,8 @@ from caretrace.protocol.product_state import (
     without,
 )
 from node.hospital.member.context import MemberContext
-from node.hospital.supply_chain.serials import SerialListStore, Unit, is_placeholder
-from node.hospital.supply_chain.stock import Pack, StockLocator, StockStore, TradeError, consecutive_runs
+from node.hospital.supply_chain.serials import SerialListStore, Unit, is_placeholder_serial
+from node.hospital.supply_chain.stock import Pack, StockLocator, StockStore, SupplyChainError, consecutive_runs
 from node.ledger.contracts.product import UNDO_DAYS
 
 CHOSEN_MS = 10 * 60_000
@@ -37,13 +37,15 @@ _PLACES: Final = ("here", "packed", "arriving")
 Preference = Literal["usable only", "usable first", "quarantined first"]
 
 
-class LotStock:
+class LotStockLocator:
     """Finds the series of a lot, and this member's units of it."""
 
-    def __init__(self, context: MemberContext, book: StockStore, serials: SerialListStore, stock: StockLocator) -> None:
+    def __init__(
+        self, context: MemberContext, stock_store: StockStore, serials: SerialListStore, stock: StockLocator
+    ) -> None:
         """Read only."""
         self._context = context
-        self._book = book
+        self._stock_store = stock_store
         self._serials = serials
         self._stock = stock
         self._chosen_ms: dict[Unit, int] = {}
@@ -52,11 +54,11 @@ class LotStock:
         """Return what the ledger has about a lot.
 
         Raises:
-            TradeError: it has no such lot.
+            SupplyChainError: it has no such lot.
         """
         entry = LOTS.get(self._context.state, lot_id(gtin, lot))
         if entry is None:
-            raise TradeError("product.no_lot", f"the ledger has no lot {lot} of {gtin}", "lot")
+            raise SupplyChainError("product.no_lot", f"the ledger has no lot {lot} of {gtin}", "lot")
         return entry
 
     def series(self, gtin: str, lot: str) -> dict[bytes, SeriesEntry]:
@@ -75,18 +77,18 @@ class LotStock:
         """Tell whether the packs of a lot have serial numbers.
 
         Raises:
-            TradeError: the ledger has no such lot, or its lists are missing here.
+            SupplyChainError: the ledger has no such lot, or its lists are missing here.
         """
         self.entry(gtin, lot)
         if not (found := self.series(gtin, lot)):
-            raise TradeError("product.lists_missing", f"this node has no serial number list of lot {lot}", "lot")
+            raise SupplyChainError("product.lists_missing", f"this node has no serial number list of lot {lot}", "lot")
         return any(map(self._stock.has_serials, found))
 
     def check_new(self, gtin: str, lot: str, *, has_serials: bool) -> None:
         """Check that new packs are like the others of their lot.
 
         Raises:
-            TradeError: only some would have serial numbers.
+            SupplyChainError: only some would have serial numbers.
         """
         if self.series(gtin, lot) and self.has_serials(gtin, lot) != has_serials:
             theirs = (
@@ -94,11 +96,11 @@ class LotStock:
                 if has_serials
                 else "serial numbers: give serial numbers for these too"
             )
-            raise TradeError("product.serials", f"the other packs of lot {lot} have {theirs}", "serials")
+            raise SupplyChainError("product.serials", f"the other packs of lot {lot} have {theirs}", "serials")
 
     def _unnumbered(self, gtin: str, lot: str) -> dict[bytes, SeriesEntry]:
         if self.has_serials(gtin, lot):
-            raise TradeError("product.serial_needed", f"the packs of lot {lot} have serial numbers", "serial")
+            raise SupplyChainError("product.serial_needed", f"the packs of lot {lot} have serial numbers", "serial")
         return self.series(gtin, lot)
 
     def is_partly_recalled(self, gtin: str, lot: str) -> bool:
@@ -114,11 +116,11 @@ class LotStock:
         """Return packs for a patient or a ward.
 
         Raises:
-            TradeError: as for ``choose``; or some packs of the lot are recalled, and nobody can tell which.
+            SupplyChainError: as for ``choose``; or some packs of the lot are recalled, and nobody can tell which.
         """
         if not self.has_serials(gtin, lot) and self.is_partly_recalled(gtin, lot):
             detail = f"some packs of lot {lot} are recalled, and no serial number tells them from the others"
-            raise TradeError("product.recalled", detail, "lot")
+            raise SupplyChainError("product.recalled", detail, "lot")
         return self.choose(gtin, lot, quantity, "usable only")
 
     def choose(
@@ -127,7 +129,7 @@ class LotStock:
         """Return packs that this member has unpacked, or that are directly ``inside`` a container or shipment.
 
         Raises:
-            TradeError: the packs of this lot have serial numbers, or there are too few.
+            SupplyChainError: the packs of this lot have serial numbers, or there are too few.
         """
         series, now_ms = self._unnumbered(gtin, lot), self._context.wall_ms()
         self._chosen_ms = {unit: ms for unit, ms in self._chosen_ms.items() if now_ms - ms < CHOSEN_MS}
@@ -145,7 +147,7 @@ class LotStock:
         if len(units) < quantity:
             place = "this member has unpacked" if inside is None else "it directly contains"
             detail = f"{quantity} packs of lot {lot} are needed, and {place} {len(units)} that are available"
-            raise TradeError("product.not_holder", detail, "quantity")
+            raise SupplyChainError("product.not_holder", detail, "quantity")
         for unit in units:
             self._chosen_ms.pop(unit, None)  # The order of this dictionary is that of the choices.
             self._chosen_ms[unit] = now_ms
@@ -164,7 +166,7 @@ class LotStock:
     def _units(self, of: Iterable[bytes], inside: bytes | None) -> Iterator[Unit]:
         state, gone = self._context.state, self._unreported()
         for series in of:
-            for holding in self._book.holdings_with(series) if inside is None else (inside,):
+            for holding in self._stock_store.holdings_with(series) if inside is None else (inside,):
                 entry = HOLDINGS.get(state, holding)
                 if entry is None:
                     continue
@@ -174,7 +176,7 @@ class LotStock:
     def _unreported(self) -> defaultdict[bytes, Runs]:
         """Return, by series, the units that were dispensed while offline. The ledger still has them in stock."""
         numbers = defaultdict[bytes, list[int]](list)
-        for each in self._book.unreported():
+        for each in self._stock_store.unreported():
             if each.refusal is None:
                 numbers[each.series].append(each.number)
         return defaultdict(tuple, {series: consecutive_runs(found) for series, found in numbers.items()})
@@ -183,14 +185,14 @@ class LotStock:
         """Return one pack for each route by which a lot came here, or is coming. This reserves no pack.
 
         Raises:
-            TradeError: the packs of this lot have serial numbers.
+            SupplyChainError: the packs of this lot have serial numbers.
         """
         state, ways = self._context.state, dict[frozenset[bytes], Unit]()
         for series in self._unnumbered(gtin, lot):
-            for holding in self._book.holdings_with(series):
+            for holding in self._stock_store.holdings_with(series):
                 entry = HOLDINGS.get(state, holding)
                 if entry and (runs := entry.runs_of(series)) and self._stock.key_of(state, entry, arriving=True):
-                    ways.setdefault(frozenset(self._book.lineage_of(holding)), Unit(series, runs[0].first))
+                    ways.setdefault(frozenset(self._stock_store.lineage_of(holding)), Unit(series, runs[0].first))
         return [self._pack(gtin, lot, unit) for unit in ways.values()]
 
     def place(self, gtin: str, lot: str) -> Literal["here", "packed", "arriving", "elsewhere"]:
@@ -198,7 +200,7 @@ class LotStock:
         state, places, gone = self._context.state, set[str](), self._unreported()
         for series, of_series in self.series(gtin, lot).items():
             unusable = joined(of_series.quarantined, gone[series])
-            for holding in self._book.holdings_with(series):
+            for holding in self._stock_store.holdings_with(series):
                 entry = HOLDINGS.get(state, holding)
                 if entry is None or not without(entry.runs_of(series), unusable):
                     continue
@@ -215,30 +217,32 @@ class LotStock:
         """Return the packs that a patient or a ward got here last, and still has.
 
         Raises:
-            TradeError: the packs of this lot have serial numbers, or the recipient has too few.
+            SupplyChainError: the packs of this lot have serial numbers, or the recipient has too few.
         """
         found: list[tuple[int, Unit]] = []
         for series in self._unnumbered(gtin, lot):
-            for commitment, given in self._book.recipients_of_series(series):
+            for commitment, given in self._stock_store.recipients_of_series(series):
                 if given.patient == recipient:
                     dispensed = UNITS.get(self._context.state, unit_id(series, given.number)).dispensed
                     if dispensed is not None and dispensed.patient == commitment:
                         found.append((dispensed.time_ms, Unit(series, given.number)))
         if len(found) < quantity:
             detail = f"this patient or ward has {len(found)} packs of lot {lot} from here, not {quantity}"
-            raise TradeError("product.not_dispensed", detail, "patient")
+            raise SupplyChainError("product.not_dispensed", detail, "patient")
         return [self._pack(gtin, lot, unit) for _, unit in sorted(found, reverse=True)[:quantity]]
 
     def ended_last(self, gtin: str, lot: str, quantity: int) -> list[Pack]:
         """Return the packs that this member decommissioned last, as far as it can still undo that.
 
         Raises:
-            TradeError: the packs of this lot have serial numbers, or there are too few.
+            SupplyChainError: the packs of this lot have serial numbers, or there are too few.
         """
         state = self._context.state
         since_ms = self._context.ledger.head.header.time_ms - UNDO_DAYS * 86_400_000
         noted = (
-            ENDINGS.get(state, each) for series in self._unnumbered(gtin, lot) for each in self._book.endings_of(series)
+            ENDINGS.get(state, each)
+            for series in self._unnumbered(gtin, lot)
+            for each in self._stock_store.endings_of(series)
         )
         endings = sorted((each for each in noted if each and each.time_ms >= since_ms), key=lambda each: -each.time_ms)
         units = list(
@@ -246,7 +250,7 @@ class LotStock:
         )
         if len(units) < quantity:
             detail = f"only {len(units)} packs of lot {lot} were decommissioned here in the last {UNDO_DAYS} days"
-            raise TradeError(
+            raise SupplyChainError(
                 "product.not_dispensed", f"{detail}; for dispensed packs, name the patient or the ward", "quantity"
             )
         return [self._pack(gtin, lot, unit) for unit in units]
@@ -255,16 +259,16 @@ class LotStock:
         """Return a pack of the newest commission of a lot.
 
         Raises:
-            TradeError: the packs of this lot have serial numbers.
+            SupplyChainError: the packs of this lot have serial numbers.
         """
         series = self._unnumbered(gtin, lot)
         return self._pack(gtin, lot, Unit(max(series, key=lambda each: series[each].height), 0))
 
     def _pack(self, gtin: str, lot: str, unit: Unit) -> Pack:
         placeholder = self._serials.serial_of(unit)
-        if placeholder is None or not is_placeholder(placeholder):
+        if placeholder is None or not is_placeholder_serial(placeholder):
             # Only a maker's changed program can mix both in one list.
-            raise TradeError("product.serial_needed", f"some packs of lot {lot} have serial numbers", "serial")
+            raise SupplyChainError("product.serial_needed", f"some packs of lot {lot} have serial numbers", "serial")
         return Pack(gtin, placeholder, lot)
 
 

@@ -58,11 +58,17 @@ from caretrace.protocol.signatures import is_sound_signing_key
 from caretrace.protocol.transaction import METHODS, derived_id
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
-from node.hospital.member.peer_service import RAW, PeerService
+from node.hospital.member.peer_service import RAW, PeerRpcMethod
 from node.hospital.supply_chain.deliveries import DELIVERY_SERVICE, KEY_SERVICE
-from node.hospital.supply_chain.lot_stock import LotStock
+from node.hospital.supply_chain.lot_stock import LotStockLocator
 from node.hospital.supply_chain.sending import CommitWaiter, Submission, TransactionSubmitter
-from node.hospital.supply_chain.serials import SERIALS, SerialListStore, Unit, is_placeholder, serials_merkle_root
+from node.hospital.supply_chain.serials import (
+    SERIALS,
+    SerialListStore,
+    Unit,
+    is_placeholder_serial,
+    serials_merkle_root,
+)
 from node.hospital.supply_chain.stock import (
     DELIVERY_BYTES_MAX,
     LINEAGE_MAX,
@@ -74,7 +80,7 @@ from node.hospital.supply_chain.stock import (
     ShipmentPrice,
     StockLocator,
     StockStore,
-    TradeError,
+    SupplyChainError,
     check_signer_count,
     chunk_runs,
     consecutive_runs,
@@ -114,18 +120,18 @@ class ShippingService:
     def __init__(
         self,
         context: MemberContext,
-        book: StockStore,
+        stock_store: StockStore,
         serials: SerialListStore,
         stock: StockLocator,
-        lots: LotStock,
-        sending: TransactionSubmitter,
+        lots: LotStockLocator,
+        submitter: TransactionSubmitter,
     ) -> None:
         """Act for the member."""
         self._context = context
-        self._book = book
+        self._stock_store = stock_store
         self._serials = serials
         self._stock = stock
-        self._sending = sending
+        self._submitter = submitter
         self._lots = lots
         self._commissioned: dict[bytes, tuple[bytes, int]] = {}
 
@@ -133,48 +139,48 @@ class ShippingService:
         """Commission units, in the order in which they are packed.
 
         Raises:
-            TradeError: a serial number is malformed, or was used before.
+            SupplyChainError: a serial number is malformed, or was used before.
         """
         listed, root = await self._read(gtin, lot, serials)
         series = series_id(gtin, root)
-        key = await trio.to_thread.run_sync(self._book.key_for, series)
+        key = await trio.to_thread.run_sync(self._stock_store.key_for, series)
 
         async def note(tx_id: bytes) -> None:
-            await trio.to_thread.run_sync(self._book.record_holding, derived_id(tx_id), [series])
+            await trio.to_thread.run_sync(self._stock_store.record_holding, derived_id(tx_id), [series])
             await trio.to_thread.run_sync(self._serials.keep, series, gtin, listed)
 
-        tx_id = await self._sending.submit_as_member(
+        tx_id = await self._submitter.submit_as_member(
             "product.commission", Commission(gtin, lot, expiry_s, root, len(listed), key), note
         )
-        self._commissioned[series] = (tx_id, self._sending.not_after_s)
+        self._commissioned[series] = (tx_id, self._submitter.not_after_s)
         return Submission(tx_id, derived_id(tx_id))
 
     async def check_commission(self, gtin: str, lot: str, expiry_s: int, serials: Sequence[str]) -> None:
         """Check new units as the ledger does, without commissioning them.
 
         Raises:
-            TradeError: a serial number is malformed or was used before, or the lot has another expiry.
+            SupplyChainError: a serial number is malformed or was used before, or the lot has another expiry.
         """
         _, root = await self._read(gtin, lot, serials)
         if self._is_taken(series_id(gtin, root)):
             detail = f"these packs of {gtin} were already commissioned, with another lot or expiry"
-            raise TradeError("product.already_commissioned", detail, "serials")
+            raise SupplyChainError("product.already_commissioned", detail, "serials")
         entry = LOTS.get(self._context.state, lot_id(gtin, lot))
         if entry is not None and entry.expiry_s != expiry_s:
             detail = f"lot {lot} of {gtin} expires on {format_time_s(entry.expiry_s)[:10]}"
-            raise TradeError("product.other_expiry", detail, "expiry_s")
+            raise SupplyChainError("product.other_expiry", detail, "expiry_s")
 
     async def _read(self, gtin: str, lot: str, serials: Sequence[str]) -> tuple[tuple[str, ...], bytes]:
         """Return new serial numbers in the form of a list, and its Merkle root.
 
         Raises:
-            TradeError: a serial number is malformed, or was used before.
+            SupplyChainError: a serial number is malformed, or was used before.
         """
         try:
             listed = SERIALS.decode(encode(tuple(serials)))
         except DecodeError as error:
-            raise TradeError("product.serials", str(error), "serials") from None
-        self._lots.check_new(gtin, lot, has_serials=not is_placeholder(listed[0]))
+            raise SupplyChainError("product.serials", str(error), "serials") from None
+        self._lots.check_new(gtin, lot, has_serials=not is_placeholder_serial(listed[0]))
         root = await trio.to_thread.run_sync(serials_merkle_root, listed)
         await self._check_new(gtin, listed, series_id(gtin, root))
         return listed, root
@@ -182,12 +188,12 @@ class ShippingService:
     async def _check_new(self, gtin: str, serials: Sequence[str], series: bytes) -> None:
         """Check that no other series has one of these serial numbers. The ledger checks the series itself."""
         if len(set(serials)) < len(serials):
-            raise TradeError("product.serials", "a serial number appears twice", "serials")
+            raise SupplyChainError("product.serials", "a serial number appears twice", "serials")
         known = await trio.to_thread.run_sync(self._serials.known, gtin, serials)
         others = ((serial, unit.series) for serial, unit in known if unit.series != series)
         taken = next((serial for serial, other in others if self._is_taken(other)), None)
         if taken is not None:
-            raise TradeError("product.already_commissioned", f"{taken} was already commissioned", "serials")
+            raise SupplyChainError("product.already_commissioned", f"{taken} was already commissioned", "serials")
 
     def _is_taken(self, series: bytes) -> bool:
         """Tell whether a series is on the ledger, or pending. The lists of refused series are kept too."""
@@ -201,44 +207,44 @@ class ShippingService:
         """Pack packs and containers into a new closed container with a label.
 
         Raises:
-            TradeError: this member does not hold some of them.
+            SupplyChainError: this member does not hold some of them.
         """
         return await self.close(await self._select(packs, containers), sscc)
 
     async def _select(self, packs: Sequence[Pack], containers: Sequence[str]) -> SelectedGoods:
         if not packs and not containers:
-            raise TradeError("product.nothing", "name the packs or containers", "goods")
+            raise SupplyChainError("product.nothing", "name the packs or containers", "goods")
         return await trio.to_thread.run_sync(self._stock.select, packs, containers)
 
     async def close(self, selection: SelectedGoods, sscc: str) -> Submission:
         """Pack selected goods into a new closed container with a label.
 
         Raises:
-            TradeError: this node rejects the transaction.
+            SupplyChainError: this node rejects the transaction.
         """
         note = partial(self._note_made, selection, sscc)
-        tx_id = await self._sending.submit_as_holder("product.pack", PackCall(selection.goods), selection.keys, note)
+        tx_id = await self._submitter.submit_as_holder("product.pack", PackCall(selection.goods), selection.keys, note)
         return Submission(tx_id, derived_id(tx_id))
 
     async def _note_made(self, selection: SelectedGoods, sscc: str | None, tx_id: bytes) -> None:
         lineage = self._lineage_of(selection)
         series = {part.series for part in selection.goods.parts}
-        note = partial(self._book.record_holding, derived_id(tx_id), series, lineage, sscc)
+        note = partial(self._stock_store.record_holding, derived_id(tx_id), series, lineage, sscc)
         await trio.to_thread.run_sync(note)
 
     def _lineage_of(self, selection: SelectedGoods) -> set[bytes]:
         sources = {*(part.holding for part in selection.goods.parts), *selection.goods.holdings}
-        return {shipment for source in sources for shipment in self._book.lineage_of(source)}
+        return {shipment for source in sources for shipment in self._stock_store.lineage_of(source)}
 
     async def unpack(self, sscc: str) -> Submission:
         """Open a container.
 
         Raises:
-            TradeError: this member does not hold it.
+            SupplyChainError: this member does not hold it.
         """
         held = self._stock.container(sscc)
         return Submission(
-            await self._sending.submit_as_holder("product.unpack", Unpack(held.holding), [held.key]), held.holding
+            await self._submitter.submit_as_holder("product.unpack", Unpack(held.holding), [held.key]), held.holding
         )
 
     async def ship(
@@ -247,7 +253,8 @@ class ShippingService:
         """Ship goods to another member. Its node provides the key that will hold them.
 
         Raises:
-            TradeError: this member does not hold some of the goods, they may not go to this receiver, or its node does
+            SupplyChainError: this member does not hold some of the goods, they may not go to this receiver, or its node
+            does
                 not answer.
         """
         selection = await self._select(packs, containers)
@@ -261,18 +268,18 @@ class ShippingService:
         """Tell whether some goods are recalled, expired or in quarantine.
 
         Raises:
-            TradeError: they are, and ``to`` is neither their maker nor a regulator.
+            SupplyChainError: they are, and ``to`` is neither their maker nor a regulator.
         """
         state = self._context.state
         try:
-            lots = unusable_lots(selection.goods, self._sending.now_s, state)
+            lots = unusable_lots(selection.goods, self._submitter.now_s, state)
         except ContractError as error:
-            raise TradeError(error.code, REFUSALS[error.code].words, "containers") from None
+            raise SupplyChainError(error.code, REFUSALS[error.code].words, "containers") from None
         for lot in lots:
             if not is_member_or_successor(to, lot.member, state) and to not in REGULATORS.get(state):
                 detail = f"packs of lot {lot.lot} of {lot.gtin} are recalled, expired or in quarantine"
                 maker = current_member_name(lot.member, state)
-                raise TradeError("product.only_back", f"{detail}: they may only go back to {maker}", "to")
+                raise SupplyChainError("product.only_back", f"{detail}: they may only go back to {maker}", "to")
         return bool(lots)
 
     async def send(
@@ -283,7 +290,7 @@ class ShippingService:
         With ``back``, they are unusable goods, and the receiver approves their return by paying for the transaction.
 
         Raises:
-            TradeError: the shipment is too large, or this node rejects the transaction.
+            SupplyChainError: the shipment is too large, or this node rejects the transaction.
         """
         now_s = self._context.ledger.head.header.time_ms // 1000
         terms = new_shipment_terms(self._context.member, to, now_s, agreed.documents, agreed.price)
@@ -292,40 +299,40 @@ class ShippingService:
         async def note(tx_id: bytes) -> None:
             await self._note_made(selection, None, tx_id)
             shipment = derived_id(tx_id)
-            self._book.record_terms([EarlierShipment(shipment, terms)])
+            self._stock_store.record_terms([EarlierShipment(shipment, terms)])
             inside = [holding for holding, _ in self._stock.inside(selection.goods.holdings)]
             delivery = ShipmentNotice(
-                shipment, terms, self._book.labels(inside), self._earlier(self._lineage_of(selection))
+                shipment, terms, self._stock_store.labels(inside), self._earlier(self._lineage_of(selection))
             )
             payload = encode(delivery)
             if len(payload) > DELIVERY_BYTES_MAX:
-                raise TradeError("product.too_large", "send it as several shipments")
-            self._book.send_later(to, DELIVERY_SERVICE.name, shipment, payload, self._sending.not_after_s)
+                raise SupplyChainError("product.too_large", "send it as several shipments")
+            self._stock_store.send_later(to, DELIVERY_SERVICE.name, shipment, payload, self._submitter.not_after_s)
 
         method, payer = ("product.send_back", to) if back else ("product.ship", None)
-        tx_id = await self._sending.submit_as_holder(method, call, selection.keys, note, paid_by=payer)
+        tx_id = await self._submitter.submit_as_holder(method, call, selection.keys, note, paid_by=payer)
         return Submission(tx_id, derived_id(tx_id))
 
     async def key_from(self, member: str) -> bytes:
         """Ask a member's node for a new key that will hold the goods shipped to it.
 
         Raises:
-            TradeError: the network has no such member, or its node does not answer.
+            SupplyChainError: the network has no such member, or its node does not answer.
         """
         if member == self._context.member:
-            return self._book.new_key()
+            return self._stock_store.new_key()
         if member not in MEMBER_NAMES.get(self._context.state):
-            raise TradeError("member.unknown", f"the network has no member {member}", "to")
+            raise SupplyChainError("member.unknown", f"the network has no member {member}", "to")
         try:
             key = await KEY_SERVICE.request(self._context.peers, member, b"")
         except PeerUnreachableError as error:
-            raise TradeError("receiver.unreachable", f"{member}: {error}", "to") from None
+            raise SupplyChainError("receiver.unreachable", f"{member}: {error}", "to") from None
         if not is_sound_signing_key(key):
-            raise TradeError("receiver.unreachable", f"{member} did not send a key to ship to", "to")
+            raise SupplyChainError("receiver.unreachable", f"{member} did not send a public key for the shipment", "to")
         return key
 
     def _earlier(self, shipments: Iterable[bytes]) -> tuple[EarlierShipment, ...]:
-        known = ((shipment, self._book.terms_of(shipment)) for shipment in sorted(shipments))
+        known = ((shipment, self._stock_store.terms_of(shipment)) for shipment in sorted(shipments))
         found = (EarlierShipment(shipment, terms.without_price()) for shipment, terms in known if terms is not None)
         return tuple(found)[:LINEAGE_MAX]
 
@@ -333,21 +340,21 @@ class ShippingService:
         """Accept a shipment, or send it back.
 
         Raises:
-            TradeError: no such shipment is in transit to this member.
+            SupplyChainError: no such shipment is in transit to this member.
         """
         entry = HOLDINGS.get(self._context.state, shipment)
-        if entry is None or entry.transfer is None or not self._book.is_own(entry.transfer.receiver):
-            raise TradeError("product.not_receiver", "no such shipment is on its way to this member", "shipment")
+        if entry is None or entry.transfer is None or not self._stock_store.is_own(entry.transfer.receiver):
+            raise SupplyChainError("product.not_receiver", "no such shipment is on its way to this member", "shipment")
         key = entry.transfer.receiver
         return Submission(
-            await self._sending.submit_as_holder("product.receive", Receive(shipment, accept), [key]), shipment
+            await self._submitter.submit_as_holder("product.receive", Receive(shipment, accept), [key]), shipment
         )
 
 
 # --- Receiving or cancelling a part of a shipment ---------------------------------------------------------------------
 
 
-CANCEL_SERVICE = PeerService("trade.cancel", RAW, RAW, timeout_s=15.0, logger=log.name)
+CANCEL_SERVICE = PeerRpcMethod("trade.cancel", RAW, RAW, timeout_s=15.0, logger=log.name)
 TX_ID_BYTES = 32
 
 
@@ -364,39 +371,39 @@ class PartialShipmentService:
     def __init__(
         self,
         context: MemberContext,
-        book: StockStore,
+        stock_store: StockStore,
         stock: StockLocator,
-        desk: ShippingService,
-        sending: TransactionSubmitter,
-        settlement: CommitWaiter,
+        shipping: ShippingService,
+        submitter: TransactionSubmitter,
+        commit_waiter: CommitWaiter,
     ) -> None:
         """Act for the member."""
         self._context = context
-        self._book = book
+        self._stock_store = stock_store
         self._stock = stock
-        self._desk = desk
-        self._sending = sending
-        self._settlement = settlement
+        self._shipping = shipping
+        self._submitter = submitter
+        self._commit_waiter = commit_waiter
 
     def inside(self, shipment: bytes, packs: Sequence[Pack], containers: Sequence[str]) -> ShipmentItems:
         """Return packs and containers of a shipment as the ledger knows them.
 
         Raises:
-            TradeError: a container is not in the shipment, or a pack was never commissioned.
+            SupplyChainError: a container is not in the shipment, or a pack was never commissioned.
         """
         entry = self._entry(shipment)
-        labels = {self._book.label_of(holding): holding for holding in entry.holdings}
+        labels = {self._stock_store.label_of(holding): holding for holding in entry.holdings}
         missing = [label for label in containers if label not in labels]
         if missing:
             detail = f"the shipment does not contain the container {missing[0]}"
-            raise TradeError("product.not_holder", detail, "containers")
+            raise SupplyChainError("product.not_holder", detail, "containers")
         return ShipmentItems([self._stock.unit(pack) for pack in packs], [labels[label] for label in containers])
 
     def shipments(self, packs: Sequence[Pack], containers: Sequence[str]) -> dict[bytes, ShipmentItems]:
         """Return the shipments that bring these goods to or from this member.
 
         Raises:
-            TradeError: some goods are not in transit, or only some packs of a closed container are named.
+            SupplyChainError: some goods are not in transit, or only some packs of a closed container are named.
         """
         found: dict[bytes, ShipmentItems] = defaultdict(lambda: ShipmentItems([], []))
         named = Counter[bytes]()
@@ -405,7 +412,7 @@ class PartialShipmentService:
             held = self._stock.find(unit, arriving=True, leaving=True)
             if held is None:
                 detail = f"pack {pack.serial} of {pack.gtin} is not on its way to this member"
-                raise TradeError("product.not_receiver", detail, "packs")
+                raise SupplyChainError("product.not_receiver", detail, "packs")
             shipment, inner = self._around(held.holding)
             if inner is None:
                 found[shipment].units.append(unit)
@@ -414,9 +421,9 @@ class PartialShipmentService:
                 found[shipment].holdings.append(inner)
         for inner, count in named.items():
             if count != sum(unit_count(each.runs) for _, entry in self._stock.inside([inner]) for each in entry.stock):
-                label = self._book.label_of(inner)
+                label = self._stock_store.label_of(inner)
                 detail = f"not all packs of the container {label} are named: receive it, then take out what is missing"
-                raise TradeError("product.in_container", detail, "packs")
+                raise SupplyChainError("product.in_container", detail, "packs")
         for sscc in containers:
             held = self._stock.container(sscc, arriving=True, leaving=True)
             shipment, inner = self._around(held.holding)
@@ -436,25 +443,28 @@ class PartialShipmentService:
         """Accept a part of a shipment. The rest stays in transit; under protocol version 0 it goes back to its sender.
 
         Raises:
-            TradeError: the goods are not in the shipment, it is not in transit to this member, or the sender's node
+            SupplyChainError: the goods are not in the shipment, it is not in transit to this member, or the sender's
+            node
                 does not answer.
         """
         entry = self._entry(shipment)
         goods, rest = _divided(shipment, entry, things)
         transfer = entry.on_its_way(self._context.ledger.head.header.time_ms)
-        if not (rest.parts or rest.holdings) or transfer is None or not self._book.is_own(transfer.receiver):
-            return [await self._desk.receive(shipment, accept=True)]
+        if not (rest.parts or rest.holdings) or transfer is None or not self._stock_store.is_own(transfer.receiver):
+            return [await self._shipping.receive(shipment, accept=True)]
         if version_in_force(self._context.state) > 0:
             return [await self._split(shipment, goods, transfer.receiver)]
-        terms = self._book.terms_of(shipment)
+        terms = self._stock_store.terms_of(shipment)
         if terms is None:
-            raise TradeError("product.not_receiver", "the sender's node has not announced this shipment", "shipment")
+            raise SupplyChainError(
+                "product.not_receiver", "the sender's node has not announced this shipment", "shipment"
+            )
         sender = terms.parties.sender
-        back = await self._desk.key_from(sender)
-        accepted = await self._desk.receive(shipment, accept=True)
-        await self._settlement.wait_for(accepted.transaction)
+        back = await self._shipping.key_from(sender)
+        accepted = await self._shipping.receive(shipment, accept=True)
+        await self._commit_waiter.wait_for(accepted.transaction)
         agreed = ShippingAgreement(terms.parties.documents, "", transfer.until_ms // 1000)
-        returned = await self._desk.send(SelectedGoods(rest, (transfer.receiver,)), sender, agreed, back)
+        returned = await self._shipping.send(SelectedGoods(rest, (transfer.receiver,)), sender, agreed, back)
         return [returned, accepted]
 
     async def cancel(self, shipment: bytes, things: ShipmentItems) -> list[Submission]:
@@ -464,11 +474,13 @@ class PartialShipmentService:
         then ships the goods that did leave again.
 
         Raises:
-            TradeError: this member has no such shipment in transit, or the receiver's node does not send it back.
+            SupplyChainError: this member has no such shipment in transit, or the receiver's node does not send it back.
         """
         entry = self._entry(shipment)
-        if entry.on_its_way(self._context.ledger.head.header.time_ms) is None or not self._book.is_own(entry.holder):
-            raise TradeError("product.not_holder", "no such shipment is on its way from this member", "shipment")
+        if entry.on_its_way(self._context.ledger.head.header.time_ms) is None or not self._stock_store.is_own(
+            entry.holder
+        ):
+            raise SupplyChainError("product.not_holder", "no such shipment is on its way from this member", "shipment")
         assert entry.holder is not None, "is_own is False for None"
         goods, rest = _divided(shipment, entry, things)
         if not goods.parts and not goods.holdings:
@@ -481,15 +493,17 @@ class PartialShipmentService:
         """Put all packs that are still in transit in a shipment into quarantine, as its sender or its receiver.
 
         Raises:
-            TradeError: this member is neither, all packs are in quarantine, or the protocol version is below 3.
+            SupplyChainError: this member is neither, all packs are in quarantine, or the protocol version is below 3.
         """
         state, entry = self._context.state, self._entry(shipment)
         key = self._stock.key_of(state, entry, arriving=True, leaving=True)
         if key is None or entry.on_its_way(self._context.ledger.head.header.time_ms) is None:
-            raise TradeError("product.not_holder", "no such shipment is on its way from or to this member", "shipment")
+            raise SupplyChainError(
+                "product.not_holder", "no such shipment is on its way from or to this member", "shipment"
+            )
         if version_in_force(state) < 3:
             detail = "this requires protocol version 3; the sender can cancel the shipment and quarantine the packs"
-            raise TradeError("product.later_version", detail)
+            raise SupplyChainError("product.later_version", detail)
         calls = [
             Quarantine(holding, stock.series, runs, "missing")
             for holding, inside in self._stock.inside([shipment])
@@ -497,22 +511,24 @@ class PartialShipmentService:
             for runs in chunk_runs(without(stock.runs, require_series(state, stock.series).quarantined))
         ]
         if not calls:
-            raise TradeError("product.quarantined", "all packs of this shipment are already in quarantine", "shipment")
-        ids = [await self._sending.submit_as_holder("product.quarantine", call, [key]) for call in calls]
+            raise SupplyChainError(
+                "product.quarantined", "all packs of this shipment are already in quarantine", "shipment"
+            )
+        ids = [await self._submitter.submit_as_holder("product.quarantine", call, [key]) for call in calls]
         return [Submission(tx_id, shipment, derived_id(tx_id)) for tx_id in ids]
 
     async def _ship_again(self, shipment: bytes, entry: HoldingEntry, rest: SelectedGoods) -> list[Submission]:
         """Ask the receiver to send a shipment back, and ship the rest of it again on the same terms."""
-        terms = self._book.terms_of(shipment)
+        terms = self._stock_store.terms_of(shipment)
         assert terms is not None, "the sender has noted the terms"
         assert entry.transfer is not None, "the shipment is in transit"
         receiver, price = terms.parties.receiver, terms.price
-        key = await self._desk.key_from(receiver)
+        key = await self._shipping.key_from(receiver)
         done = [Submission(await self._sent_back_by(receiver, shipment), shipment)]
         if rest.goods.parts or rest.goods.holdings:
             text = price.price if isinstance(price, ShipmentPrice) else ""
             agreed = ShippingAgreement(terms.parties.documents, text, entry.transfer.until_ms // 1000)
-            done.append(await self._desk.send(rest, receiver, agreed, key))
+            done.append(await self._shipping.send(rest, receiver, agreed, key))
         return done
 
     async def _sent_back_by(self, receiver: str, shipment: bytes) -> bytes:
@@ -521,10 +537,10 @@ class PartialShipmentService:
         try:
             tx_id = await CANCEL_SERVICE.request(self._context.peers, receiver, shipment)
         except PeerUnreachableError as error:
-            raise TradeError("receiver.unreachable", f"{error}. {detail}", "shipment") from None
+            raise SupplyChainError("receiver.unreachable", f"{error}. {detail}", "shipment") from None
         if len(tx_id) != TX_ID_BYTES:
-            raise TradeError("receiver.unreachable", f"the node of {detail}", "shipment")
-        await self._settlement.wait_for(tx_id)
+            raise SupplyChainError("receiver.unreachable", f"the node of {detail}", "shipment")
+        await self._commit_waiter.wait_for(tx_id)
         return tx_id
 
     @CANCEL_SERVICE.handler
@@ -533,13 +549,13 @@ class PartialShipmentService:
 
         Answers with the id of the transaction, or with nothing if the shipment is not from this sender.
         """
-        terms = self._book.terms_of(payload)
+        terms = self._stock_store.terms_of(payload)
         if terms is None or (terms.parties.sender, terms.parties.receiver) != (peer, self._context.member):
             log.warning("%s wants to cancel a shipment that it did not send here", peer)
             return b""
         try:
-            returned = await self._desk.receive(payload, accept=False)
-        except TradeError as error:
+            returned = await self._shipping.receive(payload, accept=False)
+        except SupplyChainError as error:
             log.info("%s cannot cancel a shipment: %s", peer, error)
             return b""
         log.info("%s cancelled a shipment", peer)
@@ -548,15 +564,15 @@ class PartialShipmentService:
     async def _split(self, shipment: bytes, goods: Goods, key: bytes) -> Submission:
         async def note(tx_id: bytes) -> None:
             series = {part.series for part in goods.parts}
-            self._book.record_holding(derived_id(tx_id), series, self._book.lineage_of(shipment))
+            self._stock_store.record_holding(derived_id(tx_id), series, self._stock_store.lineage_of(shipment))
 
-        tx_id = await self._sending.submit_as_holder("product.split", Split(shipment, goods), [key], note)
+        tx_id = await self._submitter.submit_as_holder("product.split", Split(shipment, goods), [key], note)
         return Submission(tx_id, shipment)
 
     def _entry(self, shipment: bytes) -> HoldingEntry:
         entry = HOLDINGS.get(self._context.state, shipment)
         if entry is None:
-            raise TradeError("product.not_receiver", "there is no such shipment", "shipment")
+            raise SupplyChainError("product.not_receiver", "there is no such shipment", "shipment")
         return entry
 
 
@@ -564,7 +580,7 @@ def _divided(shipment: bytes, entry: HoldingEntry, things: ShipmentItems) -> tup
     """Return the goods that are named, and the rest of a shipment."""
     named = unit_ranges_by_series(things.units)
     if not all(contain(entry.runs_of(series), runs) for series, runs in named.items()):
-        raise TradeError(
+        raise SupplyChainError(
             "product.not_holder", "some of these packs are not in the shipment, or are in a container", "packs"
         )
     left = {stock.series: without(stock.runs, named.get(stock.series, ())) for stock in entry.stock}
@@ -582,31 +598,35 @@ class RepackingService:
     label.
     """
 
-    def __init__(self, book: StockStore, stock: StockLocator, desk: ShippingService, settlement: CommitWaiter) -> None:
-        """Open and close containers with ``desk``, the shipping service."""
-        self._book = book
+    def __init__(
+        self, stock_store: StockStore, stock: StockLocator, shipping: ShippingService, commit_waiter: CommitWaiter
+    ) -> None:
+        """Open and close containers with ``shipping``, the shipping service."""
+        self._stock_store = stock_store
         self._stock = stock
-        self._desk = desk
-        self._settlement = settlement
+        self._shipping = shipping
+        self._commit_waiter = commit_waiter
 
     async def put_in(self, packs: Sequence[Pack], containers: Sequence[str], sscc: str) -> list[Submission]:
         """Put goods into a container: the closed one that has this label here, or a new one.
 
         Raises:
-            TradeError: this member does not hold some of the goods, or the ledger refuses to open the container.
+            SupplyChainError: this member does not hold some of the goods, or the ledger refuses to open the container.
         """
         held = self._stock.closed_container(sscc)
         if held is None:
-            return [await self._desk.pack(packs, containers, sscc)]
+            return [await self._shipping.pack(packs, containers, sscc)]
         if sscc in containers:
-            raise TradeError("request.invalid", f"the container {sscc} cannot be packed into itself", "containers")
+            raise SupplyChainError(
+                "request.invalid", f"the container {sscc} cannot be packed into itself", "containers"
+            )
         # Looking up a long list takes a second. Use a thread, so that the node can vote meanwhile.
         return await self._refill(await trio.to_thread.run_sync(self._with, held, packs, containers), sscc)
 
     def _with(self, held: OwnHolding, packs: Sequence[Pack], containers: Sequence[str]) -> SelectedGoods:
         """Return the contents of a container together with more goods."""
         new = [pack for pack in packs if not _lies_in(held, self._stock.unit(pack))]
-        inside_now = {self._book.label_of(holding) for holding in held.entry.holdings}
+        inside_now = {self._stock_store.label_of(holding) for holding in held.entry.holdings}
         added = self._stock.select(new, [label for label in containers if label not in inside_now])
         self._stock.require_open(added.goods)
         runs = {stock.series: stock.runs for stock in held.entry.stock}
@@ -618,7 +638,8 @@ class RepackingService:
         """Take goods out of a closed container, and close it again unless it is empty.
 
         Raises:
-            TradeError: the goods are not in the container, this member does not hold it, or the ledger refuses to open
+            SupplyChainError: the goods are not in the container, this member does not hold it, or the ledger refuses to
+            open
                 it.
         """
         return await self._refill(await trio.to_thread.run_sync(self._without, packs, containers, sscc), sscc)
@@ -629,30 +650,32 @@ class RepackingService:
         left = {stock.series: stock.runs for stock in held.entry.stock}
         for series, runs in unit_ranges_by_series(map(self._stock.unit, packs)).items():
             if not contain(left.get(series, ()), runs):
-                raise TradeError("product.not_holder", f"some of these packs are not in the container {sscc}", "packs")
+                raise SupplyChainError(
+                    "product.not_holder", f"some of these packs are not in the container {sscc}", "packs"
+                )
             left[series] = without(left[series], runs)
-        inside = {self._book.label_of(holding): holding for holding in held.entry.holdings}
+        inside = {self._stock_store.label_of(holding): holding for holding in held.entry.holdings}
         for label in containers:
             if label not in inside:
                 detail = f"the container {label} is not in the container {sscc}"
-                raise TradeError("product.not_holder", detail, "containers")
+                raise SupplyChainError("product.not_holder", detail, "containers")
         taken = {inside[label] for label in containers}
         goods = goods_in_holding(held.holding, left, tuple(each for each in held.entry.holdings if each not in taken))
         return SelectedGoods(goods, (held.key,))
 
     async def _refill(self, selection: SelectedGoods, sscc: str) -> list[Submission]:
         if not selection.goods.parts and not selection.goods.holdings:
-            return [await self._desk.unpack(sscc)]
+            return [await self._shipping.unpack(sscc)]
         check_signer_count(selection.keys)
         try:
             # Do not open the container if its contents are too large for the transaction that closes it again.
             METHODS["product.pack"].form.decode(encode(PackCall(selection.goods)))
         except DecodeError:
             detail = f"the container {sscc} holds too many separate packs to be closed again: unpack it as a whole"
-            raise TradeError("product.too_large", detail, "sscc") from None
-        opened = await self._desk.unpack(sscc)
-        await self._settlement.wait_for(opened.transaction)
-        return [opened, await self._desk.close(selection, sscc)]
+            raise SupplyChainError("product.too_large", detail, "sscc") from None
+        opened = await self._shipping.unpack(sscc)
+        await self._commit_waiter.wait_for(opened.transaction)
+        return [opened, await self._shipping.close(selection, sscc)]
 
 
 def _lies_in(held: OwnHolding, unit: Unit) -> bool:
@@ -662,7 +685,7 @@ def _lies_in(held: OwnHolding, unit: Unit) -> bool:
 # --- Operations on all packs in a container ---------------------------------------------------------------------------
 
 
-class ContainerService:
+class ContainerDispositionService:
     """Recalls, quarantines or destroys all packs in a closed container.
 
     The ledger recalls, quarantines and ends units, not containers. So each operation first looks up the contents of the
@@ -673,18 +696,18 @@ class ContainerService:
         self,
         member: str,
         ledger: Ledger,
-        book: StockStore,
+        stock_store: StockStore,
         stock: StockLocator,
-        sending: TransactionSubmitter,
-        settlement: CommitWaiter,
+        submitter: TransactionSubmitter,
+        commit_waiter: CommitWaiter,
     ) -> None:
         """Act for ``member``."""
         self._member = member
         self._ledger = ledger
-        self._book = book
+        self._stock_store = stock_store
         self._stock = stock
-        self._sending = sending
-        self._settlement = settlement
+        self._submitter = submitter
+        self._commit_waiter = commit_waiter
 
     def is_closed(self, sscc: str) -> bool:
         """Return whether this member knows a closed container with this label."""
@@ -694,36 +717,36 @@ class ContainerService:
         """Check that this member has no goods left from an opened container.
 
         Raises:
-            TradeError: it has some, so the user must name the packs that are meant.
+            SupplyChainError: it has some, so the user must name the packs that are meant.
         """
-        entries = (HOLDINGS.get(self._ledger.state, holding) for holding in self._book.labelled(sscc))
+        entries = (HOLDINGS.get(self._ledger.state, holding) for holding in self._stock_store.labelled(sscc))
         full = (entry for entry in entries if entry is not None and (entry.stock or entry.holdings))
         if any(self._stock.key_of(self._ledger.state, entry) for entry in full):
             detail = f"container {sscc} was opened, and goods from it are still here: name them individually"
-            raise TradeError("product.open", detail, "sscc")
+            raise SupplyChainError("product.open", detail, "sscc")
 
     def _closed(self, sscc: str) -> list[tuple[int, bytes]]:
         """Return the closed containers with a label, each with the time at which its holder got it."""
-        known = ((holding, HOLDINGS.get(self._ledger.state, holding)) for holding in self._book.labelled(sscc))
+        known = ((holding, HOLDINGS.get(self._ledger.state, holding)) for holding in self._stock_store.labelled(sscc))
         return [(entry.since_ms, holding) for holding, entry in known if entry is not None and entry.is_closed]
 
     def closed(self, sscc: str) -> list[tuple[bytes, HoldingEntry]]:
         """Return the closed container with a label and all holdings in it, even if this member has shipped it.
 
         Raises:
-            TradeError: this member knows no closed container with this label.
+            SupplyChainError: this member knows no closed container with this label.
         """
         found = self._closed(sscc)
         if not found:
             detail = f"this member knows no closed container {sscc}: name the packs or lots that were in it"
-            raise TradeError("product.not_holder", detail, "sscc")
+            raise SupplyChainError("product.not_holder", detail, "sscc")
         return list(self._stock.inside([max(found)[1]]))
 
     async def recall(self, sscc: str, level: Level) -> list[Submission]:
         """Recall all packs in a container, as their maker or a regulator. Without serial numbers, recall their lots.
 
         Raises:
-            TradeError: this member knows no closed container with this label.
+            SupplyChainError: this member knows no closed container with this label.
         """
         inside: dict[bytes, Runs] = defaultdict(tuple)
         for _, holding in self.closed(sscc):
@@ -739,14 +762,15 @@ class ContainerService:
             elif lot.level is None:
                 calls.append(Recall(lot.gtin, lot.lot, None, (), level))
         return [
-            Submission(await self._sending.submit_as_member("product.recall", call)) for call in dict.fromkeys(calls)
+            Submission(await self._submitter.submit_as_member("product.recall", call)) for call in dict.fromkeys(calls)
         ]
 
     async def quarantine(self, sscc: str, reason: Reason) -> list[Submission]:
         """Put all packs in a container into quarantine. From protocol version 3 on, it may be in transit.
 
         Raises:
-            TradeError: this member does not hold the container, or it is in another closed one. Then nothing changes.
+            SupplyChainError: this member does not hold the container, or it is in another closed one. Then nothing
+            changes.
         """
         calls = []
         for holding, entry in self.closed(sscc):
@@ -759,9 +783,9 @@ class ContainerService:
         done = []
         for key, call in calls:
             if key is None:
-                tx_id = await self._sending.submit_as_member("product.quarantine", call)
+                tx_id = await self._submitter.submit_as_member("product.quarantine", call)
             else:
-                tx_id = await self._sending.submit_as_holder("product.quarantine", call, [key])
+                tx_id = await self._submitter.submit_as_holder("product.quarantine", call, [key])
             done.append(Submission(tx_id, quarantine=derived_id(tx_id)))
         return done
 
@@ -778,29 +802,29 @@ class ContainerService:
             in_transit = self._stock.key_of(state, entry, arriving=True, leaving=True)
             if in_transit is not None and version_in_force(state) >= 3:
                 return in_transit
-            raise TradeError("product.not_holder", f"this member does not hold the container {sscc} now", "sscc")
+            raise SupplyChainError("product.not_holder", f"this member does not hold the container {sscc} now", "sscc")
         around = self._stock.closed_around(entry)
         if around is not None:
-            label = self._book.label_of(around) or "around it"
-            raise TradeError("product.in_container", f"unpack the container {label} first", "sscc")
+            label = self._stock_store.label_of(around) or "around it"
+            raise SupplyChainError("product.in_container", f"unpack the container {label} first", "sscc")
         return key
 
     async def destroy(self, sscc: str) -> list[Submission]:
         """Open a container and all containers in it, and decommission every pack as destroyed.
 
         Raises:
-            TradeError: this member does not hold the container.
+            SupplyChainError: this member does not hold the container.
         """
         key = self._stock.container(sscc).key
         inside, done = self.closed(sscc), list[Submission]()
         for holding, entry in inside:
             if entry.is_closed:
-                tx_id = await self._sending.submit_as_holder("product.unpack", Unpack(holding), [key])
-                await self._settlement.wait_for(tx_id)
+                tx_id = await self._submitter.submit_as_holder("product.unpack", Unpack(holding), [key])
+                await self._commit_waiter.wait_for(tx_id)
                 done.append(Submission(tx_id, holding))
         for holding, entry in inside:
             for part in _parts_in(holding, entry):
-                tx_id = await self._sending.submit_as_holder(
+                tx_id = await self._submitter.submit_as_holder(
                     "product.decommission", Decommission(part, "destroyed"), [key]
                 )
                 done.append(Submission(tx_id, holding))
@@ -818,14 +842,14 @@ Lot = tuple[str, str]
 """A GTIN and a lot number."""
 
 
-class LotService:
+class LotAmendmentService:
     """Corrects and connects the lots of one member. Requires protocol version 3."""
 
-    def __init__(self, ledger: Ledger, stock: StockLocator, sending: TransactionSubmitter) -> None:
-        """Find packs with ``stock``, and submit transactions with ``sending``."""
+    def __init__(self, ledger: Ledger, stock: StockLocator, submitter: TransactionSubmitter) -> None:
+        """Find packs with ``stock``, and submit transactions with ``submitter``."""
         self._ledger = ledger
         self._stock = stock
-        self._sending = sending
+        self._submitter = submitter
 
     @property
     def is_supported(self) -> bool:
@@ -836,28 +860,28 @@ class LotService:
         """Move a pack, and all packs commissioned with it, to another lot. Without ``expiry_s``, the expiry stays.
 
         Raises:
-            TradeError: no such pack was commissioned, or the protocol version does not support this.
+            SupplyChainError: no such pack was commissioned, or the protocol version does not support this.
         """
         self._require_version("undo the commission instead, or recall the packs")
         name = self._stock.unit(pack).series
         _, old = self._stock.series_and_lot(name)
         call = CorrectLot(name, lot, old.expiry_s if expiry_s is None else expiry_s)
-        return Submission(await self._sending.submit_as_member("product.correct_lot", call))
+        return Submission(await self._submitter.submit_as_member("product.correct_lot", call))
 
     async def derive(self, lot: Lot, sources: Iterable[Lot]) -> list[Submission]:
         """State that a lot was made from others.
 
         Raises:
-            TradeError: one of the lots does not exist, or the protocol version does not support this.
+            SupplyChainError: one of the lots does not exist, or the protocol version does not support this.
         """
         self._require_version("capture a TransformationEvent instead: caretrace product capture")
         named = list(dict.fromkeys(sources))
         for gtin, number in (lot, *named):
             if LOTS.get(self._ledger.state, lot_id(gtin, number)) is None:
-                raise TradeError("product.no_lot", f"the ledger has no lot {number} of {gtin}", "lot")
+                raise SupplyChainError("product.no_lot", f"the ledger has no lot {number} of {gtin}", "lot")
         names = tuple(lot_id(*source) for source in named)
         calls = (Derive(lot_id(*lot), names[at : at + SOURCES_MAX]) for at in range(0, len(names), SOURCES_MAX))
-        return [Submission(await self._sending.submit_as_member("product.derive", call)) for call in calls]
+        return [Submission(await self._submitter.submit_as_member("product.derive", call)) for call in calls]
 
     def new_sources(self, lot: Lot, sources: Iterable[Lot]) -> list[Lot]:
         """Return those sources that are on the ledger, and not yet connected with a lot."""
@@ -867,27 +891,29 @@ class LotService:
 
     def _require_version(self, instead: str) -> None:
         if not self.is_supported:
-            raise TradeError("product.later_version", f"this requires protocol version 3; {instead}")
+            raise SupplyChainError("product.later_version", f"this requires protocol version 3; {instead}")
 
 
 # --- Undoing mistakes -------------------------------------------------------------------------------------------------
 
 
-class UndoService:
+class PackOperationUndoService:
     """Undoes dispensings, decommissionings and commissions of one member, while it still has the goods."""
 
-    def __init__(self, ledger: Ledger, book: StockStore, stock: StockLocator, sending: TransactionSubmitter) -> None:
-        """Find packs with ``stock``, and submit transactions with ``sending``."""
+    def __init__(
+        self, ledger: Ledger, stock_store: StockStore, stock: StockLocator, submitter: TransactionSubmitter
+    ) -> None:
+        """Find packs with ``stock``, and submit transactions with ``submitter``."""
         self._ledger = ledger
-        self._book = book
+        self._stock_store = stock_store
         self._stock = stock
-        self._sending = sending
+        self._submitter = submitter
 
     async def undo(self, packs: Sequence[Pack]) -> list[Submission]:
         """Return packs to stock that were dispensed or decommissioned by mistake, and never left this member.
 
         Raises:
-            TradeError: one of them was neither, or the protocol version does not support this.
+            SupplyChainError: one of them was neither, or the protocol version does not support this.
         """
         units = [self._stock.unit(pack) for pack in packs]
         calls: dict[tuple[bytes, bytes, bytes | None], list[int]] = defaultdict(list)
@@ -899,10 +925,10 @@ class UndoService:
         for (series, holder, ending), numbers in calls.items():
 
             async def note(tx_id: bytes, series: bytes = series) -> None:
-                self._book.record_holding(derived_id(tx_id), [series])
+                self._stock_store.record_holding(derived_id(tx_id), [series])
 
             call = Undo(series, consecutive_runs(numbers), ending)
-            tx_id = await self._sending.submit_as_holder("product.undo", call, [holder], note)
+            tx_id = await self._submitter.submit_as_holder("product.undo", call, [holder], note)
             done.append(Submission(tx_id, derived_id(tx_id)))
         return done
 
@@ -910,33 +936,35 @@ class UndoService:
         """Return the key that held a unit, and the id of its decommissioning. The id is None if it was dispensed."""
         state = self._ledger.state
         dispensed = UNITS.get(state, unit_id(*unit)).dispensed
-        if dispensed is not None and self._book.is_own(dispensed.holder):
+        if dispensed is not None and self._stock_store.is_own(dispensed.holder):
             return dispensed.holder, None
-        for ending in self._book.endings(unit):
+        for ending in self._stock_store.endings(unit):
             entry = ENDINGS.get(state, ending)
             if entry is not None and holds(entry.part.runs, unit.number):
                 return entry.holder, ending
-        if self._book.endings(unit) and version_in_force(state) == 0:
+        if self._stock_store.endings(unit) and version_in_force(state) == 0:
             self._require_version("ask the maker for another pack")
-        raise TradeError("product.not_dispensed", "this member neither dispensed nor decommissioned it", "serials")
+        raise SupplyChainError(
+            "product.not_dispensed", "this member neither dispensed nor decommissioned it", "serials"
+        )
 
     def _require_version(self, instead: str) -> None:
         if version_in_force(self._ledger.state) == 0:
-            raise TradeError("product.later_version", instead)
+            raise SupplyChainError("product.later_version", instead)
 
     async def uncommission(self, pack: Pack) -> Submission:
         """Undo the commission of a pack and of all packs commissioned with it. This member must still have all of them.
 
         Raises:
-            TradeError: no such pack was commissioned, or the protocol version does not support this.
+            SupplyChainError: no such pack was commissioned, or the protocol version does not support this.
         """
         series, state = self._stock.unit(pack).series, self._ledger.state
         if SERIES.get(state, series) is None:
-            raise TradeError("product.no_series", "no such pack was commissioned", "serial")
+            raise SupplyChainError("product.no_series", "no such pack was commissioned", "serial")
         self._require_version("take the packs out of use instead: caretrace product decommission")
-        places = ((holding, HOLDINGS.get(state, holding)) for holding in self._book.holdings_with(series))
+        places = ((holding, HOLDINGS.get(state, holding)) for holding in self._stock_store.holdings_with(series))
         runs = [(holding, entry.runs_of(series)) for holding, entry in places if entry is not None]
         parts = tuple(Part(holding, series, each) for holding, each in runs if each)
         if not parts:
-            raise TradeError("product.not_holder", "this member has none of these packs", "serial")
-        return Submission(await self._sending.submit_as_member("product.uncommission", Uncommission(parts)))
+            raise SupplyChainError("product.not_holder", "this member has none of these packs", "serial")
+        return Submission(await self._submitter.submit_as_member("product.uncommission", Uncommission(parts)))

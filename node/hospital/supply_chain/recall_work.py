@@ -9,9 +9,9 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import encode, tagged_digest
 from caretrace.protocol.product import Run, lot_id
 from caretrace.protocol.product_state import SERIES, unit_count
-from node.hospital.supply_chain.inventory import Inventory
-from node.hospital.supply_chain.lot_stock import LotStock
-from node.hospital.supply_chain.serials import Unit, is_placeholder
+from node.hospital.supply_chain.inventory import InventoryQueries
+from node.hospital.supply_chain.lot_stock import LotStockLocator
+from node.hospital.supply_chain.serials import Unit, is_placeholder_serial
 from node.hospital.supply_chain.stock import PharmacistDispensingAction, StockLocator, StockStore
 from node.ledger.views.rendering import format_time_s
 from storage.ledger import Ledger
@@ -25,22 +25,27 @@ class RecallTaskList:
     """
 
     def __init__(
-        self, ledger: Ledger, book: StockStore, stock: StockLocator, lots: LotStock, inventory: Inventory
+        self,
+        ledger: Ledger,
+        stock_store: StockStore,
+        stock: StockLocator,
+        lots: LotStockLocator,
+        inventory: InventoryQueries,
     ) -> None:
         """Read only."""
         self._ledger = ledger
-        self._book = book
+        self._stock_store = stock_store
         self._stock = stock
         self._lots = lots
         self._inventory = inventory
 
     def listed(self) -> list[RecallNotice]:
         """Return the recalls, the most serious class first."""
-        recalls, gone = self._inventory.recalls(), self._book.unreported()
+        recalls, gone = self._inventory.recalls(), self._stock_store.unreported()
         for recall in recalls:
             for handover in gone:
                 self._move(handover, recall)
-            recall.product, recall.tasks = self._book.product(recall.gtin), self._tasks(recall)
+            recall.product, recall.tasks = self._stock_store.product(recall.gtin), self._tasks(recall)
         return recalls
 
     def _move(self, handover: PharmacistDispensingAction, recall: RecallNotice) -> None:
@@ -52,7 +57,7 @@ class RecallTaskList:
         if self._stock.find(Unit(handover.series, handover.number)):
             recall.shelf = [serial for serial in recall.shelf if serial != handover.serial]
             recall.recalled_packs -= 1
-        if ward := self._book.ward_name(handover.recipient):
+        if ward := self._stock_store.ward_name(handover.recipient):
             recall.wards = sorted({*recall.wards, ward})
         else:
             recall.patients = sorted({*recall.patients, encode_did(handover.recipient)})
@@ -61,14 +66,14 @@ class RecallTaskList:
         """Return the recalled packs that left the counter, by the patient's DID or the ward's name."""
         found = defaultdict[str, list[DispensedPack]](list)
         for series in self._lots.series(recall.gtin, recall.lot):
-            for each in self._book.last_handovers(series):
+            for each in self._stock_store.last_handovers(series):
                 if each.act == "give" and self._stock.recalled(series, (Run(each.number, 1),)):
                     pack = DispensedPack(
-                        serial=None if is_placeholder(each.serial) else each.serial,
+                        serial=None if is_placeholder_serial(each.serial) else each.serial,
                         given=format_time_s(each.time_s),
                         given_by=encode_did(each.pharmacist) if each.pharmacist else None,
                     )
-                    found[self._book.ward_name(each.recipient) or encode_did(each.recipient)].append(pack)
+                    found[self._stock_store.ward_name(each.recipient) or encode_did(each.recipient)].append(pack)
         return found
 
     def _tasks(self, recall: RecallNotice) -> list[RecallTask]:
@@ -78,7 +83,7 @@ class RecallTaskList:
         def task(kind: str, who: str | None, packs: int = 0) -> RecallTask:
             about = (recall.gtin, recall.lot, recall.level, extent, kind, who, packs)
             name = tagged_digest(b"CARETRACE/recall-task/1", encode(about))
-            pharmacist, time_s = self._book.task_done(name) or (b"", None)
+            pharmacist, time_s = self._stock_store.task_done(name) or (b"", None)
             return RecallTask(
                 task=name.hex(),
                 kind=kind,

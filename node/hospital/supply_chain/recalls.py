@@ -53,8 +53,10 @@ Movement = ShipmentAnswered | ShipmentSplit | UnitTakenBack | UnitsEnded | Units
 log = logging.getLogger("caretrace.trade")
 
 
-def _own_series(book: StockStore, state: StateReader) -> Iterator[tuple[bytes, SeriesEntry]]:
-    return ((series, entry) for series in book.known_series() if (entry := SERIES.get(state, series)) is not None)
+def _own_series(stock_store: StockStore, state: StateReader) -> Iterator[tuple[bytes, SeriesEntry]]:
+    return (
+        (series, entry) for series in stock_store.known_series() if (entry := SERIES.get(state, series)) is not None
+    )
 
 
 # --- Reports ----------------------------------------------------------------------------------------------------------
@@ -66,11 +68,11 @@ class RecallReportWorker(Worker[bytes | Event]):
     name = "recall_reports"
 
     def __init__(
-        self, context: MemberContext, book: StockStore, stock: StockLocator, deliveries: PartnerMessageWorker
+        self, context: MemberContext, stock_store: StockStore, stock: StockLocator, deliveries: PartnerMessageWorker
     ) -> None:
         """Send the reports through ``deliveries``."""
         super().__init__(context)
-        self._book = book
+        self._stock_store = stock_store
         self._stock = stock
         self._deliveries = deliveries
 
@@ -101,14 +103,14 @@ class RecallReportWorker(Worker[bytes | Event]):
         yield from self._on_moves([key for key in keys if isinstance(key, Movement | UnitDispensed)])
         for event in keys:
             if isinstance(event, LotRecalled):
-                yield from self._report(event.lot_id, self._book.series())
+                yield from self._report(event.lot_id, self._stock_store.series())
             elif isinstance(event, UnusableDispensed):
                 words = "a pack of lot %s of %s was dispensed offline, and is %s: caretrace product lot"
                 log.warning(words, event.lot, event.gtin, event.reason)
 
     def _series_by_lot(self) -> dict[bytes, list[bytes]]:
-        by_lot = {lot: list[bytes]() for lot in self._book.reported_lots()}
-        for series, entry in _own_series(self._book, self._context.state):
+        by_lot = {lot: list[bytes]() for lot in self._stock_store.reported_lots()}
+        for series, entry in _own_series(self._stock_store, self._context.state):
             by_lot.setdefault(entry.lot, []).append(series)
         return by_lot
 
@@ -131,7 +133,7 @@ class RecallReportWorker(Worker[bytes | Event]):
             places = [event.holding]
             if isinstance(event, ShipmentSplit | UnitsRestored):
                 places += event.sources
-            if not any(map(self._book.knows, places)):
+            if not any(map(self._stock_store.knows, places)):
                 continue  # Other members' goods.
             is_own = True
             series.update(stock.series for _, entry in self._stock.inside(places) for stock in entry.stock)
@@ -140,7 +142,7 @@ class RecallReportWorker(Worker[bytes | Event]):
         if is_own:
             lots = {entry.lot for each in series if (entry := SERIES.get(state, each)) is not None}
             # Packs that left may have moved on already, so that their shipment does not show them any more.
-            for lot in lots.union(self._book.reported_lots()):
+            for lot in lots.union(self._stock_store.reported_lots()):
                 yield from self._report(lot, series)
 
     def _report(self, lot: bytes, series: Iterable[bytes], *, again: bool = False) -> Iterator[bytes]:
@@ -149,7 +151,7 @@ class RecallReportWorker(Worker[bytes | Event]):
         Only the regulators learn it, and the lot's maker unless a regulator has recalled the whole lot.
         ``series`` are those that may have changed since the last report. With ``again``, repeat an unchanged report.
         """
-        entry, last = LOTS.get(self._context.state, lot), self._book.own_report(lot)
+        entry, last = LOTS.get(self._context.state, lot), self._stock_store.own_report(lot)
         before = () if last is None else REPORT.decode(last).shares
         shares = self._shares(lot, {*series, *(share.series for share in before)})
         if entry is None or (shares == before and not (again and shares)):
@@ -163,7 +165,9 @@ class RecallReportWorker(Worker[bytes | Event]):
         is_overseen = entry.recaller is not None and current_member_name(entry.recaller, state) in regulators
         members = sorted(regulators if is_overseen else {current_member_name(entry.member, state), *regulators})
         not_after_s = self._context.ledger.head.header.time_ms // 1000 + REPORT_LIFETIME_S
-        self._book.renew_report(lot, encode(RecallStockReport(lot, shares)), members, REPORT_SERVICE.name, not_after_s)
+        self._stock_store.renew_report(
+            lot, encode(RecallStockReport(lot, shares)), members, REPORT_SERVICE.name, not_after_s
+        )
         yield lot
 
     def _shares(self, lot: bytes, series: Iterable[bytes]) -> tuple[RecalledUnitCounts, ...]:
@@ -184,7 +188,7 @@ class RecallReportWorker(Worker[bytes | Event]):
         """Return the units that this member holds, or has shipped and the receiver has not accepted yet."""
         state = self._context.state
         held: Runs = ()
-        for holding in self._book.holdings_with(series):
+        for holding in self._stock_store.holdings_with(series):
             entry = HOLDINGS.get(state, holding)
             if entry is not None and self._stock.key_of(state, entry, leaving=True):
                 held = joined(held, entry.runs_of(series))
@@ -194,7 +198,7 @@ class RecallReportWorker(Worker[bytes | Event]):
         """Return who got units of a series from this member and has not returned them, by number."""
         return {
             given.number: given.patient
-            for commitment, given in self._book.recipients_of_series(series)
+            for commitment, given in self._stock_store.recipients_of_series(series)
             if (dispensed := UNITS.get(state, unit_id(series, given.number)).dispensed) is not None
             and dispensed.patient == commitment
         }
@@ -224,13 +228,13 @@ class RecallDispatcher(Worker[CommittedRecall | MissedRecallPeriod]):
     rescan_s = 86_400.0  # So that a missed period never begins in blocks that were pruned while the node ran.
 
     def __init__(
-        self, context: MemberContext, book: StockStore, *listeners: Callable[[LotRecalled], Awaitable[None]]
+        self, context: MemberContext, stock_store: StockStore, *listeners: Callable[[LotRecalled], Awaitable[None]]
     ) -> None:
         """Handle nothing before ``run``."""
         super().__init__(context)
         self.listeners = list(listeners)
-        self._book = book
-        self._answered_before_ms = book.answered_ms or 0
+        self._stock_store = stock_store
+        self._answered_before_ms = stock_store.answered_ms or 0
 
     @override
     def jobs_in_block(self, block: CommittedBlock) -> list[CommittedRecall]:
@@ -242,7 +246,7 @@ class RecallDispatcher(Worker[CommittedRecall | MissedRecallPeriod]):
     @override
     async def pending_jobs(self) -> list[MissedRecallPeriod]:
         """Return the periods that this node or a predecessor has missed."""
-        return await trio.to_thread.run_sync(self._book.missed_periods, self._context.ledger.head.header.time_ms)
+        return await trio.to_thread.run_sync(self._stock_store.missed_periods, self._context.ledger.head.header.time_ms)
 
     @override
     async def work(self, keys: Sequence[CommittedRecall | MissedRecallPeriod]) -> list[MissedRecallPeriod]:
@@ -251,7 +255,7 @@ class RecallDispatcher(Worker[CommittedRecall | MissedRecallPeriod]):
         recalls = [key for key in keys if isinstance(key, CommittedRecall)]
         await self._answer(recalls)
         if recalls:
-            await trio.to_thread.run_sync(self._book.mark_recalls_handled, max(each.time_ms for each in recalls))
+            await trio.to_thread.run_sync(self._stock_store.mark_recalls_handled, max(each.time_ms for each in recalls))
         return unfinished
 
     async def _answer(self, recalls: Iterable[CommittedRecall]) -> None:
@@ -274,7 +278,7 @@ class RecallDispatcher(Worker[CommittedRecall | MissedRecallPeriod]):
             else:
                 rest = MissedRecallPeriod(period.after_ms, min(period.until_ms, stored_from_ms - 1), only_packs=True)
                 self.enqueue(rest)
-        await trio.to_thread.run_sync(self._book.replace_period, period, rest)
+        await trio.to_thread.run_sync(self._stock_store.replace_period, period, rest)
         return True
 
     def _own_recalls(self, only_packs: bool) -> tuple[list[CommittedRecall], bool]:
@@ -282,7 +286,10 @@ class RecallDispatcher(Worker[CommittedRecall | MissedRecallPeriod]):
 
         The state has the recalls of whole lots. Only the blocks have those of single packs.
         """
-        ledger, entries = self._context.ledger, [entry for _, entry in _own_series(self._book, self._context.state)]
+        ledger, entries = (
+            self._context.ledger,
+            [entry for _, entry in _own_series(self._stock_store, self._context.state)],
+        )
         with_packs = sorted({entry.lot for entry in entries if entry.recalled})
         recalls = [
             CommittedRecall(event, ledger.header(height).time_ms)

@@ -36,9 +36,9 @@ from node.hospital.member.custodian import (
     PeerUnreachableError,
     await_acceptance_or_refusal,
 )
-from node.hospital.member.peer_service import RAW, PeerService
+from node.hospital.member.peer_service import RAW, PeerRpcMethod
 from node.hospital.member.transaction_outbox import TransactionOutbox
-from node.hospital.supply_chain.stock import StockStore, TradeError
+from node.hospital.supply_chain.stock import StockStore, SupplyChainError
 from node.ledger.contracts.entries import MEMBER_NAMES, MEMBERS
 from storage.ledger import Ledger
 
@@ -61,27 +61,27 @@ class Submission(NamedTuple):
     quarantine: bytes | None = None
 
 
-class TransactionAwaitingPayer(Value, frozen=True):
+class PayerSignatureRequest(Value, frozen=True):
     """A transaction that the payer has not signed yet. The payer is its last signer; all others have signed."""
 
     body: Annotated[bytes, msgspec.Meta(max_length=BODY_BYTES_MAX)]
     signatures: Annotated[tuple[Bytes64, ...], msgspec.Meta(min_length=1, max_length=3)]
 
 
-PAY_SERVICE: PeerService[TransactionAwaitingPayer, bytes] = PeerService(
-    "trade.pay", Form(TransactionAwaitingPayer, ENVELOPE_BYTES_MAX), RAW, PAYER_TIMEOUT_S, logger=log.name
+PAY_SERVICE: PeerRpcMethod[PayerSignatureRequest, bytes] = PeerRpcMethod(
+    "trade.pay", Form(PayerSignatureRequest, ENVELOPE_BYTES_MAX), RAW, PAYER_TIMEOUT_S, logger=log.name
 )
-HAND_IN_SERVICE = PeerService("trade.hand-in", RAW, RAW, PAYER_TIMEOUT_S, logger=log.name)
+HAND_IN_SERVICE = PeerRpcMethod("trade.hand-in", RAW, RAW, PAYER_TIMEOUT_S, logger=log.name)
 
 
 class TransactionSubmitter:
     """Submits this member's transactions, and signs as payer for other members."""
 
-    def __init__(self, context: MemberContext, book: StockStore, owed: TransactionOutbox) -> None:
-        """Sign with the keys of ``book``. ``owed`` signs recalls again until they are committed."""
+    def __init__(self, context: MemberContext, stock_store: StockStore, outbox: TransactionOutbox) -> None:
+        """Sign with the keys of ``stock_store``. ``outbox`` signs recalls again until they are committed."""
         self._context = context
-        self._owed = owed
-        self._book = book
+        self._outbox = outbox
+        self._stock_store = stock_store
 
     @property
     def now_s(self) -> int:
@@ -97,13 +97,13 @@ class TransactionSubmitter:
         """Submit a transaction that only the member's service key signs. Return its id.
 
         Raises:
-            TradeError: this node rejects it.
+            SupplyChainError: this node rejects it.
         """
         if is_lasting(arguments):
             assert note is None, "the id of a call changes when it is signed again"
-            signed = await self._owed.submit(arguments, self._context.custodian.service_seed)
+            signed = await self._outbox.submit(arguments, self._context.custodian.service_seed)
             if not isinstance(signed, Transaction):
-                raise TradeError(signed.code, signed.detail, signed.field)
+                raise SupplyChainError(signed.code, signed.detail, signed.field)
             return signed.id
         body, envelope = self._context.custodian.sign(self.not_after_s, method, arguments)
         if note is not None:
@@ -123,7 +123,7 @@ class TransactionSubmitter:
         """Submit a transaction that the keys of the goods sign. Return its id.
 
         Raises:
-            TradeError: this node rejects it, or the member ``paid_by`` has to pay and does not.
+            SupplyChainError: this node rejects it, or the member ``paid_by`` has to pay and does not.
         """
         for payer in self._payers() if paid_by is None else [paid_by]:
             unpaid = self._unpaid(method, arguments, keys, payer)
@@ -135,22 +135,22 @@ class TransactionSubmitter:
                 await self._submit_through(payer, encode_envelope(unpaid.body, (*unpaid.signatures, signature)), tx_id)
                 return tx_id
         assert paid_by is not None, "the last payer is this member, which always signs"
-        raise TradeError("receiver.unreachable", f"the node of {paid_by} did not approve the shipment", "to")
+        raise SupplyChainError("receiver.unreachable", f"the node of {paid_by} did not approve the shipment", "to")
 
     def _payers(self) -> list[str]:
         own = self._context.member
         others = [name for name in MEMBER_NAMES.get(self._context.state) if name != own]
         return [*SystemRandom().sample(others, min(PAYERS_ASKED_MAX, len(others))), own]
 
-    def _unpaid(self, method: str, arguments: Value, keys: Sequence[bytes], payer: str) -> TransactionAwaitingPayer:
+    def _unpaid(self, method: str, arguments: Value, keys: Sequence[bytes], payer: str) -> PayerSignatureRequest:
         member = MEMBERS.get(self._context.state, payer)
         assert member is not None, "the payer was taken from the members"
         signers = (*keys, member.service_key)
         nonce = random(NONCE_BYTES)
         body = encode_body(self._context.custodian.chain_id, nonce, self.not_after_s, payer, signers, method, arguments)
-        return TransactionAwaitingPayer(body, tuple(sign_body(body, self._book.seed_of(key)) for key in keys))
+        return PayerSignatureRequest(body, tuple(sign_body(body, self._stock_store.seed_of(key)) for key in keys))
 
-    async def _paid_by(self, payer: str, unpaid: TransactionAwaitingPayer) -> bytes | None:
+    async def _paid_by(self, payer: str, unpaid: PayerSignatureRequest) -> bytes | None:
         """Return the payer's signature; None if it does not answer or refuses."""
         if payer == self._context.member:
             return sign_body(unpaid.body, self._context.custodian.service_seed)
@@ -175,10 +175,10 @@ class TransactionSubmitter:
     async def _submit_here(self, envelope: bytes) -> None:
         (answer,) = await self._context.submit((envelope,))
         if not isinstance(answer, bytes) and answer.code != "tx.replayed":
-            raise TradeError(answer.code, answer.detail, answer.field)
+            raise SupplyChainError(answer.code, answer.detail, answer.field)
 
     @PAY_SERVICE.handler
-    async def on_pay_request(self, peer: str, unpaid: TransactionAwaitingPayer) -> bytes:
+    async def on_pay_request(self, peer: str, unpaid: PayerSignatureRequest) -> bytes:
         """Sign as payer of a member's transaction about goods. Answer other requests with nothing."""
         try:
             signature = sign_body(unpaid.body, self._context.custodian.service_seed)
@@ -198,7 +198,7 @@ class TransactionSubmitter:
         The payer of a return does authorise it. Attack: a holder gets our signature to sell recalled packs to others.
         """
         body, custodian, call = transaction.body, self._context.custodian, transaction.arguments
-        if isinstance(call, SendBack) and not self._book.is_own(call.receiver):
+        if isinstance(call, SendBack) and not self._stock_store.is_own(call.receiver):
             return False
         return (
             transaction.method.paid_by_other
@@ -231,7 +231,7 @@ class CommitWaiter:
         """Wait until the ledger has accepted a transaction.
 
         Raises:
-            TradeError: the ledger refused it, or it is in no block in time.
+            SupplyChainError: the ledger refused it, or it is in no block in time.
         """
         if refused := await await_acceptance_or_refusal(self._ledger, self._commits, tx_id):
-            raise TradeError(*refused)
+            raise SupplyChainError(*refused)

@@ -29,7 +29,7 @@ from caretrace.protocol.product import (
 )
 from caretrace.protocol.product_state import SERIES, LotEntry, SeriesEntry, holds
 from node.hospital.member.context import MemberContext
-from node.hospital.member.peer_service import RAW, PeerService, optional_codec
+from node.hospital.member.peer_service import RAW, PeerRpcMethod, optional_codec
 from node.hospital.member.workers import CommittedBlock, Worker
 from node.ledger.contracts.entries import MEMBER_NAMES, current_member_name
 from node.ledger.contracts.product import lot_of
@@ -81,7 +81,7 @@ def placeholder_serials(count: int) -> list[str]:
     return [f"{start}{number:05}" for number in range(count)]
 
 
-def is_placeholder(serial: str) -> bool:
+def is_placeholder_serial(serial: str) -> bool:
     """Tell whether a text of a list stands for a pack without a serial number. People never see such a text."""
     return re.fullmatch(r"!LOT![0-9a-f]{10}[0-9]{5}", serial) is not None
 
@@ -165,7 +165,7 @@ class SerialListStore:
     def printed(self, unit: Unit) -> str | None:
         """Return the serial number on a unit's pack; None if it has none, or its list is not here."""
         serial = self.serial_of(unit)
-        return None if serial is None or is_placeholder(serial) else serial
+        return None if serial is None or is_placeholder_serial(serial) else serial
 
     def find(self, gtin: str, serial: str) -> list[Unit]:
         """Return the units that have a serial number: one at most, unless its maker gave it twice."""
@@ -248,12 +248,12 @@ def _units_with(file: Connection, gtin: str, serials: Iterable[str]) -> Iterator
 # --- Fetching the lists -----------------------------------------------------------------------------------------------
 
 
-LIST_SERVICE = PeerService("trade.list", RAW, optional_codec(SERIALS), timeout_s=20.0, logger=log.name)
+LIST_SERVICE = PeerRpcMethod("trade.list", RAW, optional_codec(SERIALS), timeout_s=20.0, logger=log.name)
 REPORT_LIFETIME_S = 600
 COMMISSIONS_MAX = 1 << 30
 
 
-class SerialListWorker(Worker[str]):
+class SerialListSyncWorker(Worker[str]):
     """Fetches lists, sends them to other members, and reports serial numbers that were used twice.
 
     A node asks the maker first, then the others. It accepts a list only if its Merkle root is the one on the ledger.

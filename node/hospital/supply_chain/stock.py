@@ -36,7 +36,7 @@ from caretrace.protocol.product_state import (
 )
 from caretrace.protocol.signatures import public_key_of
 from node.hospital.member.custodian import Custodian
-from node.hospital.supply_chain.serials import SerialListStore, Unit, is_placeholder
+from node.hospital.supply_chain.serials import SerialListStore, Unit, is_placeholder_serial
 from node.ledger.contracts.product import lot_of
 from node.ledger.views.rendering import format_time_ms, format_time_s
 from storage.ledger import Ledger
@@ -208,7 +208,7 @@ class PackRecipient(NamedTuple):
     number: int
 
 
-class LotImplant(NamedTuple):
+class StoredLotOnlyImplant(NamedTuple):
     """A patient's device whose serial number is unknown, the hospital that implanted it, and when it recorded that."""
 
     patient: bytes
@@ -478,12 +478,14 @@ class StockStore:
         """Tell whether an implant's serial number was scanned from the device."""
         return bool(self._rows("SELECT 1 FROM scanned WHERE commitment = ?", commitment))
 
-    def lot_implants(self, patient: bytes | None = None) -> list[LotImplant]:
+    def lot_implants(self, patient: bytes | None = None) -> list[StoredLotOnlyImplant]:
         """Return the implants of which only the lot is known, the oldest first: all, or those of one patient."""
         query = "SELECT * FROM lot_implants WHERE patient = ifnull(?, patient) ORDER BY time_ms"
-        return [LotImplant(*row) for row in self._rows(query, patient)]
+        return [StoredLotOnlyImplant(*row) for row in self._rows(query, patient)]
 
-    def change_lot_implants(self, *, add: Iterable[LotImplant] = (), remove: Iterable[LotImplant] = ()) -> None:
+    def change_lot_implants(
+        self, *, add: Iterable[StoredLotOnlyImplant] = (), remove: Iterable[StoredLotOnlyImplant] = ()
+    ) -> None:
         """Remove implants of which only the lot is known, and add others, in one transaction."""
         with self._lock, self._file:
             named = "(patient, gtin, lot, hospital, time_ms) = (?, ?, ?, ?, ?)"
@@ -615,7 +617,7 @@ def _handover(row: tuple[Any, ...]) -> PharmacistDispensingAction:
 # The stock store says where to look, and the ledger says what is true.
 
 
-class TradeError(Exception):
+class SupplyChainError(Exception):
     """A supply chain operation is not possible.
 
     Attributes:
@@ -644,7 +646,7 @@ class Pack(NamedTuple):
 
     @override
     def __str__(self) -> str:
-        if not is_placeholder(self.serial):
+        if not is_placeholder_serial(self.serial):
             return f"pack {self.serial}"
         return "a pack without a serial number" if self.lot is None else f"a pack of lot {self.lot}"
 
@@ -667,28 +669,32 @@ class SelectedGoods(NamedTuple):
 class StockLocator:
     """Finds what this member holds."""
 
-    def __init__(self, ledger: Ledger, book: StockStore, serials: SerialListStore) -> None:
+    def __init__(self, ledger: Ledger, stock_store: StockStore, serials: SerialListStore) -> None:
         """Look up holdings in the stock store, and check them on the ledger."""
         self._ledger = ledger
-        self._book = book
+        self._stock_store = stock_store
         self._serials = serials
 
     def unit(self, pack: Pack) -> Unit:
         """Return the unit with a pack's data.
 
         Raises:
-            TradeError: no such serial number was commissioned, or for another lot or expiry.
+            SupplyChainError: no such serial number was commissioned, or for another lot or expiry.
             Gs1Error: its expiry is no date.
         """
         found = self.commissioned(pack)
         if not found:
-            raise TradeError("product.no_series", f"this node knows no unit {pack.serial} of {pack.gtin}", "serial")
+            raise SupplyChainError(
+                "product.no_series", f"this node knows no unit {pack.serial} of {pack.gtin}", "serial"
+            )
         if pack.lot is not None:
             found = [unit for unit in found if self._is_of(unit, lot_id(pack.gtin, pack.lot))]
         if not found:
-            raise TradeError("product.wrong_lot", f"unit {pack.serial} does not belong to the lot {pack.lot}", "lot")
+            raise SupplyChainError(
+                "product.wrong_lot", f"unit {pack.serial} does not belong to the lot {pack.lot}", "lot"
+            )
         if pack.expiry is not None:
-            check_expiry(self.series_and_lot(found[0].series)[1], pack.expiry)
+            check_expiry_matches_lot(self.series_and_lot(found[0].series)[1], pack.expiry)
         return found[0]
 
     def commissioned(self, pack: Pack) -> list[Unit]:
@@ -701,7 +707,7 @@ class StockLocator:
 
     def has_serials(self, series: bytes) -> bool:
         """Tell whether the packs of a series have serial numbers. Without its list, this node assumes that."""
-        return not is_placeholder(self._serials.serial_of(Unit(series, 0)) or "")
+        return not is_placeholder_serial(self._serials.serial_of(Unit(series, 0)) or "")
 
     def series_and_lot(self, series: bytes) -> tuple[SeriesEntry, LotEntry]:
         """Return the entries of a series that is on the ledger, and of its lot."""
@@ -726,7 +732,7 @@ class StockLocator:
         """Return this member's holding that contains a unit.
 
         Raises:
-            TradeError: none does.
+            SupplyChainError: none does.
         """
         held = self.find(unit)
         if held is None:
@@ -739,27 +745,27 @@ class StockLocator:
         With ``arriving``, also search shipments to this member; with ``leaving``, those from this member.
         """
         state = self._ledger.state
-        for holding in reversed(self._book.holdings_with(unit.series)):
+        for holding in reversed(self._stock_store.holdings_with(unit.series)):
             entry = HOLDINGS.get(state, holding)
             if entry is None:
                 continue  # The transaction that creates it is still pending, or was refused.
             runs = entry.runs_of(unit.series)
             if not runs:
-                self._book.forget_place(unit.series, holding)
+                self._stock_store.forget_place(unit.series, holding)
             elif holds(runs, unit.number) and (key := self.key_of(state, entry, arriving=arriving, leaving=leaving)):
                 return OwnHolding(holding, entry, key)
         return None
 
-    def _elsewhere(self, unit: Unit) -> TradeError:
+    def _elsewhere(self, unit: Unit) -> SupplyChainError:
         dispensed, serial = UNITS.get(self._ledger.state, unit_id(*unit)).dispensed, self._serials.printed(unit)
         pack = "the pack" if serial is None else f"pack {serial}"
         if dispensed is not None:
             detail = f"{pack} was dispensed by transaction {dispensed.transaction.hex()}"
-            if self._book.is_own(dispensed.holder):
+            if self._stock_store.is_own(dispensed.holder):
                 detail = f"{detail} of this member on {format_time_ms(dispensed.time_ms)}: was it scanned twice?"
-            return TradeError("product.already_dispensed", detail, "serial")
+            return SupplyChainError("product.already_dispensed", detail, "serial")
         where = ARRIVING if self.find(unit, arriving=True) is not None else "is not here"
-        return TradeError("product.not_holder", f"{pack} {where}", "serial")
+        return SupplyChainError("product.not_holder", f"{pack} {where}", "serial")
 
     def container(self, sscc: str, *, arriving: bool = False, leaving: bool = False) -> OwnHolding:
         """Return this member's container with a label.
@@ -767,13 +773,13 @@ class StockLocator:
         With ``arriving``, also search shipments to this member; with ``leaving``, those from this member.
 
         Raises:
-            TradeError: there is none.
+            SupplyChainError: there is none.
         """
         found = self._labelled(sscc, arriving=arriving, leaving=leaving)
         if not found:
             is_arriving = not arriving and self._labelled(sscc, arriving=True)
             where = ARRIVING if is_arriving else "is not here"
-            raise TradeError("product.not_holder", f"the container {sscc} {where}", "sscc")
+            raise SupplyChainError("product.not_holder", f"the container {sscc} {where}", "sscc")
         # A label may be used again after its container was opened, and the old container may still hold some goods.
         return max(found, key=lambda held: (held.entry.is_closed, held.entry.since_ms))
 
@@ -796,22 +802,22 @@ class StockLocator:
         """Check that goods are not in a closed container, and that the containers among them are closed themselves.
 
         Raises:
-            TradeError: this is not so, and the ledger would refuse to move them.
+            SupplyChainError: this is not so, and the ledger would refuse to move them.
         """
         for holding in (*(part.holding for part in goods.parts), *goods.holdings):
             entry = HOLDINGS.get(self._ledger.state, holding)
             assert entry is not None, "a selected holding exists"
             if holding in goods.holdings and not entry.is_closed:
-                detail = f"the container {self._book.label_of(holding)} is open: name the goods in it"
-                raise TradeError("product.open", detail, "containers")
+                detail = f"the container {self._stock_store.label_of(holding)} is open: name the goods in it"
+                raise SupplyChainError("product.open", detail, "containers")
             around = holding if entry.is_closed and holding not in goods.holdings else self.closed_around(entry)
             if around is not None:
-                label = self._book.label_of(around) or "around them"
-                raise TradeError("product.in_container", f"take them out of the container {label} first", "sscc")
+                label = self._stock_store.label_of(around) or "around them"
+                raise SupplyChainError("product.in_container", f"take them out of the container {label} first", "sscc")
 
     def _labelled(self, sscc: str, *, arriving: bool, leaving: bool = False) -> list[OwnHolding]:
         state, found = self._ledger.state, list[OwnHolding]()
-        for holding in self._book.labelled(sscc):
+        for holding in self._stock_store.labelled(sscc):
             entry = HOLDINGS.get(state, holding)
             if entry is None or not (entry.stock or entry.holdings):
                 continue
@@ -831,17 +837,18 @@ class StockLocator:
             assert around is not None, "a holding that contains another one exists"
             entry = around
         transfer = entry.on_its_way(self._ledger.head.header.time_ms)
-        if (transfer is None or leaving) and self._book.is_own(entry.holder):
+        if (transfer is None or leaving) and self._stock_store.is_own(entry.holder):
             return entry.holder
         if transfer is None:
             return None
-        return transfer.receiver if arriving and self._book.is_own(transfer.receiver) else None
+        return transfer.receiver if arriving and self._stock_store.is_own(transfer.receiver) else None
 
     def select(self, packs: Sequence[Pack], containers: Sequence[str]) -> SelectedGoods:
         """Return packs and containers in the form that a transaction needs, with the keys that must sign it.
 
         Raises:
-            TradeError: this member does not hold some of them, or more keys hold them than may sign one transaction.
+            SupplyChainError: this member does not hold some of them, or more keys hold them than may sign one
+            transaction.
         """
         parts = self.parts(packs)
         boxes = [self.container(sscc) for sscc in dict.fromkeys(containers)]
@@ -853,7 +860,7 @@ class StockLocator:
         """Group packs by holding and series, and return each group with the key that holds it.
 
         Raises:
-            TradeError: this member does not hold one of the packs.
+            SupplyChainError: this member does not hold one of the packs.
         """
         numbers: dict[tuple[bytes, bytes, bytes], list[int]] = defaultdict(list)
         last: OwnHolding | None = None
@@ -880,26 +887,26 @@ class StockLocator:
 # --- Goods in the form that transactions need -------------------------------------------------------------------------
 
 
-def check_expiry(lot: LotEntry, expiry: str) -> None:
+def check_expiry_matches_lot(lot: LotEntry, expiry: str) -> None:
     """Compare the expiry on a pack (``YYMMDD``) with that of its lot.
 
     Raises:
-        TradeError: they differ.
+        SupplyChainError: they differ.
     """
     if not gs1.is_expiry(expiry, lot.expiry_s):
         detail = f"lot {lot.lot} expires on {format_time_s(lot.expiry_s)[:10]}, and the pack shows {expiry} (YYMMDD)"
-        raise TradeError("product.wrong_expiry", detail, "expiry")
+        raise SupplyChainError("product.wrong_expiry", detail, "expiry")
 
 
 def check_signer_count(keys: Sequence[bytes]) -> None:
     """Check that the keys of some goods may sign one transaction.
 
     Raises:
-        TradeError: there are too many.
+        SupplyChainError: there are too many.
     """
     if len(keys) > KEYS_MAX:
-        detail = f"these goods came in {len(keys)} deliveries, and at most {KEYS_MAX} may be mixed at a time"
-        raise TradeError("product.too_many_keys", detail)
+        detail = f"these goods came in {len(keys)} deliveries, but one transaction can combine at most {KEYS_MAX}"
+        raise SupplyChainError("product.too_many_keys", detail)
 
 
 def goods_in_holding(holding: bytes, runs: Mapping[bytes, Runs], holdings: tuple[bytes, ...]) -> Goods:

@@ -1,7 +1,7 @@
 """Tells whether a pack is genuine and may be dispensed, and where it came from.
 
-``PackVerifier`` collects the ``PackFacts`` about a pack, and proves what the ledger says. ``decide_verdict`` turns
-these facts into a verdict. ``PackTracer`` follows a pack back to its maker.
+``PackVerifier`` collects the ``PackVerificationFacts`` about a pack, and proves what the ledger says.
+``decide_verdict`` turns these facts into a verdict. ``PackTracer`` follows a pack back to its maker.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -42,9 +42,9 @@ from caretrace.protocol.product_state import (
 from caretrace.protocol.receipt import STATE_RECEIPT_VERSION, StateReceipt
 from caretrace.protocol.transaction import decode_transaction
 from node.hospital.supply_chain.inventory import QuarantineQueries
-from node.hospital.supply_chain.lot_stock import LotStock
-from node.hospital.supply_chain.serials import SerialListStore, SerialListWorker, Unit
-from node.hospital.supply_chain.stock import Pack, StockLocator, StockStore, TradeError
+from node.hospital.supply_chain.lot_stock import LotStockLocator
+from node.hospital.supply_chain.serials import SerialListStore, SerialListSyncWorker, Unit
+from node.hospital.supply_chain.stock import Pack, StockLocator, StockStore, SupplyChainError
 from node.ledger.contracts.product import UNDO_DAYS
 from node.ledger.views.product import UnitVerdict, show_unit_verdict
 from node.ledger.views.rendering import format_id, format_time_ms
@@ -71,7 +71,7 @@ Place = Literal["here", "packed", "arriving", "sent", "elsewhere"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PackFacts:
+class PackVerificationFacts:
     """Everything that the verdict depends on. Without arguments, they describe a node that cannot say anything."""
 
     reading: Reading = "exact"
@@ -125,7 +125,7 @@ class ScanVerdict:
 _NO_MATCH, _NO_SALE, _NO_REASON = "No_match_GTIN_Serial", "Not_for_re-distribution", "No_reason_provided"
 _CANNOT_SAY = ScanVerdict("cannot-say", "amber", _NO_REASON)
 _SCAN_AGAIN = ScanVerdict("scan-again", "amber", _NO_REASON)
-_TABLE: tuple[tuple[Callable[[PackFacts], bool], ScanVerdict], ...] = (
+_TABLE: tuple[tuple[Callable[[PackVerificationFacts], bool], ScanVerdict], ...] = (
     # What the code says.
     (lambda f: f.reading == "none", ScanVerdict("no-code", "amber", _NO_REASON)),
     (lambda f: f.reading == "other", ScanVerdict("other-code", "amber", _NO_REASON)),
@@ -160,12 +160,12 @@ _TABLE: tuple[tuple[Callable[[PackFacts], bool], ScanVerdict], ...] = (
 )
 
 
-def decide_verdict(facts: PackFacts) -> ScanVerdict:
+def decide_verdict(facts: PackVerificationFacts) -> ScanVerdict:
     """Return the verdict of the first row that matches the facts."""
     return next(answer for fits, answer in _TABLE if fits(facts))
 
 
-def may_dispense_offline(facts: PackFacts) -> bool:
+def may_dispense_offline(facts: PackVerificationFacts) -> bool:
     """Tell whether a pack would be genuine and here if this node were not offline."""
     fresh = replace(facts, is_connected=True, now_s=facts.latest_s, block_s=facts.latest_s)
     return not facts.is_fresh and decide_verdict(fresh).code == "genuine"
@@ -196,46 +196,46 @@ class PackVerifier:
     def __init__(
         self,
         ledger: Ledger,
-        book: StockStore,
+        stock_store: StockStore,
         serials: SerialListStore,
-        lists: SerialListWorker,
+        lists: SerialListSyncWorker,
         stock: StockLocator,
-        lots: LotStock,
-        cases: QuarantineQueries,
+        lots: LotStockLocator,
+        quarantines: QuarantineQueries,
     ) -> None:
         """Look up serial numbers in ``serials``; ``lists`` fetches missing lists."""
         self._ledger = ledger
         self._serials = serials
         self._lists = lists
         self._stock = stock
-        self._book = book
+        self._stock_store = stock_store
         self._lots = lots
-        self._cases = cases
+        self._quarantines = quarantines
 
-    async def facts(self, pack: Pack, asked: PackFacts) -> PackFacts:
+    async def facts(self, pack: Pack, initial_facts: PackVerificationFacts) -> PackVerificationFacts:
         """Add what the ledger and the stock store know of a pack to the facts about the request and this node.
 
         Raises:
-            TradeError: some lists of this product's serial numbers are missing here, so the answer is not known.
+            SupplyChainError: some lists of this product's serial numbers are missing here, so the answer is not known.
             Gs1Error: the expiry date on the pack is not a date.
         """
         # Packs stay on the ledger when their maker loses its company prefix.
         is_covered = is_made_by_a_member(self._ledger.state, pack.gtin)
         found = await self._find(pack) if is_covered else self._stock.commissioned(pack)
         state = self._ledger.state
-        asked = replace(asked, block_s=self._ledger.head.header.time_ms // 1000)
+        initial_facts = replace(initial_facts, block_s=self._ledger.head.header.time_ms // 1000)
         if not found:
-            return replace(asked, is_covered=is_covered)
+            return replace(initial_facts, is_covered=is_covered)
         unit, shown = self._of_lot(pack, found, 0)  # Nothing has expired at time 0. The table compares the times.
         standing = "ended" if shown.reason == "decommissioned" else _STANDINGS[shown.verdict]
-        if standing == "quarantined" and self._cases.is_illegitimate(unit):
+        if standing == "quarantined" and self._quarantines.is_illegitimate(unit):
             standing = "illegitimate"
         given, expiry_s = UNITS.get(state, unit_id(*unit)).dispensed, self._expiry_s(unit)
-        given_s = given.time_ms // 1000 if given is not None and self._book.is_own(given.holder) else None
-        if unreported := self._book.unreported(unit):
+        given_s = given.time_ms // 1000 if given is not None and self._stock_store.is_own(given.holder) else None
+        if unreported := self._stock_store.unreported(unit):
             given_s, standing = unreported[0].time_s, "dispensed" if standing == "in-use" else standing
         return replace(
-            asked,
+            initial_facts,
             is_known=True,
             is_lot=pack.lot in (None, shown.lot),
             is_expiry=pack.expiry is None or gs1.is_expiry(pack.expiry, expiry_s),
@@ -245,22 +245,24 @@ class PackVerifier:
             given_here_s=given_s,
         )
 
-    async def lot_facts(self, gtin: str, lot: str, expiry: str | None, asked: PackFacts) -> PackFacts:
+    async def lot_facts(
+        self, gtin: str, lot: str, expiry: str | None, initial_facts: PackVerificationFacts
+    ) -> PackVerificationFacts:
         """Return the facts about a pack of which only the lot is known. It raises the same errors as ``facts``."""
         is_complete = False
         with trio.move_on_after(LEARN_TIMEOUT_S):
             is_complete = await self._lists.fetch_missing(gtin)
         state = self._ledger.state
-        asked = replace(asked, block_s=self._ledger.head.header.time_ms // 1000)
+        initial_facts = replace(initial_facts, block_s=self._ledger.head.header.time_ms // 1000)
         entry = LOTS.get(state, lot_id(gtin, lot))
         if entry is None:
-            return replace(asked, is_covered=is_made_by_a_member(state, gtin))
+            return replace(initial_facts, is_covered=is_made_by_a_member(state, gtin))
         is_expiry = expiry is None or gs1.is_expiry(expiry, entry.expiry_s)
-        known = replace(asked, is_known=True, is_expiry=is_expiry, expiry_s=entry.expiry_s)
+        known = replace(initial_facts, is_known=True, is_expiry=is_expiry, expiry_s=entry.expiry_s)
         if entry.level is not None:
             return replace(known, standing="recalled")
         if not is_complete:
-            raise TradeError("product.lists_missing", _LISTS_MISSING, "gtin")
+            raise SupplyChainError("product.lists_missing", _LISTS_MISSING, "gtin")
         has_serials, is_partly_recalled = self._lots.has_serials(gtin, lot), self._lots.is_partly_recalled(gtin, lot)
         if is_partly_recalled and not has_serials:
             return replace(known, standing="recalled")  # This pack may be one of them.
@@ -287,7 +289,7 @@ class PackVerifier:
         """Return what the ledger says of a pack's serial number, wherever the pack is, and the proof.
 
         Raises:
-            TradeError: some lists of this product's serial numbers are missing here, so the answer is not known.
+            SupplyChainError: some lists of this product's serial numbers are missing here, so the answer is not known.
             Gs1Error: the expiry date on the pack is not a date.
         """
         found = await self._find(pack)
@@ -331,7 +333,7 @@ class PackVerifier:
             is_known = await self._lists.fetch_missing(pack.gtin)
         found = self._stock.commissioned(pack)
         if not found and not is_known:
-            raise TradeError("product.lists_missing", _LISTS_MISSING, "gtin")
+            raise SupplyChainError("product.lists_missing", _LISTS_MISSING, "gtin")
         return found
 
     def proof(self, pack: Pack, unit: Unit) -> bytes:
@@ -405,17 +407,17 @@ class PackTracer:
     place.
     """
 
-    def __init__(self, ledger: Ledger, book: StockStore, stock: StockLocator) -> None:
+    def __init__(self, ledger: Ledger, stock_store: StockStore, stock: StockLocator) -> None:
         """Read events from the ledger, and names from the stock store."""
         self._ledger = ledger
-        self._book = book
+        self._stock_store = stock_store
         self._stock = stock
 
     def of(self, unit: Unit) -> list[PackStep]:
         """Return what happened to a pack that this member has or has dispensed, oldest first.
 
         Raises:
-            TradeError: another member has it, and only that member knows its history.
+            SupplyChainError: another member has it, and only that member knows its history.
             HistoryIncompleteError: this node is still fetching the blocks that are needed.
         """
         steps = {step.place: step for step in self._own(unit)}
@@ -461,8 +463,10 @@ class PackTracer:
         if held is not None:
             return held.holding, _END
         dispensed = UNITS.get(self._ledger.state, unit_id(*unit)).dispensed
-        if dispensed is None or not self._book.is_own(dispensed.holder):
-            raise TradeError("product.not_holder", "only the member that has the unit knows its history", "serial")
+        if dispensed is None or not self._stock_store.is_own(dispensed.holder):
+            raise SupplyChainError(
+                "product.not_holder", "only the member that has the unit knows its history", "serial"
+            )
         place = self._ledger.locate(dispensed.transaction)
         assert place is not None, "a transaction that the state names is in a block"
         return next(self._steps(place)).event.holding, place
@@ -519,11 +523,11 @@ class PackTracer:
         if isinstance(step.event, ShipmentSplit):
             shown.action = "received" if step.event.accepted else "cancelled"
         holding = getattr(step.event, "holding", None)
-        if holding is not None and (sscc := self._book.label_of(holding)) is not None:
+        if holding is not None and (sscc := self._stock_store.label_of(holding)) is not None:
             shown.sscc = sscc
         if isinstance(step.event, GoodsShipped):
             shown.came_back = self._came_back(step.event, answers.get(step.event.holding))
-            if (terms := self._book.terms_of(step.event.holding)) is not None:
+            if (terms := self._stock_store.terms_of(step.event.holding)) is not None:
                 parties = terms.parties
                 shown.from_, shown.to, shown.documents = parties.sender, parties.receiver, list(parties.documents)
         return shown

@@ -5,30 +5,30 @@ from pathlib import Path
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import collect_peer_handlers
 from node.hospital.member.transaction_outbox import TransactionOutbox
-from node.hospital.records.record_search import ListingLogger
-from node.hospital.supply_chain.arrivals import IncomingGoods
+from node.hospital.records.record_search import ChartListingLogger
+from node.hospital.supply_chain.arrivals import IncomingGoodsQueries
 from node.hospital.supply_chain.deliveries import PartnerMessageWorker
 from node.hospital.supply_chain.dispensing import DispensingService, PharmacistActionRecorder
 from node.hospital.supply_chain.implants import ImplantRegistry
-from node.hospital.supply_chain.inventory import Inventory, QuarantineQueries
-from node.hospital.supply_chain.lot_stock import LotStock
+from node.hospital.supply_chain.inventory import InventoryQueries, QuarantineQueries
+from node.hospital.supply_chain.lot_stock import LotStockLocator
 from node.hospital.supply_chain.operations import (
-    ContainerService,
-    LotService,
+    ContainerDispositionService,
+    LotAmendmentService,
+    PackOperationUndoService,
     PartialShipmentService,
     RepackingService,
     ShippingService,
-    UndoService,
 )
 from node.hospital.supply_chain.recall_work import RecallTaskList
 from node.hospital.supply_chain.recalls import RecallDispatcher, RecallReportWorker
 from node.hospital.supply_chain.sending import CommitWaiter, TransactionSubmitter
-from node.hospital.supply_chain.serials import SerialListStore, SerialListWorker
+from node.hospital.supply_chain.serials import SerialListStore, SerialListSyncWorker
 from node.hospital.supply_chain.stock import StockLocator, StockStore
 from node.hospital.supply_chain.verification import PackTracer, PackVerifier
 
 
-class SupplyChain:
+class SupplyChainComponents:
     """All supply chain components of a member. HTTP routes and EPCIS use them through this class."""
 
     def __init__(self, context: MemberContext, folder: Path) -> None:
@@ -36,42 +36,50 @@ class SupplyChain:
         custodian, ledger = context.custodian, context.ledger
         self.member = context.member
         self.serials = SerialListStore(folder / "serials.db")
-        self.book = StockStore(folder / "book.db", custodian)
-        self.stock = StockLocator(ledger, self.book, self.serials)
-        self.lot_stock = LotStock(context, self.book, self.serials, self.stock)
-        self.lists = SerialListWorker(context, self.serials)
-        self.owed = TransactionOutbox(context, folder / "owed", lambda _: custodian.service_seed)
-        sending = TransactionSubmitter(context, self.book, self.owed)
-        self.desk = ShippingService(context, self.book, self.serials, self.stock, self.lot_stock, sending)
-        self.counter = DispensingService(custodian.member, ledger, self.book, self.stock, sending)
-        self.settlement = CommitWaiter(ledger, context.commits)
-        self.containers = ContainerService(custodian.member, ledger, self.book, self.stock, sending, self.settlement)
-        self.contents = RepackingService(self.book, self.stock, self.desk, self.settlement)
-        self.answers = PartialShipmentService(context, self.book, self.stock, self.desk, sending, self.settlement)
-        self.mistakes = UndoService(ledger, self.book, self.stock, sending)
-        self.lots = LotService(ledger, self.stock, sending)
+        self.stock_store = StockStore(folder / "book.db", custodian)
+        self.stock = StockLocator(ledger, self.stock_store, self.serials)
+        self.lot_stock = LotStockLocator(context, self.stock_store, self.serials, self.stock)
+        self.lists = SerialListSyncWorker(context, self.serials)
+        self.outbox = TransactionOutbox(context, folder / "owed", lambda _: custodian.service_seed)
+        submitter = TransactionSubmitter(context, self.stock_store, self.outbox)
+        self.shipping = ShippingService(context, self.stock_store, self.serials, self.stock, self.lot_stock, submitter)
+        self.dispensing = DispensingService(custodian.member, ledger, self.stock_store, self.stock, submitter)
+        self.commit_waiter = CommitWaiter(ledger, context.commits)
+        self.containers = ContainerDispositionService(
+            custodian.member, ledger, self.stock_store, self.stock, submitter, self.commit_waiter
+        )
+        self.contents = RepackingService(self.stock_store, self.stock, self.shipping, self.commit_waiter)
+        self.partial_shipments = PartialShipmentService(
+            context, self.stock_store, self.stock, self.shipping, submitter, self.commit_waiter
+        )
+        self.undo_service = PackOperationUndoService(ledger, self.stock_store, self.stock, submitter)
+        self.lots = LotAmendmentService(ledger, self.stock, submitter)
         self.handovers = PharmacistActionRecorder(
-            context, self.book, self.stock, self.counter, self.mistakes, self.settlement
+            context, self.stock_store, self.stock, self.dispensing, self.undo_service, self.commit_waiter
         )
-        self.deliveries = PartnerMessageWorker(context, self.book, self.stock, self.lists)
-        self.reports = RecallReportWorker(context, self.book, self.stock, self.deliveries)
-        listings = ListingLogger(context)
-        self.implants = ImplantRegistry(context, self.book, self.serials, self.lot_stock, self.counter, listings)
-        self.services = collect_peer_handlers(self.lists, sending, self.deliveries, self.answers, self.implants)
-        self.trace = PackTracer(ledger, self.book, self.stock)
-        self.inventory = Inventory(
-            custodian.member, ledger, self.book, self.serials, self.stock, self.reports, self.implants
+        self.deliveries = PartnerMessageWorker(context, self.stock_store, self.stock, self.lists)
+        self.reports = RecallReportWorker(context, self.stock_store, self.stock, self.deliveries)
+        listings = ChartListingLogger(context)
+        self.implants = ImplantRegistry(
+            context, self.stock_store, self.serials, self.lot_stock, self.dispensing, listings
         )
-        self.arrivals = IncomingGoods(ledger, self.book, self.serials, self.stock)
-        self.recall_work = RecallTaskList(ledger, self.book, self.stock, self.lot_stock, self.inventory)
-        self.cases = QuarantineQueries(ledger, self.serials)
+        self.services = collect_peer_handlers(
+            self.lists, submitter, self.deliveries, self.partial_shipments, self.implants
+        )
+        self.trace = PackTracer(ledger, self.stock_store, self.stock)
+        self.inventory = InventoryQueries(
+            custodian.member, ledger, self.stock_store, self.serials, self.stock, self.reports, self.implants
+        )
+        self.arrivals = IncomingGoodsQueries(ledger, self.stock_store, self.serials, self.stock)
+        self.recall_work = RecallTaskList(ledger, self.stock_store, self.stock, self.lot_stock, self.inventory)
+        self.quarantines = QuarantineQueries(ledger, self.serials)
         self.verification = PackVerifier(
-            ledger, self.book, self.serials, self.lists, self.stock, self.lot_stock, self.cases
+            ledger, self.stock_store, self.serials, self.lists, self.stock, self.lot_stock, self.quarantines
         )
-        self.recalls = RecallDispatcher(context, self.book, self.implants.on_recall)
-        self.followers = (self.lists, self.deliveries, self.reports, self.recalls, self.handovers, self.owed)
+        self.recalls = RecallDispatcher(context, self.stock_store, self.implants.on_recall)
+        self.followers = (self.lists, self.deliveries, self.reports, self.recalls, self.handovers, self.outbox)
 
     def close(self) -> None:
         """Close the files."""
-        self.book.close()
+        self.stock_store.close()
         self.serials.close()

@@ -102,32 +102,32 @@ class BucketAddress:
 class S3Bucket:
     """Files in a bucket."""
 
-    def __init__(self, place: BucketAddress, credentials: Callable[[], S3Credentials], notes: Path) -> None:
+    def __init__(self, address: BucketAddress, credentials: Callable[[], S3Credentials], notes: Path) -> None:
         """Send nothing yet. ``notes`` is a folder that only this class uses.
 
         ``credentials`` is called regularly, because temporary credentials are renewed.
         """
         self._store = S3Store(
-            place.bucket,
-            prefix=place.prefix or None,
+            address.bucket,
+            prefix=address.prefix or None,
             config={
-                "region": place.region,
+                "region": address.region,
                 # A bucket with a lock refuses objects without a checksum.
                 "checksum_algorithm": "sha256",
                 # Without the second name, the library would prefer AWS_ENDPOINT_URL_S3 in the environment.
-                **({"endpoint": place.endpoint, "aws_endpoint_url_s3": place.endpoint} if place.endpoint else {}),
+                **({"endpoint": address.endpoint, "aws_endpoint_url_s3": address.endpoint} if address.endpoint else {}),
             },
             client_options={
-                "allow_http": place.endpoint.startswith("http:"),
+                "allow_http": address.endpoint.startswith("http:"),
                 "connect_timeout": _CONNECT_S,
                 "timeout": _ANSWER_S,
-                **({"root_certificate": place.ca} if place.ca else {}),
+                **({"root_certificate": address.ca} if address.ca else {}),
             },
             retry_config={"max_retries": _RETRIES, "retry_timeout": _RETRY_S},
             # Not in ``config``: the store's ``repr`` shows that.
             credential_provider=partial(_provide, credentials),
         )
-        self._versions = BucketVersions(place, credentials, _ANSWER_S.total_seconds())
+        self._versions = BucketVersions(address, credentials, _ANSWER_S.total_seconds())
         self._kept: dict[str, float] = {}
         self._notes = notes
         self._under_way: set[str] = set()
@@ -401,13 +401,13 @@ class _RefusedError(Exception):
 class BucketVersions:
     """The versions of objects in one bucket."""
 
-    def __init__(self, place: BucketAddress, credentials: Callable[[], S3Credentials], answer_s: float) -> None:
+    def __init__(self, address: BucketAddress, credentials: Callable[[], S3Credentials], timeout_s: float) -> None:
         """Send no request yet."""
-        self._place = place
+        self._place = address
         self._credentials = credentials
-        self._answer_s = answer_s
+        self._timeout_s = timeout_s
         self._has_warned = False
-        self._tls = http_client.tls_context(place.ca, with_system=True)
+        self._tls = http_client.tls_context(address.ca, with_system=True)
 
     def remove(self, prefix: str) -> None:
         """Remove all versions of all objects whose names begin with ``prefix``, after the node's own prefix.
@@ -434,9 +434,9 @@ class BucketVersions:
     def _list(self, prefix: str) -> Iterator[tuple[str, str]]:
         more: dict[str, str] = {}
         while True:
-            answer = self._ask("GET", "", {"versions": "", "prefix": prefix, **more})
+            response = self._ask("GET", "", {"versions": "", "prefix": prefix, **more})
             try:
-                listed = ET.fromstring(answer)  # noqa: S314 - of the store that keeps our records, and bounded
+                listed = ET.fromstring(response)  # noqa: S314 - of the store that keeps our records, and bounded
             except ET.ParseError:
                 raise VaultUnreachableError("the object store's list of versions cannot be read") from None
             if not listed.tag.endswith("ListVersionsResult"):
@@ -487,15 +487,15 @@ class BucketVersions:
         headers = self._sign(method, address.netloc, address.path + target, asked)
         try:
             with http_client.send(
-                method, f"{base}{target}?{asked}", headers, None, self._tls, self._answer_s
-            ) as answer:
-                body = http_client.read_body(answer, _ANSWER_BYTES_MAX, self._answer_s)
+                method, f"{base}{target}?{asked}", headers, None, self._tls, self._timeout_s
+            ) as response:
+                body = http_client.read_body(response, _ANSWER_BYTES_MAX, self._timeout_s)
         except (OSError, http_client.ResponseTooLargeError):
             raise VaultUnreachableError("the object store does not answer") from None
-        if answer.status >= 300:
+        if response.status >= 300:
             code = body.decode(errors="replace").partition("<Code>")[2].partition("</Code>")[0][:64]
-            raise _RefusedError(code if code.isalnum() else f"HTTP{answer.status}")
-        return answer.headers, body
+            raise _RefusedError(code if code.isalnum() else f"HTTP{response.status}")
+        return response.headers, body
 
     def _sign(self, method: str, host: str, target: str, query: str) -> dict[str, str]:
         """Return the headers of a request without a body (AWS Signature Version 4)."""

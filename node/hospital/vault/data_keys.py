@@ -27,7 +27,7 @@ from caretrace.protocol.codec import UINT_MAX, DecodeError, Form, Uint, Value, e
 from node.hospital.vault.errors import BlobNotFoundError, DataKeyDamagedError, RowDamagedError, VaultError
 from node.hospital.vault.lru_cache import BoundedCache
 from node.hospital.vault.row_encryption import AtRestCipher
-from node.hospital.vault.rows import ERASING, NAMES_KEY, PENDING, RECORD, tag_range
+from node.hospital.vault.rows import ERASING, NAMES_KEY, PENDING, RECORD, lookup_tag_range
 from node.hospital.vault.store import CustodyStore, ErasableRows
 
 log = logging.getLogger("caretrace.custody")
@@ -62,10 +62,10 @@ KNOWN_MAX, KNOWN_BYTES_MAX = 4096, 1024
 class EncryptedRows(ErasableRows):
     """Rows of one kind whose contents are also encrypted to the member's encryption key, and bound to their names."""
 
-    def __init__(self, store: CustodyStore, kind: str, seals: AtRestCipher) -> None:
+    def __init__(self, store: CustodyStore, kind: str, cipher: AtRestCipher) -> None:
         """Use ``DataKeyStore.rows``."""
         super().__init__(store, kind)
-        self._seals = seals
+        self._cipher = cipher
 
     @override
     def get(self, name: bytes) -> bytes | None:
@@ -74,26 +74,26 @@ class EncryptedRows(ErasableRows):
         Raises:
             RowDamagedError, DataKeyDamagedError: it cannot be decrypted.
         """
-        sealed = super().get(name)
-        return None if sealed is None else self._open(name, sealed)
+        encrypted = super().get(name)
+        return None if encrypted is None else self._open(name, encrypted)
 
     @override
     def put(self, name: bytes, content: bytes) -> None:
         """Store a content. An earlier one is destroyed within a minute."""
-        super().put(name, self._seals.encrypt(content, name))
+        super().put(name, self._cipher.encrypt(content, name))
 
     @override
     def items(self) -> Iterator[tuple[bytes, bytes]]:
         """Yield all names and contents, in no order. Those that cannot be decrypted are logged and left out."""
-        for name, sealed in super().items():
+        for name, encrypted in super().items():
             try:
-                yield name, self._open(name, sealed)
+                yield name, self._open(name, encrypted)
             except DataKeyDamagedError as error:
                 log.error("a row of the store cannot be decrypted: %s", error)
 
-    def _open(self, name: bytes, sealed: bytes) -> bytes:
+    def _open(self, name: bytes, encrypted: bytes) -> bytes:
         try:
-            return self._seals.decrypt(sealed, name)
+            return self._cipher.decrypt(encrypted, name)
         except SealError as error:
             raise DataKeyDamagedError(f"{self._name(name)}: {error}") from None
 
@@ -117,18 +117,18 @@ class DataKeyStore:
         ``version`` returns the network's protocol version, which decides the format of new ciphertexts.
         """
         self.store = store
-        self._seals = AtRestCipher(encryption_key, encryption_secrets, version)
+        self._cipher = AtRestCipher(encryption_key, encryption_secrets, version)
         self._public = encryption_key
         self._secrets = encryption_secrets
         self._copies = ErasableRows(store, _COPY)
         self._known_key = b""
         self._pointers = BoundedCache[tuple[bytes, bytes], Location | str](POINTERS_MAX)
         # By the stored bytes, so that a value that was changed or damaged is decrypted again.
-        self._opened_known = lru_cache(KNOWN_MAX)(self._seals.decrypt)
+        self._opened_known = lru_cache(KNOWN_MAX)(self._cipher.decrypt)
 
     def rows(self, kind: str) -> EncryptedRows:
         """Return the encrypted rows of a kind, for a feature that must list or erase its secrets."""
-        return EncryptedRows(self.store, kind, self._seals)
+        return EncryptedRows(self.store, kind, self._cipher)
 
     def keep(self, record: bytes, data_key: DataKey) -> None:
         """Store the key of a record whose ciphertext is here.
@@ -152,8 +152,8 @@ class DataKeyStore:
 
     def confirm(self, record: bytes) -> None:
         """Give a pending key of release 0.5.0 the name that all other keys have."""
-        if sealed := self.store.get(f"{record.hex()}{_PENDING}"):
-            self.store.change({record.hex(): sealed, f"{record.hex()}{_PENDING}": None})
+        if encrypted := self.store.get(f"{record.hex()}{_PENDING}"):
+            self.store.change({record.hex(): encrypted, f"{record.hex()}{_PENDING}": None})
 
     def get(self, record: bytes) -> DataKey:
         """Return a record's key.
@@ -184,8 +184,8 @@ class DataKeyStore:
             SealError: this member does not know the location.
         """
         with suppress(VaultError):
-            sealed = self.store.get(record.hex()) or self.store.get(f"{record.hex()}{_PENDING}") or b""
-            if len(sealed) > _OWN_KEY_BYTES_MAX and (copy := self.get(record).copy):
+            encrypted = self.store.get(record.hex()) or self.store.get(f"{record.hex()}{_PENDING}") or b""
+            if len(encrypted) > _OWN_KEY_BYTES_MAX and (copy := self.get(record).copy):
                 return copy
         return self.decrypt_pointer(pointer, commitment)
 
@@ -326,7 +326,7 @@ class DataKeyStore:
         """
         if not self._known_key:
             # The names first: another thread may store the key and the first name at this moment.
-            has_names = any(self.store.scan(*tag_range(_KNOWN)))
+            has_names = any(self.store.scan(*lookup_tag_range(_KNOWN)))
             try:
                 self._known_key = self._open(NAMES_KEY, b"")
             except BlobNotFoundError:
@@ -342,11 +342,11 @@ class DataKeyStore:
         """Return a secret, which is ``fresh`` if there was none. Two threads that ask at once get the same."""
         with suppress(BlobNotFoundError):
             return self._open(name, subject)
-        self.store.add({name: self._seals.encrypt(fresh, subject)})
+        self.store.add({name: self._cipher.encrypt(fresh, subject)})
         return self._open(name, subject)
 
     def _write(self, name: str, secret: bytes, subject: bytes) -> None:
-        self.store.change({name: self._seals.encrypt(secret, subject)})
+        self.store.change({name: self._cipher.encrypt(secret, subject)})
 
     def _read(self, record: bytes) -> bytes:
         # Try the final name again at the end, because another thread may have confirmed the record in between.
@@ -357,9 +357,9 @@ class DataKeyStore:
 
     def _open(self, name: str, subject: bytes, *, may_stay: bool = False) -> bytes:
         try:
-            if (sealed := self.store.get(name)) is None:
+            if (encrypted := self.store.get(name)) is None:
                 raise BlobNotFoundError(f"{name} is not in this vault")
-            unseal = self._opened_known if may_stay and len(sealed) <= KNOWN_BYTES_MAX else self._seals.decrypt
-            return unseal(sealed, subject)
+            unseal = self._opened_known if may_stay and len(encrypted) <= KNOWN_BYTES_MAX else self._cipher.decrypt
+            return unseal(encrypted, subject)
         except (RowDamagedError, SealError) as error:
             raise DataKeyDamagedError(f"{name}: {error}") from None

@@ -33,15 +33,15 @@ class AtRestCipher:
         box = self._boxes[0].encrypt(secret, subject)
         return box.nonce + _SYMMETRIC + box.ciphertext
 
-    def decrypt(self, sealed: bytes, subject: bytes) -> bytes:
+    def decrypt(self, encrypted: bytes, subject: bytes) -> bytes:
         """Decrypt either format, with the member's current or an earlier key.
 
         Raises:
             SealError: it was encrypted to another key or for another subject, or was changed.
         """
-        nonce, rest = sealed[: Aead.NONCE_SIZE], sealed[Aead.NONCE_SIZE :]
-        if not rest.startswith(_SYMMETRIC) or len(sealed) < SEAL_BYTES:
-            return open_at_rest(self._secrets, sealed, subject)
+        nonce, rest = encrypted[: Aead.NONCE_SIZE], encrypted[Aead.NONCE_SIZE :]
+        if not rest.startswith(_SYMMETRIC) or len(encrypted) < SEAL_BYTES:
+            return open_at_rest(self._secrets, encrypted, subject)
         for box in self._boxes:
             with suppress(CryptoError):
                 return box.decrypt(rest.removeprefix(_SYMMETRIC), subject, nonce)

@@ -63,15 +63,15 @@ def row_kind(name: str) -> str:
 
 
 @lru_cache(maxsize=256)
-def tag_range(kind: str) -> tuple[bytes, bytes]:
+def lookup_tag_range(kind: str) -> tuple[bytes, bytes]:
     """Return two values between which the tags of a kind lie."""
     prefix = blake2b(kind.encode(), digest_size=4).digest()
     return prefix, prefix + b"\xff" * 15
 
 
-def row_tag(index_key: bytes, name: str) -> bytes:
+def row_lookup_tag(index_key: bytes, name: str) -> bytes:
     """Return the value by which the database finds a row. Without the key file, it shows only the kind."""
-    return tag_range(row_kind(name))[0] + blake2b(name.encode(), digest_size=14, key=index_key).digest()
+    return lookup_tag_range(row_kind(name))[0] + blake2b(name.encode(), digest_size=14, key=index_key).digest()
 
 
 def encrypt_row(key: bytes, name: str, content: bytes) -> bytes:
@@ -81,14 +81,14 @@ def encrypt_row(key: bytes, name: str, content: bytes) -> bytes:
     return nonce + ChaCha20Poly1305(key).encrypt(nonce, b"%s\0%s" % (name.encode(), content), None)
 
 
-def decrypt_row(key: bytes, sealed: bytes) -> tuple[str, bytes]:
+def decrypt_row(key: bytes, encrypted: bytes) -> tuple[str, bytes]:
     """Return the name and the content of a row.
 
     Raises:
         RowDamagedError: the row or its key has changed, or the key was overwritten.
     """
     try:
-        plain = ChaCha20Poly1305(key).decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], None)
+        plain = ChaCha20Poly1305(key).decrypt(encrypted[:_NONCE_BYTES], encrypted[_NONCE_BYTES:], None)
         name, _, content = plain.partition(b"\0")
         # Attack: an invented backup has a row whose name is a path, which ``vault unpack`` would write.
         if key != NO_KEY and NAME.match(text := name.decode()):
@@ -108,7 +108,7 @@ _ROW_HEAD = struct.Struct(">QI")
 
 def pack_rows(rows: Iterable[tuple[int, bytes]]) -> bytes:
     """Join slots and their encrypted rows to a segment."""
-    return b"".join(_ROW_HEAD.pack(slot, len(sealed)) + sealed for slot, sealed in rows)
+    return b"".join(_ROW_HEAD.pack(slot, len(encrypted)) + encrypted for slot, encrypted in rows)
 
 
 def unpack_rows(segment: bytes) -> Iterator[tuple[int, bytes]]:

@@ -37,17 +37,17 @@ from node.hospital.vault.rows import (
     decrypt_row,
     encrypt_row,
     exclusive_lock,
+    lookup_tag_range,
     row_kind,
-    row_tag,
-    tag_range,
+    row_lookup_tag,
 )
 from node.hospital.vault.store_files import (
     REPAIR,
     StoreFiles,
     StorePaths,
+    bump_version_if_derived_records,
     is_store_unused,
     key_slots_to_shred,
-    mark_version_if_derived,
     open_store_accepting_loss,
     read_store_metadata,
     translate_store_errors,
@@ -99,9 +99,9 @@ class CustodyStore:
         writes: counts the changes since the start.
     """
 
-    def __init__(self, place: StorePaths) -> None:
+    def __init__(self, paths: StorePaths) -> None:
         """Open nothing yet."""
-        self.place = place
+        self.place = paths
         self.has_files = True
         self._files: StoreFiles | None = None
         # A thread that needs both takes the one for writing first. Reads do not wait for a sync.
@@ -151,7 +151,7 @@ class CustodyStore:
         for name in self.file_names():
             if row_kind(name) == kind and (content := self.get(name)) is not None:
                 yield name, content
-        yield from (row for row in self.rows(*tag_range(kind)) if row_kind(row[0]) == kind)
+        yield from (row for row in self.rows(*lookup_tag_range(kind)) if row_kind(row[0]) == kind)
 
     def rows(
         self, after: bytes = b"", end: bytes = b"\xff" * 20, *, strict: bool = False
@@ -170,9 +170,9 @@ class CustodyStore:
     ) -> Iterator[tuple[int, bytes, tuple[str, bytes] | None]]:
         """Yield slot, tag, and name with content of the rows between two tags. A damaged row has None for the last."""
         while some := self._repairing(self._rows_after, after, end):
-            for after, slot, key, sealed in some:
+            for after, slot, key, encrypted in some:
                 try:
-                    yield slot, after, decrypt_row(key, sealed)
+                    yield slot, after, decrypt_row(key, encrypted)
                 except RowDamagedError:
                     # Read it again: it may have been replaced or erased meanwhile.
                     try:
@@ -184,9 +184,9 @@ class CustodyStore:
     def check_rows(self, after: int, limit: int = ROWS_AT_ONCE) -> list[tuple[int, bytes, bool]]:
         """Compare the rows after a slot with the index. Return the slot and tag of each, and whether it decrypts."""
         checked = []
-        for slot, tag, key, sealed in self._repairing(self._indexed_rows_after, after, limit):
+        for slot, tag, key, encrypted in self._repairing(self._indexed_rows_after, after, limit):
             try:
-                checked.append((slot, tag, bool(decrypt_row(key, sealed))))
+                checked.append((slot, tag, bool(decrypt_row(key, encrypted))))
             except RowDamagedError:
                 # Read it again: it may have been replaced or erased meanwhile.
                 checked.append((slot, tag, not self._is_damaged(tag)))
@@ -211,7 +211,7 @@ class CustodyStore:
                 if not after < slot == indexed:
                     raise DatabaseDamagedError("the index of the store differs from its rows")
                 check_index_at(files.reader, tag)  # The next entry may be that of a row which the table has lost.
-            return [(slot, tag, files.keys.key(slot), sealed) for slot, tag, sealed, _ in some]
+            return [(slot, tag, files.keys.key(slot), encrypted) for slot, tag, encrypted, _ in some]
 
     def _rows_after(self, after: bytes, end: bytes) -> list[tuple[bytes, int, bytes, bytes]]:
         query = """SELECT tag, slot, sealed, (SELECT tag FROM items WHERE slot = entry.slot)
@@ -223,7 +223,7 @@ class CustodyStore:
             some = files.reader.execute(query, (after, end, ROWS_AT_ONCE)).fetchall()
             if not all(isinstance(tag, bytes) and after < tag == own for tag, _, _, own in some):
                 raise DatabaseDamagedError("the index of the store differs from its rows")
-            return [(tag, slot, files.keys.key(slot), sealed) for tag, slot, sealed, _ in some]
+            return [(tag, slot, files.keys.key(slot), encrypted) for tag, slot, encrypted, _ in some]
 
     def count_after(self, kind: str, slot: int) -> tuple[int, int]:
         """Return the number of rows of a kind that were written after a slot, and the last slot."""
@@ -231,7 +231,9 @@ class CustodyStore:
         query = f"""SELECT count(*), (SELECT max(slot) FROM items) FROM items {"NOT INDEXED" if slot else ""}
             WHERE tag > ? AND tag < ? AND {"" if slot else "+"}slot > ?"""  # noqa: S608
         with translate_store_errors(), self._for_reading() as files:
-            count, last = files.reader.execute(query, (*tag_range(kind), slot)).fetchone() if files else (0, None)
+            count, last = (
+                files.reader.execute(query, (*lookup_tag_range(kind), slot)).fetchone() if files else (0, None)
+            )
         return count, max(last or 0, slot)
 
     def rows_written_after(self, kind: str, after: int) -> Iterator[tuple[int, str, bytes]]:
@@ -240,7 +242,7 @@ class CustodyStore:
         def read() -> list[tuple[int, bytes]]:
             query = "SELECT slot, tag FROM items WHERE tag > ? AND tag < ? AND +slot > ?"
             with self._for_reading() as files:
-                return sorted(files.reader.execute(query, (*tag_range(kind), after))) if files else []
+                return sorted(files.reader.execute(query, (*lookup_tag_range(kind), after))) if files else []
 
         for slot, tag in self._repairing(read):
             try:
@@ -277,11 +279,11 @@ class CustodyStore:
             return self._tagged_in(files, wanted) if files else None
 
     def _tagged_in(self, files: StoreFiles, wanted: str | bytes) -> tuple[str, bytes] | None:
-        tag, failed = row_tag(files.keys.index_key, wanted) if isinstance(wanted, str) else wanted, None
+        tag, failed = row_lookup_tag(files.keys.index_key, wanted) if isinstance(wanted, str) else wanted, None
         while found := files.reader.execute("SELECT slot, sealed FROM items WHERE tag = ?", (tag,)).fetchall():
-            slot, sealed = found[0]
+            slot, encrypted = found[0]
             try:
-                row = decrypt_row(files.keys.key(slot), sealed)
+                row = decrypt_row(files.keys.key(slot), encrypted)
             except RowDamagedError:
                 # It may have been replaced, and its key overwritten, between the two reads.
                 if slot == failed:
@@ -290,7 +292,7 @@ class CustodyStore:
                 failed = slot
                 continue
             if isinstance(wanted, str) and row[0] != wanted:
-                raise DatabaseDamagedError("the index of the store leads to another row")
+                raise DatabaseDamagedError("the index of the store points to the wrong row")
             return row
         self._check_absence(files, tag)
         return None
@@ -553,29 +555,29 @@ class CustodyStore:
                 self.writes += 1
 
     def _open(self, *, to_write: bool) -> StoreFiles | None:
-        place = self.place
+        paths = self.place
         with self._writing:
             if self._files and self._files.are_in_place() and (self._files.writer or not to_write):
                 return self._files
             if self._is_closed:
                 raise VaultUnreachableError("the node is stopping")
             self._close_files()
-            place.require_mounted()
-            place.finish_unpacking()
-            if not to_write and not place.exists():
+            paths.require_mounted()
+            paths.finish_unpacking()
+            if not to_write and not paths.exists():
                 return None
             try:
                 with translate_store_errors():
-                    self._files = StoreFiles(place, writable=True)
+                    self._files = StoreFiles(paths, writable=True)
             except (StoreMismatchError, DatabaseDamagedError):
                 raise
             except (VaultFullError, VaultUnreachableError):
                 if to_write:
                     raise
                 # Records can still be read from a full or read-only disk, also if the store could not be created there.
-                if is_store_unused(place):
+                if is_store_unused(paths):
                     return None
-                self._files = StoreFiles(place, writable=False)
+                self._files = StoreFiles(paths, writable=False)
             self.has_files = True
             self.has_files = any(self.file_names())
             return self._files
@@ -604,7 +606,7 @@ def _commit(
     dead: Iterable[int] = (),
 ) -> None:
     """Replace rows, and record the slots of the old ones, and those in ``dead``, for ``purge``."""
-    tags, rows = [row_tag(keys.index_key, name) for name in changes], []
+    tags, rows = [row_lookup_tag(keys.index_key, name) for name in changes], []
     for tag, (name, content) in zip(tags, changes.items(), strict=True):
         if content is not None:
             slot = keys.take_slot()
@@ -618,7 +620,7 @@ def _commit(
             database.executemany("DELETE FROM items WHERE slot = ?", old)
         database.executemany("INSERT INTO items VALUES (?, ?, ?)", rows)
         if DERIVED_MARK in changes:
-            mark_version_if_derived(database, keys)
+            bump_version_if_derived_records(database, keys)
         commits = read_store_metadata(database, "commits") + 1
         if sync:
             write_store_metadata(database, "commits", commits)
@@ -639,13 +641,15 @@ def _find(database: sqlite3.Connection, tag: bytes) -> list[tuple[int]]:
 
 
 def _absent(database: sqlite3.Connection, keys: RowKeyFile, contents: Mapping[str, bytes]) -> dict[str, bytes]:
-    return {name: content for name, content in contents.items() if not _find(database, row_tag(keys.index_key, name))}
+    return {
+        name: content for name, content in contents.items() if not _find(database, row_lookup_tag(keys.index_key, name))
+    }
 
 
 def _opened(keys: RowKeyFile, copies: Iterable[tuple[int, bytes]]) -> Iterator[tuple[int, tuple[str, bytes]]]:
-    for slot, sealed in copies:
+    for slot, encrypted in copies:
         with suppress(RowDamagedError):
-            yield slot, decrypt_row(keys.key(slot), sealed)
+            yield slot, decrypt_row(keys.key(slot), encrypted)
 
 
 # --- Rows of one kind -------------------------------------------------------------------------------------------------
@@ -695,7 +699,7 @@ class ErasableRows:
 
     def sweep_names(self, limit: int) -> tuple[list[bytes], bool]:
         """Return the next names of a pass over all rows, and whether it has more. A restart continues the pass."""
-        (prefix, end), note = tag_range(self._kind), f"swept {self._kind}"
+        (prefix, end), note = lookup_tag_range(self._kind), f"swept {self._kind}"
         cursor = self.store.get_metadata(note) or 0
         rows = list(islice(self.store.scan(prefix + cursor.to_bytes(_CURSOR_BYTES, "big"), end), limit + 1))
         following = int.from_bytes(rows.pop()[1][len(prefix) :][:_CURSOR_BYTES], "big") if len(rows) > limit else 0

@@ -32,9 +32,9 @@ from node.hospital.vault.rows import (
     SCHEMA,
     RowKeyFile,
     decrypt_row,
+    lookup_tag_range,
     new_key_file_header,
-    row_tag,
-    tag_range,
+    row_lookup_tag,
 )
 from storage.files import make_folder, sync_folder
 from storage.sqlite import is_corruption_error
@@ -133,10 +133,12 @@ def write_store_metadata(database: sqlite3.Connection, name: str, value: int | s
 
 def has_row(database: sqlite3.Connection, keys: RowKeyFile, name: str) -> bool:
     """Tell whether a row exists, without decrypting it."""
-    return bool(database.execute("SELECT 1 FROM items WHERE tag = ?", (row_tag(keys.index_key, name),)).fetchall())
+    return bool(
+        database.execute("SELECT 1 FROM items WHERE tag = ?", (row_lookup_tag(keys.index_key, name),)).fetchall()
+    )
 
 
-def mark_version_if_derived(database: sqlite3.Connection, keys: RowKeyFile) -> None:
+def bump_version_if_derived_records(database: sqlite3.Connection, keys: RowKeyFile) -> None:
     """Make release 0.7.0 refuse a store with derived records. It would serve the facts of excluded documents."""
     if has_row(database, keys, DERIVED_MARK):
         database.execute(f"PRAGMA user_version = {SCHEMA.marked_version}")
@@ -148,10 +150,10 @@ def key_slots_to_shred(database: sqlite3.Connection, keys: RowKeyFile) -> list[i
     return [slot for (slot,) in database.execute(query, (FIRST_SLOT, keys.slots))]
 
 
-def count_records(database: sqlite3.Connection) -> tuple[int, int]:
+def count_data_keys_and_blob_rows(database: sqlite3.Connection) -> tuple[int, int]:
     """Return how many data keys must have a ciphertext, and how many ciphertexts are rows."""
     count = "(SELECT count(*) FROM items WHERE tag > ? AND tag < ?)"
-    tags = (*tag_range(RECORD), *tag_range(ERASING), *tag_range(BLOB))
+    tags = (*lookup_tag_range(RECORD), *lookup_tag_range(ERASING), *lookup_tag_range(BLOB))
     records, erasing, blobs = database.execute(f"SELECT {count}, {count}, {count}", tags).fetchone()
     return max(records - erasing, 0), blobs
 
@@ -171,7 +173,7 @@ def bind_database_to_key_file(database: sqlite3.Connection, keys: RowKeyFile) ->
     with database:
         for name, value in (("identity", keys.identity), ("commits", commits), ("overwritten", 0)):
             write_store_metadata(database, name, value)
-        mark_version_if_derived(database, keys)
+        bump_version_if_derived_records(database, keys)
     keys.write_commit_count(commits)
     keys.sync()
 
@@ -183,35 +185,35 @@ class StoreFiles:
         writer: None if they were opened for reading.
     """
 
-    def __init__(self, place: StorePaths, *, writable: bool) -> None:
+    def __init__(self, paths: StorePaths, *, writable: bool) -> None:
         """Open the files. With ``writable``, create them if there are none.
 
         Raises:
             StoreMismatchError: they do not belong together. Nothing was changed.
             DatabaseDamagedError: they belong together, but the index key has changed.
         """
-        self._place = place
-        self._paths = str(place.key_file), str(place.database)  # Each read looks at them.
-        if not place.key_file.exists():
-            if place.database.exists() or not writable:
-                raise StoreMismatchError(f"the key file {place.key_file} is missing; {REPAIR}")
-            make_folder(place.keys)
+        self._place = paths
+        self._paths = str(paths.key_file), str(paths.database)  # Each read looks at them.
+        if not paths.key_file.exists():
+            if paths.database.exists() or not writable:
+                raise StoreMismatchError(f"the key file {paths.key_file} is missing; {REPAIR}")
+            make_folder(paths.keys)
             # By a rename, not a link: a crash must not leave a second name, which would be shredded as a leftover.
-            write_private(place.key_file, new_key_file_header(), replace=True)
+            write_private(paths.key_file, new_key_file_header(), replace=True)
         with ExitStack() as opened:
-            self.keys = keys = opened.enter_context(closing(RowKeyFile(place.key_file, writable=writable)))
+            self.keys = keys = opened.enter_context(closing(RowKeyFile(paths.key_file, writable=writable)))
             may_be_new = writable and keys.is_unused
-            if not place.database.exists() and not may_be_new:
-                raise StoreOutdatedError(f"the database {place.database} is missing; {REPAIR}")
-            self.writer = opened.enter_context(closing(create_database(place.database))) if writable else None
+            if not paths.database.exists() and not may_be_new:
+                raise StoreOutdatedError(f"the database {paths.database} is missing; {REPAIR}")
+            self.writer = opened.enter_context(closing(create_database(paths.database))) if writable else None
             if self.writer and may_be_new and read_store_metadata(self.writer, "identity") in (None, keys.identity):
                 bind_database_to_key_file(self.writer, keys)
             self.reader = opened.enter_context(closing(self._open_reader()))
             self._check()
-            if writable and (place.keys / MARKER).exists():
+            if writable and (paths.keys / MARKER).exists():
                 # Older releases then take the disk for missing. With it, they would confirm erasures of living keys.
-                (place.keys / MARKER).unlink()
-                sync_folder(place.keys)
+                (paths.keys / MARKER).unlink()
+                sync_folder(paths.keys)
             self._inodes = self._find_inodes()
             self._opened = opened.pop_all()
 
@@ -225,30 +227,32 @@ class StoreFiles:
 
     def _check(self) -> None:
         # The key file first: a running node changes it after the database.
-        place, commits = self._place, self.keys.commits
+        paths, commits = self._place, self.keys.commits
         identity = read_store_metadata(self.reader, "identity")
         if identity is None:
-            raise StoreOutdatedError(f"the database {place.database} is empty; {REPAIR}")
+            raise StoreOutdatedError(f"the database {paths.database} is empty; {REPAIR}")
         if identity != self.keys.identity and not self._opens_newest_row():
-            raise StoreMismatchError(f"{place.database} belongs to another key file than {place.key_file}; {REPAIR}")
+            raise StoreMismatchError(f"{paths.database} belongs to another key file than {paths.key_file}; {REPAIR}")
         own_commits, overwritten = (read_store_metadata(self.reader, name) for name in ("commits", "overwritten"))
         if not isinstance(own_commits, int) or not isinstance(overwritten, int):
             raise DatabaseDamagedError("the store's metadata is damaged")
         if own_commits < commits:
-            raise StoreOutdatedError(f"{place.database} is older than its key file; {REPAIR}")
+            raise StoreOutdatedError(f"{paths.database} is older than its key file; {REPAIR}")
         newest = self.reader.execute("SELECT rowid, slot FROM items ORDER BY rowid DESC LIMIT 1").fetchall()
         last, slot = newest[0] if newest else (0, 0)
         if slot != last:
             raise DatabaseDamagedError("the definition of the store's table has changed")
         if last >= self.keys.slots or overwritten > self.keys.commits:
-            raise StoreOutdatedError(f"{place.key_file} is older than its database; {REPAIR}")
+            raise StoreOutdatedError(f"{paths.key_file} is older than its database; {REPAIR}")
         if identity != self.keys.identity:
-            raise DatabaseDamagedError(f"the index key in {place.key_file} has changed")
+            raise DatabaseDamagedError(f"the index key in {paths.key_file} has changed")
 
     def _opens_newest_row(self) -> bool:
-        for slot, sealed in self.reader.execute("SELECT slot, sealed FROM items ORDER BY slot DESC LIMIT 1").fetchall():
+        for slot, encrypted in self.reader.execute(
+            "SELECT slot, sealed FROM items ORDER BY slot DESC LIMIT 1"
+        ).fetchall():
             with suppress(RowDamagedError):
-                return bool(decrypt_row(self.keys.key(slot), sealed))
+                return bool(decrypt_row(self.keys.key(slot), encrypted))
         return False
 
     def are_in_place(self) -> bool:
@@ -267,19 +271,19 @@ class StoreFiles:
         self._opened.close()
 
 
-def is_store_unused(place: StorePaths) -> bool:
+def is_store_unused(paths: StorePaths) -> bool:
     """Tell whether a store has never had a row, because its creation has failed or has not begun."""
-    if not place.key_file.exists():
-        return not place.database.exists()
-    with closing(RowKeyFile(place.key_file, writable=False)) as keys:
+    if not paths.key_file.exists():
+        return not paths.database.exists()
+    with closing(RowKeyFile(paths.key_file, writable=False)) as keys:
         return keys.is_unused
 
 
-def open_store_accepting_loss(place: StorePaths) -> StoreFiles:
+def open_store_accepting_loss(paths: StorePaths) -> StoreFiles:
     """Open a store although its database is missing, or one of its files is an old copy."""
     with (
-        closing(RowKeyFile(place.key_file, writable=True)) as keys,
-        closing(create_database(place.database)) as database,
+        closing(RowKeyFile(paths.key_file, writable=True)) as keys,
+        closing(create_database(paths.database)) as database,
     ):
         with database:
             # Their keys were overwritten since, or are lost.
@@ -290,4 +294,4 @@ def open_store_accepting_loss(place: StorePaths) -> StoreFiles:
             database.execute("DELETE FROM backups")
             database.execute("DELETE FROM notes WHERE name LIKE 'own %'")
         bind_database_to_key_file(database, keys)
-    return StoreFiles(place, writable=True)
+    return StoreFiles(paths, writable=True)

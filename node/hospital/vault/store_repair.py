@@ -13,8 +13,17 @@ from typing import Any
 from nacl.utils import random
 
 from node.hospital.vault.errors import DatabaseDamagedError, RowDamagedError
-from node.hospital.vault.rows import FIRST_SLOT, NAMES_KEY, NO_KEY, SCHEMA, TAG_BYTES, RowKeyFile, decrypt_row, row_tag
-from node.hospital.vault.store_files import StorePaths, mark_version_if_derived, write_store_metadata
+from node.hospital.vault.rows import (
+    FIRST_SLOT,
+    NAMES_KEY,
+    NO_KEY,
+    SCHEMA,
+    TAG_BYTES,
+    RowKeyFile,
+    decrypt_row,
+    row_lookup_tag,
+)
+from node.hospital.vault.store_files import StorePaths, bump_version_if_derived_records, write_store_metadata
 from storage.sqlite import is_corruption_error
 
 # --- Checking that a row is absent ------------------------------------------------------------------------------------
@@ -44,13 +53,13 @@ def check_index_at(database: sqlite3.Connection, tag: bytes) -> None:
 # --- Filling a new database -------------------------------------------------------------------------------------------
 
 
-def insert_recovered_row(database: sqlite3.Connection, slot: int, tag: bytes, name: str, sealed: bytes) -> None:
+def insert_recovered_row(database: sqlite3.Connection, slot: int, tag: bytes, name: str, encrypted: bytes) -> None:
     """Add a row that decrypts. Of two rows of one name, one stays, and the slot of the other goes into ``dead``."""
-    if database.execute("INSERT OR IGNORE INTO items VALUES (?, ?, ?)", (slot, tag, sealed)).rowcount:
+    if database.execute("INSERT OR IGNORE INTO items VALUES (?, ?, ?)", (slot, tag, encrypted)).rowcount:
         return
     for (other,) in database.execute("SELECT slot FROM items WHERE tag = ? AND slot != ?", (tag, slot)).fetchall():
         if row_takes_precedence(name, slot, other):
-            database.execute("UPDATE items SET slot = ?, sealed = ? WHERE slot = ?", (slot, sealed, other))
+            database.execute("UPDATE items SET slot = ?, sealed = ? WHERE slot = ?", (slot, encrypted, other))
             slot = other
         database.execute("INSERT OR IGNORE INTO dead VALUES (?)", (slot,))
 
@@ -63,17 +72,17 @@ def row_takes_precedence(name: str, slot: int, other: int) -> bool:
     return slot < other if name == NAMES_KEY else slot > other
 
 
-def rebuild_database(place: StorePaths) -> None:
+def rebuild_database(paths: StorePaths) -> None:
     """Rebuild the database from what can be read of it. A lost or undecryptable row stays, as damaged.
 
     The old content is replaced in one transaction. This needs free space of twice the database's size.
     """
-    path = place.database.with_suffix(".rebuilt")
+    path = paths.database.with_suffix(".rebuilt")
     _remove(path)
     try:
         with (
-            closing(RowKeyFile(place.key_file, writable=False)) as keys,
-            closing(SCHEMA.open(place.database)) as old,
+            closing(RowKeyFile(paths.key_file, writable=False)) as keys,
+            closing(SCHEMA.open(paths.database)) as old,
             closing(SCHEMA.open(path)) as new,
         ):
             # A damaged value may have become a text that is not UTF-8.
@@ -81,7 +90,7 @@ def rebuild_database(place: StorePaths) -> None:
             new.execute("PRAGMA journal_mode = OFF")
             with new:
                 _Salvage(old, new, keys).run()
-                mark_version_if_derived(new, keys)
+                bump_version_if_derived_records(new, keys)
             new.backup(old)
     finally:
         _remove(path)
@@ -126,14 +135,14 @@ class _Salvage:
             )
 
     def _copy(self, rows: Iterable[tuple[int, bytes, bytes]]) -> None:
-        for slot, tag, sealed in rows:
+        for slot, tag, encrypted in rows:
             if slot in self._slots:
                 try:
-                    name, _ = decrypt_row(self._keys.key(slot), sealed)
+                    name, _ = decrypt_row(self._keys.key(slot), encrypted)
                 except RowDamagedError:
-                    self._unopened.append((slot, tag, sealed))
+                    self._unopened.append((slot, tag, encrypted))
                 else:
-                    insert_recovered_row(self._new, slot, row_tag(self._keys.index_key, name), name, sealed)
+                    insert_recovered_row(self._new, slot, row_lookup_tag(self._keys.index_key, name), name, encrypted)
 
     def _copy_singly(self) -> list[int]:
         """Copy the rows behind a damaged page. Return the slots that cannot be read."""
@@ -147,9 +156,9 @@ class _Salvage:
 
     def _keep_damaged(self, rows: Iterable[tuple[int, Any, Any]]) -> None:
         """Add rows that cannot be decrypted, unless their slot or their tag is there already."""
-        for slot, tag, sealed in rows:
+        for slot, tag, encrypted in rows:
             if isinstance(tag, bytes) and len(tag) == TAG_BYTES:
-                row = slot, tag, sealed if isinstance(sealed, bytes) else b""
+                row = slot, tag, encrypted if isinstance(encrypted, bytes) else b""
                 self._new.execute("INSERT OR IGNORE INTO items VALUES (?, ?, ?)", row)
 
     def _has_key(self, slot: object) -> bool:

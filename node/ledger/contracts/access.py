@@ -70,12 +70,12 @@ from node.ledger.contracts.policy import (
 )
 from node.ledger.contracts.record_state import (
     is_blocked_by_erasure,
-    legal_claim_ends_s,
+    legal_hold_access_end_s,
     load_holders,
     require_record,
     serving_members,
 )
-from node.ledger.contracts.rule import ConsentCheck, ContractError, ExecutionContext, StateChanges, StateOverlay, rule
+from node.ledger.contracts.rule import ConsentParties, ContractError, ExecutionContext, StateChanges, StateOverlay, rule
 from node.ledger.contracts.signers import (
     acting_member,
     enrolment_refusal_code,
@@ -85,7 +85,7 @@ from node.ledger.contracts.signers import (
     require_patient,
     signing_person,
 )
-from node.ledger.contracts.study import is_valid_ticket, state_with_accepted_ticket
+from node.ledger.contracts.study import is_valid_participation_ticket, state_with_accepted_ticket
 
 # --- One record -------------------------------------------------------------------------------------------------------
 
@@ -116,7 +116,7 @@ class ReadAttempt(msgspec.Struct, frozen=True, gc=False, kw_only=True):
         return ContractError(code, field, events=(denied,))
 
 
-def _consent_check(transaction: Transaction, state: StateReader, _: int) -> ConsentCheck | None:
+def _consent_check(transaction: Transaction, state: StateReader, _: int) -> ConsentParties | None:
     arguments: RequestAccess | RequestForStudy = transaction.arguments
     study = arguments.study if isinstance(arguments, RequestForStudy) else None
     return _check_of_request(transaction, state, arguments.record, study)
@@ -124,14 +124,14 @@ def _consent_check(transaction: Transaction, state: StateReader, _: int) -> Cons
 
 def _check_of_request(
     transaction: Transaction, state: StateReader, record_id: bytes, study: bytes | None = None
-) -> ConsentCheck | None:
+) -> ConsentParties | None:
     """Return whose consents decide whether the signer may read a record. Return None if no consent is needed."""
     record = RECORDS.get(state, record_id)
     asker, _person = load_key_owner(state, transaction.body.signers[0]) or (None, None)
     # Patients need no consent to read their own records.
     if record is None or asker == record.patient:
         return None
-    return ConsentCheck(patient=record.patient, practitioner=asker, member=transaction.body.payer, study=study)
+    return ConsentParties(patient=record.patient, practitioner=asker, member=transaction.body.payer, study=study)
 
 
 def patient_of_record(record_id: bytes, state: StateReader) -> bytes | None:
@@ -150,23 +150,23 @@ def _patient_of_request(arguments: RequestAccess | RequestForStudy, state: State
     patient_asked_about=_patient_of_request,
     in_emergency=lambda call, _: call.case is not None,
 )
-def request_access(call: ExecutionContext, state: StateReader) -> StateChanges:
+def request_access(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Request a record. The permit lasts ``permit_s``, but no longer than its consent or break-glass access.
 
     If the requester and the record are known, a refusal also appears in the patient's audit trail.
     """
-    did, person = signing_person(call, state)
-    return decide_request(call, state, did, person, call.arguments, derived_id(call.tx_id))
+    did, person = signing_person(context, state)
+    return decide_request(context, state, did, person, context.arguments, derived_id(context.tx_id))
 
 
 def decide_request(
-    call: ExecutionContext, state: StateReader, did: bytes, person: Person, arguments: RequestAccess, access: bytes
+    context: ExecutionContext, state: StateReader, did: bytes, person: Person, arguments: RequestAccess, access: bytes
 ) -> StateChanges:
     """Permit a person to read one record, or refuse it. ``access`` is the id of the new permit."""
     record = require_record(state, arguments.record)
     if arguments.purpose not in PURPOSES:
         raise ContractError("purpose.unknown", "purpose")
-    reading = ReadAttempt(
+    attempt = ReadAttempt(
         record=arguments.record,
         patient=record.patient,
         requester=did,
@@ -174,104 +174,110 @@ def decide_request(
         purpose=arguments.purpose,
         case=arguments.case,
     )
-    is_own = reads_as_patient(state, record.patient, did, call.time_s)
-    claim_s = legal_claim_ends_s(state, arguments.record, person, arguments.purpose, call.time_s)
+    is_own = reads_as_patient(state, record.patient, did, context.time_s)
+    claim_s = legal_hold_access_end_s(state, arguments.record, person, arguments.purpose, context.time_s)
     if claim_s is not None and not is_own and arguments.case is None and isinstance(person, Practitioner):
-        if invalid := enrolment_refusal_code(person, call.time_s, state):
-            raise reading.refused(invalid, "signers")
-        return _permit(call, access, reading, record, claim_s, consent=CLAIM.consent)
-    _check_servable(state, record, reading, is_own=is_own)
+        if invalid := enrolment_refusal_code(person, context.time_s, state):
+            raise attempt.refused(invalid, "signers")
+        return _permit(context, access, attempt, record, claim_s, consent=CLAIM.consent)
+    _check_servable(state, record, attempt, is_own=is_own)
     limits: Writes = {}
     if is_own:
         decision = OWN
     else:
         if isinstance(person, Patient):
-            raise reading.refused("identity.not_practitioner", "signers")
-        invalid = enrolment_refusal_code(person, call.time_s, state)
+            raise attempt.refused("identity.not_practitioner", "signers")
+        invalid = enrolment_refusal_code(person, context.time_s, state)
         if invalid:
-            raise reading.refused(invalid, "signers")
-        asked = build_read_request(state, did, person, arguments.record, record, arguments.purpose, call.time_s)
-        consents = applicable_consents(state, record.patient, asked)
+            raise attempt.refused(invalid, "signers")
+        request = build_read_request(state, did, person, arguments.record, record, arguments.purpose, context.time_s)
+        consents = applicable_consents(state, record.patient, request)
         if arguments.case is None:
-            decision = evaluate_consents(consents, asked, exhausted_consents(state, consents, asked))
+            decision = evaluate_consents(consents, request, exhausted_consents(state, consents, request))
         else:
-            _check_case(arguments, asked, call, state, reading)
-            decision = decide_emergency(consents, asked)
+            _check_case(arguments, request, context, state, attempt)
+            decision = decide_emergency(consents, request)
         if not decision.is_permitted:
-            raise reading.refused("consent.denied")
-        limits = count_consent_use(state, decision.consent, asked)
+            raise attempt.refused("consent.denied")
+        limits = count_consent_use(state, decision.consent, request)
     cited = None
     if decision is not OWN and arguments.case is not None:
         cited = (arguments.case, load_emergency(state, arguments.case))
-    permitted = _permit(call, access, reading, record, decision.end_s, consent=decision.consent, cited=cited)
+    permitted = _permit(context, access, attempt, record, decision.end_s, consent=decision.consent, cited=cited)
     return StateChanges(permitted.writes | limits, permitted.events) if limits else permitted
 
 
 @rule(RequestWithTicket, checks_consents=_consent_check, patient_asked_about=_patient_of_request)
 @rule(RequestForStudy, checks_consents=_consent_check, patient_asked_about=_patient_of_request)
-def request_for_study(call: ExecutionContext, state: StateReader) -> StateChanges:
+def request_access_for_study(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Ask to read a record for a study: the patient has to take part, or to have granted it to the study.
 
     A valid ticket shows participation by an encrypted rule. The ledger remembers it if the read is permitted.
     """
-    arguments: RequestForStudy = call.arguments
-    did, person = signing_person(call, state)
+    arguments: RequestForStudy = context.arguments
+    did, person = signing_person(context, state)
     record = require_record(state, arguments.record)
     study = STUDIES.get(state, arguments.study)
     if study is None:
         raise ContractError("study.not_found", "study")
     if study.researcher != did or not isinstance(person, Practitioner):
         raise ContractError("study.not_yours", "signers")
-    reading = ReadAttempt(
+    attempt = ReadAttempt(
         record=arguments.record, patient=record.patient, requester=did, member=person.member, purpose=STUDY_PURPOSE
     )
-    _check_servable(state, record, reading, is_own=False)
-    invalid = enrolment_refusal_code(person, call.time_s, state)
+    _check_servable(state, record, attempt, is_own=False)
+    invalid = enrolment_refusal_code(person, context.time_s, state)
     if invalid:
-        raise reading.refused(invalid, "signers")
-    asked = build_read_request(
-        state, did, person, arguments.record, record, STUDY_PURPOSE, call.time_s, study=arguments.study
+        raise attempt.refused(invalid, "signers")
+    request = build_read_request(
+        state, did, person, arguments.record, record, STUDY_PURPOSE, context.time_s, study=arguments.study
     )
     draft, about = StateOverlay(state), (arguments.study, study, record.patient)
-    if isinstance(arguments, RequestWithTicket) and is_valid_ticket(arguments.ticket, state, call.chain_id, *about):
-        draft = state_with_accepted_ticket(state, *about, call.time_ms)
-    code, decision = decide_for_study(draft, record.patient, asked)
+    if isinstance(arguments, RequestWithTicket) and is_valid_participation_ticket(
+        arguments.ticket, state, context.chain_id, *about
+    ):
+        draft = state_with_accepted_ticket(state, *about, context.time_ms)
+    code, decision = decide_for_study(draft, record.patient, request)
     if code:
-        raise reading.refused(code)
+        raise attempt.refused(code)
     end_s = study.terms.end_s if decision.end_s is None else min(study.terms.end_s, decision.end_s)
-    access = derived_id(call.tx_id)
-    permitted = _permit(call, access, reading, record, end_s, consent=decision.consent, study=arguments.study)
+    access = derived_id(context.tx_id)
+    permitted = _permit(context, access, attempt, record, end_s, consent=decision.consent, study=arguments.study)
     return StateChanges(
-        draft.writes() | permitted.writes | count_consent_use(state, decision.consent, asked), permitted.events
+        draft.writes() | permitted.writes | count_consent_use(state, decision.consent, request), permitted.events
     )
 
 
-def _check_servable(state: StateReader, record: RecordEntry, reading: ReadAttempt, *, is_own: bool) -> None:
+def _check_servable(state: StateReader, record: RecordEntry, attempt: ReadAttempt, *, is_own: bool) -> None:
     """Refuse to read a record that its patient wants erased, or that no member can serve. A permit would be wasted."""
-    holders = HOLDERS.get(state, reading.record)  # None if only the custodian holds it, as for most records.
+    holders = HOLDERS.get(state, attempt.record)  # None if only the custodian holds it, as for most records.
     if holders is not None and is_blocked_by_erasure(holders, is_own=is_own):
-        raise reading.refused("record.erased", "record")
+        raise attempt.refused("record.erased", "record")
     is_unservable = is_removed(record.custodian, state) if holders is None else not serving_members(state, holders)
     if is_unservable:
         raise ContractError("record.unservable", "record", custodian=record.custodian)
 
 
 def _check_case(
-    arguments: RequestAccess, asked: PolicyRequest, call: ExecutionContext, state: StateReader, reading: ReadAttempt
+    arguments: RequestAccess,
+    request: PolicyRequest,
+    context: ExecutionContext,
+    state: StateReader,
+    attempt: ReadAttempt,
 ) -> None:
     assert arguments.case is not None, "only requests that cite an emergency come here"
-    case = CASES.get(state, arguments.case)
-    if case is None:
-        raise reading.refused("case.not_found", "case")
-    code = emergency_read_refusal_code(case, asked, reading.patient, asked.categories, call.time_ms)
+    emergency = CASES.get(state, arguments.case)
+    if emergency is None:
+        raise attempt.refused("case.not_found", "case")
+    code = emergency_read_refusal_code(emergency, request, attempt.patient, request.categories, context.time_ms)
     if code:
-        raise reading.refused(code, "case")
+        raise attempt.refused(code, "case")
 
 
 def _permit(
-    call: ExecutionContext,
+    context: ExecutionContext,
     access: bytes,
-    reading: ReadAttempt,
+    attempt: ReadAttempt,
     record: RecordEntry,
     end_s: int | None,
     *,
@@ -279,50 +285,50 @@ def _permit(
     study: bytes | None = None,
     cited: tuple[bytes, EmergencyEntry] | None = None,
 ) -> StateChanges:
-    until_ms = call.time_ms + call.parameters.permit_s * 1000
+    until_ms = context.time_ms + context.parameters.permit_s * 1000
     if end_s is not None:
         until_ms = min(until_ms, end_s * 1000 + 999)
-    case = None
+    emergency = None
     if cited is not None:
-        case, until_ms = cited[0], min(until_ms, cited[1].until_ms)
-    did, member = reading.requester, reading.member
+        emergency, until_ms = cited[0], min(until_ms, cited[1].until_ms)
+    did, member = attempt.requester, attempt.member
     entry = AccessEntry(
-        record=reading.record,
+        record=attempt.record,
         requester=did,
-        signing_key=call.signers[0],
+        signing_key=context.signers[0],
         member=member,
-        purpose=reading.purpose,
+        purpose=attempt.purpose,
         consent=consent,
         study=study,
         until_ms=until_ms,
-        height=call.height,
+        height=context.height,
         served_height=None,
         received_height=None,
-        case=case,
+        case=emergency,
     )
     event = AccessPermitted(
         access=access,
-        record=reading.record,
-        patient=reading.patient,
+        record=attempt.record,
+        patient=attempt.patient,
         requester=did,
-        member=reading.member,
+        member=attempt.member,
         custodian=record.custodian,
-        purpose=reading.purpose,
+        purpose=attempt.purpose,
         consent=consent,
         study=study,
         until_ms=until_ms,
-        case=case,
+        case=emergency,
     )
     return StateChanges(ACCESSES.put(entry, access), (event,))
 
 
-def _check_to_serve(transaction: Transaction, state: StateReader, time_ms: int) -> ConsentCheck | None:
+def _check_to_serve(transaction: Transaction, state: StateReader, time_ms: int) -> ConsentParties | None:
     return _check_of_serving(transaction, state, time_ms, transaction.arguments.access)
 
 
 def _check_of_serving(
     transaction: Transaction, state: StateReader, time_ms: int, access_id: bytes
-) -> ConsentCheck | None:
+) -> ConsentParties | None:
     """Charge the decision about serving a record to the reader's member.
 
     Otherwise readers could use up the custodian's limit.
@@ -336,7 +342,9 @@ def _check_of_serving(
     holders = load_holders(state, access.record, record)
     if not is_decided or transaction.body.payer not in serving_members(state, holders):
         return None
-    return ConsentCheck(patient=record.patient, practitioner=access.requester, member=access.member, study=access.study)
+    return ConsentParties(
+        patient=record.patient, practitioner=access.requester, member=access.member, study=access.study
+    )
 
 
 def _patient_of_permit(access_id: bytes, state: StateReader) -> bytes | None:
@@ -355,29 +363,29 @@ def _is_emergency_permit(access_id: bytes, state: StateReader) -> bool:
     patient_asked_about=lambda call, state: _patient_of_permit(call.access, state),
     in_emergency=lambda call, state: _is_emergency_permit(call.access, state),
 )
-def authorise_key_release(call: ExecutionContext, state: StateReader) -> StateChanges:
+def authorise_key_release(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Let the custodian release the record's key. From now on, the record counts as read.
 
     The rules decide again at the time of this block, so an earlier revocation ends the permit. The uses of a consent
     were counted when the permit was given, and are not counted again.
     """
-    arguments: ServeAccess = call.arguments
-    acting_member(call, state, position=0, count=1)
-    return _decide_serving(call, state, arguments.access)
+    arguments: ServeAccess = context.arguments
+    acting_member(context, state, position=0, count=1)
+    return _decide_serving(context, state, arguments.access)
 
 
-def _decide_serving(call: ExecutionContext, state: StateReader, access_id: bytes) -> StateChanges:
+def _decide_serving(context: ExecutionContext, state: StateReader, access_id: bytes) -> StateChanges:
     """Let the paying member release the key for one permit, or refuse it."""
     access = ACCESSES.get(state, access_id)
     if access is None:
         raise ContractError("access.not_found", "access")
     record = RECORDS.get(state, access.record)
     assert record is not None, "a permit is for a registered record"
-    if call.payer not in releasing_members(state, access, record):
+    if context.payer not in releasing_members(state, access, record):
         raise ContractError("access.not_custodian", "access")
     if access.served_height is not None:
         raise ContractError("access.already_served", "access", height=access.served_height)
-    reading = ReadAttempt(
+    attempt = ReadAttempt(
         record=access.record,
         patient=record.patient,
         requester=access.requester,
@@ -385,33 +393,33 @@ def _decide_serving(call: ExecutionContext, state: StateReader, access_id: bytes
         purpose=access.purpose,
         case=access.case,
     )
-    code = permit_refusal_code(state, access, record, call.time_ms)
+    code = permit_refusal_code(state, access, record, context.time_ms)
     if code in ("consent.denied", "study.not_open"):
-        raise reading.refused(code)
+        raise attempt.refused(code)
     if code:
-        raise reading.refused(code, "signers")
-    entry = replace(access, served_height=call.height)
+        raise attempt.refused(code, "signers")
+    entry = replace(access, served_height=context.height)
     event = AccessServed(
         access=access_id,
         record=access.record,
         patient=record.patient,
         requester=access.requester,
         member=access.member,
-        custodian=call.payer,
+        custodian=context.payer,
         purpose=access.purpose,
     )
     return StateChanges(ACCESSES.put(entry, access_id), (event,))
 
 
 @rule(ReceiveAccess)
-def confirm_access_received(call: ExecutionContext, state: StateReader) -> StateChanges:
+def confirm_access_received(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Confirm that the reader has received the record."""
-    arguments: ReceiveAccess = call.arguments
-    did, _ = signing_person(call, state)
-    return _confirm_receipt(call, state, did, arguments.access)
+    arguments: ReceiveAccess = context.arguments
+    did, _ = signing_person(context, state)
+    return _confirm_receipt(context, state, did, arguments.access)
 
 
-def _confirm_receipt(call: ExecutionContext, state: StateReader, did: bytes, access_id: bytes) -> StateChanges:
+def _confirm_receipt(context: ExecutionContext, state: StateReader, did: bytes, access_id: bytes) -> StateChanges:
     """Record that a person has received what was served under one of their permits."""
     access = ACCESSES.get(state, access_id)
     if access is None:
@@ -424,7 +432,7 @@ def _confirm_receipt(call: ExecutionContext, state: StateReader, did: bytes, acc
         raise ContractError("access.already_received", "access", height=access.received_height)
     record = RECORDS.get(state, access.record)
     assert record is not None, "a permit is for a registered record"
-    entry = replace(access, received_height=call.height)
+    entry = replace(access, received_height=context.height)
     event = AccessReceived(access_id, access.record, record.patient, access.requester, access.member)
     return StateChanges(ACCESSES.put(entry, access_id), (event,))
 
@@ -480,31 +488,31 @@ def _decide_each(
     return _Decisions(overlay.writes(), events, tuple(refused), first)
 
 
-def consent_check_of_reads(transaction: Transaction, state: StateReader, _: int) -> ConsentCheck | None:
+def consent_parties_of_batch(transaction: Transaction, state: StateReader, _: int) -> ConsentParties | None:
     """Return whose consents decide about a transaction for several records."""
     return _check_of_request(transaction, state, transaction.arguments.records[0])
 
 
 @rule(
     RequestReads,
-    checks_consents=consent_check_of_reads,
+    checks_consents=consent_parties_of_batch,
     patient_asked_about=lambda call, state: patient_of_record(call.records[0], state),
     in_emergency=lambda call, _: call.case is not None,
     reads=lambda call: len(call.records),
 )
-def request_reads(call: ExecutionContext, state: StateReader) -> StateChanges:
+def request_reads(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Ask to read several records of one patient that have one custodian."""
-    arguments: RequestReads = call.arguments
-    did, person = signing_person(call, state)
-    common = require_one_patient_and_holder(arguments.records, state, call.height)
+    arguments: RequestReads = context.arguments
+    did, person = signing_person(context, state)
+    common = require_one_patient_and_holder(arguments.records, state, context.height)
     if did != common.patient:
-        most = max_decisions_per_transaction(state, common.patient, did, call.payer, call=call)
+        most = max_decisions_per_transaction(state, common.patient, did, context.payer, context=context)
         if len(arguments.records) > most:
             raise ContractError("access.too_many", "records", most=most)
 
     def decide(state: StateReader, place: int) -> StateChanges:
-        asked = RequestAccess(arguments.records[place], arguments.purpose, arguments.case)
-        return decide_request(call, state, did, person, asked, derived_id(call.tx_id, place))
+        request = RequestAccess(arguments.records[place], arguments.purpose, arguments.case)
+        return decide_request(context, state, did, person, request, derived_id(context.tx_id, place))
 
     decided = _decide_each(state, arguments.records, "records", decide)
     permits = [event for event in decided.events if isinstance(event, AccessPermitted)]
@@ -535,7 +543,7 @@ def require_one_patient_and_holder(records: Sequence[bytes], state: StateReader,
     return first
 
 
-def _check_servings(transaction: Transaction, state: StateReader, time_ms: int) -> ConsentCheck | None:
+def _check_servings(transaction: Transaction, state: StateReader, time_ms: int) -> ConsentParties | None:
     checks = (_check_of_serving(transaction, state, time_ms, access) for access in transaction.arguments.accesses)
     return next((check for check in checks if check is not None), None)
 
@@ -547,19 +555,19 @@ def _check_servings(transaction: Transaction, state: StateReader, time_ms: int) 
     in_emergency=lambda call, state: _is_emergency_permit(call.accesses[0], state),
     reads=lambda call: len(call.accesses),
 )
-def authorise_batch_key_release(call: ExecutionContext, state: StateReader) -> StateChanges:
+def authorise_batch_key_release(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Let the custodian release the keys of several records to one reader, for one purpose."""
-    arguments: ServeReads = call.arguments
-    acting_member(call, state, position=0, count=1)
-    permits = _permits(arguments.accesses, state, call.height)
-    most = max_permits_per_transaction(state, permits[0], call=call)
+    arguments: ServeReads = context.arguments
+    acting_member(context, state, position=0, count=1)
+    permits = _permits(arguments.accesses, state, context.height)
+    most = max_permits_per_transaction(state, permits[0], context=context)
     if len(permits) > most:
         raise ContractError("access.too_many", "accesses", most=most)
     decided = _decide_each(
         state,
         [permit.record for permit in permits],
         "accesses",
-        lambda state, place: _decide_serving(call, state, arguments.accesses[place]),
+        lambda state, place: _decide_serving(context, state, arguments.accesses[place]),
     )
     first, patient = permits[0], patient_of_record(permits[0].record, state)
     assert patient is not None, "a permit is for a registered record"
@@ -567,7 +575,7 @@ def authorise_batch_key_release(call: ExecutionContext, state: StateReader) -> S
         patient=patient,
         requester=first.requester,
         member=first.member,
-        custodian=call.payer,
+        custodian=context.payer,
         purpose=first.purpose,
         case=first.case,
         reads=_reads(decided),
@@ -577,13 +585,13 @@ def authorise_batch_key_release(call: ExecutionContext, state: StateReader) -> S
 
 
 def max_permits_per_transaction(
-    state: StateReader, permit: AccessEntry, *, call: ExecutionContext | None = None
+    state: StateReader, permit: AccessEntry, *, context: ExecutionContext | None = None
 ) -> int:
-    """Return how many permits like this one a transaction may serve. Pass ``call`` while executing it."""
+    """Return how many permits like this one a transaction may serve. Pass ``context`` while executing it."""
     patient = patient_of_record(permit.record, state)
     if patient is None or patient == permit.requester:
         return READS_MAX
-    return max_decisions_per_transaction(state, patient, permit.requester, permit.member, permit.study, call=call)
+    return max_decisions_per_transaction(state, patient, permit.requester, permit.member, permit.study, context=context)
 
 
 def _permits(accesses: Sequence[bytes], state: StateReader, height: int) -> list[AccessEntry]:
@@ -608,16 +616,16 @@ def _reads(decided: _Decisions) -> tuple[Read, ...]:
 
 
 @rule(ReceiveReads, reads=lambda call: len(call.accesses))
-def confirm_reads_received(call: ExecutionContext, state: StateReader) -> StateChanges:
+def confirm_reads_received(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Confirm that the reader has received everything that was served under several permits for one patient."""
-    arguments: ReceiveReads = call.arguments
-    did, person = signing_person(call, state)
-    permits = _permits(arguments.accesses, state, call.height)
+    arguments: ReceiveReads = context.arguments
+    did, person = signing_person(context, state)
+    permits = _permits(arguments.accesses, state, context.height)
     decided = _decide_each(
         state,
         [permit.record for permit in permits],
         "accesses",
-        lambda state, place: _confirm_receipt(call, state, did, arguments.accesses[place]),
+        lambda state, place: _confirm_receipt(context, state, did, arguments.accesses[place]),
     )
     patient = patient_of_record(permits[0].record, state)
     assert patient is not None, "a permit is for a registered record"
@@ -687,20 +695,20 @@ def is_listing_logged(state: StateReader, patient: bytes, reader: bytes, time_ms
 
 
 @rule(NoteListing)
-def log_record_listing(call: ExecutionContext, state: StateReader) -> StateChanges:
+def log_record_listing(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Record that a person viewed the list of a patient's records.
 
     The service key of the member that showed it signs.
     """
-    arguments: NoteListing = call.arguments
-    member = acting_member(call, state, position=0, count=1)
+    arguments: NoteListing = context.arguments
+    member = acting_member(context, state, position=0, count=1)
     require_patient(state, arguments.patient)
     if arguments.practitioner is not None:
         practitioner = PEOPLE.get(state, arguments.practitioner)
         if not isinstance(practitioner, Practitioner):
             raise ContractError("identity.not_practitioner", "practitioner")
     reader = arguments.practitioner or member.organisation_key
-    if is_listing_logged(state, arguments.patient, reader, call.time_ms):
+    if is_listing_logged(state, arguments.patient, reader, context.time_ms):
         raise ContractError("access.listed_before", "patient")
-    event = RecordsListed(arguments.patient, arguments.practitioner, call.payer)
-    return StateChanges(LISTED_DAYS.put(call.time_ms // DAY_MS, arguments.patient, reader), (event,))
+    event = RecordsListed(arguments.patient, arguments.practitioner, context.payer)
+    return StateChanges(LISTED_DAYS.put(context.time_ms // DAY_MS, arguments.patient, reader), (event,))

@@ -32,7 +32,7 @@ from node.ledger.contracts.entries import (
     Practitioner,
     RecordEntry,
     current_member_name,
-    grants_suspended_up_to_ms,
+    moved_practitioner_grant_cutoff_ms,
     successors_of,
 )
 from node.ledger.contracts.policy import (
@@ -52,7 +52,7 @@ from node.ledger.contracts.policy import (
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_state import (
     is_blocked_by_erasure,
-    legal_claim_ends_s,
+    legal_hold_access_end_s,
     load_category_label_mask,
     load_holders,
     load_record_facts,
@@ -65,7 +65,12 @@ from node.ledger.contracts.signers import (
     enrolment_refusal_code,
     reads_as_patient,
 )
-from node.ledger.contracts.study import is_admitted, is_public_participant, is_study_open, withdrawn_ms
+from node.ledger.contracts.study import (
+    has_accepted_participation_ticket,
+    is_public_participant,
+    is_study_open,
+    withdrawn_ms,
+)
 from node.ledger.contracts.treatment import treatment_as_grant, treatment_for_staff
 
 # --- The consents that apply ------------------------------------------------------------------------------------------
@@ -91,10 +96,10 @@ def build_read_request(
 ) -> PolicyRequest:
     """Build the policy's request for a practitioner who wants to do something with a record."""
     version = version_in_force(state)
-    asked = build_practitioner_request(
+    request = build_practitioner_request(
         state, did, person, record.patient, action=action, purpose=purpose, study=study, time_s=time_s, version=version
     )
-    return _about(state, asked, record_id, record, version)
+    return _about(state, request, record_id, record, version)
 
 
 def build_practitioner_request(
@@ -111,7 +116,7 @@ def build_practitioner_request(
 ) -> PolicyRequest:
     """Build the part of a request that does not depend on a record."""
     teams, role = load_care_teams_with(state, patient, did), f"{person.member}/{person.role}"
-    asked = PolicyRequest(
+    request = PolicyRequest(
         practitioner=did,
         member=person.member,
         role=role,
@@ -126,69 +131,71 @@ def build_practitioner_request(
         study=study,
     )
     if version < 3:
-        return asked
-    successors, asleep_ms = successors_of(person.member, state), grants_suspended_up_to_ms(state, patient, did)
-    return replace(asked, successors=successors, asleep_until_ms=asleep_ms) if successors or asleep_ms else asked
+        return request
+    successors, asleep_ms = successors_of(person.member, state), moved_practitioner_grant_cutoff_ms(state, patient, did)
+    return replace(request, successors=successors, asleep_until_ms=asleep_ms) if successors or asleep_ms else request
 
 
-def with_record_facts(state: StateReader, asked: PolicyRequest, record_id: bytes, record: RecordEntry) -> PolicyRequest:
+def with_record_facts(
+    state: StateReader, request: PolicyRequest, record_id: bytes, record: RecordEntry
+) -> PolicyRequest:
     """Add the facts about a record to a request.
 
     From protocol version 1 on, these are all facts that the ledger has.
     """
-    return _about(state, asked, record_id, record, version_in_force(state))
+    return _about(state, request, record_id, record, version_in_force(state))
 
 
 def _about(
-    state: StateReader, asked: PolicyRequest, record_id: bytes, record: RecordEntry, version: int
+    state: StateReader, request: PolicyRequest, record_id: bytes, record: RecordEntry, version: int
 ) -> PolicyRequest:
     versions = load_versions(state, record_id)
-    asked = replace(
-        asked,
+    request = replace(
+        request,
         records=versions,
         category=record.category,
         tags=record.tags,
         days=day_range(record.year),
-        aspects=load_category_label_mask(state, versions, record_id, record) if version else asked.aspects,
+        aspects=load_category_label_mask(state, versions, record_id, record) if version else request.aspects,
     )
     if version >= 4 and (delegates := DELEGATES.get(state, record.patient)):
-        exclusions = {each: exclusions_naming(state, record.patient, each, asked.time_s) for each in delegates}
-        return _with_excluded_delegates(asked, exclusions, None)
-    return asked
+        exclusions = {each: exclusions_naming(state, record.patient, each, request.time_s) for each in delegates}
+        return _with_excluded_delegates(request, exclusions, None)
+    return request
 
 
-def applicable_consents(state: StateReader, patient: bytes, asked: PolicyRequest) -> list[tuple[bytes, ConsentEntry]]:
+def applicable_consents(state: StateReader, patient: bytes, request: PolicyRequest) -> list[tuple[bytes, ConsentEntry]]:
     """Return the patient's consents and exclusions that name the requester in any way, or everybody.
 
     A treatment at a practitioner's hospital comes last.
     """
     found: dict[bytes, ConsentEntry] = {}
-    lines = _indexed_consents(
-        state, patient, asked.practitioner, asked.member, asked.care_teams, asked.study, asked.successors
+    active_consents = _indexed_consents(
+        state, patient, request.practitioner, request.member, request.care_teams, request.study, request.successors
     )
-    for line in lines:
-        if line.consent not in found:
-            entry = CONSENTS.get(state, line.consent)
+    for active in active_consents:
+        if active.consent not in found:
+            entry = CONSENTS.get(state, active.consent)
             assert entry is not None, "every entry of the index exists"
-            if asked.successors:
-                entry = replace(entry, provision=_binding(entry.provision, asked, is_exclusion=entry.is_exclusion))
-            found[line.consent] = entry
-    is_person = asked.practitioner is not None and asked.study is None
-    if is_person and (treatment := treatment_for_staff(state, patient, asked.member, asked.time_s)):
-        found[BY_TREATMENT] = treatment_as_grant(patient, asked.member, treatment)
+            if request.successors:
+                entry = replace(entry, provision=_binding(entry.provision, request, is_exclusion=entry.is_exclusion))
+            found[active.consent] = entry
+    is_person = request.practitioner is not None and request.study is None
+    if is_person and (treatment := treatment_for_staff(state, patient, request.member, request.time_s)):
+        found[BY_TREATMENT] = treatment_as_grant(patient, request.member, treatment)
     return list(found.items())
 
 
-def _binding(provision: Provision, asked: PolicyRequest, *, is_exclusion: bool = False) -> Provision:
+def _binding(provision: Provision, request: PolicyRequest, *, is_exclusion: bool = False) -> Provision:
     """Return a provision whose denials of a successor also name the requester's old hospital. It never permits more.
 
     In a grant, a denial with exceptions stays as it is, because an exception could outrank another denial.
     """
-    below = tuple(_binding(child, asked) for child in provision.provisions)
+    below = tuple(_binding(child, request) for child in provision.provisions)
     if provision.effect == "deny" and (is_exclusion or not below):
-        role = asked.role.partition("/")[2]
-        if any(name in provision.members or f"{name}/{role}" in provision.roles for name in asked.successors):
-            provision = replace(provision, members=(*provision.members, asked.member))
+        role = request.role.partition("/")[2]
+        if any(name in provision.members or f"{name}/{role}" in provision.roles for name in request.successors):
+            provision = replace(provision, members=(*provision.members, request.member))
     return replace(provision, provisions=below)
 
 
@@ -204,9 +211,9 @@ def applicable_provision_count(
     """Return the number of provisions in the consents that ``applicable_consents`` returns, without reading them."""
     teams = load_care_teams_with(state, patient, practitioner) if practitioner else ()
     successors = successors_of(member, state) if version >= 3 else ()
-    lines = _indexed_consents(state, patient, practitioner, member, teams, study, successors)
-    count = sum([line.provision_count for line in lines])
-    if version >= 4 and (more := sum([line.provision_count for line in _delegate_exclusions(state, patient)])):
+    active_consents = _indexed_consents(state, patient, practitioner, member, teams, study, successors)
+    count = sum([active.provision_count for active in active_consents])
+    if version >= 4 and (more := sum([active.provision_count for active in _delegate_exclusions(state, patient)])):
         # Attack: a delegate excludes the others at such length that no block has room for the patient's physician.
         return max(count, min(count + more, PROVISIONS_PER_MEMBER_MAX))
     return count
@@ -219,18 +226,18 @@ def max_decisions_per_transaction(
     member: str,
     study: bytes | None = None,
     *,
-    call: ExecutionContext | None = None,
+    context: ExecutionContext | None = None,
 ) -> int:
     """Return the most records that one transaction may name, given the size of the consents that apply.
 
-    Pass ``call`` while executing the transaction.
+    Pass ``context`` while executing the transaction.
 
     Attack: a block contains a very long consent, and then requests for many records. The quota for decisions uses the
     state before the block, without that consent. So in the same block, a transaction can only name one record.
     """
-    version = call.version if call else max(3, version_in_force(state))
+    version = context.version if context else max(3, version_in_force(state))
     count = applicable_provision_count(state, patient, practitioner, member, study, version=version)
-    if call is not None and count and _is_new(state, patient, practitioner, member, study, call):
+    if context is not None and count and _is_new(state, patient, practitioner, member, study, context):
         return 1
     return PROVISIONS_PER_MEMBER_MAX // max(1, count)
 
@@ -241,16 +248,19 @@ def _is_new(
     practitioner: bytes | None,
     member: str,
     study: bytes | None,
-    call: ExecutionContext,
+    context: ExecutionContext,
 ) -> bool:
     """Tell whether the current block has added a consent, or changed a care team, that applies to this requester."""
     teams = load_care_teams_with(state, patient, practitioner) if practitioner else ()
-    if any(known.time_ms == call.time_ms for team in teams if (known := CARE_TEAMS.get(state, team))):
+    if any(known.time_ms == context.time_ms for team in teams if (known := CARE_TEAMS.get(state, team))):
         return True
-    successors = successors_of(member, state) if call.version >= 3 else ()
-    lines = _indexed_consents(state, patient, practitioner, member, teams, study, successors)
-    consents = (line.consent for line in (*lines, *(_delegate_exclusions(state, patient) if call.version >= 4 else ())))
-    return any(entry.height == call.height for consent in consents if (entry := CONSENTS.get(state, consent)))
+    successors = successors_of(member, state) if context.version >= 3 else ()
+    active_consents = _indexed_consents(state, patient, practitioner, member, teams, study, successors)
+    consents = (
+        active.consent
+        for active in (*active_consents, *(_delegate_exclusions(state, patient) if context.version >= 4 else ()))
+    )
+    return any(entry.height == context.height for consent in consents if (entry := CONSENTS.get(state, consent)))
 
 
 def _indexed_consents(
@@ -262,55 +272,55 @@ def _indexed_consents(
     study: bytes | None,
     successors: tuple[str, ...],
 ) -> tuple[ActiveConsent, ...]:
-    lines = FOR_PRACTITIONER.get(state, patient, practitioner) if practitioner else ()
-    lines += FOR_MEMBER.get(state, patient, member)
+    active_consents = FOR_PRACTITIONER.get(state, patient, practitioner) if practitioner else ()
+    active_consents += FOR_MEMBER.get(state, patient, member)
     # A merger lets nobody new read: the successor's exclusions bind the staff that it took over, its grants do not.
     for successor in successors:
-        lines += tuple(line for line in FOR_MEMBER.get(state, patient, successor) if line.is_exclusion)
-    lines += FOR_EVERYONE.get(state, patient)
+        active_consents += tuple(active for active in FOR_MEMBER.get(state, patient, successor) if active.is_exclusion)
+    active_consents += FOR_EVERYONE.get(state, patient)
     for team in care_teams:
-        lines += FOR_CARE_TEAM.get(state, team)
-    return lines if study is None else lines + FOR_STUDY.get(state, patient, study)
+        active_consents += FOR_CARE_TEAM.get(state, team)
+    return active_consents if study is None else active_consents + FOR_STUDY.get(state, patient, study)
 
 
 def _delegate_exclusions(state: StateReader, patient: bytes) -> list[ActiveConsent]:
     lists = (FOR_PRACTITIONER.get(state, patient, delegate) for delegate in DELEGATES.get(state, patient))
-    return [line for lines in lists for line in lines if line.is_exclusion]
+    return [active for active_consents in lists for active in active_consents if active.is_exclusion]
 
 
 def exhausted_consents(
-    state: StateReader, consents: list[tuple[bytes, ConsentEntry]], asked: PolicyRequest
+    state: StateReader, consents: list[tuple[bytes, ConsentEntry]], request: PolicyRequest
 ) -> tuple[bytes, ...]:
     """Return the consents whose limits this practitioner has reached, with regard to this record."""
-    return tuple([consent for consent, entry in consents if _is_spent(state, consent, entry, asked)])
+    return tuple([consent for consent, entry in consents if _is_spent(state, consent, entry, request)])
 
 
-def _is_spent(state: StateReader, consent: bytes, entry: ConsentEntry, asked: PolicyRequest) -> bool:
-    assert asked.practitioner is not None, "only practitioners have limits"
-    if entry.uses is not None and USES.get(state, consent, asked.practitioner) >= entry.uses:
+def _is_spent(state: StateReader, consent: bytes, entry: ConsentEntry, request: PolicyRequest) -> bool:
+    assert request.practitioner is not None, "only practitioners have limits"
+    if entry.uses is not None and USES.get(state, consent, request.practitioner) >= entry.uses:
         return True
     if entry.records_max is None:
         return False
-    records = RECORDS_READ.get(state, consent, asked.practitioner)
-    return asked.records[0] not in records and len(records) >= entry.records_max
+    records = RECORDS_READ.get(state, consent, request.practitioner)
+    return request.records[0] not in records and len(records) >= entry.records_max
 
 
-def count_consent_use(state: StateReader, consent: bytes | None, asked: PolicyRequest) -> Writes:
+def count_consent_use(state: StateReader, consent: bytes | None, request: PolicyRequest) -> Writes:
     """Return the writes that count a use of a consent, if the consent has limits."""
     if consent is None or consent == BY_TREATMENT:
         return {}
     entry = CONSENTS.get(state, consent)
     assert entry is not None, "the consent that decided exists"
-    assert asked.practitioner is not None, "only practitioners get permits by consent"
+    assert request.practitioner is not None, "only practitioners get permits by consent"
     writes: Writes = {}
     if entry.uses is not None:
-        uses = USES.get(state, consent, asked.practitioner)
-        writes |= USES.put(uses + 1, consent, asked.practitioner)
+        uses = USES.get(state, consent, request.practitioner)
+        writes |= USES.put(uses + 1, consent, request.practitioner)
     if entry.records_max is not None:
-        records = RECORDS_READ.get(state, consent, asked.practitioner)
+        records = RECORDS_READ.get(state, consent, request.practitioner)
         # A correction counts as the same record.
-        if asked.records[0] not in records:
-            writes |= RECORDS_READ.put((*records, asked.records[0]), consent, asked.practitioner)
+        if request.records[0] not in records:
+            writes |= RECORDS_READ.put((*records, request.records[0]), consent, request.practitioner)
     return writes
 
 
@@ -336,7 +346,7 @@ def permit_refusal_code(state: StateReader, access: AccessEntry, record: RecordE
     if is_replaced or (person.member != access.member and isinstance(person, Practitioner)):
         return "identity.key_replaced" if is_replaced else "identity.moved"
     if access.consent == BY_CLAIM and isinstance(person, Practitioner):
-        is_held = legal_claim_ends_s(state, access.record, person, access.purpose, time_ms // 1000) is not None
+        is_held = legal_hold_access_end_s(state, access.record, person, access.purpose, time_ms // 1000) is not None
         return enrolment_refusal_code(person, time_ms // 1000, state) or ("" if is_held else "consent.denied")
     if is_blocked_by_erasure(load_holders(state, access.record, record), is_own=_is_for_patient(access)):
         return "record.erased"
@@ -347,44 +357,44 @@ def permit_refusal_code(state: StateReader, access: AccessEntry, record: RecordE
     invalid = enrolment_refusal_code(person, time_ms // 1000, state)
     if invalid:
         return invalid
-    asked = _request_of(state, access, record, time_ms)
+    request = _request_of(state, access, record, time_ms)
     if access.study is not None:
-        return decide_for_study(state, record.patient, asked, access)[0]
-    others = applicable_consents(state, record.patient, asked)
+        return decide_for_study(state, record.patient, request, access)[0]
+    others = applicable_consents(state, record.patient, request)
     if access.case is not None:
-        case = load_emergency(state, access.case)
-        if code := emergency_read_refusal_code(case, asked, record.patient, {record.category}, time_ms):
+        emergency = load_emergency(state, access.case)
+        if code := emergency_read_refusal_code(emergency, request, record.patient, {record.category}, time_ms):
             return code
-        if not asked.categories <= set(case.categories):
+        if not request.categories <= set(emergency.categories):
             return "consent.denied"
-        return decide_emergency(others, asked).code.replace("ok", "")
+        return decide_emergency(others, request).code.replace("ok", "")
     if access.consent == BY_TREATMENT:
-        return evaluate_consents(consents_deciding_treatment(others, asked), asked).code.replace("ok", "")
+        return evaluate_consents(consents_deciding_treatment(others, request), request).code.replace("ok", "")
     assert access.consent is not None, "without a consent only patients read, or for a study or in an emergency"
     consent = CONSENTS.get(state, access.consent)
     assert consent is not None, "a consent stays, also when it has been ended"
     # For the ledger only the grant behind the permit counts, not any other grant. All exclusions count.
     consents = [(access.consent, consent), *((name, entry) for name, entry in others if entry.is_exclusion)]
-    return evaluate_consents(consents, asked).code.replace("ok", "")
+    return evaluate_consents(consents, request).code.replace("ok", "")
 
 
 def is_denied_by_holder(
-    state: StateReader, access: AccessEntry, record: RecordEntry, time_ms: int, known: RecordFacts
+    state: StateReader, access: AccessEntry, record: RecordEntry, time_ms: int, facts: RecordFacts
 ) -> bool:
-    """Tell whether a record holder denies a valid permit, given the ``known`` facts. This is not a ledger rule."""
+    """Tell whether a record holder denies a valid permit, given the ``facts`` facts. This is not a ledger rule."""
     if access.consent == BY_CLAIM:
         return False
     if _is_for_patient(access):
         about = (access.record, record, access.purpose, time_ms // 1000)
-        return not decide_for_delegate(state, access.requester, *about, known).is_permitted
-    asked = _request_of(state, access, record, time_ms)
+        return not decide_for_delegate(state, access.requester, *about, facts).is_permitted
+    request = _request_of(state, access, record, time_ms)
     if access.study is not None:
-        return bool(decide_for_study(state, record.patient, asked, access, known)[0])
-    if access.case is not None and not {*known.categories} <= {*load_emergency(state, access.case).categories}:
+        return bool(decide_for_study(state, record.patient, request, access, facts)[0])
+    if access.case is not None and not {*facts.categories} <= {*load_emergency(state, access.case).categories}:
         return True
     ledgers = EMERGENCY if access.case is not None else PolicyDecision(True, "granted", access.consent)
-    consents = applicable_consents(state, record.patient, asked)
-    return not decide_at_holder(state, consents, asked, known, ledgers).is_permitted
+    consents = applicable_consents(state, record.patient, request)
+    return not decide_at_holder(state, consents, request, facts, ledgers).is_permitted
 
 
 def _is_for_patient(access: AccessEntry) -> bool:
@@ -401,54 +411,56 @@ def _request_of(state: StateReader, access: AccessEntry, record: RecordEntry, ti
 def decide_for_study(
     state: StateReader,
     patient: bytes,
-    asked: PolicyRequest,
+    request: PolicyRequest,
     permit: AccessEntry | None = None,
-    known: RecordFacts | None = None,
+    facts: RecordFacts | None = None,
 ) -> tuple[str, PolicyDecision]:
     """Decide whether a researcher may read a record for a study.
 
     Return the code of a refusal, or an empty text, and the decision.
 
     With a ``permit``, only its own reason counts: the patient's participation, or one consent. A holder also decides by
-    what is ``known`` of the record.
+    what is ``facts`` of the record.
     """
-    assert asked.study is not None, "only reads for a study come here"
-    study = STUDIES.get(state, asked.study)
+    assert request.study is not None, "only reads for a study come here"
+    study = STUDIES.get(state, request.study)
     assert study is not None, "a study stays, also when it has ended"
-    if not is_study_open(study, asked.time_s) or asked.time_s < study.terms.start_s:
+    if not is_study_open(study, request.time_s) or request.time_s < study.terms.start_s:
         return "study.not_open", UNCOVERED
-    if asked.member != study.member and asked.practitioner == study.researcher:
+    if request.member != study.member and request.practitioner == study.researcher:
         return "identity.moved", UNCOVERED
-    stricter = [] if known is None else asked.at_holder(known)
-    if not all(each.categories <= set(study.terms.categories) for each in (asked, *stricter)):
+    stricter = [] if facts is None else request.at_holder(facts)
+    if not all(each.categories <= set(study.terms.categories) for each in (request, *stricter)):
         return "consent.denied", UNCOVERED
-    others = applicable_consents(state, patient, asked)
+    others = applicable_consents(state, patient, request)
     exclusions = [(name, entry) for name, entry in others if entry.is_exclusion]
-    is_in = is_public_participant(state, asked.study, study, patient) or is_admitted(state, asked.study, study, patient)
+    is_in = is_public_participant(state, request.study, study, patient) or has_accepted_participation_ticket(
+        state, request.study, study, patient
+    )
     if (permit is None or permit.consent is None) and is_in:
-        decisions = [evaluate_consents(exclusions, each) for each in (asked, *stricter)]
+        decisions = [evaluate_consents(exclusions, each) for each in (request, *stricter)]
         excluded = next((each for each in decisions if each.reason == "excluded"), None)
         return ("", decisions[0]) if excluded is None else ("consent.denied", excluded)
     # After patients have withdrawn, only a later consent that names this study counts. Attack: a consent for one
     # version of the protocol is used for the next version, which reads more data for other purposes.
-    since_ms = max(withdrawn_ms(state, asked.study, patient), study.time_ms if study.version > 1 else -1)
+    since_ms = max(withdrawn_ms(state, request.study, patient), study.time_ms if study.version > 1 else -1)
     named = [
         (name, entry)
         for name, entry in others
-        if asked.study in entry.provision.studies and entry.time_ms > since_ms and not entry.is_exclusion
+        if request.study in entry.provision.studies and entry.time_ms > since_ms and not entry.is_exclusion
     ]
     if permit is None:
-        decision = evaluate_consents([*exclusions, *named], asked, exhausted_consents(state, named, asked))
+        decision = evaluate_consents([*exclusions, *named], request, exhausted_consents(state, named, request))
     else:
-        decision = evaluate_consents([*exclusions, *(each for each in named if each[0] == permit.consent)], asked)
-    if known is not None:
-        decision = decide_at_holder(state, [*exclusions, *named], asked, known, decision)
+        decision = evaluate_consents([*exclusions, *(each for each in named if each[0] == permit.consent)], request)
+    if facts is not None:
+        decision = decide_at_holder(state, [*exclusions, *named], request, facts, decision)
     return decision.code.replace("ok", ""), decision
 
 
-def load_emergency(state: StateReader, case: bytes) -> EmergencyEntry:
+def load_emergency(state: StateReader, emergency_id: bytes) -> EmergencyEntry:
     """Return the emergency that a permit cites."""
-    entry = CASES.get(state, case)
+    entry = CASES.get(state, emergency_id)
     assert entry is not None, "an emergency that a permit cites exists"
     return entry
 
@@ -466,12 +478,12 @@ _DELEGATES_PURPOSES = ("FAMRQT", "PATRQT")
 
 def exclusions_naming(state: StateReader, patient: bytes, did: bytes, time_s: int) -> Exclusions:
     """Return a patient's exclusions whose root names a person, and that have not expired."""
-    lines = (line for line in FOR_PRACTITIONER.get(state, patient, did) if line.is_exclusion)
-    unexpired = (line.consent for line in lines if line.end_s is None or time_s <= line.end_s)
+    active_consents = (active for active in FOR_PRACTITIONER.get(state, patient, did) if active.is_exclusion)
+    unexpired = (active.consent for active in active_consents if active.end_s is None or time_s <= active.end_s)
     return [(consent, entry) for consent in unexpired if (entry := CONSENTS.get(state, consent))]
 
 
-def exclusions_of_grantor(state: StateReader, grant: ConsentEntry, time_s: int) -> Exclusions:
+def exclusions_against_granting_delegate(state: StateReader, grant: ConsentEntry, time_s: int) -> Exclusions:
     """Return the exclusions that limit a grant because they name the delegate who made it.
 
     After the delegation has ended, only those from before the grant count. Otherwise the exclusion of a former guardian
@@ -491,47 +503,51 @@ def decide_for_delegate(
     record: RecordEntry,
     purpose: str,
     time_s: int,
-    known: RecordFacts | None,
+    facts: RecordFacts | None,
 ) -> PolicyDecision:
     """Decide as a record holder about somebody who reads as the patient: only exclusions that name them apply."""
     if did == record.patient or not (exclusions := exclusions_naming(state, record.patient, did, time_s)):
         return OWN
-    asked = with_record_facts(
+    request = with_record_facts(
         state, PolicyRequest.of_member("", action="read", purpose=purpose, time_s=time_s), record_id, record
     )
-    known = known or replace(load_record_facts(state, record_id, record), marks=marks_in(record.tags))
-    return _decide_as_delegate(did, exclusions, asked, known)
+    facts = facts or replace(load_record_facts(state, record_id, record), marks=marks_in(record.tags))
+    return _decide_as_delegate(did, exclusions, request, facts)
 
 
 def decide_at_holder(
     state: StateReader,
     consents: Sequence[tuple[bytes, ConsentEntry]],
-    asked: PolicyRequest,
-    known: RecordFacts | None,
-    ledgers: PolicyDecision,
+    request: PolicyRequest,
+    facts: RecordFacts | None,
+    ledger_decision: PolicyDecision,
 ) -> PolicyDecision:
     """Decide as ``decide_as_holder`` does, without the grants of delegates from whom the record is hidden."""
     grants = sorted((each for _, each in consents if each.delegate and not each.is_exclusion), key=attrgetter("height"))
-    exclusions = {each.delegate: exclusions_of_grantor(state, each, asked.time_s) for each in grants if each.delegate}
-    asked = _with_excluded_delegates(asked, exclusions, known) if grants else asked
-    return decide_as_holder(consents, asked, known, ledgers)
+    exclusions = {
+        each.delegate: exclusions_against_granting_delegate(state, each, request.time_s)
+        for each in grants
+        if each.delegate
+    }
+    request = _with_excluded_delegates(request, exclusions, facts) if grants else request
+    return decide_as_holder(consents, request, facts, ledger_decision)
 
 
 def _with_excluded_delegates(
-    asked: PolicyRequest, exclusions: dict[bytes, Exclusions], known: RecordFacts | None
+    request: PolicyRequest, exclusions: dict[bytes, Exclusions], facts: RecordFacts | None
 ) -> PolicyRequest:
     excluded = (
-        did for did, own in exclusions.items() if own and _decide_as_delegate(did, own, asked, known) is not OWN
+        did for did, own in exclusions.items() if own and _decide_as_delegate(did, own, request, facts) is not OWN
     )
-    return replace(asked, excluded_delegates=tuple(excluded))
+    return replace(request, excluded_delegates=tuple(excluded))
 
 
 def _decide_as_delegate(
-    did: bytes, exclusions: Exclusions, asked: PolicyRequest, known: RecordFacts | None
+    did: bytes, exclusions: Exclusions, request: PolicyRequest, facts: RecordFacts | None
 ) -> PolicyDecision:
     """Decide whether a delegate could read the record that a request names, whoever made the request."""
-    own = replace(asked, practitioner=did, member="", role="", action="read", care_teams=(), study=None)
-    requests = [replace(own, purpose=each, asleep_until_ms=0) for each in (asked.purpose, *_DELEGATES_PURPOSES)]
-    requests += [stricter for each in requests for stricter in each.at_holder(known)] if known else []
+    own = replace(request, practitioner=did, member="", role="", action="read", care_teams=(), study=None)
+    requests = [replace(own, purpose=each, asleep_until_ms=0) for each in (request.purpose, *_DELEGATES_PURPOSES)]
+    requests += [stricter for each in requests for stricter in each.at_holder(facts)] if facts else []
     decisions = (evaluate_consents(exclusions, each) for each in requests)
     return next((each for each in decisions if each.reason == "excluded"), OWN)

@@ -86,19 +86,21 @@ from node.ledger.contracts.signers import (
 
 
 @rule(Grant, makes=first_created_id)
-def grant_consent(call: ExecutionContext, state: StateReader) -> StateChanges:
+def grant_consent(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Grant somebody access to records of the signing patient."""
-    return _granted(call, state, call.arguments, acting_patient(call, state, call.arguments.patient, "consent"))
+    return _granted(
+        context, state, context.arguments, acting_patient(context, state, context.arguments.patient, "consent")
+    )
 
 
-def _granted(call: ExecutionContext, state: StateReader, arguments: Grant, acting: ActingPatient) -> StateChanges:
+def _granted(context: ExecutionContext, state: StateReader, arguments: Grant, acting: ActingPatient) -> StateChanges:
     """Return the changes of a grant. It can be a transaction of its own, or the answer to a request.
 
     Raises:
         ContractError: the grant breaks a rule.
     """
     # During a key recovery, neither the lost key nor the new one may give anybody access.
-    if is_recovery_confirmed(state, acting.did, call.time_ms):
+    if is_recovery_confirmed(state, acting.did, context.time_ms):
         raise ContractError("recovery.under_way")
     provision = arguments.provision
     # A grant without a purpose would be valid for every purpose. The patient must say so explicitly.
@@ -108,56 +110,58 @@ def _granted(call: ExecutionContext, state: StateReader, arguments: Grant, actin
         raise ContractError("consent.uses_zero", "uses")
     if arguments.records_max is not None and not 1 <= arguments.records_max <= GRANTED_RECORDS_MAX:
         raise ContractError("consent.records_max", "records_max", most=GRANTED_RECORDS_MAX)
-    _check_provisions(provision, acting.did, call, state)
+    _check_provisions(provision, acting.did, context, state)
     if not _permits_anything(provision):
         raise ContractError("consent.grants_nothing", "provision.effect")
-    consent = derived_id(call.tx_id)
-    writes = _consent_writes(consent, arguments, acting, call, state)
+    consent = derived_id(context.tx_id)
+    writes = _consent_writes(consent, arguments, acting, context, state)
     return StateChanges(writes, (ConsentGranted(consent, acting.did, acting.delegate),))
 
 
 @rule(Exclude)
-def add_exclusion(call: ExecutionContext, state: StateReader) -> StateChanges:
+def add_exclusion(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Exclude somebody from records of the signing patient, whatever consents permit.
 
     With ``emergency``, also in emergencies.
     """
-    arguments: Exclude = call.arguments
-    acting = acting_patient(call, state, arguments.patient, "consent")
+    arguments: Exclude = context.arguments
+    acting = acting_patient(context, state, arguments.patient, "consent")
     if arguments.provision.effect != "deny":
         raise ContractError("consent.excludes_nothing", "provision.effect")
-    _check_provisions(arguments.provision, acting.did, call, state)
-    if call.version >= 5 and acting.delegate:
-        check_guardians_exclusion(arguments, acting.delegate, state, call.time_s)
-    exclusion = derived_id(call.tx_id)
-    writes = _consent_writes(exclusion, arguments, acting, call, state)
+    _check_provisions(arguments.provision, acting.did, context, state)
+    if context.version >= 5 and acting.delegate:
+        check_excludes_no_other_guardian(arguments, acting.delegate, state, context.time_s)
+    exclusion = derived_id(context.tx_id)
+    writes = _consent_writes(exclusion, arguments, acting, context, state)
     return StateChanges(writes, (ExclusionSet(exclusion, acting.did, acting.delegate),))
 
 
 def is_chart_closed_by_patient(state: StateReader, patient: bytes) -> bool:
     """Tell whether a patient or their delegate has closed the whole chart to everybody. No ledger rule uses this."""
-    entries = (CONSENTS.get(state, line.consent) for line in FOR_EVERYONE.get(state, patient) if line.is_exclusion)
+    entries = (
+        CONSENTS.get(state, listed.consent) for listed in FOR_EVERYONE.get(state, patient) if listed.is_exclusion
+    )
     return any(entry and entry.emergency and entry.provision == CLOSING for entry in entries)
 
 
 @rule(Revoke, lacks=missing_entry_finder(CONSENTS, lambda call: call.consent))
-def revoke_consent(call: ExecutionContext, state: StateReader) -> StateChanges:
+def revoke_consent(context: ExecutionContext, state: StateReader) -> StateChanges:
     """End a consent. Its entry stays, marked as ended, so that the trail shows both. Open permits end too."""
-    arguments: Revoke = call.arguments
-    ended, writes = _end_consent(arguments.consent, call, state, is_exclusion=False)
+    arguments: Revoke = context.arguments
+    ended, writes = _end_consent(arguments.consent, context, state, is_exclusion=False)
     return StateChanges(writes, (ConsentRevoked(arguments.consent, *ended),))
 
 
 @rule(EndExclusion)
-def end_exclusion(call: ExecutionContext, state: StateReader) -> StateChanges:
+def end_exclusion(context: ExecutionContext, state: StateReader) -> StateChanges:
     """End an exclusion."""
-    arguments: EndExclusion = call.arguments
-    ended, writes = _end_consent(arguments.exclusion, call, state, is_exclusion=True)
+    arguments: EndExclusion = context.arguments
+    ended, writes = _end_consent(arguments.exclusion, context, state, is_exclusion=True)
     return StateChanges(writes, (ExclusionEnded(arguments.exclusion, *ended),))
 
 
 def _consent_writes(
-    consent: bytes, arguments: Grant | Exclude, acting: ActingPatient, call: ExecutionContext, state: StateReader
+    consent: bytes, arguments: Grant | Exclude, acting: ActingPatient, context: ExecutionContext, state: StateReader
 ) -> Writes:
     did, patient, delegate = acting
     provision, is_exclusion = arguments.provision, isinstance(arguments, Exclude)
@@ -171,32 +175,32 @@ def _consent_writes(
         records_max=records_max,
         delegate=delegate,
         dated=arguments.dated,
-        height=call.height,
-        time_ms=call.time_ms,
+        height=context.height,
+        time_ms=context.time_ms,
         ended_ms=None,
         previous=patient.newest_consent,
     )
     newest = replace(patient, newest_consent=consent)
     writes = CONSENTS.put(entry, consent) | PEOPLE.put(newest, did)
-    line = ActiveConsent(
+    listed = ActiveConsent(
         consent=consent,
         is_exclusion=is_exclusion,
         end_s=provision.period.end,
         provision_count=_count_provisions(provision),
     )
     for key in _index_keys(did, provision):
-        lines = (*_unexpired(load_active_consents(state, key), call.time_s), line)
-        _check_limits(lines, is_exclusion=is_exclusion, count_max=call.parameters.consents_per_grantee_max)
-        writes[key] = encode(lines)
+        index_entries = (*_unexpired(load_active_consents(state, key), context.time_s), listed)
+        _check_limits(index_entries, is_exclusion=is_exclusion, count_max=context.parameters.consents_per_grantee_max)
+        writes[key] = encode(index_entries)
     return writes
 
 
-def _check_limits(lines: tuple[ActiveConsent, ...], *, is_exclusion: bool, count_max: int) -> None:
+def _check_limits(index_entries: tuple[ActiveConsent, ...], *, is_exclusion: bool, count_max: int) -> None:
     """Limit how many provisions validators have to read for one request.
 
     Grants can never use up the space for exclusions.
     """
-    provision_counts = [line.provision_count for line in lines if line.is_exclusion is is_exclusion]
+    provision_counts = [listed.provision_count for listed in index_entries if listed.is_exclusion is is_exclusion]
     if len(provision_counts) > count_max:
         raise ContractError("consent.too_many", "provision", most=count_max)
     if sum(provision_counts) > PROVISIONS_PER_GRANTEE_MAX:
@@ -204,41 +208,41 @@ def _check_limits(lines: tuple[ActiveConsent, ...], *, is_exclusion: bool, count
 
 
 def _end_consent(
-    consent: bytes, call: ExecutionContext, state: StateReader, *, is_exclusion: bool
+    consent: bytes, context: ExecutionContext, state: StateReader, *, is_exclusion: bool
 ) -> tuple[tuple[bytes, bytes | None], Writes]:
     """End a consent or exclusion of the signing patient, of a delegate's patient, or of a hospital's former guardian.
 
     Return the patient, who signed for them, and the writes. A hospital is named by its organisation key.
     """
-    is_hospital = call.version >= 5 and MEMBER_KEYS.get(state, call.signers[0]) is not None
-    hospital = acting_member(call, state, position=0, count=1) if is_hospital else None
-    did = hospital.organisation_key if hospital else signing_person(call, state)[0]
+    is_hospital = context.version >= 5 and MEMBER_KEYS.get(state, context.signers[0]) is not None
+    hospital = acting_member(context, state, position=0, count=1) if is_hospital else None
+    did = hospital.organisation_key if hospital else signing_person(context, state)[0]
     field = "exclusion" if is_exclusion else "consent"
     entry = CONSENTS.get(state, consent)
     if entry is None or entry.is_exclusion is not is_exclusion:
         raise ContractError("consent.not_found", field)
     if hospital:
-        _check_hospital_may_end(entry, call, state, field)
-    elif entry.patient != did and not may_act_for_patient(state, entry.patient, did, "consent", call.time_s):
+        _check_hospital_may_end(entry, context, state, field)
+    elif entry.patient != did and not may_act_for_patient(state, entry.patient, did, "consent", context.time_s):
         raise ContractError("consent.not_yours", field)
     if entry.ended_ms is not None:
         code = "consent.exclusion_already_ended" if is_exclusion else "consent.already_revoked"
         raise ContractError(code, field)
-    if is_exclusion and is_recovery_confirmed(state, entry.patient, call.time_ms):
+    if is_exclusion and is_recovery_confirmed(state, entry.patient, context.time_ms):
         raise ContractError("recovery.under_way", field)
-    if call.version >= 4:
-        check_delegate_not_bypassing(call.arguments, did, state, call.time_s)
-    ended = replace(entry, ended_ms=call.time_ms)
+    if context.version >= 4:
+        check_delegate_respects_exclusions(context.arguments, did, state, context.time_s)
+    ended = replace(entry, ended_ms=context.time_ms)
     writes = CONSENTS.put(ended, consent)
     for key in _index_keys(entry.patient, entry.provision):
-        before = _unexpired(load_active_consents(state, key), call.time_s)
-        lines = tuple(line for line in before if line.consent != consent)
-        writes[key] = encode(lines) if lines else None
+        before = _unexpired(load_active_consents(state, key), context.time_s)
+        index_entries = tuple(listed for listed in before if listed.consent != consent)
+        writes[key] = encode(index_entries) if index_entries else None
     return (entry.patient, None if entry.patient == did else did), writes
 
 
-def _unexpired(lines: tuple[ActiveConsent, ...], time_s: int) -> list[ActiveConsent]:
-    return [line for line in lines if line.end_s is None or line.end_s >= time_s]
+def _unexpired(index_entries: tuple[ActiveConsent, ...], time_s: int) -> list[ActiveConsent]:
+    return [listed for listed in index_entries if listed.end_s is None or listed.end_s >= time_s]
 
 
 def _index_keys(patient: bytes, provision: Provision) -> list[bytes]:
@@ -263,17 +267,17 @@ def _index_keys(patient: bytes, provision: Provision) -> list[bytes]:
 # --- Checking provisions ----------------------------------------------------------------------------------------------
 
 
-def _check_provisions(root: Provision, patient: bytes, call: ExecutionContext, state: StateReader) -> None:
+def _check_provisions(root: Provision, patient: bytes, context: ExecutionContext, state: StateReader) -> None:
     """Check the tree of provisions in a patient's transaction: its root, and then each provision.
 
     Raises:
         ContractError: names the position and the broken rule.
     """
-    if root.period.end is not None and root.period.end < call.time_s:
+    if root.period.end is not None and root.period.end < context.time_s:
         raise ContractError("consent.period_over", "provision.period.end")
     if _count_provisions(root) > PROVISIONS_MAX:
         raise ContractError("consent.too_many_provisions", "provision", most=PROVISIONS_MAX)
-    _check_provision(root, "provision", patient, call.version, state)
+    _check_provision(root, "provision", patient, context.version, state)
 
 
 def _permits_anything(provision: Provision) -> bool:
@@ -386,18 +390,18 @@ def load_care_teams_with(state: StateReader, patient: bytes, practitioner: bytes
 
 
 @rule(ChangeCareTeam, makes=first_created_id, lacks=missing_entry_finder(CARE_TEAMS, lambda call: call.team))
-def change_care_team(call: ExecutionContext, state: StateReader) -> StateChanges:
+def change_care_team(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Add practitioners to a care team of the signing patient, or remove them. Without ``team``, create a team.
 
     New members can use the team's consents at once. Those who leave cannot use them any more, and their open permits
     end too. This rule does not check enrolments, because every request to read does.
     """
-    arguments: ChangeCareTeam = call.arguments
-    acting = acting_patient(call, state, arguments.patient, "care-team")
+    arguments: ChangeCareTeam = context.arguments
+    acting = acting_patient(context, state, arguments.patient, "care-team")
     # During a key recovery, neither the lost key nor the new one may give anybody access.
-    if arguments.joining and is_recovery_confirmed(state, acting.did, call.time_ms):
+    if arguments.joining and is_recovery_confirmed(state, acting.did, context.time_ms):
         raise ContractError("recovery.under_way", "joining")
-    team = derived_id(call.tx_id) if arguments.team is None else arguments.team
+    team = derived_id(context.tx_id) if arguments.team is None else arguments.team
     before: tuple[bytes, ...] = ()
     if arguments.team is not None:
         entry = CARE_TEAMS.get(state, team)
@@ -405,8 +409,8 @@ def change_care_team(call: ExecutionContext, state: StateReader) -> StateChanges
             raise ContractError("team.not_found", "team")
         before = entry.practitioners
     after = _changed_team(before, arguments)
-    if call.version >= 4 and acting.delegate:
-        check_delegate_not_bypassing(arguments, acting.delegate, state, call.time_s)
+    if context.version >= 4 and acting.delegate:
+        check_delegate_respects_exclusions(arguments, acting.delegate, state, context.time_s)
     teams = CARE_TEAM_LISTS.get(state, acting.did)
     if not after:
         teams = tuple(each for each in teams if each != team)
@@ -414,7 +418,7 @@ def change_care_team(call: ExecutionContext, state: StateReader) -> StateChanges
         teams = (*teams, team)
     if len(teams) > CARE_TEAMS_MAX:
         raise ContractError("team.too_many", "team", most=CARE_TEAMS_MAX)
-    writes = CARE_TEAMS.put(CareTeamEntry(acting.did, after, call.time_ms), team) | CARE_TEAM_LISTS.put(
+    writes = CARE_TEAMS.put(CareTeamEntry(acting.did, after, context.time_ms), team) | CARE_TEAM_LISTS.put(
         teams or None, acting.did
     )
     joined = tuple(each for each in after if each not in before)
@@ -435,7 +439,7 @@ def _changed_team(before: tuple[bytes, ...], arguments: ChangeCareTeam) -> tuple
 # --- Exclusions that bind delegates -----------------------------------------------------------------------------------
 
 
-def check_delegate_not_bypassing(arguments: Value, signer: bytes, state: StateReader, time_s: int) -> None:
+def check_delegate_respects_exclusions(arguments: Value, signer: bytes, state: StateReader, time_s: int) -> None:
     """Check that a delegate's transaction does not get around an exclusion. This is a rule from protocol version 4 on.
 
     Raises:
@@ -476,8 +480,8 @@ def _binds_delegates(exclusion: ConsentEntry, signer: bytes, state: StateReader)
     return not keys.isdisjoint(_index_keys(patient, exclusion.provision))
 
 
-def _has_exclusion(lines: tuple[ActiveConsent, ...], time_s: int) -> bool:
-    return any(line.is_exclusion for line in _unexpired(lines, time_s))
+def _has_exclusion(index_entries: tuple[ActiveConsent, ...], time_s: int) -> bool:
+    return any(listed.is_exclusion for listed in _unexpired(index_entries, time_s))
 
 
 # --- The rules that guardians make ------------------------------------------------------------------------------------
@@ -485,7 +489,7 @@ def _has_exclusion(lines: tuple[ActiveConsent, ...], time_s: int) -> bool:
 # a hospital can end what a guardian has left behind.
 
 
-def check_guardians_exclusion(arguments: Exclude, signer: bytes, state: StateReader, time_s: int) -> None:
+def check_excludes_no_other_guardian(arguments: Exclude, signer: bytes, state: StateReader, time_s: int) -> None:
     """Check that a guardian's exclusion names no other guardian of the patient.
 
     Raises:
@@ -509,7 +513,7 @@ def _is_guardian_now(state: StateReader, patient: bytes, did: bytes, time_s: int
     return is_guardian(state, patient, did) and entry is not None and time_s <= entry.until_s
 
 
-def _check_hospital_may_end(entry: ConsentEntry, call: ExecutionContext, state: StateReader, field: str) -> None:
+def _check_hospital_may_end(entry: ConsentEntry, context: ExecutionContext, state: StateReader, field: str) -> None:
     """Check that the paying member had attested the guardian who made a rule, and that the guardianship is over.
 
     An exclusion of another guardian can be ended at once: it is older than this version, or than their appointment.
@@ -522,13 +526,15 @@ def _check_hospital_may_end(entry: ConsentEntry, call: ExecutionContext, state: 
     if not attested and is_unclaimed(state, patient):
         attested = (require_patient(state, patient).member,)
     # After a death, nobody else could revoke a former delegate's grants. Ending an exclusion would open records.
-    if call.version >= 6 and not (
-        attested or entry.is_exclusion or may_act_for_patient(state, patient, author, "consent", call.time_s)
+    if context.version >= 6 and not (
+        attested or entry.is_exclusion or may_act_for_patient(state, patient, author, "consent", context.time_s)
     ):
         attested = (require_patient(state, patient).member, *CUSTODIANS.get(state, patient))
-    is_lockout = entry.is_exclusion and _names_guardian(entry.provision, patient, author, state, call.time_s)
-    is_over = not _is_guardian_now(state, patient, author, call.time_s)
-    if not any(is_member_or_successor(call.payer, member, state) for member in attested) or not (is_over or is_lockout):
+    is_lockout = entry.is_exclusion and _names_guardian(entry.provision, patient, author, state, context.time_s)
+    is_over = not _is_guardian_now(state, patient, author, context.time_s)
+    if not any(is_member_or_successor(context.payer, member, state) for member in attested) or not (
+        is_over or is_lockout
+    ):
         raise ContractError("guardian.rule_stays", field)
 
 
@@ -590,18 +596,18 @@ REQUEST_PLACES = Table(
 
 
 @rule(AskForConsent)
-def ask_for_consent(call: ExecutionContext, state: StateReader) -> StateChanges:
+def ask_for_consent(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Ask a patient for a consent. The practitioner signs. The patient can answer for up to 14 days."""
-    arguments: AskForConsent = call.arguments
-    did, person = signing_practitioner(call, state)
+    arguments: AskForConsent = context.arguments
+    did, person = signing_practitioner(context, state)
     require_patient(state, arguments.patient)
     if arguments.purpose not in PURPOSES:
         raise ContractError("purpose.unknown", "purpose")
-    check_categories(arguments.categories, "", call.version)
-    if arguments.until_s < call.time_s:
+    check_categories(arguments.categories, "", context.version)
+    if arguments.until_s < context.time_s:
         raise ContractError("consent.period_over", "until_s")
-    _check_pending_requests(state, did, person.member, arguments.patient, call.time_ms)
-    request = derived_id(call.tx_id)
+    _check_pending_requests(state, did, person.member, arguments.patient, context.time_ms)
+    request = derived_id(context.tx_id)
     entry = ConsentRequestEntry(
         patient=arguments.patient,
         practitioner=did,
@@ -609,10 +615,10 @@ def ask_for_consent(call: ExecutionContext, state: StateReader) -> StateChanges:
         purpose=arguments.purpose,
         categories=arguments.categories,
         until_s=arguments.until_s,
-        height=call.height,
-        time_ms=call.time_ms,
-        ends_ms=min(call.time_ms + REQUEST_LIFETIME_MS, arguments.until_s * 1000 + 999),
-        transaction=call.tx_id,
+        height=context.height,
+        time_ms=context.time_ms,
+        ends_ms=min(context.time_ms + REQUEST_LIFETIME_MS, arguments.until_s * 1000 + 999),
+        transaction=context.tx_id,
         answered_ms=None,
         delegate=None,
         consent=None,
@@ -627,23 +633,23 @@ def ask_for_consent(call: ExecutionContext, state: StateReader) -> StateChanges:
         until_s=entry.until_s,
         ends_ms=entry.ends_ms,
     )
-    return StateChanges(REQUESTS.put(entry, request) | _with_request(state, request, entry, call.time_ms), (event,))
+    return StateChanges(REQUESTS.put(entry, request) | _with_request(state, request, entry, context.time_ms), (event,))
 
 
 @rule(AnswerRequest, makes=first_created_id)
-def answer_consent_request(call: ExecutionContext, state: StateReader) -> StateChanges:
+def answer_consent_request(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Answer a request. The patient signs, or a delegate who may grant. A positive answer also grants the consent."""
-    arguments: AnswerRequest = call.arguments
+    arguments: AnswerRequest = context.arguments
     entry = REQUESTS.get(state, arguments.request)
     if entry is None:
         raise ContractError("request.not_found", "request")
-    acting = _answering(call, state, entry)
+    acting = _answering(context, state, entry)
     if entry.answered_ms is not None:
         raise ContractError("request.answered", "request")
-    if call.time_ms > entry.ends_ms:
+    if context.time_ms > entry.ends_ms:
         raise ContractError("request.over", "request")
-    answered = replace(entry, answered_ms=call.time_ms, delegate=acting.delegate)
-    writes = _without_request(state, entry.practitioner, arguments.request, call.time_ms)
+    answered = replace(entry, answered_ms=context.time_ms, delegate=acting.delegate)
+    writes = _without_request(state, entry.practitioner, arguments.request, context.time_ms)
     about = (arguments.request, entry.patient, entry.practitioner)
     if arguments.grant is None:
         # The request keeps its place in the patient's list, so after a refusal the practitioner has to wait.
@@ -655,19 +661,19 @@ def answer_consent_request(call: ExecutionContext, state: StateReader) -> StateC
     # The patient was told another hospital than the one that would receive the records.
     if (asking := PEOPLE.get(state, entry.practitioner)) is not None and asking.member != entry.member:
         raise ContractError("identity.moved", "request")
-    changes = _granted(call, state, arguments.grant, acting)
-    consent = derived_id(call.tx_id)
+    changes = _granted(context, state, arguments.grant, acting)
+    consent = derived_id(context.tx_id)
     writes |= REQUESTS.put(replace(answered, consent=consent), arguments.request)
-    writes |= _without_request(state, entry.patient, arguments.request, call.time_ms)
+    writes |= _without_request(state, entry.patient, arguments.request, context.time_ms)
     return StateChanges(changes.writes | writes, (*changes.events, RequestGranted(*about, consent)))
 
 
-def _answering(call: ExecutionContext, state: StateReader, entry: ConsentRequestEntry) -> ActingPatient:
+def _answering(context: ExecutionContext, state: StateReader, entry: ConsentRequestEntry) -> ActingPatient:
     """Return who answers a request, in the form in which a grant names the patient."""
-    arguments: AnswerRequest = call.arguments
-    did, _ = signing_person(call, state)
+    arguments: AnswerRequest = context.arguments
+    did, _ = signing_person(context, state)
     named = None if did == entry.patient else entry.patient
-    acting = acting_patient(call, state, arguments.grant.patient if arguments.grant else named, "consent")
+    acting = acting_patient(context, state, arguments.grant.patient if arguments.grant else named, "consent")
     if acting.did != entry.patient:
         raise ContractError("request.not_yours", "request")
     return acting
@@ -675,21 +681,21 @@ def _answering(call: ExecutionContext, state: StateReader, entry: ConsentRequest
 
 def _check_pending_requests(state: StateReader, practitioner: bytes, member: str, patient: bytes, time_ms: int) -> None:
     others, own = _pending_requests(state, patient, time_ms), _pending_requests(state, practitioner, time_ms)
-    if any(line.practitioner == practitioner for line in others):
+    if any(listed.practitioner == practitioner for listed in others):
         raise ContractError("request.made_before", "patient")
-    if sum(line.member == member for line in others) >= REQUESTS_PER_MEMBER_MAX:
+    if sum(listed.member == member for listed in others) >= REQUESTS_PER_MEMBER_MAX:
         raise ContractError("request.too_many", "patient", most=REQUESTS_PER_MEMBER_MAX)
     if max(len(others), len(own)) >= PENDING_REQUESTS_MAX:
         raise ContractError("request.too_many", "patient", most=PENDING_REQUESTS_MAX)
 
 
 def _pending_requests(state: StateReader, person: bytes, time_ms: int) -> tuple[PendingConsentRequest, ...]:
-    return tuple(line for line in PENDING_REQUESTS.get(state, person) if time_ms <= line.ends_ms)
+    return tuple(listed for listed in PENDING_REQUESTS.get(state, person) if time_ms <= listed.ends_ms)
 
 
 def _with_request(state: StateReader, request: bytes, entry: ConsentRequestEntry, time_ms: int) -> Writes:
     # Attack: a practitioner asks for a consent of one second, again and again.
-    line = PendingConsentRequest(
+    listed = PendingConsentRequest(
         request=request,
         practitioner=entry.practitioner,
         member=entry.member,
@@ -699,10 +705,10 @@ def _with_request(state: StateReader, request: bytes, entry: ConsentRequestEntry
     for person in (entry.patient, entry.practitioner):
         number = REQUEST_COUNTS.get(state, person)
         writes |= REQUEST_PLACES.put(request, person, number) | REQUEST_COUNTS.put(number + 1, person)
-        writes |= PENDING_REQUESTS.put((*_pending_requests(state, person, time_ms), line), person)
+        writes |= PENDING_REQUESTS.put((*_pending_requests(state, person, time_ms), listed), person)
     return writes
 
 
 def _without_request(state: StateReader, person: bytes, request: bytes, time_ms: int) -> Writes:
-    left = tuple(line for line in _pending_requests(state, person, time_ms) if line.request != request)
+    left = tuple(listed for listed in _pending_requests(state, person, time_ms) if listed.request != request)
     return PENDING_REQUESTS.put(left or None, person)

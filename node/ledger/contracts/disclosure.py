@@ -15,7 +15,7 @@ from caretrace.protocol.access import (
 )
 from caretrace.protocol.declaring import StateReader
 from node.ledger.contracts.access import (
-    consent_check_of_reads,
+    consent_parties_of_batch,
     decide_request,
     patient_of_record,
     require_one_patient_and_holder,
@@ -33,26 +33,26 @@ _UNSTORED = bytes(32)
 
 @rule(
     DiscloseRecords,
-    checks_consents=consent_check_of_reads,
+    checks_consents=consent_parties_of_batch,
     patient_asked_about=lambda call, state: patient_of_record(call.records[0], state),
     in_emergency=lambda call, _: call.case is not None,
     reads=lambda call: len(call.records),
 )
-def disclose_records(call: ExecutionContext, state: StateReader) -> StateChanges:
+def disclose_records(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Let a holder release the keys of records to a reader. From now on, the records count as read.
 
     If one record is refused, the whole transaction is refused, and the patient's trail shows that record's refusal.
     """
-    arguments: DiscloseRecords = call.arguments
-    did, person = _require_signers(call, state)
-    patient = require_one_patient_and_holder(arguments.records, state, call.height).patient
-    most = max_decisions_per_transaction(state, patient, did, call.payer, call=call)
+    arguments: DiscloseRecords = context.arguments
+    did, person = _require_signers(context, state)
+    patient = require_one_patient_and_holder(arguments.records, state, context.height).patient
+    most = max_decisions_per_transaction(state, patient, did, context.payer, context=context)
     if did != patient and len(arguments.records) > most:
         raise ContractError("access.too_many", "records", most=most)
     counts, places, case = StateOverlay(state), dict[tuple[bytes | None, int], list[int]](), None
-    decisions = AccessDecisionCache[AccessPermitted](state, did, patient, call.time_s, is_holder=False)
+    decisions = AccessDecisionCache[AccessPermitted](state, did, patient, context.time_s, is_holder=False)
     for place, record in enumerate(arguments.records):
-        decide_alone = partial(_decide_record, call, counts, did, person, record)
+        decide_alone = partial(_decide_record, context, counts, did, person, record)
         try:
             permit = decisions.decide(record, require_record(state, record), decide_alone)
         except ContractError as error:
@@ -75,25 +75,25 @@ def disclose_records(call: ExecutionContext, state: StateReader) -> StateChanges
     return StateChanges(counts.writes(), (event,))
 
 
-def _require_signers(call: ExecutionContext, state: StateReader) -> tuple[bytes, Person]:
+def _require_signers(context: ExecutionContext, state: StateReader) -> tuple[bytes, Person]:
     """Return the reader, if the reader's member pays and the holder has signed too."""
-    did, person = signing_person(call, state, count=2)
-    holder = MEMBERS.get(state, call.arguments.custodian)
-    if holder is None or holder.service_key != call.signers[1]:
+    did, person = signing_person(context, state, count=2)
+    holder = MEMBERS.get(state, context.arguments.custodian)
+    if holder is None or holder.service_key != context.signers[1]:
         raise ContractError("access.not_custodian", "custodian")
     # Attack: a reader names the holder as the payer, and uses up the holder's quotas.
-    if call.payer != person.member:
+    if context.payer != person.member:
         raise ContractError("access.other_payer", "payer")
     return did, person
 
 
 def _decide_record(
-    call: ExecutionContext, counts: StateOverlay, did: bytes, person: Person, record: bytes
+    context: ExecutionContext, counts: StateOverlay, did: bytes, person: Person, record: bytes
 ) -> AccessPermitted:
     """Decide as about a request and its serving, and add the use of a limited consent to ``counts``."""
-    arguments: DiscloseRecords = call.arguments
+    arguments: DiscloseRecords = context.arguments
     asked = RequestAccess(record, arguments.purpose, arguments.case)
-    changes = decide_request(call, counts, did, person, asked, _UNSTORED)
+    changes = decide_request(context, counts, did, person, asked, _UNSTORED)
     permit, (event,) = changes.writes.pop(ACCESSES.key(_UNSTORED)), changes.events
     assert permit is not None, "a permitted request writes its permit"
     assert isinstance(event, AccessPermitted), "a permitted request has this event"

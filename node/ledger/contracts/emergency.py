@@ -49,14 +49,14 @@ from node.ledger.contracts.signers import (
     KEPT_KEYS,
     acting_member,
     active_member_names,
-    check_login,
+    check_hosted_key_names_login,
     enrolment_refusal_code,
     load_key_owner,
     require_key_owner,
     require_patient,
     signing_person,
 )
-from node.ledger.contracts.treatment import TREATING, has_others_treating, other_treating_members, treats_patients
+from node.ledger.contracts.treatment import TREATING, has_other_treating_member, other_treating_members, treats_patients
 
 # --- Break-glass accesses ---------------------------------------------------------------------------------------------
 
@@ -116,67 +116,69 @@ CASE_PLACES = Table(
 )
 
 
-def load_emergency_id_at(state: StateReader, subject: bytes, number: int) -> bytes:
+def load_nth_emergency_id(state: StateReader, subject: bytes, index: int) -> bytes:
     """Return the id of an emergency by its index among those that concern a person or a member."""
-    case = CASE_PLACES.get(state, subject, number)
-    assert case is not None, "the list has as many entries as the count says"
-    return case
+    emergency_id = CASE_PLACES.get(state, subject, index)
+    assert emergency_id is not None, "the list has as many entries as the count says"
+    return emergency_id
 
 
-def _listed(state: StateReader, case: bytes, subjects: tuple[bytes, ...]) -> Writes:
+def _listed(state: StateReader, emergency_id: bytes, subjects: tuple[bytes, ...]) -> Writes:
     """Return the writes that add an emergency to the lists of everybody whom it concerns."""
     writes: Writes = {}
     for subject in dict.fromkeys(subjects):
-        number = CASE_COUNTS.get(state, subject)
-        writes |= CASE_PLACES.put(case, subject, number)
-        writes |= CASE_COUNTS.put(number + 1, subject)
+        index = CASE_COUNTS.get(state, subject)
+        writes |= CASE_PLACES.put(emergency_id, subject, index)
+        writes |= CASE_COUNTS.put(index + 1, subject)
     return writes
 
 
-def _awaiting_review(state: StateReader, case: bytes, entry: EmergencyEntry) -> Writes:
+def _awaiting_review(state: StateReader, emergency_id: bytes, entry: EmergencyEntry) -> Writes:
     """Return the writes that add an emergency to those waiting for a review.
 
     From protocol version 3 on, it opens even if its practitioner's list is full. Then only its member counts it.
     """
-    lines = (*OPEN_CASES.get(state, entry.practitioner), UnreviewedEmergency(case, entry.review_by_ms))[:OPEN_CASES_MAX]
+    lines = (*OPEN_CASES.get(state, entry.practitioner), UnreviewedEmergency(emergency_id, entry.review_by_ms))[
+        :OPEN_CASES_MAX
+    ]
     count = OPEN_CASE_COUNTS.get(state, entry.member) + 1
     return OPEN_CASES.put(lines, entry.practitioner) | OPEN_CASE_COUNTS.put(count, entry.member)
 
 
 def _reviewed(
-    state: StateReader, case: bytes, entry: EmergencyEntry, verdict: Verdict, reviewer: str, time_ms: int
+    state: StateReader, emergency_id: bytes, entry: EmergencyEntry, verdict: Verdict, reviewer: str, time_ms: int
 ) -> Writes:
     """Return the writes that store a review, and remove the emergency from those waiting."""
-    lines = tuple(line for line in OPEN_CASES.get(state, entry.practitioner) if line.case != case)
+    lines = tuple(line for line in OPEN_CASES.get(state, entry.practitioner) if line.case != emergency_id)
     count = OPEN_CASE_COUNTS.get(state, entry.member) - 1
     after = replace(entry, verdict=verdict, reviewer=reviewer, reviewed_ms=time_ms)
     return (
-        CASES.put(after, case)
+        CASES.put(after, emergency_id)
         | OPEN_CASES.put(lines or None, entry.practitioner)
         | OPEN_CASE_COUNTS.put(count or None, entry.member)
     )
 
 
-def emergency_permits_reads(case: EmergencyEntry, time_ms: int) -> bool:
+def emergency_permits_reads(emergency: EmergencyEntry, time_ms: int) -> bool:
     """Tell whether an emergency permits reads at a time."""
-    return time_ms <= case.until_ms and case.verdict != "unjustified"
+    return time_ms <= emergency.until_ms and emergency.verdict != "unjustified"
 
 
 def emergency_read_refusal_code(
-    case: EmergencyEntry, asked: PolicyRequest, patient: bytes, categories: AbstractSet[str], time_ms: int
+    emergency: EmergencyEntry, request: PolicyRequest, patient: bytes, categories: AbstractSet[str], time_ms: int
 ) -> str:
     """Return why a read may not cite an emergency at this time, as a code; empty if it may."""
-    if case.practitioner != asked.practitioner:
+    if emergency.practitioner != request.practitioner:
         return "case.not_yours"
-    if case.member != asked.member:
+    if emergency.member != request.member:
         return "identity.moved"
-    if case.patient != patient:
+    if emergency.patient != patient:
         return "case.other_patient"
-    if not emergency_permits_reads(case, time_ms):
+    if not emergency_permits_reads(emergency, time_ms):
         return "case.over"
-    if asked.purpose != EMERGENCY_PURPOSE:
+    if request.purpose != EMERGENCY_PURPOSE:
         return "case.purpose_other"
-    return "" if categories <= set(case.categories) else "case.category_other"
+    return "" if categories <= set(emergency.categories) else "case.category_other"
 
 
 # --- Opening and review -----------------------------------------------------------------------------------------------
@@ -199,36 +201,36 @@ NOTICES_MAX = 60
     patient_asked_about=lambda call, _: call.patient,
     in_emergency=lambda *_: True,
 )
-def open_emergency(call: ExecutionContext, state: StateReader) -> StateChanges:
+def open_emergency(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Open an emergency: for ``case_s`` seconds, the signing practitioner may read some categories of one patient.
 
     The same outcome informs the patient, the practitioner's member, the sponsor and the custodians.
     ``_require_no_second`` decides whether a clinician of another member must agree.
     """
-    arguments: OpenEmergency = call.arguments
-    if len(call.signers) > EMERGENCY_SIGNERS_MAX:
-        raise ContractError("signers.count", "signers", most=EMERGENCY_SIGNERS_MAX, given=len(call.signers))
-    did, person = require_key_owner(call.signers[0], state)
-    check_login(call, state, did)
+    arguments: OpenEmergency = context.arguments
+    if len(context.signers) > EMERGENCY_SIGNERS_MAX:
+        raise ContractError("signers.count", "signers", most=EMERGENCY_SIGNERS_MAX, given=len(context.signers))
+    did, person = require_key_owner(context.signers[0], state)
+    check_hosted_key_names_login(context, state, did)
     if arguments.reason not in EMERGENCY_REASONS:
         raise ContractError("reason.unknown", "reason")
-    if call.version >= 1 and not arguments.words:
+    if context.version >= 1 and not arguments.words:
         raise ContractError("emergency.words_missing", "words")
     for place, category in enumerate(arguments.categories):
         if category not in EMERGENCY_CATEGORIES:
             raise ContractError("emergency.category", f"categories[{place}]")
     patient = require_patient(state, arguments.patient)
     denied = EmergencyDenied(arguments.patient, did, person.member, arguments.reason)
-    code = emergency_opener_refusal_code(person, call.time_s, state)
+    code = emergency_opener_refusal_code(person, context.time_s, state)
     if code:
         raise ContractError(code, "signers", events=(denied,))
-    if call.version < 3 and len(OPEN_CASES.get(state, did)) >= OPEN_CASES_MAX:
+    if context.version < 3 and len(OPEN_CASES.get(state, did)) >= OPEN_CASES_MAX:
         raise ContractError("emergency.too_many", "signers", events=(denied,), most=OPEN_CASES_MAX)
-    second = _find_second(call, state, denied)
+    second = _find_second(context, state, denied)
     if second is None:
-        _require_no_second(call, state, did, person.member, denied)
-    case = derived_id(call.tx_id)
-    parameters = call.parameters
+        _require_no_second(context, state, did, person.member, denied)
+    emergency_id = derived_id(context.tx_id)
+    parameters = context.parameters
     entry = EmergencyEntry(
         patient=arguments.patient,
         practitioner=did,
@@ -236,27 +238,31 @@ def open_emergency(call: ExecutionContext, state: StateReader) -> StateChanges:
         reason=arguments.reason,
         categories=arguments.categories or EMERGENCY_CATEGORIES,
         second=second,
-        height=call.height,
-        time_ms=call.time_ms,
-        until_ms=call.time_ms + parameters.case_s * 1000,
-        review_by_ms=call.time_ms + parameters.case_review_s * 1000,
-        transaction=call.tx_id,
+        height=context.height,
+        time_ms=context.time_ms,
+        until_ms=context.time_ms + parameters.case_s * 1000,
+        review_by_ms=context.time_ms + parameters.case_review_s * 1000,
+        transaction=context.tx_id,
         verdict=None,
         reviewer=None,
         reviewed_ms=None,
     )
-    return _opened(case, entry, patient.member, call.version, state)
+    return _opened(emergency_id, entry, patient.member, context.version, state)
 
 
-def _opened(case: bytes, entry: EmergencyEntry, sponsor: str, version: int, state: StateReader) -> StateChanges:
+def _opened(emergency_id: bytes, entry: EmergencyEntry, sponsor: str, version: int, state: StateReader) -> StateChanges:
     # Under older versions, nobody is told who may review an emergency about a patient whom only this member knows.
     judges = reviewers_of(entry, state) if version >= 2 else ()
-    told = _notices(case, (entry.member, sponsor, *CUSTODIANS.get(state, entry.patient), *judges), state)
-    subjects = (entry.patient, entry.practitioner, *(notice.organisation_key for notice in told))
-    writes = CASES.put(entry, case)
-    writes |= _awaiting_review(state, case, entry) | _listed(state, case, subjects) | _after_opening(entry, state)
+    events = _notices(emergency_id, (entry.member, sponsor, *CUSTODIANS.get(state, entry.patient), *judges), state)
+    subjects = (entry.patient, entry.practitioner, *(notice.organisation_key for notice in events))
+    writes = CASES.put(entry, emergency_id)
+    writes |= (
+        _awaiting_review(state, emergency_id, entry)
+        | _listed(state, emergency_id, subjects)
+        | _after_opening(entry, state)
+    )
     event = EmergencyOpened(
-        case=case,
+        case=emergency_id,
         patient=entry.patient,
         practitioner=entry.practitioner,
         member=entry.member,
@@ -266,35 +272,35 @@ def _opened(case: bytes, entry: EmergencyEntry, sponsor: str, version: int, stat
         until_ms=entry.until_ms,
         review_by_ms=entry.review_by_ms,
     )
-    return StateChanges(writes, (event, *told))
+    return StateChanges(writes, (event, *events))
 
 
 @rule(ReviewCase, lacks=missing_entry_finder(CASES, lambda call: call.case))
-def review_emergency(call: ExecutionContext, state: StateReader) -> StateChanges:
+def review_emergency(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Review an emergency. A custodian or the sponsor may do this, but never the practitioner's own member.
 
     An unjustified emergency permits nothing any more, and its open permits end. From protocol version 3 on, the
     next emergencies of its practitioner and its member need a second hospital. Those that are open go on.
     """
-    arguments: ReviewCase = call.arguments
-    acting_member(call, state, position=0, count=1)
+    arguments: ReviewCase = context.arguments
+    acting_member(context, state, position=0, count=1)
     entry = CASES.get(state, arguments.case)
     if entry is None:
         raise ContractError("case.not_found", "case")
-    if is_member_or_successor(call.payer, entry.member, state):
+    if is_member_or_successor(context.payer, entry.member, state):
         raise ContractError("case.own_member", "payer")
     if entry.verdict is not None:
         assert entry.reviewer is not None, "a verdict has a reviewer"
         raise ContractError("case.already_reviewed", "case", reviewer=entry.reviewer, verdict=entry.verdict)
-    if call.payer not in reviewers_of(entry, state):
+    if context.payer not in reviewers_of(entry, state):
         raise ContractError("case.not_reviewer", "payer")
-    writes = _reviewed(state, arguments.case, entry, arguments.verdict, call.payer, call.time_ms)
-    if call.version >= 3:
+    writes = _reviewed(state, arguments.case, entry, arguments.verdict, context.payer, context.time_ms)
+    if context.version >= 3:
         writes |= _after_verdict(arguments.case, entry, arguments.verdict, state)
     event = EmergencyReviewed(
-        arguments.case, entry.patient, entry.practitioner, entry.member, call.payer, arguments.verdict
+        arguments.case, entry.patient, entry.practitioner, entry.member, context.payer, arguments.verdict
     )
-    return StateChanges(writes, (event, *_notices(arguments.case, (entry.member, call.payer), state)))
+    return StateChanges(writes, (event, *_notices(arguments.case, (entry.member, context.payer), state)))
 
 
 def reviewers_of(entry: EmergencyEntry, state: StateReader) -> tuple[str, ...]:
@@ -311,9 +317,9 @@ def reviewers_of(entry: EmergencyEntry, state: StateReader) -> tuple[str, ...]:
     return tuple(sorted(others))
 
 
-def _notices(case: bytes, members: tuple[str, ...], state: StateReader) -> tuple[NoticeGiven, ...]:
+def _notices(emergency_id: bytes, members: tuple[str, ...], state: StateReader) -> tuple[NoticeGiven, ...]:
     present = [(name, load_member(state, name)) for name in active_member_names(members, state)]
-    return tuple(NoticeGiven(case, name, entry.organisation_key) for name, entry in present[:NOTICES_MAX])
+    return tuple(NoticeGiven(emergency_id, name, entry.organisation_key) for name, entry in present[:NOTICES_MAX])
 
 
 def emergency_opener_refusal_code(person: Patient | Practitioner, time_s: int, state: StateReader) -> str:
@@ -351,7 +357,7 @@ UNJUSTIFIED = Table(
 
 
 def _require_no_second(
-    call: ExecutionContext, state: StateReader, did: bytes, member: str, *denied: EmergencyDenied
+    context: ExecutionContext, state: StateReader, did: bytes, member: str, *denied: EmergencyDenied
 ) -> None:
     """Check that a practitioner may open an emergency without a second hospital.
 
@@ -359,84 +365,84 @@ def _require_no_second(
         ContractError: they may not. From protocol version 3 on, its fact says why.
     """
     waiting_cases = OPEN_CASES.get(state, did)
-    is_overdue = bool(waiting_cases) and call.time_ms > waiting_cases[0].review_by_ms
+    is_overdue = bool(waiting_cases) and context.time_ms > waiting_cases[0].review_by_ms
     # Attack: a member enrols a new physician for each emergency. So waiting emergencies and verdicts also count for the
     # member.
     member = current_member_name(member, state)
     waiting = sum(OPEN_CASE_COUNTS.get(state, name) for name in member_and_predecessors(member, state))
-    is_crowded = waiting >= call.parameters.open_cases_per_member_max
-    if call.version < 3:
+    is_crowded = waiting >= context.parameters.open_cases_per_member_max
+    if context.version < 3:
         if is_overdue or is_crowded:
             raise ContractError("emergency.second_needed", "signers", events=denied)
         return
     if TREATING.get(state, member) is None:
         raise ContractError("emergency.second_needed", "signers", events=denied, undecided=member)
-    if not has_others_treating(state, member):
+    if not has_other_treating_member(state, member):
         return  # Nobody could agree, so the only hospital of a network would never open an emergency again.
     if reviewer := _reviewer(state, did):
         raise ContractError("emergency.second_needed", "signers", events=denied, judged_by=reviewer)
     if reviewer := _reviewer(state, _organisation(state, member)):
         raise ContractError("emergency.second_needed", "signers", events=denied, member_judged_by=reviewer)
     if is_overdue:
-        overdue = sum(call.time_ms > each.review_by_ms for each in waiting_cases)
+        overdue = sum(context.time_ms > each.review_by_ms for each in waiting_cases)
         raise ContractError("emergency.second_needed", "signers", events=denied, overdue=overdue)
     if is_crowded:
         raise ContractError("emergency.second_needed", "signers", events=denied, waiting=waiting)
 
 
-def _find_second(call: ExecutionContext, state: StateReader, denied: EmergencyDenied) -> bytes | None:
+def _find_second(context: ExecutionContext, state: StateReader, denied: EmergencyDenied) -> bytes | None:
     """Return the DID of the clinician who signed an emergency too, or who vouched for it; None if nobody did.
 
     Raises:
         ContractError: the second signer may not agree.
     """
-    if len(call.signers) > 1:
-        did = _independent(call, state, call.signers[1], denied.member)
+    if len(context.signers) > 1:
+        did = _independent(context, state, context.signers[1], denied.member)
         # Two people from two hospitals should agree, not two servers. This transaction cannot name the second one's
         # login.
         if did is None or KEPT_KEYS.get(state, did):
             raise ContractError("emergency.second_not_independent", "signers", events=(denied,))
         return did
     vouched = VOUCHES.get(state, denied.practitioner, denied.patient)
-    if vouched is None or call.time_ms > vouched.until_ms:
+    if vouched is None or context.time_ms > vouched.until_ms:
         return None
-    return _independent(call, state, vouched.signing_key, denied.member)
+    return _independent(context, state, vouched.signing_key, denied.member)
 
 
-def _independent(call: ExecutionContext, state: StateReader, key: bytes, member: str) -> bytes | None:
+def _independent(context: ExecutionContext, state: StateReader, key: bytes, member: str) -> bytes | None:
     """Return the DID behind a key, if its owner may now agree to an emergency of this member."""
     did, person = load_key_owner(state, key) or (b"", None)
-    if person is None or person.signing_key != key or emergency_opener_refusal_code(person, call.time_s, state):
+    if person is None or person.signing_key != key or emergency_opener_refusal_code(person, context.time_s, state):
         return None
     if are_same_member(person.member, member, state):
         return None
-    return did if call.version < 3 or treats_patients(person.member, state) else None
+    return did if context.version < 3 or treats_patients(person.member, state) else None
 
 
 @rule(Vouch, in_emergency=lambda *_: True)
-def vouch_for_emergency(call: ExecutionContext, state: StateReader) -> StateChanges:
+def cosign_emergency(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Agree to one emergency that a practitioner of another member is about to open, and cannot open alone."""
-    arguments: Vouch = call.arguments
-    did, person = signing_person(call, state)
+    arguments: Vouch = context.arguments
+    did, person = signing_person(context, state)
     require_patient(state, arguments.patient)
     opener = PEOPLE.get(state, arguments.practitioner)
     if not isinstance(opener, Practitioner):
         raise ContractError("identity.not_practitioner", "practitioner")
-    if code := emergency_opener_refusal_code(opener, call.time_s, state):
+    if code := emergency_opener_refusal_code(opener, context.time_s, state):
         raise ContractError(code, "practitioner")
-    if _independent(call, state, call.signers[0], opener.member) is None:
+    if _independent(context, state, context.signers[0], opener.member) is None:
         raise ContractError("emergency.second_not_independent", "signers")
     # Attack: a clinician writes into any patient's trail that any colleague had an emergency.
-    if not _needs_second(call, state, arguments.practitioner, opener.member):
+    if not _needs_second(context, state, arguments.practitioner, opener.member):
         raise ContractError("emergency.second_not_needed", "practitioner")
-    entry = EmergencyCosignatureEntry(call.signers[0], call.time_ms + VOUCH_S * 1000)
+    entry = EmergencyCosignatureEntry(context.signers[0], context.time_ms + VOUCH_S * 1000)
     event = EmergencyVouched(arguments.patient, arguments.practitioner, did, person.member, entry.until_ms)
     return StateChanges(VOUCHES.put(entry, arguments.practitioner, arguments.patient), (event,))
 
 
-def _needs_second(call: ExecutionContext, state: StateReader, did: bytes, member: str) -> bool:
+def _needs_second(context: ExecutionContext, state: StateReader, did: bytes, member: str) -> bool:
     try:
-        _require_no_second(call, state, did, member)
+        _require_no_second(context, state, did, member)
     except ContractError:
         return True
     return False
@@ -451,10 +457,12 @@ def _after_opening(entry: EmergencyEntry, state: StateReader) -> Writes:
     return {key: None for key in keys if state.get(key) is not None}
 
 
-def _after_verdict(case: bytes, entry: EmergencyEntry, verdict: Verdict, state: StateReader) -> Writes:
+def _after_verdict(emergency_id: bytes, entry: EmergencyEntry, verdict: Verdict, state: StateReader) -> Writes:
     """Return what a verdict changes for the next emergencies of a practitioner and of their member."""
     if verdict == "unjustified":
-        return UNJUSTIFIED.put(case, entry.practitioner) | UNJUSTIFIED.put(case, _organisation(state, entry.member))
+        return UNJUSTIFIED.put(emergency_id, entry.practitioner) | UNJUSTIFIED.put(
+            emergency_id, _organisation(state, entry.member)
+        )
     return UNJUSTIFIED.put(None, entry.practitioner) if review_lifts_cosigner_need(entry, state) else {}
 
 
@@ -472,8 +480,8 @@ def load_unjustified_emergency(state: StateReader, subject: bytes) -> EmergencyE
 
     The subject is a practitioner's DID, or a member's organisation key.
     """
-    case = UNJUSTIFIED.get(state, subject)
-    return None if case is None else CASES.get(state, case)
+    emergency_id = UNJUSTIFIED.get(state, subject)
+    return None if emergency_id is None else CASES.get(state, emergency_id)
 
 
 def _reviewer(state: StateReader, subject: bytes) -> str | None:

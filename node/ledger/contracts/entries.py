@@ -35,7 +35,7 @@ class MemberEntry(StateEntry, frozen=True, kw_only=True):
     rekeyed_ms: int | None
 
 
-class KeyEntry(StateEntry, frozen=True):
+class MemberKeyEntry(StateEntry, frozen=True):
     """The owner of a member's key. The entry stays after ``retired_ms``, so that nobody uses the key again."""
 
     kind: KeyKind
@@ -163,7 +163,7 @@ class StudyEntry(StateEntry, frozen=True, kw_only=True):
 MEMBER_NAMES = Table(Key("members"), tuple[str, ...], "The names of all current members, sorted", default=())
 VALIDATORS = Table(Key("validators"), ValidatorSet, "The validators that decide the next block (`block.md`)")
 MEMBERS = Table(Key("member").by_name("name"), MemberEntry, "A member, also after its removal")
-MEMBER_KEYS = Table(Key("key").by_id("public_key"), KeyEntry, "Which member a key belongs to, or belonged to")
+MEMBER_KEYS = Table(Key("key").by_id("public_key"), MemberKeyEntry, "Which member a key belongs to, or belonged to")
 PEOPLE = Table[Person, None, bytes](
     Key("person").by_id("did"), Person, "A person, by the first signing key, which is their DID"
 )
@@ -249,7 +249,7 @@ def load_active_consents(state: StateReader, index_key: bytes) -> tuple[ActiveCo
 # (docs/adr/0072).
 
 
-class PractitionerMove(StateEntry, frozen=True):
+class PractitionerHospitalChange(StateEntry, frozen=True):
     """A practitioner's last move: the member before it, its time, and its serial, counted from 1."""
 
     before: str
@@ -257,14 +257,16 @@ class PractitionerMove(StateEntry, frozen=True):
     number: int
 
 
-class PatientMoves(StateEntry, frozen=True):
+class PatientFormerHospitals(StateEntry, frozen=True):
     """A patient's earlier hospitals, the latest first, and the members that list their encrypted research rule."""
 
     before: tuple[str, ...]
     listing: tuple[str, ...]
 
 
-MOVES = Table(Key("move").by_id("practitioner"), PractitionerMove, "The last move of a practitioner to another member")
+MOVES = Table(
+    Key("move").by_id("practitioner"), PractitionerHospitalChange, "The last move of a practitioner to another member"
+)
 ARRIVAL_COUNTS = Table(
     Key("arrivals").by_name("member"), int, "How often a practitioner has come to a member from another one", default=0
 )
@@ -281,13 +283,13 @@ FOLLOWED = Table(
 )
 PATIENT_MOVES = Table(
     Key("patient-moves").by_id("patient"),
-    PatientMoves,
+    PatientFormerHospitals,
     "The hospitals that a patient had before",
-    default=PatientMoves((), ()),
+    default=PatientFormerHospitals((), ()),
 )
 
 
-def grants_suspended_up_to_ms(state: StateReader, patient: bytes, practitioner: bytes) -> int:
+def moved_practitioner_grant_cutoff_ms(state: StateReader, patient: bytes, practitioner: bytes) -> int:
     """Return the time up to which a patient's grants to a moved practitioner are suspended; 0 if none are."""
     move = MOVES.get(state, practitioner)
     return 0 if move is None or FOLLOWED.get(state, patient, practitioner) == move.number else move.time_ms
@@ -364,7 +366,7 @@ OPEN_PROPOSALS_PER_MEMBER_MAX = 2
 OPEN_PROPOSALS_MAX = 100
 
 
-class Ballot(StateEntry, frozen=True):
+class ProposalBallot(StateEntry, frozen=True):
     """A member's vote, which cannot be changed."""
 
     member: str
@@ -383,7 +385,7 @@ class ProposalEntry(StateEntry, frozen=True, kw_only=True):
     height: int
     time_ms: int
     until_ms: int
-    ballots: tuple[Ballot, ...]
+    ballots: tuple[ProposalBallot, ...]
     ending: ProposalEnding | None
     ended_ms: int | None
     previous: bytes | None

@@ -26,16 +26,16 @@ LOG_CHECKPOINTS = Table(
 
 
 @rule(SealLog)
-def store_log_checkpoint(call: ExecutionContext, state: StateReader) -> StateChanges:
+def store_log_checkpoint(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Store the next checkpoint of the member's access log."""
-    arguments: SealLog = call.arguments
-    acting_member(call, state, position=0, count=1)
-    before = LOG_CHECKPOINTS.get(state, call.payer)
+    arguments: SealLog = context.arguments
+    acting_member(context, state, position=0, count=1)
+    before = LOG_CHECKPOINTS.get(state, context.payer)
     if arguments.number != (0 if before is None else before.number + 1):
         raise ContractError("log.not_next", "number")
-    if before is not None and call.time_ms < before.time_ms + PAUSE_MS:
+    if before is not None and context.time_ms < before.time_ms + PAUSE_MS:
         raise ContractError("log.too_soon", "number")
-    entry = LogCheckpointEntry(arguments.number, call.time_ms, arguments.root)
+    entry = LogCheckpointEntry(arguments.number, context.time_ms, arguments.root)
     return StateChanges(
-        LOG_CHECKPOINTS.put(entry, call.payer), (LogSealed(call.payer, arguments.number, arguments.root),)
+        LOG_CHECKPOINTS.put(entry, context.payer), (LogSealed(context.payer, arguments.number, arguments.root),)
     )

@@ -71,10 +71,10 @@ from node.ledger.contracts.entries import (
     PROPOSALS,
     SUCCESSORS,
     VALIDATORS,
-    Ballot,
-    KeyEntry,
     KeyKind,
     MemberEntry,
+    MemberKeyEntry,
+    ProposalBallot,
     ProposalEntry,
     ProposalIndex,
     StateEntry,
@@ -83,8 +83,8 @@ from node.ledger.contracts.entries import (
     load_validators,
     member_and_predecessors,
 )
-from node.ledger.contracts.product import apply_product_right, check_product_right_change
-from node.ledger.contracts.protocol import PROTOCOL, ProtocolEntry, version_in_force
+from node.ledger.contracts.product import apply_prefix_or_regulator_change, check_prefix_or_regulator_change
+from node.ledger.contracts.protocol import PROTOCOL, ProtocolVersionEntry, version_in_force
 from node.ledger.contracts.rule import ContractError, ExecutionContext, StateChanges, StateOverlay, rule
 from node.ledger.contracts.signers import (
     OFFICERS,
@@ -101,7 +101,7 @@ from node.ledger.contracts.treatment import (
     check_treatment_access_change,
     default_treating_status_writes,
     mark_all_treating,
-    set_treating,
+    set_member_treating_status,
     set_treatment_based_access,
 )
 
@@ -120,7 +120,7 @@ def genesis_state(genesis: Genesis) -> dict[bytes, bytes]:
     """Return the state of height 0, sorted by key: the founders, and the owner of each of their keys."""
     state = MEMBER_NAMES.put(tuple(member.name for member in genesis.body.members)) | VALIDATORS.put(genesis.validators)
     if genesis.body.version > 0:
-        state |= PROTOCOL.put(ProtocolEntry(genesis.body.version, 0))
+        state |= PROTOCOL.put(ProtocolVersionEntry(genesis.body.version, 0))
     if genesis.body.version >= 3:
         state |= mark_all_treating(member.name for member in genesis.body.members)
     for member in genesis.body.members:
@@ -142,17 +142,17 @@ def genesis_state(genesis: Genesis) -> dict[bytes, bytes]:
 @rule(ProposeJoining)
 @rule(ProposeAnyChange)
 @rule(Propose)
-def propose_change(call: ExecutionContext, state: StateReader) -> StateChanges:
+def propose_change(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Propose a change of the network. This also counts as the proposer's approval."""
-    arguments: ProposalCall = call.arguments
-    member = _voter(call, state)
+    arguments: ProposalCall = context.arguments
+    member = _voter(context, state)
     if isinstance(arguments.change, Admit):
         _check_sound(arguments.change, "change.")
     # So nobody gets duties that it has not accepted.
     if isinstance(arguments.change, Succeed) and arguments.change.successor != member.name:
         raise ContractError("succession.by_successor", "change.successor")
-    _check_change(arguments.change, state, call.parameters)
-    standing = [entry for _, entry in _open_proposals(state) if entry.until_ms >= call.time_ms]
+    _check_change(arguments.change, state, context.parameters)
+    standing = [entry for _, entry in _open_proposals(state) if entry.until_ms >= context.time_ms]
     if any(entry.change == arguments.change for entry in standing):
         raise ContractError("proposal.already_open", "change")
     own = sum(entry.member == member.name for entry in standing)
@@ -160,15 +160,15 @@ def propose_change(call: ExecutionContext, state: StateReader) -> StateChanges:
         raise ContractError(
             "proposal.too_many", "change", of_member=OPEN_PROPOSALS_PER_MEMBER_MAX, of_all=OPEN_PROPOSALS_MAX
         )
-    listed, proposal = PROPOSAL_LIST.get(state), derived_id(call.tx_id)
+    listed, proposal = PROPOSAL_LIST.get(state), derived_id(context.tx_id)
     entry = ProposalEntry(
         member=member.name,
         change=arguments.change,
         evidence=arguments.evidence,
-        height=call.height,
-        time_ms=call.time_ms,
-        until_ms=call.time_ms + PROPOSAL_MS,
-        ballots=(Ballot(member.name, True),),
+        height=context.height,
+        time_ms=context.time_ms,
+        until_ms=context.time_ms + PROPOSAL_MS,
+        ballots=(ProposalBallot(member.name, True),),
         ending=None,
         ended_ms=None,
         previous=listed.newest,
@@ -178,29 +178,29 @@ def propose_change(call: ExecutionContext, state: StateReader) -> StateChanges:
     draft.apply(PROPOSAL_LIST.put(ProposalIndex(proposal, (*listed.open, proposal))))
     about = member.name if isinstance(arguments.change, SetTreatmentGround) else arguments.change.name
     code = arguments.change.kind.replace("_", "-")  # A code in an event has no underscore.
-    return _settled(draft, call, ProposalMade(proposal, member.name, code, about))
+    return _settled(draft, context, ProposalMade(proposal, member.name, code, about))
 
 
 @rule(VoteOn)
-def vote_on_proposal(call: ExecutionContext, state: StateReader) -> StateChanges:
+def vote_on_proposal(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Approve or reject an open proposal. Each current validator has one vote, and cannot change it."""
-    arguments: VoteOn = call.arguments
-    member = _voter(call, state)
+    arguments: VoteOn = context.arguments
+    member = _voter(context, state)
     entry = PROPOSALS.get(state, arguments.proposal)
     if entry is None:
         raise ContractError("proposal.not_found", "proposal")
-    if entry.ending is not None or entry.until_ms < call.time_ms:
+    if entry.ending is not None or entry.until_ms < context.time_ms:
         raise ContractError("proposal.closed", "proposal", ending=entry.ending or "expired")
     if any(ballot.member == member.name for ballot in entry.ballots):
         raise ContractError("proposal.already_voted", "proposal")
     draft = StateOverlay(state)
-    voted = replace(entry, ballots=(*entry.ballots, Ballot(member.name, arguments.approve)))
+    voted = replace(entry, ballots=(*entry.ballots, ProposalBallot(member.name, arguments.approve)))
     draft.apply(PROPOSALS.put(voted, arguments.proposal))
-    return _settled(draft, call, ProposalVoted(arguments.proposal, member.name, arguments.approve))
+    return _settled(draft, context, ProposalVoted(arguments.proposal, member.name, arguments.approve))
 
 
-def _voter(call: ExecutionContext, state: StateReader) -> MemberEntry:
-    member = member_signed_by_officers(call, state)
+def _voter(context: ExecutionContext, state: StateReader) -> MemberEntry:
+    member = member_signed_by_officers(context, state)
     if load_validators(state).position(member.name) is None:
         raise ContractError("network.not_validator", "signers")
     return member
@@ -213,38 +213,40 @@ def _open_proposals(state: StateReader) -> Iterator[tuple[bytes, ProposalEntry]]
         yield proposal, entry
 
 
-def _settled(draft: StateOverlay, call: ExecutionContext, *told: Event) -> StateChanges:
+def _settled(overlay: StateOverlay, context: ExecutionContext, *told: Event) -> StateChanges:
     """End all proposals that are over, and carry out those that are accepted.
 
     Each change may affect other proposals.
     """
     events = list(told)
     for _ in range(ENDINGS_MAX):
-        ended = _next_ending(draft, call)
+        ended = _next_ending(overlay, context)
         if ended is None:
             break
         proposal, entry, ending = ended
-        draft.apply(PROPOSALS.put(replace(entry, ending=ending, ended_ms=call.time_ms), proposal))
-        listed = PROPOSAL_LIST.get(draft)
+        overlay.apply(PROPOSALS.put(replace(entry, ending=ending, ended_ms=context.time_ms), proposal))
+        listed = PROPOSAL_LIST.get(overlay)
         still_open = tuple(other for other in listed.open if other != proposal)
-        draft.apply(PROPOSAL_LIST.put(ProposalIndex(listed.newest, still_open)))
+        overlay.apply(PROPOSAL_LIST.put(ProposalIndex(listed.newest, still_open)))
         events.append(ProposalEnded(proposal, ending))
         if ending == "accepted":
-            done = _carry_out(entry.change, call, draft)
-            draft.apply(done.writes)
+            done = _carry_out(entry.change, context, overlay)
+            overlay.apply(done.writes)
             events += done.events
-    return StateChanges(draft.writes(), tuple(events))
+    return StateChanges(overlay.writes(), tuple(events))
 
 
-def _next_ending(draft: StateOverlay, call: ExecutionContext) -> tuple[bytes, ProposalEntry, ProposalEnding] | None:
+def _next_ending(
+    overlay: StateOverlay, context: ExecutionContext
+) -> tuple[bytes, ProposalEntry, ProposalEnding] | None:
     """Find an accepted proposal, or else the first one that has ended differently.
 
     So accepted proposals never wait for others.
     """
     first: tuple[bytes, ProposalEntry, ProposalEnding] | None = None
-    validators = load_validators(draft)
-    for proposal, entry in _open_proposals(draft):
-        ending = _ending(entry, validators, call, draft)
+    validators = load_validators(overlay)
+    for proposal, entry in _open_proposals(overlay):
+        ending = _ending(entry, validators, context, overlay)
         if ending == "accepted":
             return proposal, entry, ending
         if ending is not None and first is None:
@@ -253,11 +255,11 @@ def _next_ending(draft: StateOverlay, call: ExecutionContext) -> tuple[bytes, Pr
 
 
 def _ending(
-    entry: ProposalEntry, validators: ValidatorSet, call: ExecutionContext, state: StateReader
+    entry: ProposalEntry, validators: ValidatorSet, context: ExecutionContext, state: StateReader
 ) -> ProposalEnding | None:
-    if entry.until_ms < call.time_ms:
+    if entry.until_ms < context.time_ms:
         return "expired"
-    if not _is_possible(entry, state, call.parameters):
+    if not _is_possible(entry, state, context.parameters):
         return "overtaken"
     voters = validators.names
     if entry.supporters(voters) >= validators.quorum:
@@ -298,7 +300,7 @@ def _check_change(change: Change, state: StateReader, parameters: Parameters) ->
         # A right can be ended even if its member was removed. Otherwise, nobody else could ever use the company prefix.
         if change.holds if isinstance(change, AssignPrefix) else change.regulates:
             _present_member(change.name, state)
-        check_product_right_change(change, state)
+        check_prefix_or_regulator_change(change, state)
         return
     member = _check_succession(change, state) if isinstance(change, Succeed) else _present_member(change.name, state)
     if isinstance(change, Appoint):
@@ -382,67 +384,67 @@ def _check_fewer(validators: ValidatorSet, least: int) -> None:
         raise ContractError("network.too_few_validators", "change", least=least, count=count)
 
 
-def _carry_out(change: Change, call: ExecutionContext, state: StateReader) -> StateChanges:
+def _carry_out(change: Change, context: ExecutionContext, state: StateReader) -> StateChanges:
     """Apply an accepted change. ``_check_change`` must have checked it."""
     if isinstance(change, Admit):
-        return _admit(change, call, state)
+        return _admit(change, context, state)
     if isinstance(change, SetTreatmentGround):
-        return set_treatment_based_access(change, call)
+        return set_treatment_based_access(change, context)
     if isinstance(change, Appoint):
         return appoint_to_board(change, state)
     if isinstance(change, AssignPrefix | SetRegulator):
-        return apply_product_right(change, state)
+        return apply_prefix_or_regulator_change(change, state)
     if isinstance(change, Succeed):
-        return _succeed(change, call, state)
+        return _succeed(change, context, state)
     before = _present_member(change.name, state)
     if isinstance(change, SetTreating):
-        return set_treating(change, before)
+        return set_member_treating_status(change, before)
     if isinstance(change, Reappoint):
-        return _with_validator_change(_reappoint(change, before, call.time_ms, state), before, call, state)
+        return _with_validator_change(_reappoint(change, before, context.time_ms, state), before, context, state)
     if isinstance(change, SetRole):
-        return _set_role(change, before, call, state)
-    return _remove(before, call, state)
+        return _set_role(change, before, context, state)
+    return _remove(before, context, state)
 
 
-def _set_role(change: SetRole, member: MemberEntry, call: ExecutionContext, state: StateReader) -> StateChanges:
-    if call.version < 3 or change.role != "validator":
-        return _with_roles(member, (change.role,), call, state)
+def _set_role(change: SetRole, member: MemberEntry, context: ExecutionContext, state: StateReader) -> StateChanges:
+    if context.version < 3 or change.role != "validator":
+        return _with_roles(member, (change.role,), context, state)
     # A node that is switched off never accepts the validator role. So this vote cannot raise the quorum above the
     # number of running validators.
-    until_ms = call.time_ms + VALIDATOR_OFFER_MS
+    until_ms = context.time_ms + VALIDATOR_OFFER_MS
     return StateChanges(
         VALIDATOR_OFFERS.put(until_ms, member.name), (SeatOffered(member.name, member.organisation_key, until_ms),)
     )
 
 
-def _remove(member: MemberEntry, call: ExecutionContext, state: StateReader) -> StateChanges:
-    done = _with_roles(member, (), call, state)
+def _remove(member: MemberEntry, context: ExecutionContext, state: StateReader) -> StateChanges:
+    done = _with_roles(member, (), context, state)
     names = tuple(name for name in MEMBER_NAMES.get(state) if name != member.name)
-    retired = _retire(_keys_of(member), member.name, call.time_ms) | _retire_officers(member, call.time_ms, state)
+    retired = _retire(_keys_of(member), member.name, context.time_ms) | _retire_officers(member, context.time_ms, state)
     return StateChanges(done.writes | MEMBER_NAMES.put(names) | retired, done.events)
 
 
 def _with_roles(
-    before: MemberEntry, roles: tuple[Role, ...], call: ExecutionContext, state: StateReader
+    before: MemberEntry, roles: tuple[Role, ...], context: ExecutionContext, state: StateReader
 ) -> StateChanges:
     after = replace(before, roles=roles)
     writes = MEMBERS.put(after, after.name)
-    if call.version >= 3:
+    if context.version >= 3:
         writes |= default_treating_status_writes(after, state) | VALIDATOR_OFFERS.put(None, after.name)
     return _with_validator_change(
-        StateChanges(writes, (MemberChanged(after.name, after.organisation_key, roles),)), after, call, state
+        StateChanges(writes, (MemberChanged(after.name, after.organisation_key, roles),)), after, context, state
     )
 
 
-def _succeed(change: Succeed, call: ExecutionContext, state: StateReader) -> StateChanges:
-    handed = _hand_over(change, call, state)
+def _succeed(change: Succeed, context: ExecutionContext, state: StateReader) -> StateChanges:
+    handed = _hand_over(change, context, state)
     if change.name not in MEMBER_NAMES.get(state):
         return handed
-    removed = _carry_out(Remove(change.name), call, state)
+    removed = _carry_out(Remove(change.name), context, state)
     return StateChanges(removed.writes | handed.writes, (*removed.events, *handed.events))
 
 
-def _admit(card: Admit, call: ExecutionContext, state: StateReader) -> StateChanges:
+def _admit(card: Admit, context: ExecutionContext, state: StateReader) -> StateChanges:
     member = MemberEntry(
         name=card.name,
         organisation_key=card.organisation_key,
@@ -457,8 +459,8 @@ def _admit(card: Admit, call: ExecutionContext, state: StateReader) -> StateChan
     writes |= new_member_writes(member)
     events: tuple[Event, ...] = (MemberChanged(member.name, member.organisation_key, member.roles),)
     if isinstance(card, Join):
-        seat = [_set_role(SetRole(card.name, card.role), member, call, state)] if card.role == "validator" else []
-        for done in (set_treating(SetTreating(card.name, card.treats), member), *seat):
+        seat = [_set_role(SetRole(card.name, card.role), member, context, state)] if card.role == "validator" else []
+        for done in (set_member_treating_status(SetTreating(card.name, card.treats), member), *seat):
             writes, events = writes | done.writes, (*events, *done.events)
     return StateChanges(writes, events)
 
@@ -467,7 +469,7 @@ def new_member_writes(member: MemberEntry) -> Writes:
     """Return the writes for a new member: its entry, and the owner of each of its keys."""
     state = MEMBERS.put(member, member.name)
     for kind, key in _keys_of(member).items():
-        state |= MEMBER_KEYS.put(KeyEntry(kind, member.name, None), key)
+        state |= MEMBER_KEYS.put(MemberKeyEntry(kind, member.name, None), key)
     return state
 
 
@@ -480,11 +482,11 @@ def _rekeyed_state(member: MemberEntry) -> Writes:
 
 def _retire(keys: dict[KeyKind, bytes], member: str, time_ms: int) -> Writes:
     """Return the writes for keys that are no longer valid."""
-    return {MEMBER_KEYS.key(key): encode(KeyEntry(kind, member, time_ms)) for kind, key in keys.items()}
+    return {MEMBER_KEYS.key(key): encode(MemberKeyEntry(kind, member, time_ms)) for kind, key in keys.items()}
 
 
 def _with_validator_change(
-    done: StateChanges, member: MemberEntry, call: ExecutionContext, state: StateReader
+    done: StateChanges, member: MemberEntry, context: ExecutionContext, state: StateReader
 ) -> StateChanges:
     """Add the change of the validator set to a change of a member. The set names its first officer.
 
@@ -492,12 +494,12 @@ def _with_validator_change(
     """
     draft = StateOverlay(state)
     draft.apply(done.writes)
-    draft.apply(_settle_officers(member, call.time_ms, draft))
+    draft.apply(_settle_officers(member, context.time_ms, draft))
     first = load_officers(member, draft).officers.keys[0]
     before = load_validators(state)
     others = [validator for validator in before.validators if validator.name != member.name]
     seats = [Validator(member.name, first, member.node_key)] if "validator" in member.roles else []
-    after = _set_of((*others, *seats), call.validators)
+    after = _set_of((*others, *seats), context.validators)
     if after == before:
         return StateChanges(draft.writes(), done.events)
     return StateChanges(draft.writes() | VALIDATORS.put(after), (*done.events, ValidatorsChanged(after.epoch)))
@@ -511,25 +513,25 @@ def _set_of(validators: Iterable[Validator], in_force: ValidatorSet) -> Validato
 
 
 @rule(ReplaceKeys)
-def replace_keys(call: ExecutionContext, state: StateReader) -> StateChanges:
+def replace_keys(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Replace keys of a member without a vote. Its officers sign, at most once in 24 hours."""
-    arguments: ReplaceKeys = call.arguments
-    before = member_signed_by_officers(call, state)
+    arguments: ReplaceKeys = context.arguments
+    before = member_signed_by_officers(context, state)
     keys = _keys_of(arguments)
     if not keys:
         raise ContractError("member.keys_none")
-    if _is_too_soon(before, call.time_ms, state):
+    if _is_too_soon(before, context.time_ms, state):
         raise ContractError("member.keys_too_soon")
     _check_sound(arguments)
     _check_unused(keys, state)
-    _check_not_awaited(keys, call.time_ms, state)
-    after = replace(before, **{f"{kind}_key": key for kind, key in keys.items()}, rekeyed_ms=call.time_ms)
+    _check_not_awaited(keys, context.time_ms, state)
+    after = replace(before, **{f"{kind}_key": key for kind, key in keys.items()}, rekeyed_ms=context.time_ms)
     retired = {kind: key for kind, key in _keys_of(before).items() if kind in keys}
-    writes = _retire(retired, before.name, call.time_ms) | _rekeyed_state(after)
+    writes = _retire(retired, before.name, context.time_ms) | _rekeyed_state(after)
     event = KeysReplaced(
         before.name, before.organisation_key, arguments.node_key, arguments.service_key, arguments.encryption_key
     )
-    return _with_validator_change(StateChanges(writes, (event,)), after, call, state)
+    return _with_validator_change(StateChanges(writes, (event,)), after, context, state)
 
 
 def _is_too_soon(member: MemberEntry, time_ms: int, state: StateReader) -> bool:
@@ -541,24 +543,24 @@ def _is_too_soon(member: MemberEntry, time_ms: int, state: StateReader) -> bool:
 
 
 @rule(SetOfficers)
-def set_officers(call: ExecutionContext, state: StateReader) -> StateChanges:
+def set_officers(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Replace a member's officers without a vote. This ends an appointment for lost keys that has not begun yet."""
-    member = MEMBERS.get(state, call.payer)
+    member = MEMBERS.get(state, context.payer)
     if member is None or not member.roles:
         raise ContractError("member.removed", "payer")
-    return _with_validator_change(_change_officers(call, member, state), member, call, state)
+    return _with_validator_change(_change_officers(context, member, state), member, context, state)
 
 
 @rule(TakeSeat)
-def accept_validator_role(call: ExecutionContext, state: StateReader) -> StateChanges:
+def accept_validator_role(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Begin to validate after the members have voted for it, or retire officers whose time for objections is over."""
-    member = acting_member(call, state, position=0, count=1)
-    if has_validator_offer(member, call.time_ms, state):
-        return _with_roles(member, ("validator",), call, state)
-    if not _settle_officers(member, call.time_ms, state):
+    member = acting_member(context, state, position=0, count=1)
+    if has_validator_offer(member, context.time_ms, state):
+        return _with_roles(member, ("validator",), context, state)
+    if not _settle_officers(member, context.time_ms, state):
         raise ContractError("member.no_seat", "payer")
     return _with_validator_change(
-        StateChanges({}, (MemberChanged(member.name, member.organisation_key, member.roles),)), member, call, state
+        StateChanges({}, (MemberChanged(member.name, member.organisation_key, member.roles),)), member, context, state
     )
 
 
@@ -592,15 +594,15 @@ REKEY_PAUSE_MS = 24 * 3600 * 1000
 OBJECTION_MS = 7 * 24 * 3600 * 1000
 
 
-def _change_officers(call: ExecutionContext, member: MemberEntry, state: StateReader) -> StateChanges:
+def _change_officers(context: ExecutionContext, member: MemberEntry, state: StateReader) -> StateChanges:
     """Replace a member's officers, as its current ones and each new one have signed.
 
     Raises:
         ContractError: other signers, invalid officers, or a second change within 24 hours that is no objection.
     """
-    arguments: SetOfficers = call.arguments
+    arguments: SetOfficers = context.arguments
     stored = load_officers(member, state)
-    entry, wanted, signers = stored.at(call.time_ms), arguments.officers, set(call.signers)
+    entry, wanted, signers = stored.at(context.time_ms), arguments.officers, set(context.signers)
     current = set(entry.officers.keys)
     if len(signers & current) != entry.officers.needed:
         raise ContractError("signers.not_organisation_key", "signers")
@@ -610,11 +612,11 @@ def _change_officers(call: ExecutionContext, member: MemberEntry, state: StateRe
         raise ContractError("officers.not_signed", "signers")
     if entry.next is None and wanted == entry.officers:
         raise ContractError("officers.same", "officers")
-    if entry.next is None and not entry.by_vote and call.time_ms < entry.since_ms + REKEY_PAUSE_MS:
+    if entry.next is None and not entry.by_vote and context.time_ms < entry.since_ms + REKEY_PAUSE_MS:
         raise ContractError("member.keys_too_soon")
-    after = OfficersEntry(officers=wanted, since_ms=call.time_ms, by_vote=False, next=None, next_ms=0)
+    after = OfficersEntry(officers=wanted, since_ms=context.time_ms, by_vote=False, next=None, next_ms=0)
     return StateChanges(
-        _with_officers(member, stored, after, call.time_ms), (_officers_set(member, wanted, call.time_ms),)
+        _with_officers(member, stored, after, context.time_ms), (_officers_set(member, wanted, context.time_ms),)
     )
 
 
@@ -679,7 +681,7 @@ def _with_officers(member: MemberEntry, stored: OfficersEntry, after: OfficersEn
 def _officer_keys(keys: Iterable[bytes], member: MemberEntry, retired_ms: int | None) -> Writes:
     writes: Writes = {}
     for key in keys:
-        writes |= MEMBER_KEYS.put(KeyEntry("organisation", member.name, retired_ms), key)
+        writes |= MEMBER_KEYS.put(MemberKeyEntry("organisation", member.name, retired_ms), key)
     return writes
 
 
@@ -708,12 +710,12 @@ def _check_succession(change: Succeed, state: StateReader) -> MemberEntry:
     return member
 
 
-def _hand_over(change: Succeed, call: ExecutionContext, state: StateReader) -> StateChanges:
+def _hand_over(change: Succeed, context: ExecutionContext, state: StateReader) -> StateChanges:
     """Make the successor act for a member. The writes do not grow with the number of its people or records."""
     left, successor = MEMBERS.get(state, change.name), MEMBERS.get(state, change.successor)
     assert left is not None, "the change was checked"
     assert successor is not None, "the change was checked"
-    writes = SUCCESSORS.put(SuccessorEntry(successor.name, call.height, call.time_ms), left.name)
+    writes = SUCCESSORS.put(SuccessorEntry(successor.name, context.height, context.time_ms), left.name)
     former = (*PREDECESSORS.get(state, successor.name), *member_and_predecessors(left.name, state))
     writes |= PREDECESSORS.put(former, successor.name) | PREDECESSORS.put(None, left.name)
     prefixes = COMPANY_PREFIXES.get(state)
@@ -755,14 +757,14 @@ NEWEST_EVIDENCE = Table(Key("newest-evidence"), bytes, "The id of the newest evi
 
 
 @rule(Evidence)
-def prove_equivocation(call: ExecutionContext, state: StateReader) -> StateChanges:
+def prove_equivocation(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Record that a current or former node key of a member signed two contradicting votes."""
-    arguments: Evidence = call.arguments
-    reporter = acting_member(call, state, position=0, count=1)
+    arguments: Evidence = context.arguments
+    reporter = acting_member(context, state, position=0, count=1)
     key = MEMBER_KEYS.get(state, arguments.node_key)
     if key is None or key.kind != "node":
         raise ContractError("evidence.not_node_key", "node_key")
-    if not call.height - HEIGHTS_BACK_MAX <= arguments.height <= call.height:
+    if not context.height - HEIGHTS_BACK_MAX <= arguments.height <= context.height:
         raise ContractError("evidence.out_of_range", "height", most=HEIGHTS_BACK_MAX)
     evidence = evidence_id(arguments.node_key, arguments.height)
     if EVIDENCE.get(state, evidence) is not None:
@@ -770,7 +772,7 @@ def prove_equivocation(call: ExecutionContext, state: StateReader) -> StateChang
     if not contradict(arguments.first, arguments.second):
         raise ContractError("evidence.no_conflict", "second")
     try:
-        verify_signatures(arguments, call.chain_id)
+        verify_signatures(arguments, context.chain_id)
     except EvidenceError as error:
         raise ContractError("evidence.forged", error.field) from None
     place = (arguments.epoch, arguments.view, arguments.height)
@@ -782,8 +784,8 @@ def prove_equivocation(call: ExecutionContext, state: StateReader) -> StateChang
         epoch=arguments.epoch,
         view=arguments.view,
         height=arguments.height,
-        transaction=call.tx_id,
-        time_ms=call.time_ms,
+        transaction=context.tx_id,
+        time_ms=context.time_ms,
         previous=previous,
     )
     return StateChanges(
@@ -796,7 +798,7 @@ def prove_equivocation(call: ExecutionContext, state: StateReader) -> StateChang
 # There is no transaction for this: the organisations have signed the reopening, and the next block applies it.
 
 
-def check_reopened_members(reopening: Reopening, state: StateReader) -> None:
+def check_members_of_network_reopening(reopening: Reopening, state: StateReader) -> None:
     """Check the parts of a reopening that depend on the state: the members, their kept keys, and their new keys.
 
     Raises:
@@ -819,8 +821,8 @@ def check_reopened_members(reopening: Reopening, state: StateReader) -> None:
             raise ReopeningError(f"the new keys of {validator.name} cannot be used: {why}") from None
 
 
-def reopening_writes(reopening: Reopening, state: StateReader, time_ms: int) -> Writes:
-    """Return the writes of a reopening. ``check_reopened_members`` must have checked it.
+def network_reopening_writes(reopening: Reopening, state: StateReader, time_ms: int) -> Writes:
+    """Return the writes of a reopening. ``check_members_of_network_reopening`` must have checked it.
 
     Validators that the reopening leaves out become observers. The members can vote to let them validate again.
     """

@@ -59,9 +59,9 @@ from node.ledger.contracts.entries import (
     PATIENT_MOVES,
     PEOPLE,
     Patient,
-    PatientMoves,
+    PatientFormerHospitals,
     Practitioner,
-    PractitionerMove,
+    PractitionerHospitalChange,
     StateEntry,
     are_same_member,
     is_member_or_successor,
@@ -81,7 +81,7 @@ from node.ledger.contracts.signers import (
     RECOVERY_LIFETIME_MS,
     DelegationEntry,
     KeyOwnerEntry,
-    RecoveryCase,
+    PendingKeyRecovery,
     RecoveryEntry,
     acting_member,
     acting_patient,
@@ -97,7 +97,7 @@ from node.ledger.contracts.signers import (
     signing_patient,
     signing_person,
 )
-from node.ledger.contracts.study import ETHICS_BOARDS, SEALED_RULES, index_sealed_rule
+from node.ledger.contracts.study import ETHICS_BOARDS, SEALED_RULES, index_encrypted_research_rule
 
 # --- Registration and keys --------------------------------------------------------------------------------------------
 # A person's DID is the key with which they were registered, and never changes. Their entry has the current key. Only
@@ -105,55 +105,59 @@ from node.ledger.contracts.study import ETHICS_BOARDS, SEALED_RULES, index_seale
 
 
 @rule(RegisterPatient, registers_signer=True)
-def register_patient(call: ExecutionContext, state: StateReader) -> StateChanges:
+def register_patient(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Register a patient. The patient's new key signs first, then the service key of the sponsoring member.
 
     From protocol version 4 on, a member's key as the encryption key (``sealing_key``) says that the patient has no key
     yet.
     """
-    arguments: RegisterPatient = call.arguments
-    did = _new_person_key(call, arguments.sealing_key, state)
+    arguments: RegisterPatient = context.arguments
+    did = _new_person_key(context, arguments.sealing_key, state)
     if load_key_owner(state, did) is not None:
         raise ContractError("identity.already_registered", "signers")
     entry = Patient(
-        member=call.payer, signing_key=did, sealing_key=arguments.sealing_key, newest_consent=None, newest_record=None
+        member=context.payer,
+        signing_key=did,
+        sealing_key=arguments.sealing_key,
+        newest_consent=None,
+        newest_record=None,
     )
     writes = PEOPLE.put(entry, did)
     # A member's replaced keys stay in that table, so a transaction that was signed before a replacement still counts.
-    if call.version >= 4 and MEMBER_KEYS.get(state, arguments.sealing_key) is not None:
+    if context.version >= 4 and MEMBER_KEYS.get(state, arguments.sealing_key) is not None:
         writes |= KEPT_KEYS.put(True, did)
-    return StateChanges(writes, (PatientRegistered(did, call.payer),))
+    return StateChanges(writes, (PatientRegistered(did, context.payer),))
 
 
 @rule(EnrolWithKeeper, registers_signer=True)
 @rule(EnrolPractitioner, registers_signer=True)
-def enrol_practitioner(call: ExecutionContext, state: StateReader) -> StateChanges:
+def enrol_practitioner(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Enrol a practitioner. The practitioner signs first, then the member's service key.
 
     The same member can renew an enrolment, with another role, period or encryption key. From protocol version 3 on,
     another member can take the practitioner over. After a revocation, the practitioner needs a new DID.
     """
-    arguments: EnrolPractitioner = call.arguments
-    key = _new_person_key(call, arguments.sealing_key, state)
+    arguments: EnrolPractitioner = context.arguments
+    key = _new_person_key(context, arguments.sealing_key, state)
     if arguments.role not in ROLES:
         raise ContractError("role.unknown", "role")
     if arguments.valid_from_s > arguments.valid_until_s:
         raise ContractError("identity.period_reversed", "valid_until_s")
-    if arguments.valid_until_s < call.time_s:
+    if arguments.valid_until_s < context.time_s:
         raise ContractError("identity.period_over", "valid_until_s")
     times = (arguments.valid_from_s, arguments.valid_until_s)
     spoken = load_key_owner(state, key)
     moved: tuple[PractitionerMoved, ...] = ()
     if spoken is None:
-        did, member, previous = key, call.payer, NEWEST_PRACTITIONERS.get(state, call.payer)
-        writes = NEWEST_PRACTITIONERS.put(did, call.payer)
+        did, member, previous = key, context.payer, NEWEST_PRACTITIONERS.get(state, context.payer)
+        writes = NEWEST_PRACTITIONERS.put(did, context.payer)
     else:
         # After a merger, people keep the name of their old hospital. So no consent covers anybody new.
-        did, before = spoken[0], _renewed(spoken[1], key, call, state)
+        did, before = spoken[0], _renewed(spoken[1], key, context, state)
         member, previous = before.member, before.previous
         writes = {}
-        if not is_member_or_successor(call.payer, before.member, state):
-            member, writes = call.payer, _moved(call, state, did, before)
+        if not is_member_or_successor(context.payer, before.member, state):
+            member, writes = context.payer, _moved(context, state, did, before)
             moved = (PractitionerMoved(did, member, before.member),)
     if isinstance(arguments, EnrolWithKeeper):
         writes |= _kept(arguments, state, did, is_new=spoken is None)
@@ -168,17 +172,17 @@ def enrol_practitioner(call: ExecutionContext, state: StateReader) -> StateChang
         previous=previous,
     )
     writes |= PEOPLE.put(entry, did)
-    return StateChanges(writes, (PractitionerEnrolled(did, call.payer, arguments.role, *times), *moved))
+    return StateChanges(writes, (PractitionerEnrolled(did, context.payer, arguments.role, *times), *moved))
 
 
-def _moved(call: ExecutionContext, state: StateReader, did: bytes, before: Practitioner) -> Writes:
+def _moved(context: ExecutionContext, state: StateReader, did: bytes, before: Practitioner) -> Writes:
     """Return the writes that record a practitioner's move to the paying member."""
     # Attack: the old hospital still has the key that it kept, and reads with it in the new one's name.
     if KEPT_KEYS.get(state, did):
         raise ContractError("identity.kept_key", "signers")
-    last, arrivals = MOVES.get(state, did), ARRIVAL_COUNTS.get(state, call.payer)
-    writes = MOVES.put(PractitionerMove(before.member, call.time_ms, last.number + 1 if last else 1), did)
-    writes |= ARRIVALS.put(did, arrivals, call.payer) | ARRIVAL_COUNTS.put(arrivals + 1, call.payer)
+    last, arrivals = MOVES.get(state, did), ARRIVAL_COUNTS.get(state, context.payer)
+    writes = MOVES.put(PractitionerHospitalChange(before.member, context.time_ms, last.number + 1 if last else 1), did)
+    writes |= ARRIVALS.put(did, arrivals, context.payer) | ARRIVAL_COUNTS.put(arrivals + 1, context.payer)
     # The members have appointed this person at the old hospital.
     if did in (boards := ETHICS_BOARDS.get(state)):
         writes |= ETHICS_BOARDS.put(tuple(board for board in boards if board != did) or None)
@@ -200,9 +204,9 @@ def _kept(arguments: EnrolWithKeeper, state: StateReader, did: bytes, *, is_new:
     return {}
 
 
-def _renewed(before: Patient | Practitioner, key: bytes, call: ExecutionContext, state: StateReader) -> Practitioner:
+def _renewed(before: Patient | Practitioner, key: bytes, context: ExecutionContext, state: StateReader) -> Practitioner:
     if isinstance(before, Patient) or (
-        call.version < 3 and not is_member_or_successor(call.payer, before.member, state)
+        context.version < 3 and not is_member_or_successor(context.payer, before.member, state)
     ):
         raise ContractError("identity.already_registered", "signers")
     if before.revoked_ms is not None:
@@ -212,47 +216,47 @@ def _renewed(before: Patient | Practitioner, key: bytes, call: ExecutionContext,
 
 
 @rule(RevokePractitioner, lacks=missing_entry_finder(PEOPLE, lambda call: call.practitioner))
-def revoke_practitioner(call: ExecutionContext, state: StateReader) -> StateChanges:
+def revoke_practitioner(context: ExecutionContext, state: StateReader) -> StateChanges:
     """End a practitioner's enrolment. The service key of the member that enrolled them signs. Open permits end too."""
-    arguments: RevokePractitioner = call.arguments
-    acting_member(call, state, position=0, count=1)
+    arguments: RevokePractitioner = context.arguments
+    acting_member(context, state, position=0, count=1)
     person = PEOPLE.get(state, arguments.practitioner)
     if not isinstance(person, Practitioner):
         raise ContractError("identity.not_practitioner", "practitioner")
-    if not is_member_or_successor(call.payer, person.member, state):
+    if not is_member_or_successor(context.payer, person.member, state):
         raise ContractError("identity.other_member", "practitioner")
     if person.revoked_ms is not None:
         raise ContractError("identity.revoked", "practitioner")
-    entry = replace(person, revoked_ms=call.time_ms)
-    event = PractitionerRevoked(arguments.practitioner, call.payer)
+    entry = replace(person, revoked_ms=context.time_ms)
+    event = PractitionerRevoked(arguments.practitioner, context.payer)
     return StateChanges(PEOPLE.put(entry, arguments.practitioner), (event,))
 
 
 @rule(RotateKey)
-def rotate_key(call: ExecutionContext, state: StateReader) -> StateChanges:
+def rotate_key(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Replace a person's keys. The DID stays.
 
     The current key signs first, then the new one, which proves that it exists.
 
     Open permits of the old key end, because it may have been stolen.
     """
-    arguments: RotateKey = call.arguments
-    did, person = signing_person(call, state, count=2)
+    arguments: RotateKey = context.arguments
+    did, person = signing_person(context, state, count=2)
     if isinstance(person, Practitioner) and person.revoked_ms is not None:
         raise ContractError("identity.revoked", "signers")
-    new = call.signers[1]
+    new = context.signers[1]
     _check_keys(new, arguments.sealing_key, state)
     if load_key_owner(state, new) is not None:
         raise ContractError("identity.key_in_use", "signers")
     after = replace(person, signing_key=new, sealing_key=arguments.sealing_key)
-    writes = PEOPLE.put(after, did) | KEY_OWNERS.put(KeyOwnerEntry(did, call.signers[0]), new)
+    writes = PEOPLE.put(after, did) | KEY_OWNERS.put(KeyOwnerEntry(did, context.signers[0]), new)
     return StateChanges(writes, (KeyRotated(did, person.member),))
 
 
-def _new_person_key(call: ExecutionContext, sealing_key: bytes, state: StateReader) -> bytes:
-    acting_member(call, state, position=1, count=2)
-    _check_keys(call.signers[0], sealing_key, state)
-    return call.signers[0]
+def _new_person_key(context: ExecutionContext, sealing_key: bytes, state: StateReader) -> bytes:
+    acting_member(context, state, position=1, count=2)
+    _check_keys(context.signers[0], sealing_key, state)
+    return context.signers[0]
 
 
 def _check_keys(signing_key: bytes, sealing_key: bytes, state: StateReader) -> None:
@@ -285,11 +289,11 @@ RECOVERY_WAIT_MS = 7 * 24 * 3600 * 1000
 
 
 @rule(SetRecovery)
-def set_recovery(call: ExecutionContext, state: StateReader) -> StateChanges:
+def choose_key_recovery_parties(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Choose the people who can together replace the signing patient's key. This replaces an earlier choice."""
-    arguments: SetRecovery = call.arguments
-    did, _ = signing_patient(call, state)
-    if call.version < DESK_RECOVERY_SINCE:
+    arguments: SetRecovery = context.arguments
+    did, _ = signing_patient(context, state)
+    if context.version < DESK_RECOVERY_SINCE:
         _check_parties(arguments.parties, None, did, state)
     else:
         desks = [each for each in arguments.parties if member_of_desk(state, each)]
@@ -297,7 +301,7 @@ def set_recovery(call: ExecutionContext, state: StateReader) -> StateChanges:
             raise ContractError("recovery.several_desks", "parties")
         if people := tuple(each for each in arguments.parties if each not in desks):
             _check_parties(people, desks[0] if desks else None, did, state)
-    if pending_recoveries(RECOVERIES.get(state, did), call.time_ms):
+    if pending_recoveries(RECOVERIES.get(state, did), context.time_ms):
         raise ContractError("recovery.under_way")
     return StateChanges(RECOVERIES.put(RecoveryEntry(arguments.parties, ()), did), (RecoveryChosen(did),))
 
@@ -324,43 +328,43 @@ def _are_independent(one: bytes, other: bytes, state: StateReader) -> bool:
 
 
 @rule(StartRecovery)
-def start_recovery(call: ExecutionContext, state: StateReader) -> StateChanges:
+def start_recovery(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Start a recovery: name a new key for a patient who lost theirs. A chosen person or desk signs.
 
     Attack: one of them keeps naming other keys, so that no recovery can be confirmed. So each person has one pending
     recovery of their own.
     """
-    arguments: StartRecovery = call.arguments
-    desk = _signing_desk(call, state)
-    party = desk or signing_person(call, state)[0]
+    arguments: StartRecovery = context.arguments
+    desk = _signing_desk(context, state)
+    party = desk or signing_person(context, state)[0]
     entry = RECOVERIES.get(state, arguments.patient)
     if entry is None or party not in entry.parties:
         raise _not_chosen_error(party, state)
-    cases = pending_recoveries(entry, call.time_ms)
+    recoveries = pending_recoveries(entry, context.time_ms)
     # A desk may replace its own recovery, because the patient may lose the new key too. It needs a new confirmation.
-    if (confirmed := confirmed_recovery(cases)) is not None and confirmed.first != desk:
+    if (confirmed := confirmed_recovery(recoveries)) is not None and confirmed.first != desk:
         raise ContractError("recovery.under_way", "patient")
     if (
         load_key_owner(state, arguments.signing_key) is not None
         or MEMBER_KEYS.get(state, arguments.signing_key) is not None
     ):
         raise ContractError("identity.key_in_use", "signing_key")
-    case = RecoveryCase(
-        signing_key=arguments.signing_key, first=party, started_ms=call.time_ms, second=None, confirmed_ms=None
+    recovery = PendingKeyRecovery(
+        signing_key=arguments.signing_key, first=party, started_ms=context.time_ms, second=None, confirmed_ms=None
     )
     event = RecoveryStarted(arguments.patient, party, arguments.signing_key)
-    others = (other for other in cases if other.first != party)
-    writes = _with_recoveries(arguments.patient, entry, *others, case)
-    writes |= AWAITED_KEYS.put(call.time_ms + RECOVERY_LIFETIME_MS, case.signing_key)
+    others = (other for other in recoveries if other.first != party)
+    writes = _with_recoveries(arguments.patient, entry, *others, recovery)
+    writes |= AWAITED_KEYS.put(context.time_ms + RECOVERY_LIFETIME_MS, recovery.signing_key)
     return StateChanges(writes, (event,))
 
 
-def _signing_desk(call: ExecutionContext, state: StateReader) -> bytes | None:
+def _signing_desk(context: ExecutionContext, state: StateReader) -> bytes | None:
     """Return the party that stands for the member that has signed; None if a person has signed."""
-    if call.version < DESK_RECOVERY_SINCE or MEMBER_KEYS.get(state, call.signers[0]) is None:
+    if context.version < DESK_RECOVERY_SINCE or MEMBER_KEYS.get(state, context.signers[0]) is None:
         return None
-    acting_member(call, state, position=0, count=1)
-    return _desk_party(state, call.arguments.patient, call.payer)
+    acting_member(context, state, position=0, count=1)
+    return _desk_party(state, context.arguments.patient, context.payer)
 
 
 def _desk_party(state: StateReader, patient: bytes, member: str) -> bytes:
@@ -379,66 +383,70 @@ def list_keys_to_confirm(state: StateReader, patient: bytes, member: str, time_m
     entry = RECOVERIES.get(state, patient)
     if entry is None or not _may_confirm(entry, desk := _desk_party(state, patient, member), state):
         return []
-    cases = pending_recoveries(entry, time_ms)
-    return [case.signing_key for case in cases if case.second is None and _are_independent(case.first, desk, state)]
+    recoveries = pending_recoveries(entry, time_ms)
+    return [
+        recovery.signing_key
+        for recovery in recoveries
+        if recovery.second is None and _are_independent(recovery.first, desk, state)
+    ]
 
 
 @rule(ConfirmRecovery)
-def confirm_recovery(call: ExecutionContext, state: StateReader) -> StateChanges:
+def confirm_recovery(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Confirm a recovery as a second party, who is independent of the first. The waiting time begins."""
-    arguments: ConfirmRecovery = call.arguments
-    party = _signing_desk(call, state) or signing_person(call, state)[0]
+    arguments: ConfirmRecovery = context.arguments
+    party = _signing_desk(context, state) or signing_person(context, state)[0]
     entry = RECOVERIES.get(state, arguments.patient)
     if entry is None or not _may_confirm(entry, party, state):
         raise _not_chosen_error(party, state)
-    cases = pending_recoveries(entry, call.time_ms)
-    same = [case for case in cases if case.signing_key == arguments.signing_key]
-    if not same or confirmed_recovery(cases) is not None:
+    recoveries = pending_recoveries(entry, context.time_ms)
+    same = [recovery for recovery in recoveries if recovery.signing_key == arguments.signing_key]
+    if not same or confirmed_recovery(recoveries) is not None:
         raise ContractError("recovery.not_found", "signing_key")
-    case = next((case for case in same if _are_independent(case.first, party, state)), None)
-    if case is None:
+    recovery = next((recovery for recovery in same if _are_independent(recovery.first, party, state)), None)
+    if recovery is None:
         raise ContractError("recovery.one_member", "signers", member=_member_of(party, state))
-    confirmed = replace(case, second=party, confirmed_ms=call.time_ms)
-    event = RecoveryConfirmed(arguments.patient, party, call.time_ms + RECOVERY_WAIT_MS)
+    confirmed = replace(recovery, second=party, confirmed_ms=context.time_ms)
+    event = RecoveryConfirmed(arguments.patient, party, context.time_ms + RECOVERY_WAIT_MS)
     return StateChanges(_with_recoveries(arguments.patient, entry, confirmed), (event,))
 
 
 @rule(ObjectToRecovery)
-def object_to_recovery(call: ExecutionContext, state: StateReader) -> StateChanges:
+def object_to_recovery(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Stop a pending recovery. The patient's current key signs, so it is not lost."""
-    did, _ = signing_patient(call, state)
+    did, _ = signing_patient(context, state)
     entry = RECOVERIES.get(state, did)
-    if entry is None or not (cases := pending_recoveries(entry, call.time_ms)):
+    if entry is None or not (recoveries := pending_recoveries(entry, context.time_ms)):
         raise ContractError("recovery.not_found")
     # Attack: a desk starts again at once, before the patient can withdraw their agreement. So the objection ends it.
-    desks = {case.first for case in cases if member_of_desk(state, case.first)}
+    desks = {recovery.first for recovery in recoveries if member_of_desk(state, recovery.first)}
     entry = replace(entry, parties=tuple(each for each in entry.parties if each not in desks))
     return StateChanges(_with_recoveries(did, entry), (RecoveryEnded(did),))
 
 
 @rule(FinishRecovery)
-def finish_recovery(call: ExecutionContext, state: StateReader) -> StateChanges:
+def finish_recovery(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Replace the patient's lost key after the waiting time. The new key signs, then a member's service key."""
-    arguments: FinishRecovery = call.arguments
+    arguments: FinishRecovery = context.arguments
     if is_unclaimed(state, arguments.patient):
-        return _claim(call, state)
-    acting_member(call, state, position=1, count=2)
+        return _claim(context, state)
+    acting_member(context, state, position=1, count=2)
     entry = RECOVERIES.get(state, arguments.patient)
-    case = confirmed_recovery(pending_recoveries(entry, call.time_ms))
-    if entry is None or case is None or case.confirmed_ms is None or case.signing_key != call.signers[0]:
+    recovery = confirmed_recovery(pending_recoveries(entry, context.time_ms))
+    if entry is None or recovery is None or recovery.confirmed_ms is None or recovery.signing_key != context.signers[0]:
         raise ContractError("recovery.not_found", "patient")
-    if call.time_ms < case.confirmed_ms + RECOVERY_WAIT_MS:
+    if context.time_ms < recovery.confirmed_ms + RECOVERY_WAIT_MS:
         raise ContractError("recovery.too_soon")
-    _check_keys(case.signing_key, arguments.sealing_key, state)
-    if load_key_owner(state, case.signing_key) is not None:
+    _check_keys(recovery.signing_key, arguments.sealing_key, state)
+    if load_key_owner(state, recovery.signing_key) is not None:
         raise ContractError("identity.key_in_use", "signers")
     patient = PEOPLE.get(state, arguments.patient)
     assert isinstance(patient, Patient), "only patients choose who recovers them"
-    after = replace(patient, signing_key=case.signing_key, sealing_key=arguments.sealing_key)
+    after = replace(patient, signing_key=recovery.signing_key, sealing_key=arguments.sealing_key)
     writes = (
         _with_recoveries(arguments.patient, entry)
         | PEOPLE.put(after, arguments.patient)
-        | KEY_OWNERS.put(KeyOwnerEntry(arguments.patient, patient.signing_key), case.signing_key)
+        | KEY_OWNERS.put(KeyOwnerEntry(arguments.patient, patient.signing_key), recovery.signing_key)
     )
     return StateChanges(writes, (RecoveryEnded(arguments.patient), KeyRotated(arguments.patient, patient.member)))
 
@@ -455,8 +463,8 @@ def _member_of(party: bytes, state: StateReader) -> str:
     return owner.member
 
 
-def _with_recoveries(patient: bytes, entry: RecoveryEntry, *cases: RecoveryCase) -> Writes:
-    return RECOVERIES.put(RecoveryEntry(entry.parties, cases), patient)
+def _with_recoveries(patient: bytes, entry: RecoveryEntry, *recoveries: PendingKeyRecovery) -> Writes:
+    return RECOVERIES.put(RecoveryEntry(entry.parties, recoveries), patient)
 
 
 # --- Claims -----------------------------------------------------------------------------------------------------------
@@ -472,11 +480,11 @@ def was_registered_without_key(state: StateReader, patient: bytes) -> bool:
     return is_unclaimed(state, patient) or CLAIMS.get(state, patient) is not None
 
 
-def _claim(call: ExecutionContext, state: StateReader) -> StateChanges:
+def _claim(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Give an unclaimed patient their first key. It signs first, then the members that have checked who they are."""
-    arguments: FinishRecovery = call.arguments
-    did, key = arguments.patient, call.signers[0]
-    _attesting_member(call, state, did, first=1)
+    arguments: FinishRecovery = context.arguments
+    did, key = arguments.patient, context.signers[0]
+    _attesting_member(context, state, did, first=1)
     _check_keys(key, arguments.sealing_key, state)
     if load_key_owner(state, key) is not None:
         raise ContractError("identity.key_in_use", "signers")
@@ -484,7 +492,7 @@ def _claim(call: ExecutionContext, state: StateReader) -> StateChanges:
     writes = PEOPLE.put(replace(before, signing_key=key, sealing_key=arguments.sealing_key), did)
     writes |= KEY_OWNERS.put(KeyOwnerEntry(did, before.signing_key), key)
     return StateChanges(
-        writes | KEPT_KEYS.put(None, did) | CLAIMS.put(call.height, did), (KeyRotated(did, call.payer),)
+        writes | KEPT_KEYS.put(None, did) | CLAIMS.put(context.height, did), (KeyRotated(did, context.payer),)
     )
 
 
@@ -493,17 +501,17 @@ def sponsor_and_custodians(state: StateReader, patient: bytes) -> set[str]:
     return {require_patient(state, patient).member, *CUSTODIANS.get(state, patient)}
 
 
-def _attesting_member(call: ExecutionContext, state: StateReader, patient: bytes, *, first: int) -> str:
+def _attesting_member(context: ExecutionContext, state: StateReader, patient: bytes, *, first: int) -> str:
     """Check the members that sign for a patient, from the position ``first`` on. Return the first of them.
 
     One is enough for an unclaimed patient if it holds all their records, because it gains access to nothing new.
     """
-    is_alone = len(call.signers) == first + 1 and is_unclaimed(state, patient)
+    is_alone = len(context.signers) == first + 1 and is_unclaimed(state, patient)
     count = first + (1 if is_alone else 2)
-    acting_member(call, state, position=count - 1, count=count)
-    other = call.payer if is_alone else _other_member(call, state, first)
+    acting_member(context, state, position=count - 1, count=count)
+    other = context.payer if is_alone else _other_member(context, state, first)
     concerned = sponsor_and_custodians(state, patient)
-    attesting = {*member_and_predecessors(other, state), *member_and_predecessors(call.payer, state)}
+    attesting = {*member_and_predecessors(other, state), *member_and_predecessors(context.payer, state)}
     # Attack: members without any relation to a patient appoint somebody who reads for them.
     if not attesting & concerned:
         raise ContractError("identity.other_hospital" if first or is_alone else "guardian.not_concerned", "patient")
@@ -521,22 +529,22 @@ DELEGATES_MAX = 16
 
 
 @rule(Delegate, makes=lambda transaction: transaction.arguments.delegate)
-def appoint_delegate(call: ExecutionContext, state: StateReader) -> StateChanges:
+def appoint_delegate(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Let a person act for the signing patient, in some matters, until a time.
 
     This replaces an earlier delegation to them.
     """
-    arguments: Delegate = call.arguments
-    did, _ = signing_patient(call, state)
+    arguments: Delegate = context.arguments
+    did, _ = signing_patient(context, state)
     # Attack: a thief of the patient's key appoints a delegate, who can still act after the key was replaced.
-    if is_recovery_confirmed(state, did, call.time_ms):
+    if is_recovery_confirmed(state, did, context.time_ms):
         raise ContractError("recovery.under_way")
-    writes = _delegated(call, state, did, arguments)
+    writes = _delegated(context, state, did, arguments)
     return StateChanges(writes, (DelegationMade(did, arguments.delegate, arguments.scopes, arguments.until_s),))
 
 
 def _delegated(
-    call: ExecutionContext, state: StateReader, patient: bytes, arguments: Delegate | AppointGuardian
+    context: ExecutionContext, state: StateReader, patient: bytes, arguments: Delegate | AppointGuardian
 ) -> Writes:
     """Return the writes that let a person act for a patient.
 
@@ -551,17 +559,17 @@ def _delegated(
     if KEPT_KEYS.get(state, arguments.delegate):
         raise ContractError("delegation.kept_key", "delegate")
     _check_scopes(arguments.scopes)
-    if arguments.until_s < call.time_s:
+    if arguments.until_s < context.time_s:
         raise ContractError("delegation.period_over", "until_s")
-    others = [each for each in DELEGATES.get(state, patient) if is_delegate(state, patient, each, call.time_s)]
+    others = [each for each in DELEGATES.get(state, patient) if is_delegate(state, patient, each, context.time_s)]
     others = [each for each in others if each != arguments.delegate]
     if len(others) >= DELEGATES_MAX:
         raise ContractError("delegation.too_many", "delegate", most=DELEGATES_MAX)
-    entry = DelegationEntry(scopes=arguments.scopes, until_s=arguments.until_s, time_ms=call.time_ms, ended_ms=None)
+    entry = DelegationEntry(scopes=arguments.scopes, until_s=arguments.until_s, time_ms=context.time_ms, ended_ms=None)
     return (
         DELEGATIONS.put(entry, patient, arguments.delegate)
         | DELEGATES.put((*others, arguments.delegate), patient)
-        | _without_guardian(call, state, patient, arguments.delegate, is_former=False)
+        | _without_guardian(context, state, patient, arguments.delegate, is_former=False)
     )
 
 
@@ -584,41 +592,41 @@ def _lacks_delegation(arguments: EndDelegation, state: StateReader) -> bytes | N
 
 
 @rule(EndDelegation, lacks=_lacks_delegation)
-def end_delegation(call: ExecutionContext, state: StateReader) -> StateChanges:
+def end_delegation(context: ExecutionContext, state: StateReader) -> StateChanges:
     """End a delegation. The patient signs, or the delegate."""
-    arguments: EndDelegation = call.arguments
-    did, _ = signing_person(call, state)
+    arguments: EndDelegation = context.arguments
+    did, _ = signing_person(context, state)
     if did not in (arguments.patient, arguments.delegate):
         raise ContractError("delegation.not_yours", "signers")
-    writes = _ended_delegation(call, state, arguments.patient, arguments.delegate)
+    writes = _ended_delegation(context, state, arguments.patient, arguments.delegate)
     return StateChanges(writes, (DelegationEnded(arguments.patient, arguments.delegate, did),))
 
 
-def _ended_delegation(call: ExecutionContext, state: StateReader, patient: bytes, delegate_did: bytes) -> Writes:
+def _ended_delegation(context: ExecutionContext, state: StateReader, patient: bytes, delegate_did: bytes) -> Writes:
     """Return the writes that end a person's right to act for a patient.
 
     Raises:
         ContractError: there is no such delegation, or it has expired or ended.
     """
     entry = DELEGATIONS.get(state, patient, delegate_did)
-    if entry is None or entry.ended_ms is not None or call.time_s > entry.until_s:
+    if entry is None or entry.ended_ms is not None or context.time_s > entry.until_s:
         raise ContractError("delegation.not_found", "delegate")
-    after = replace(entry, ended_ms=call.time_ms)
+    after = replace(entry, ended_ms=context.time_ms)
     left = tuple(each for each in DELEGATES.get(state, patient) if each != delegate_did)
     return (
         DELEGATIONS.put(after, patient, delegate_did)
         | DELEGATES.put(left or None, patient)
-        | _without_guardian(call, state, patient, delegate_did, is_former=True)
+        | _without_guardian(context, state, patient, delegate_did, is_former=True)
     )
 
 
 def _without_guardian(
-    call: ExecutionContext, state: StateReader, patient: bytes, did: bytes, *, is_former: bool
+    context: ExecutionContext, state: StateReader, patient: bytes, did: bytes, *, is_former: bool
 ) -> Writes:
     """Return the writes after which a person is no guardian: a former one, or else somebody with a new delegation."""
     attested = GUARDIANS.get(state, patient, did)
     writes = GUARDIANS.put(None, patient, did) if attested else {}
-    if call.version >= 5 and is_former and attested:
+    if context.version >= 5 and is_former and attested:
         writes |= FORMER_GUARDIANS.put(attested, patient, did)
     elif FORMER_GUARDIANS.get(state, patient, did):
         # A hospital must not end what this person does as the patient's own delegate.
@@ -633,49 +641,49 @@ def _without_guardian(
 
 
 @rule(AppointGuardian)
-def appoint_guardian(call: ExecutionContext, state: StateReader) -> StateChanges:
+def appoint_guardian(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Let a guardian act for a patient. The service keys of two members sign, and one of them must know the patient."""
-    arguments: AppointGuardian = call.arguments
-    other = _attesting_member(call, state, arguments.patient, first=0)
+    arguments: AppointGuardian = context.arguments
+    other = _attesting_member(context, state, arguments.patient, first=0)
     # Attack: two members attest a delegate of the patient with a smaller scope, and so take away rights that the
     # patient gave.
     is_own = not GUARDIANS.get(state, arguments.patient, arguments.delegate)
-    if is_own and is_delegate(state, arguments.patient, arguments.delegate, call.time_s):
+    if is_own and is_delegate(state, arguments.patient, arguments.delegate, context.time_s):
         raise ContractError("guardian.delegated", "delegate")
-    writes = _delegated(call, state, arguments.patient, arguments)
-    writes |= GUARDIANS.put((other, call.payer), arguments.patient, arguments.delegate)
+    writes = _delegated(context, state, arguments.patient, arguments)
+    writes |= GUARDIANS.put((other, context.payer), arguments.patient, arguments.delegate)
     event = GuardianAppointed(
-        arguments.patient, arguments.delegate, call.payer, other, arguments.scopes, arguments.until_s
+        arguments.patient, arguments.delegate, context.payer, other, arguments.scopes, arguments.until_s
     )
     return StateChanges(writes, (event,))
 
 
-def _other_member(call: ExecutionContext, state: StateReader, position: int) -> str:
+def _other_member(context: ExecutionContext, state: StateReader, position: int) -> str:
     """Return the member whose current service key signed at a position; the payer's signed last."""
-    signer = call.signers[position]
+    signer = context.signers[position]
     key = MEMBER_KEYS.get(state, signer)
     member = None if key is None else MEMBERS.get(state, key.member)
-    if member is None or not member.roles or member.service_key != signer or member.name == call.payer:
+    if member is None or not member.roles or member.service_key != signer or member.name == context.payer:
         raise ContractError("guardian.members", "signers")
     return member.name
 
 
 @rule(EndGuardianship)
-def end_guardianship(call: ExecutionContext, state: StateReader) -> StateChanges:
+def end_guardianship(context: ExecutionContext, state: StateReader) -> StateChanges:
     """End a guardian's rights. The service key of one of the two members that attested the guardian signs.
 
     From version 6 on, one of the patient's hospitals can also end a delegation that the patient has signed. That is
     for a death, which the ledger does not know. A living patient sees it in the trail, and can delegate again.
     """
-    arguments: EndGuardianship = call.arguments
-    acting_member(call, state, position=0, count=1)
+    arguments: EndGuardianship = context.arguments
+    acting_member(context, state, position=0, count=1)
     entitled = {*GUARDIANS.get(state, arguments.patient, arguments.delegate)}
-    if call.version >= 6 and not entitled and DELEGATIONS.get(state, arguments.patient, arguments.delegate):
+    if context.version >= 6 and not entitled and DELEGATIONS.get(state, arguments.patient, arguments.delegate):
         entitled = sponsor_and_custodians(state, arguments.patient)
-    if entitled.isdisjoint(member_and_predecessors(call.payer, state)):
+    if entitled.isdisjoint(member_and_predecessors(context.payer, state)):
         raise ContractError("guardian.not_found", "delegate")
-    writes = _ended_delegation(call, state, arguments.patient, arguments.delegate)
-    return StateChanges(writes, (GuardianshipEnded(arguments.patient, arguments.delegate, call.payer),))
+    writes = _ended_delegation(context, state, arguments.patient, arguments.delegate)
+    return StateChanges(writes, (GuardianshipEnded(arguments.patient, arguments.delegate, context.payer),))
 
 
 # --- Links ------------------------------------------------------------------------------------------------------------
@@ -686,7 +694,7 @@ def end_guardianship(call: ExecutionContext, state: StateReader) -> StateChanges
 LINKS_MAX = 8
 
 
-class LinkEntry(StateEntry, frozen=True):
+class IdentityLinkEntry(StateEntry, frozen=True):
     """A link of a patient: the same message for each reader, in an order that reveals nothing."""
 
     link: bytes
@@ -694,26 +702,26 @@ class LinkEntry(StateEntry, frozen=True):
     time_ms: int
 
 
-LINKS = Table(Key("links").by_id("patient"), tuple[LinkEntry, ...], "A patient's active links", default=())
+LINKS = Table(Key("links").by_id("patient"), tuple[IdentityLinkEntry, ...], "A patient's active links", default=())
 
 
 @rule(LinkIdentity)
-def link_identity(call: ExecutionContext, state: StateReader) -> StateChanges:
+def link_identity(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Store a patient's message about another DID. Only its readers can decrypt it."""
-    arguments: LinkIdentity = call.arguments
-    did, _ = signing_patient(call, state)
+    arguments: LinkIdentity = context.arguments
+    did, _ = signing_patient(context, state)
     links = LINKS.get(state, did)
     if len(links) >= LINKS_MAX:
         raise ContractError("link.too_many", "signers", most=LINKS_MAX)
-    made = LinkEntry(derived_id(call.tx_id), arguments.sealed, call.time_ms)
+    made = IdentityLinkEntry(derived_id(context.tx_id), arguments.sealed, context.time_ms)
     return StateChanges(LINKS.put((*links, made), did), (IdentityLinked(made.link, did),))
 
 
 @rule(UnlinkIdentity)
-def unlink_identity(call: ExecutionContext, state: StateReader) -> StateChanges:
+def unlink_identity(context: ExecutionContext, state: StateReader) -> StateChanges:
     """End a link. From now on, no member treats the two DIDs as one patient."""
-    arguments: UnlinkIdentity = call.arguments
-    did, _ = signing_patient(call, state)
+    arguments: UnlinkIdentity = context.arguments
+    did, _ = signing_patient(context, state)
     links = LINKS.get(state, did)
     left = tuple(each for each in links if each.link != arguments.link)
     if left == links:
@@ -725,36 +733,39 @@ def unlink_identity(call: ExecutionContext, state: StateReader) -> StateChanges:
 
 
 @rule(ChooseMember)
-def change_patient_hospital(call: ExecutionContext, state: StateReader) -> StateChanges:
+def change_patient_hospital(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Make another member a patient's hospital. The patient or a delegate signs, then that member's service key.
 
     The old hospital need not agree, or exist. It keeps the records that it has.
     """
-    arguments: ChooseMember = call.arguments
-    acting_member(call, state, position=1, count=2)
-    did, patient, delegate = acting_patient(call, state, arguments.patient, "consent", count=2)
+    arguments: ChooseMember = context.arguments
+    acting_member(context, state, position=1, count=2)
+    did, patient, delegate = acting_patient(context, state, arguments.patient, "consent", count=2)
     # Attack: the thief of a key chooses a hospital that the patient hides a topic from, which gets the labels' key.
-    if is_recovery_confirmed(state, did, call.time_ms):
+    if is_recovery_confirmed(state, did, context.time_ms):
         raise ContractError("recovery.under_way")
-    if is_member_or_successor(call.payer, patient.member, state):
+    if is_member_or_successor(context.payer, patient.member, state):
         raise ContractError("identity.same_member", "payer")
     moves = PATIENT_MOVES.get(state, did)
-    writes, listing = PEOPLE.put(replace(patient, member=call.payer), did), moves.listing
+    writes, listing = PEOPLE.put(replace(patient, member=context.payer), did), moves.listing
     if SEALED_RULES.get(state, did) is not None:
         listing = listing or (patient.member,)
-        if not any(is_member_or_successor(call.payer, member, state) for member in listing):
-            writes, listing = writes | index_sealed_rule(state, did, call.payer, call.height), (*listing, call.payer)
-    before = (patient.member, *(member for member in moves.before if member != call.payer))
-    writes |= PATIENT_MOVES.put(PatientMoves(before, listing), did)
-    return StateChanges(writes, (PatientMoved(did, call.payer, patient.member, delegate),))
+        if not any(is_member_or_successor(context.payer, member, state) for member in listing):
+            writes, listing = (
+                writes | index_encrypted_research_rule(state, did, context.payer, context.height),
+                (*listing, context.payer),
+            )
+    before = (patient.member, *(member for member in moves.before if member != context.payer))
+    writes |= PATIENT_MOVES.put(PatientFormerHospitals(before, listing), did)
+    return StateChanges(writes, (PatientMoved(did, context.payer, patient.member, delegate),))
 
 
 @rule(Follow)
-def extend_grants_after_move(call: ExecutionContext, state: StateReader) -> StateChanges:
+def extend_grants_to_moved_practitioner(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Extend everything that a patient has granted a practitioner by name to the practitioner's new hospital."""
-    arguments: Follow = call.arguments
-    did, _, delegate = acting_patient(call, state, arguments.patient, "consent")
-    if is_recovery_confirmed(state, did, call.time_ms):
+    arguments: Follow = context.arguments
+    did, _, delegate = acting_patient(context, state, arguments.patient, "consent")
+    if is_recovery_confirmed(state, did, context.time_ms):
         raise ContractError("recovery.under_way")
     person, move = PEOPLE.get(state, arguments.practitioner), MOVES.get(state, arguments.practitioner)
     if not isinstance(person, Practitioner) or move is None:

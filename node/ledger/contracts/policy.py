@@ -71,10 +71,10 @@ class CategoryLabelMask:
 
     __slots__ = ("_marks", "_of_category", "_of_tag", "all", "categories", "days", "required", "whole")
 
-    def __init__(self, known: RecordFacts, category: str, tags: tuple[bytes, ...]) -> None:
+    def __init__(self, facts: RecordFacts, category: str, tags: tuple[bytes, ...]) -> None:
         """Give each aspect a bit. ``category`` and ``tags`` belong to the record as a whole."""
-        self.categories, labels, self.days = known.categories, known.labels, known.days
-        self._marks = known.marks
+        self.categories, labels, self.days = facts.categories, facts.labels, facts.days
+        self._marks = facts.marks
         width = len(labels) or 1
         count = width * len(self.categories)
         self.whole, self.all = 1 << count, (2 << count) - 1
@@ -83,7 +83,7 @@ class CategoryLabelMask:
         for place, each in enumerate(self.categories):
             self._of_category[each] = self._of_category.get(each, 0) | every_label << width * place
             every_category |= 1 << width * place
-        self.required = self.whole | (self.all & ~_any(self._of_category, known.incidental))
+        self.required = self.whole | (self.all & ~_any(self._of_category, facts.incidental))
         self._of_tag = dict.fromkeys(tags, self.whole)
         for place, label in enumerate(labels):
             for tag in label:
@@ -199,26 +199,26 @@ class PolicyRequest(msgspec.Struct, frozen=True, gc=False, kw_only=True):
         """All categories of the record, as far as they are known."""
         return {self.category} if self.aspects is None else {self.category, *self.aspects.categories}
 
-    def with_facts(self, known: RecordFacts) -> "PolicyRequest":
+    def with_facts(self, facts: RecordFacts) -> "PolicyRequest":
         """Return this request for a decision with everything that is known of the record."""
-        return replace(self, aspects=CategoryLabelMask(known, self.category, self.tags))
+        return replace(self, aspects=CategoryLabelMask(facts, self.category, self.tags))
 
-    def at_holder(self, known: RecordFacts | None) -> list["PolicyRequest"]:
+    def at_holder(self, facts: RecordFacts | None) -> list["PolicyRequest"]:
         """Return the further requests that a record's holder decides. The patient's consents must permit all of them.
 
-        The first has everything that is ``known`` of the record. The second also counts the purposes above this one,
+        The first has everything that is ``facts`` of the record. The second also counts the purposes above this one,
         the record's wholes and parts, its suspected labels, and the marks of its label keys. It is decided in addition,
         so it widens only denials.
         """
         wider = purposes_above(self.purpose)
-        if known is None:
+        if facts is None:
             return [replace(self, wider_purposes=wider)] if wider or self.excluded_delegates else []
-        if not (wider or known.together or known.suspected or known.marks):
-            return [self.with_facts(known)]
-        records, tags = (*self.records, *known.together), (*self.tags, *known.suspected)
+        if not (wider or facts.together or facts.suspected or facts.marks):
+            return [self.with_facts(facts)]
+        records, tags = (*self.records, *facts.together), (*self.tags, *facts.suspected)
         return [
-            self.with_facts(replace(known, marks=())),
-            replace(self, records=records, tags=tags, wider_purposes=wider).with_facts(known),
+            self.with_facts(replace(facts, marks=())),
+            replace(self, records=records, tags=tags, wider_purposes=wider).with_facts(facts),
         ]
 
 
@@ -256,11 +256,11 @@ CLAIM = PolicyDecision(True, "granted", BY_CLAIM)
 
 
 def evaluate_consents(
-    consents: Iterable[tuple[bytes, ConsentEntry]], request: PolicyRequest, spent: Container[bytes] = ()
+    consents: Iterable[tuple[bytes, ConsentEntry]], request: PolicyRequest, exhausted: Container[bytes] = ()
 ) -> PolicyDecision:
     """Decide one request by a patient's consents and exclusions, given with their ids.
 
-    ``spent`` are the consents whose limits this practitioner has reached. If several grants permit, the first one
+    ``exhausted`` are the consents whose limits this practitioner has reached. If several grants permit, the first one
     without limits is chosen, so that no use is wasted; otherwise the first.
     """
     granted: PolicyDecision | None = None
@@ -287,7 +287,7 @@ def evaluate_consents(
             refused, is_narrowed = PolicyDecision(False, "narrowed", consent, path), True
         elif entry.delegate in request.excluded_delegates:
             refused = PolicyDecision(False, "hidden", consent, path)
-        elif consent in spent:
+        elif consent in exhausted:
             refused = PolicyDecision(False, "spent", consent, path)
         elif granted is None or (is_limited and not has_usage_limits(entry)):
             granted = PolicyDecision(True, "granted", consent, path, end_s)
@@ -298,23 +298,27 @@ def evaluate_consents(
 def decide_as_holder(
     consents: Sequence[tuple[bytes, ConsentEntry]],
     request: PolicyRequest,
-    known: RecordFacts | None,
-    ledgers: PolicyDecision,
+    facts: RecordFacts | None,
+    ledger_decision: PolicyDecision,
 ) -> PolicyDecision:
     """Decide as a record's holder does, after the ledger has decided. The result is never less strict.
 
-    All consents count, not only the one that the ledger chose: it may be too narrow for what is ``known``. Other
+    All consents count, not only the one that the ledger chose: it may be too narrow for what is ``facts``. Other
     consents with limits are left out, because the ledger counts no use of them.
     """
-    counted = [(name, entry) for name, entry in consents if name == ledgers.consent or not has_usage_limits(entry)]
-    decision = ledgers
-    for before, stricter in pairwise((request, *request.at_holder(known))):
+    counted = [
+        (name, entry) for name, entry in consents if name == ledger_decision.consent or not has_usage_limits(entry)
+    ]
+    decision = ledger_decision
+    for before, stricter in pairwise((request, *request.at_holder(facts))):
         if not decision.is_permitted:
             break
         # One grant must permit all requests. Otherwise a grant for a part would lift a denial of its whole.
         counted = [each for each in counted if each[1].is_exclusion or evaluate_consents([each], before).is_permitted]
         decision = (
-            decide_emergency(consents, stricter) if ledgers is EMERGENCY else evaluate_consents(counted, stricter)
+            decide_emergency(consents, stricter)
+            if ledger_decision is EMERGENCY
+            else evaluate_consents(counted, stricter)
         )
         if decision.consent == BY_TREATMENT:
             decision = evaluate_consents(consents_deciding_treatment(consents, stricter), stricter)
@@ -341,8 +345,8 @@ def has_usage_limits(entry: ConsentEntry) -> bool:
 
 def decide_emergency(consents: Iterable[tuple[bytes, ConsentEntry]], request: PolicyRequest) -> PolicyDecision:
     """Decide a request in an emergency. It needs no grant, and only exclusions that include emergencies apply."""
-    shut = [(consent, entry) for consent, entry in consents if entry.is_exclusion and entry.emergency]
-    decision = evaluate_consents(shut, request)
+    excluded = [(consent, entry) for consent, entry in consents if entry.is_exclusion and entry.emergency]
+    decision = evaluate_consents(excluded, request)
     return EMERGENCY if decision is UNCOVERED else decision
 
 
@@ -393,7 +397,7 @@ def _match(
 def _deciding(provision: Provision, request: PolicyRequest) -> _Found | None:
     # For each aspect, keep the deepest match with its effect, path and earliest end. At equal depth, keep the first
     # denial, or else the first.
-    if first_mismatch(provision, request):
+    if first_unmatched_criterion(provision, request):
         return None
     best: _Found = (0, provision.effect, (), provision.period.end)
     for place, child in enumerate(provision.provisions, start=1):
@@ -412,7 +416,7 @@ def _earlier(one: int | None, other: int | None) -> int | None:
     return min(one, other)
 
 
-def first_mismatch(provision: Provision, request: PolicyRequest) -> str:
+def first_unmatched_criterion(provision: Provision, request: PolicyRequest) -> str:
     """Return the first criterion of a provision, without its parents, that does not match a request.
 
     Empty if all match.
@@ -502,7 +506,7 @@ def explain_decision(
 def _why_uncovered(consents: Sequence[tuple[bytes, ConsentEntry]], request: PolicyRequest) -> str:
     reasons = [
         f"{'the treatment' if consent == BY_TREATMENT else IdKind.CONSENT.id(consent)} "
-        f"{_DIFFERENCES[first_mismatch(entry.provision, request) or 'kind']}"
+        f"{_DIFFERENCES[first_unmatched_criterion(entry.provision, request) or 'kind']}"
         for consent, entry in consents
         if not entry.is_exclusion and entry.ended_ms is None
     ]

@@ -112,12 +112,12 @@ from node.ledger.contracts.signers import acting_member
 
 
 @rule(Commission, makes=lambda transaction: lot_id(transaction.arguments.gtin, transaction.arguments.lot))
-def commission(call: ExecutionContext, state: StateReader) -> StateChanges:
+def commission(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Register new units of a lot. They are in one open holding of the maker."""
-    arguments: Commission = call.arguments
-    member = acting_member(call, state, position=0, count=1)
+    arguments: Commission = context.arguments
+    member = acting_member(context, state, position=0, count=1)
     _check_prefix(member.name, arguments.gtin, state)
-    if arguments.expiry_s < call.time_s:
+    if arguments.expiry_s < context.time_s:
         raise ContractError("product.expired", "expiry_s")
     _check_holder_key(arguments.holder, "holder")
     series, lot = series_id(arguments.gtin, arguments.root), lot_id(arguments.gtin, arguments.lot)
@@ -135,33 +135,35 @@ def commission(call: ExecutionContext, state: StateReader) -> StateChanges:
     )
     if entry.expiry_s != arguments.expiry_s:
         raise ContractError("product.other_expiry", "expiry_s")
-    holding, runs = derived_id(call.tx_id), (Run(0, arguments.count),)
+    holding, runs = derived_id(context.tx_id), (Run(0, arguments.count),)
     made = SeriesEntry(
         lot=lot,
         root=arguments.root,
         count=arguments.count,
-        transaction=call.tx_id,
-        height=call.height,
-        time_ms=call.time_ms,
+        transaction=context.tx_id,
+        height=context.height,
+        time_ms=context.time_ms,
         recalled=(),
         quarantined=(),
         ended=(),
     )
-    stock = _new_holding(arguments.holder, series, runs, call)
+    stock = _new_holding(arguments.holder, series, runs, context)
     writes = LOTS.put(entry, lot) | SERIES.put(made, series) | HOLDINGS.put(stock, holding)
-    if call.version > 0:
+    if context.version > 0:
         others = LOT_SERIES.get(state, lot) if LOTS.get(state, lot) else 0
         writes |= {} if others is None else LOT_SERIES.put(others + 1, lot)
     event = UnitsCommissioned(series, holding, member.name, arguments.gtin, arguments.lot, arguments.count)
     changes = StateChanges(writes, (event,))
-    return changes if call.version < 3 or LOTS.get(state, lot) else _with_missed_recall(changes, lot, call, state)
+    return changes if context.version < 3 or LOTS.get(state, lot) else _with_missed_recall(changes, lot, context, state)
 
 
-def _with_missed_recall(changes: StateChanges, lot: bytes, call: ExecutionContext, state: StateReader) -> StateChanges:
+def _with_missed_recall(
+    changes: StateChanges, lot: bytes, context: ExecutionContext, state: StateReader
+) -> StateChanges:
     """Recall a new lot if it existed before, and one of its sources was recalled since. It keeps its connections."""
     draft = StateOverlay(state)
     draft.apply(changes.writes)
-    recalls = _inherit_recall(draft, lot, call)
+    recalls = _inherit_recall(draft, lot, context)
     return StateChanges(draft.writes(), (*changes.events, *recalls))
 
 
@@ -175,10 +177,10 @@ def _check_prefix(member: str, gtin: str, state: StateReader) -> None:
 
 
 @rule(Uncommission)
-def uncommission(call: ExecutionContext, state: StateReader) -> StateChanges:
+def uncommission(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Remove a series as if it was never made. Its serial numbers can be used again."""
-    arguments: Uncommission = call.arguments
-    member, draft = acting_member(call, state, position=0, count=1), StateOverlay(state)
+    arguments: Uncommission = context.arguments
+    member, draft = acting_member(context, state, position=0, count=1), StateOverlay(state)
     name = arguments.parts[0].series
     series = require_series(state, name)
     lot = lot_of(series, state)
@@ -195,7 +197,7 @@ def uncommission(call: ExecutionContext, state: StateReader) -> StateChanges:
     for part in arguments.parts:
         if part.series != name:
             raise ContractError("product.runs", "parts", series=name.hex())
-        remove_units_from_holding(draft, part, (maker,), call)
+        remove_units_from_holding(draft, part, (maker,), context)
         found = joined(found, part.runs)
     if found != (Run(0, series.count),):
         raise ContractError("product.not_all", "parts", count=series.count)
@@ -217,13 +219,13 @@ _DISPENSED_MAX = 512
 
 
 @rule(Dispense)
-def dispense(call: ExecutionContext, state: StateReader) -> StateChanges:
+def dispense(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Dispense one unit to a patient, unless something forbids it in this block."""
-    arguments: Dispense = call.arguments
-    draft, event = _given_out(arguments, call.time_ms, call, state)
+    arguments: Dispense = context.arguments
+    draft, event = _given_out(arguments, context.time_ms, context, state)
     series = require_series(state, arguments.series)
     lot = lot_of(series, state)
-    match _fault(lot, series, arguments.number, call):
+    match _fault(lot, series, arguments.number, context):
         case "recalled":
             raise ContractError("product.recalled", "number")
         case "expired":
@@ -234,140 +236,144 @@ def dispense(call: ExecutionContext, state: StateReader) -> StateChanges:
 
 
 @rule(DispenseLate)
-def record_past_dispensing(call: ExecutionContext, state: StateReader) -> StateChanges:
+def record_past_dispensing(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Record a unit that was dispensed earlier. A recall or quarantine does not stop this: the patient has the unit.
 
     Attack: a holder sells recalled units, and claims that it was offline. So the lot's trail shows each such report.
     """
-    arguments: DispenseLate = call.arguments
-    if not call.time_s - REPORT_DAYS * 86_400 <= arguments.given_s <= call.time_s + CLOCK_AHEAD_S:
+    arguments: DispenseLate = context.arguments
+    if not context.time_s - REPORT_DAYS * 86_400 <= arguments.given_s <= context.time_s + CLOCK_AHEAD_S:
         raise ContractError("product.given_time", "given_s", days=REPORT_DAYS)
-    draft, event = _given_out(arguments, min(arguments.given_s * 1000, call.time_ms), call, state)
+    draft, event = _given_out(arguments, min(arguments.given_s * 1000, context.time_ms), context, state)
     series = require_series(state, arguments.series)
     lot = lot_of(series, state)
     if lot.expiry_s < arguments.given_s:
         raise ContractError("product.expired", "number")
-    if (fault := _fault(lot, series, arguments.number, call)) is None:
+    if (fault := _fault(lot, series, arguments.number, context)) is None:
         return StateChanges(draft.writes(), (event,))
     warning = UnusableDispensed(arguments.series, arguments.number, lot.gtin, lot.lot, fault, arguments.given_s)
     return StateChanges(draft.writes(), (event, warning))
 
 
-def _fault(lot: LotEntry, series: SeriesEntry, number: int, call: ExecutionContext) -> Fault | None:
+def _fault(lot: LotEntry, series: SeriesEntry, number: int, context: ExecutionContext) -> Fault | None:
     """Return why a unit may not be dispensed in this block; None if it may."""
     if lot.level is not None or holds(series.recalled, number):
         return "recalled"
-    if lot.expiry_s < call.time_s:
+    if lot.expiry_s < context.time_s:
         return "expired"
     return "quarantined" if holds(series.quarantined, number) else None
 
 
 def _given_out(
-    arguments: Dispense | DispenseLate, time_ms: int, call: ExecutionContext, state: StateReader
+    arguments: Dispense | DispenseLate, time_ms: int, context: ExecutionContext, state: StateReader
 ) -> tuple[StateOverlay, UnitDispensed]:
     """Move a unit from its holding to a patient, without checking whether it may be used."""
-    keys, draft = _signing_holders(call, state), StateOverlay(state)
+    keys, draft = _signing_holders(context, state), StateOverlay(state)
     require_series(state, arguments.series)
     unit = unit_id(arguments.series, arguments.number)
     entry = UNITS.get(state, unit)
     if entry.dispensed is not None:
         raise ContractError("product.already_dispensed", "number", transaction=entry.dispensed.transaction.hex())
-    remove_units_from_holding(draft, Part(arguments.holding, arguments.series, (Run(arguments.number, 1),)), keys, call)
+    remove_units_from_holding(
+        draft, Part(arguments.holding, arguments.series, (Run(arguments.number, 1),)), keys, context
+    )
     holder = load_outermost_holding(state, _known_holding(state, arguments.holding)).holder
     assert holder is not None, "the outermost holding has a holder"
-    given = Dispensing(holder, arguments.patient, call.tx_id, time_ms)
+    given = Dispensing(holder, arguments.patient, context.tx_id, time_ms)
     draft.apply(UNITS.put(replace(entry, dispensed=given, seen=None), unit))
     return draft, UnitDispensed(arguments.series, arguments.number, arguments.holding)
 
 
 @rule(TakeBack)
-def quarantine_returned_unit(call: ExecutionContext, state: StateReader) -> StateChanges:
+def quarantine_returned_unit(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Take back a dispensed unit at the place that dispensed it.
 
     It stays in quarantine until its maker has verified it.
     """
-    arguments: TakeBack = call.arguments
-    keys, draft = _signing_holders(call, state), StateOverlay(state)
+    arguments: TakeBack = context.arguments
+    keys, draft = _signing_holders(context, state), StateOverlay(state)
     series = require_series(state, arguments.series)
     unit = unit_id(arguments.series, arguments.number)
     entry = UNITS.get(state, unit)
     if entry.dispensed is None or entry.dispensed.holder not in keys:
         raise ContractError("product.not_dispensed", "number")
-    runs, made = (Run(arguments.number, 1),), derived_id(call.tx_id)
-    holding = _new_holding(entry.dispensed.holder, arguments.series, runs, call)
+    runs, made = (Run(arguments.number, 1),), derived_id(context.tx_id)
+    holding = _new_holding(entry.dispensed.holder, arguments.series, runs, context)
     draft.apply(HOLDINGS.put(holding, made) | UNITS.put(replace(entry, dispensed=None), unit))
     event = UnitTakenBack(arguments.series, arguments.number, made)
     if holds(series.quarantined, arguments.number):
         return StateChanges(draft.writes(), (event,))
-    told = _open_quarantine(draft, arguments.series, runs, "returned", None, call, index=1)
+    told = _open_quarantine(draft, arguments.series, runs, "returned", None, context, index=1)
     return StateChanges(draft.writes(), (event, told))
 
 
 @rule(Decommission)
-def decommission(call: ExecutionContext, state: StateReader) -> StateChanges:
+def decommission(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Take units out of use permanently, because they were destroyed or will never be used."""
-    arguments: Decommission = call.arguments
-    keys, draft, part = _signing_holders(call, state), StateOverlay(state), arguments.part
-    remove_units_from_holding(draft, part, keys, call)
+    arguments: Decommission = context.arguments
+    keys, draft, part = _signing_holders(context, state), StateOverlay(state), arguments.part
+    remove_units_from_holding(draft, part, keys, context)
     series = require_series(state, part.series)
     draft.apply(SERIES.put(replace(series, ended=joined(series.ended, part.runs)), part.series))
-    if call.version > 0 and arguments.ending == "decommissioned":
+    if context.version > 0 and arguments.ending == "decommissioned":
         holder = load_outermost_holding(state, _known_holding(state, part.holding)).holder
         assert holder is not None, "the outermost holding has a holder"
-        draft.apply(ENDINGS.put(EndingEntry(part, holder, call.time_ms), derived_id(call.tx_id)))
+        draft.apply(ENDINGS.put(EndingEntry(part, holder, context.time_ms), derived_id(context.tx_id)))
     count = unit_count(part.runs)
     return StateChanges(draft.writes(), (UnitsEnded(part.series, part.holding, count, arguments.ending),))
 
 
 @rule(Undo)
-def restore_units_to_stock(call: ExecutionContext, state: StateReader) -> StateChanges:
+def restore_units_to_stock(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Return units to stock that never left the premises. They need no quarantine."""
-    arguments: Undo = call.arguments
-    holder, draft, made = _signing_holders(call, state)[0], StateOverlay(state), derived_id(call.tx_id)
+    arguments: Undo = context.arguments
+    holder, draft, made = _signing_holders(context, state)[0], StateOverlay(state), derived_id(context.tx_id)
     require_series(state, arguments.series)
     if not is_orderly(arguments.runs):
         raise ContractError("product.runs", "runs")
     if arguments.ending is None:
-        _undo_dispensing(draft, arguments.series, arguments.runs, holder, call)
+        _undo_dispensing(draft, arguments.series, arguments.runs, holder, context)
         sources: tuple[bytes, ...] = ()
     else:
-        sources = (_undo_ending(draft, arguments, holder, call),)
-    draft.apply(HOLDINGS.put(_new_holding(holder, arguments.series, arguments.runs, call), made))
+        sources = (_undo_ending(draft, arguments, holder, context),)
+    draft.apply(HOLDINGS.put(_new_holding(holder, arguments.series, arguments.runs, context), made))
     event = UnitsRestored(arguments.series, made, sources, unit_count(arguments.runs))
     return StateChanges(draft.writes(), (event,))
 
 
-def _undo_dispensing(draft: StateOverlay, series: bytes, runs: Runs, holder: bytes, call: ExecutionContext) -> None:
+def _undo_dispensing(
+    overlay: StateOverlay, series: bytes, runs: Runs, holder: bytes, context: ExecutionContext
+) -> None:
     if unit_count(runs) > _DISPENSED_MAX:
         raise ContractError("product.too_many_units", "runs", most=_DISPENSED_MAX)
     for number in (number for run in runs for number in range(run.first, run.first + run.count)):
         unit = unit_id(series, number)
-        entry = UNITS.get(draft, unit)
+        entry = UNITS.get(overlay, unit)
         if entry.dispensed is None or entry.dispensed.holder != holder:
             raise ContractError("product.not_dispensed", "runs")
-        _check_in_time(entry.dispensed.time_ms, call)
-        draft.apply(UNITS.put(replace(entry, dispensed=None, seen=None), unit))
+        _check_in_time(entry.dispensed.time_ms, context)
+        overlay.apply(UNITS.put(replace(entry, dispensed=None, seen=None), unit))
 
 
-def _undo_ending(draft: StateOverlay, arguments: Undo, holder: bytes, call: ExecutionContext) -> bytes:
+def _undo_ending(overlay: StateOverlay, arguments: Undo, holder: bytes, context: ExecutionContext) -> bytes:
     assert arguments.ending is not None, "the caller has checked this"
-    ending = ENDINGS.get(draft, arguments.ending)
+    ending = ENDINGS.get(overlay, arguments.ending)
     if ending is None or ending.holder != holder or ending.part.series != arguments.series:
         raise ContractError("product.not_ended", "ending")
     if not contain(ending.part.runs, arguments.runs):
         raise ContractError("product.not_ended", "runs")
-    _check_in_time(ending.time_ms, call)
+    _check_in_time(ending.time_ms, context)
     left = replace(ending, part=replace(ending.part, runs=without(ending.part.runs, arguments.runs)))
-    series = require_series(draft, arguments.series)
+    series = require_series(overlay, arguments.series)
     restored = replace(series, ended=without(series.ended, arguments.runs))
-    draft.apply(
+    overlay.apply(
         ENDINGS.put(left if left.part.runs else None, arguments.ending) | SERIES.put(restored, arguments.series)
     )
     return ending.part.holding
 
 
-def _check_in_time(time_ms: int, call: ExecutionContext) -> None:
-    if call.time_ms > time_ms + _UNDO_MS:
+def _check_in_time(time_ms: int, context: ExecutionContext) -> None:
+    if context.time_ms > time_ms + _UNDO_MS:
         raise ContractError("product.undo_too_late", "runs", days=UNDO_DAYS)
 
 
@@ -382,46 +388,46 @@ CONTAINERS_MAX = 2048
 
 
 @rule(Pack)
-def pack(call: ExecutionContext, state: StateReader) -> StateChanges:
+def pack(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Close units and containers into a new container. From now on, they move together."""
-    arguments: Pack = call.arguments
-    keys, draft, made = _signing_holders(call, state), StateOverlay(state), derived_id(call.tx_id)
-    container = move_goods_to_new_holding(draft, arguments.goods, keys, call, made)
+    arguments: Pack = context.arguments
+    keys, draft, made = _signing_holders(context, state), StateOverlay(state), derived_id(context.tx_id)
+    container = move_goods_to_new_holding(draft, arguments.goods, keys, context, made)
     draft.apply(HOLDINGS.put(container, made))
     return StateChanges(draft.writes(), (GoodsPacked(made, _sources_of(arguments.goods)),))
 
 
 @rule(Unpack)
-def unpack(call: ExecutionContext, state: StateReader) -> StateChanges:
+def unpack(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Open a container. Its content stays where it is, and can be taken out."""
-    arguments: Unpack = call.arguments
-    keys = _signing_holders(call, state)
+    arguments: Unpack = context.arguments
+    keys = _signing_holders(context, state)
     entry = _known_holding(state, arguments.holding)
-    check_held(state, entry, keys, call)
+    check_held(state, entry, keys, context)
     if not entry.is_closed:
         raise ContractError("product.open", "holding")
-    after = replace(entry, is_closed=False, transfer=None, transaction=call.tx_id)
+    after = replace(entry, is_closed=False, transfer=None, transaction=context.tx_id)
     return StateChanges(HOLDINGS.put(after, arguments.holding), (GoodsUnpacked(arguments.holding),))
 
 
 @rule(Ship)
-def ship(call: ExecutionContext, state: StateReader) -> StateChanges:
+def ship(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Ship goods to the holder of the receiver's key. Nobody can move them until the receiver answers."""
-    changes = _shipped(call.arguments, call, state)
-    if call.version >= 3 and (lots := unusable_lots(call.arguments.goods, call.time_s, state)):
+    changes = _shipped(context.arguments, context, state)
+    if context.version >= 3 and (lots := unusable_lots(context.arguments.goods, context.time_s, state)):
         raise ContractError("product.only_back", "goods", lot=lots[0].lot, maker=lots[0].member)
     return changes
 
 
 @rule(SendBack)
-def return_unusable_goods(call: ExecutionContext, state: StateReader) -> StateChanges:
+def return_unusable_goods(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Ship goods that nobody may use, if their maker or a regulator pays. The ledger does not learn who sends them."""
-    changes = _shipped(call.arguments, call, state)
-    lots = unusable_lots(call.arguments.goods, call.time_s, state)
+    changes = _shipped(context.arguments, context, state)
+    lots = unusable_lots(context.arguments.goods, context.time_s, state)
     if not lots:
         raise ContractError("product.usable", "goods")
     for lot in lots:
-        _check_authority(lot, call.payer, state)
+        _check_authority(lot, context.payer, state)
     return changes
 
 
@@ -452,12 +458,12 @@ def unusable_lots(goods: Goods, time_s: int, state: StateReader) -> list[LotEntr
     return list(lots.values())
 
 
-def _shipped(arguments: Ship | SendBack, call: ExecutionContext, state: StateReader) -> StateChanges:
-    keys, draft, made = _signing_holders(call, state), StateOverlay(state), derived_id(call.tx_id)
+def _shipped(arguments: Ship | SendBack, context: ExecutionContext, state: StateReader) -> StateChanges:
+    keys, draft, made = _signing_holders(context, state), StateOverlay(state), derived_id(context.tx_id)
     _check_holder_key(arguments.receiver, "receiver")
-    if not call.time_s < arguments.until_s <= call.time_s + ACCEPTANCE_S_MAX:
+    if not context.time_s < arguments.until_s <= context.time_s + ACCEPTANCE_S_MAX:
         raise ContractError("product.acceptance_limit", "until_s", days=ACCEPTANCE_S_MAX // 86_400)
-    shipment = move_goods_to_new_holding(draft, arguments.goods, keys, call, made)
+    shipment = move_goods_to_new_holding(draft, arguments.goods, keys, context, made)
     until_ms = arguments.until_s * 1000
     transfer = Transfer(arguments.receiver, until_ms)
     on_its_way = replace(shipment, is_closed=False, terms=arguments.terms, transfer=transfer)
@@ -466,31 +472,31 @@ def _shipped(arguments: Ship | SendBack, call: ExecutionContext, state: StateRea
 
 
 @rule(Receive)
-def receive_shipment(call: ExecutionContext, state: StateReader) -> StateChanges:
+def receive_shipment(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Accept a shipment, or send it back. Only the key to which it was shipped can do this, and only in time."""
-    arguments: Receive = call.arguments
-    keys = _signing_holders(call, state)
+    arguments: Receive = context.arguments
+    keys = _signing_holders(context, state)
     entry = _known_holding(state, arguments.holding)
     if entry.transfer is None or entry.transfer.receiver not in keys:
         raise ContractError("product.not_receiver", "signers")
-    if entry.on_its_way(call.time_ms) is None:
+    if entry.on_its_way(context.time_ms) is None:
         raise ContractError("product.too_late", "holding")
-    after = replace(entry, transfer=None, transaction=call.tx_id)
+    after = replace(entry, transfer=None, transaction=context.tx_id)
     if arguments.accept:
-        after = replace(after, holder=entry.transfer.receiver, since_ms=call.time_ms)
+        after = replace(after, holder=entry.transfer.receiver, since_ms=context.time_ms)
     event = ShipmentAnswered(arguments.holding, arguments.accept)
     return StateChanges(HOLDINGS.put(after, arguments.holding), (event,))
 
 
 @rule(Split)
-def split_shipment(call: ExecutionContext, state: StateReader) -> StateChanges:
+def split_shipment(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Take goods out of a shipment that is in transit. The rest stays in transit."""
-    arguments: Split = call.arguments
-    keys, draft, made = _signing_holders(call, state), StateOverlay(state), derived_id(call.tx_id)
+    arguments: Split = context.arguments
+    keys, draft, made = _signing_holders(context, state), StateOverlay(state), derived_id(context.tx_id)
     shipment = _known_holding(state, arguments.holding)
     if shipment.transfer is None:
         raise ContractError("product.not_receiver", "holding")
-    if shipment.on_its_way(call.time_ms) is None:
+    if shipment.on_its_way(context.time_ms) is None:
         raise ContractError("product.too_late", "holding")
     receiver = shipment.transfer.receiver
     taker = next((key for key in (receiver, shipment.holder) if key in keys), None)
@@ -499,7 +505,7 @@ def split_shipment(call: ExecutionContext, state: StateReader) -> StateChanges:
     _check_inside(arguments.goods, arguments.holding, state)
     # Only the holder of a holding can take goods out of it. So the signer holds the shipment for this moment.
     draft.apply(HOLDINGS.put(replace(shipment, holder=taker, transfer=None), arguments.holding))
-    taken = move_goods_to_new_holding(draft, arguments.goods, (taker,), call, made)
+    taken = move_goods_to_new_holding(draft, arguments.goods, (taker,), context, made)
     is_accepted = taker == receiver
     rest = _known_holding(draft, arguments.holding)
     if rest.stock or rest.holdings:
@@ -530,19 +536,21 @@ QUARANTINE_DUE_MS = 24 * 3600 * 1000
 
 
 @rule(Quarantine)
-def quarantine(call: ExecutionContext, state: StateReader) -> StateChanges:
+def quarantine(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Put units into quarantine. Holders can do this with their own units, makers and regulators with any."""
-    arguments: Quarantine = call.arguments
+    arguments: Quarantine = context.arguments
     series = require_series(state, arguments.series)
     member = None
     if arguments.holding is None:
-        member = acting_member(call, state, position=0, count=1).name
+        member = acting_member(context, state, position=0, count=1).name
         _check_authority(lot_of(series, state), member, state)
     else:
-        keys = _signing_holders(call, state)
+        keys = _signing_holders(context, state)
         holding = _known_holding(state, arguments.holding)
-        if call.version < 3 or not _is_party(load_outermost_holding(state, holding, into_closed=True), keys, call):
-            check_held(state, holding, keys, call)
+        if context.version < 3 or not _is_party(
+            load_outermost_holding(state, holding, into_closed=True), keys, context
+        ):
+            check_held(state, holding, keys, context)
         if not contain(holding.runs_of(arguments.series), arguments.runs):
             raise ContractError("product.not_holder", "runs")
     if not is_orderly(arguments.runs) or not contain((Run(0, series.count),), arguments.runs):
@@ -550,50 +558,50 @@ def quarantine(call: ExecutionContext, state: StateReader) -> StateChanges:
     if meet(series.quarantined, arguments.runs):
         raise ContractError("product.quarantined", "runs")
     draft = StateOverlay(state)
-    event = _open_quarantine(draft, arguments.series, arguments.runs, arguments.reason, member, call)
+    event = _open_quarantine(draft, arguments.series, arguments.runs, arguments.reason, member, context)
     return StateChanges(draft.writes(), (event,))
 
 
-def _is_party(shipment: HoldingEntry, keys: tuple[bytes, ...], call: ExecutionContext) -> bool:
+def _is_party(shipment: HoldingEntry, keys: tuple[bytes, ...], context: ExecutionContext) -> bool:
     """Tell whether a holding is in transit from or to one of these keys. They are the first to learn of a loss."""
-    transfer = shipment.on_its_way(call.time_ms)
+    transfer = shipment.on_its_way(context.time_ms)
     return transfer is not None and (transfer.receiver in keys or shipment.holder in keys)
 
 
 def _open_quarantine(
-    draft: StateOverlay,
+    overlay: StateOverlay,
     series: bytes,
     runs: tuple[Run, ...],
     reason: Reason,
     member: str | None,
-    call: ExecutionContext,
+    context: ExecutionContext,
     index: int = 0,
 ) -> UnitsQuarantined:
     """Open a quarantine as the ``index``-th thing that the transaction creates. No unit may already be in one."""
-    made, before = derived_id(call.tx_id, index), require_series(draft, series)
-    due_ms = call.time_ms + QUARANTINE_DUE_MS
+    made, before = derived_id(context.tx_id, index), require_series(overlay, series)
+    due_ms = context.time_ms + QUARANTINE_DUE_MS
     entry = QuarantineEntry(
         series=series,
         runs=runs,
         reason=reason,
         member=member,
-        height=call.height,
-        time_ms=call.time_ms,
+        height=context.height,
+        time_ms=context.time_ms,
         due_ms=due_ms,
         finding=None,
         resolver=None,
         resolved_ms=None,
     )
     after = replace(before, quarantined=joined(before.quarantined, runs))
-    draft.apply(QUARANTINES.put(entry, made) | SERIES.put(after, series))
+    overlay.apply(QUARANTINES.put(entry, made) | SERIES.put(after, series))
     return UnitsQuarantined(made, series, reason, member, due_ms)
 
 
 @rule(Resolve)
-def resolve_quarantine(call: ExecutionContext, state: StateReader) -> StateChanges:
+def resolve_quarantine(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Decide about units in quarantine. Cleared units can be dispensed again, illegitimate ones never."""
-    arguments: Resolve = call.arguments
-    member = acting_member(call, state, position=0, count=1)
+    arguments: Resolve = context.arguments
+    member = acting_member(context, state, position=0, count=1)
     entry = QUARANTINES.get(state, arguments.quarantine)
     if entry is None:
         raise ContractError("product.no_quarantine", "quarantine")
@@ -601,7 +609,7 @@ def resolve_quarantine(call: ExecutionContext, state: StateReader) -> StateChang
     _check_authority(lot_of(series, state), member.name, state)
     if entry.finding is not None:
         raise ContractError("product.resolved", "quarantine", finding=entry.finding)
-    resolved = replace(entry, finding=arguments.finding, resolver=member.name, resolved_ms=call.time_ms)
+    resolved = replace(entry, finding=arguments.finding, resolver=member.name, resolved_ms=context.time_ms)
     writes = QUARANTINES.put(resolved, arguments.quarantine)
     if arguments.finding == "cleared":
         left = replace(series, quarantined=without(series.quarantined, entry.runs))
@@ -611,15 +619,15 @@ def resolve_quarantine(call: ExecutionContext, state: StateReader) -> StateChang
 
 
 @rule(ExposeSerial)
-def report_duplicate_serial(call: ExecutionContext, state: StateReader) -> StateChanges:
+def report_duplicate_serial(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Prove that two units of one product have the same serial number.
 
     Both go into quarantine, because one may be a copy.
 
     The ledger does not contain serial numbers, so only nodes with the lists can notice this.
     """
-    arguments: ExposeSerial = call.arguments
-    member = acting_member(call, state, position=0, count=1).name
+    arguments: ExposeSerial = context.arguments
+    member = acting_member(context, state, position=0, count=1).name
     places = (arguments.first, arguments.second)
     if (places[0].series, places[0].number) == (places[1].series, places[1].number):
         raise ContractError("product.not_double", "second")
@@ -630,7 +638,7 @@ def report_duplicate_serial(call: ExecutionContext, state: StateReader) -> State
     for index, place in enumerate(places):
         if not holds(require_series(draft, place.series).quarantined, place.number):
             runs = (Run(place.number, 1),)
-            events.append(_open_quarantine(draft, place.series, runs, "serial-twice", member, call, index))
+            events.append(_open_quarantine(draft, place.series, runs, "serial-twice", member, context, index))
     if not events:
         raise ContractError("product.quarantined", "first")
     return StateChanges(draft.writes(), tuple(events))
@@ -649,23 +657,23 @@ def _lot_at(place: SerialPosition, serial: str, state: StateReader) -> LotEntry:
 
 
 @rule(Scan)
-def report_scan(call: ExecutionContext, state: StateReader) -> StateChanges:
+def report_scan(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Report that somebody has a unit in hand. If this contradicts an earlier report, the unit goes into quarantine.
 
     Units only move between members by shipments, which the ledger knows. If somebody has a unit that is elsewhere
     according to the ledger, one of the two is a copy.
     """
-    arguments: Scan = call.arguments
+    arguments: Scan = context.arguments
     series = require_series(state, arguments.series)
     if arguments.number >= series.count:
         raise ContractError("product.runs", "number", count=series.count)
     since_ms = None
     if arguments.holding is None:
-        member = acting_member(call, state, position=0, count=1).name
-        seen = Sighting(None, member, call.time_ms)
+        member = acting_member(context, state, position=0, count=1).name
+        seen = Sighting(None, member, context.time_ms)
     else:
-        key, since_ms = _in_hand(arguments, _signing_holders(call, state), call, state)
-        seen = Sighting(key, None, call.time_ms)
+        key, since_ms = _in_hand(arguments, _signing_holders(context, state), context, state)
+        seen = Sighting(key, None, context.time_ms)
     unit = unit_id(arguments.series, arguments.number)
     entry, draft = UNITS.get(state, unit), StateOverlay(state)
     events: tuple[UnitScanned | UnitsQuarantined, ...] = (UnitScanned(arguments.series, arguments.number, seen.member),)
@@ -673,24 +681,26 @@ def report_scan(call: ExecutionContext, state: StateReader) -> StateChanges:
     is_double = is_ended or (entry.dispensed is None and _contradict(entry.seen, seen, since_ms, state))
     if is_double and not holds(series.quarantined, arguments.number):
         runs = (Run(arguments.number, 1),)
-        told = _open_quarantine(draft, arguments.series, runs, "scanned-twice", seen.member, call)
+        told = _open_quarantine(draft, arguments.series, runs, "scanned-twice", seen.member, context)
         events = (*events, told)
         entry = replace(entry, doubled=told.quarantine)
     draft.apply(UNITS.put(replace(entry, seen=seen), unit))
     return StateChanges(draft.writes(), events)
 
 
-def _in_hand(arguments: Scan, keys: tuple[bytes, ...], call: ExecutionContext, state: StateReader) -> tuple[bytes, int]:
+def _in_hand(
+    arguments: Scan, keys: tuple[bytes, ...], context: ExecutionContext, state: StateReader
+) -> tuple[bytes, int]:
     """Return the key of the person who has a unit in hand, as its holder or as its next receiver, and since when."""
     assert arguments.holding is not None, "only a holder names a holding"
     holding = _known_holding(state, arguments.holding)
     if not holds(holding.runs_of(arguments.series), arguments.number):
         raise ContractError("product.not_holder", "number")
     outer = load_outermost_holding(state, holding, into_closed=True)
-    transfer = outer.on_its_way(call.time_ms)
+    transfer = outer.on_its_way(context.time_ms)
     if transfer is not None and transfer.receiver in keys:
-        return transfer.receiver, call.time_ms
-    check_held(state, holding, keys, call)
+        return transfer.receiver, context.time_ms
+    check_held(state, holding, keys, context)
     assert outer.holder is not None, "the outermost holding has a holder"
     return outer.holder, outer.since_ms
 
@@ -719,10 +729,10 @@ DIRECT_SOURCES_MAX = 256
 
 
 @rule(Recall, lacks=missing_entry_finder(LOTS, lambda call: lot_id(call.gtin, call.lot)))
-def recall(call: ExecutionContext, state: StateReader) -> StateChanges:
+def recall(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Recall a lot, or some of its units. From this block on, nobody can dispense them."""
-    arguments: Recall = call.arguments
-    member = acting_member(call, state, position=0, count=1)
+    arguments: Recall = context.arguments
+    member = acting_member(context, state, position=0, count=1)
     lot = lot_id(arguments.gtin, arguments.lot)
     entry = LOTS.get(state, lot)
     if entry is None:
@@ -734,10 +744,10 @@ def recall(call: ExecutionContext, state: StateReader) -> StateChanges:
             raise ContractError("product.runs", "runs")
         if entry.level is not None and entry.level <= arguments.level:
             raise ContractError("product.already_recalled", "level")
-        after = replace(entry, level=arguments.level, recaller=member.name, recalled_ms=call.time_ms)
+        after = replace(entry, level=arguments.level, recaller=member.name, recalled_ms=context.time_ms)
         draft = StateOverlay(state)
         draft.apply(LOTS.put(after, lot))
-        derived = _pass_recall_on(draft, after, lot, call) if call.version >= 3 else []
+        derived = _pass_recall_on(draft, after, lot, context) if context.version >= 3 else []
         return StateChanges(draft.writes(), (event, *derived))
     series = require_series(state, arguments.series)
     if series.lot != lot or not arguments.runs or not is_orderly(arguments.runs):
@@ -749,19 +759,19 @@ def recall(call: ExecutionContext, state: StateReader) -> StateChanges:
 
 
 @rule(RecallWithReason, lacks=missing_entry_finder(LOTS, lambda call: lot_id(call.gtin, call.lot)))
-def recall_with_reason(call: ExecutionContext, state: StateReader) -> StateChanges:
+def recall_with_reason(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Recall a lot or some of its units, and add the reason to those of the lot."""
-    arguments: RecallWithReason = call.arguments
-    changes, lot = recall(call, state), lot_id(arguments.gtin, arguments.lot)
+    arguments: RecallWithReason = context.arguments
+    changes, lot = recall(context, state), lot_id(arguments.gtin, arguments.lot)
     reasons = tuple(sorted({*RECALL_REASONS.get(state, lot), arguments.reason}))
     return StateChanges({**changes.writes, **RECALL_REASONS.put(reasons, lot)}, changes.events)
 
 
 @rule(Derive)
-def link_source_lots(call: ExecutionContext, state: StateReader) -> StateChanges:
+def link_source_lots(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Connect a lot with the lots that it was made from. If one of them is already recalled, it is recalled too."""
-    arguments: Derive = call.arguments
-    member, draft = acting_member(call, state, position=0, count=1).name, StateOverlay(state)
+    arguments: Derive = context.arguments
+    member, draft = acting_member(context, state, position=0, count=1).name, StateOverlay(state)
     lot = LOTS.get(state, arguments.lot)
     if lot is None:
         raise ContractError("product.no_lot", "lot")
@@ -771,15 +781,15 @@ def link_source_lots(call: ExecutionContext, state: StateReader) -> StateChanges
     if any(LOTS.get(state, source) is None for source in arguments.sources):
         raise ContractError("product.no_lot", "sources")
     _connect(draft, member, arguments.sources, arguments.lot, (), state)
-    recalls = _inherit_recall(draft, arguments.lot, call)
+    recalls = _inherit_recall(draft, arguments.lot, context)
     return StateChanges(draft.writes(), (LotDerived(member, lot.gtin, lot.lot, arguments.sources), *recalls))
 
 
 @rule(CorrectLot)
-def move_series_to_lot(call: ExecutionContext, state: StateReader) -> StateChanges:
+def move_series_to_lot(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Move a series to another lot. Its units stay recalled, and later recalls of their sources still reach them."""
-    arguments: CorrectLot = call.arguments
-    member, draft = acting_member(call, state, position=0, count=1).name, StateOverlay(state)
+    arguments: CorrectLot = context.arguments
+    member, draft = acting_member(context, state, position=0, count=1).name, StateOverlay(state)
     series = require_series(state, arguments.series)
     old = lot_of(series, state)
     _check_maker_of_lot(old, member, state)
@@ -808,43 +818,45 @@ def move_series_to_lot(call: ExecutionContext, state: StateReader) -> StateChang
     levels = [lot.level for lot in (old, new) if lot.level is not None]
     recalls = [LotRecalled(member, new.gtin, new.lot, arguments.series, min(levels))] if levels else []
     _connect(draft, member, SOURCE_LOTS.get(state, series.lot), name, DERIVED_LOTS.get(state, series.lot), state)
-    recalls += _inherit_recall(draft, name, call)
+    recalls += _inherit_recall(draft, name, context)
     return StateChanges(draft.writes(), (LotCorrected(arguments.series, member, old.gtin, old.lot, new.lot), *recalls))
 
 
-def _leave_lot(draft: StateOverlay, name: bytes) -> None:
+def _leave_lot(overlay: StateOverlay, name: bytes) -> None:
     """Count one series less in a lot. Remove the lot with its last series, unless it is recalled."""
-    count, lot = LOT_SERIES.get(draft, name), LOTS.get(draft, name)
+    count, lot = LOT_SERIES.get(overlay, name), LOTS.get(overlay, name)
     if count is not None and lot is not None:
-        draft.apply(LOT_SERIES.put(count - 1 or None, name))
+        overlay.apply(LOT_SERIES.put(count - 1 or None, name))
         if count == 1 and lot.level is None:
-            draft.apply(LOTS.put(None, name))
+            overlay.apply(LOTS.put(None, name))
 
 
-def _pass_recall_on(draft: StateOverlay, source: LotEntry, name: bytes, call: ExecutionContext) -> list[LotRecalled]:
+def _pass_recall_on(
+    overlay: StateOverlay, source: LotEntry, name: bytes, context: ExecutionContext
+) -> list[LotRecalled]:
     """Give the recall of ``source`` to a lot, and to all lots that were made from it, directly or in steps."""
     assert source.level is not None, "the source is recalled"
     assert source.recaller is not None, "the source is recalled"
     events = []
-    for made in (name, *_reached(name, partial(DERIVED_LOTS.get, draft))):
-        lot = LOTS.get(draft, made)  # None if its maker has removed its last series.
+    for made in (name, *_reached(name, partial(DERIVED_LOTS.get, overlay))):
+        lot = LOTS.get(overlay, made)  # None if its maker has removed its last series.
         if lot is not None and (lot.level is None or lot.level > source.level):
-            after = replace(lot, level=source.level, recaller=source.recaller, recalled_ms=call.time_ms)
-            draft.apply(LOTS.put(after, made))
+            after = replace(lot, level=source.level, recaller=source.recaller, recalled_ms=context.time_ms)
+            overlay.apply(LOTS.put(after, made))
             events.append(LotRecalled(source.recaller, lot.gtin, lot.lot, None, source.level))
     return events
 
 
-def _inherit_recall(draft: StateOverlay, name: bytes, call: ExecutionContext) -> list[LotRecalled]:
+def _inherit_recall(overlay: StateOverlay, name: bytes, context: ExecutionContext) -> list[LotRecalled]:
     """Give the most severe recall among a lot and its origins to the lot, and to all lots that were made from it.
 
     Raises:
         ContractError: the lot comes from too many lots.
     """
-    origins = (name, *_reached(name, partial(SOURCE_LOTS.get, draft)))
-    recalled = [lot for each in origins if (lot := LOTS.get(draft, each)) is not None and lot.level is not None]
+    origins = (name, *_reached(name, partial(SOURCE_LOTS.get, overlay)))
+    recalled = [lot for each in origins if (lot := LOTS.get(overlay, each)) is not None and lot.level is not None]
     gravest = min(recalled, key=lambda lot: lot.level or 0, default=None)
-    return [] if gravest is None else _pass_recall_on(draft, gravest, name, call)
+    return [] if gravest is None else _pass_recall_on(overlay, gravest, name, context)
 
 
 def _check_maker_of_lot(lot: LotEntry, member: str, state: StateReader) -> None:
@@ -853,7 +865,7 @@ def _check_maker_of_lot(lot: LotEntry, member: str, state: StateReader) -> None:
 
 
 def _connect(
-    draft: StateOverlay,
+    overlay: StateOverlay,
     member: str,
     sources: Iterable[bytes],
     name: bytes,
@@ -866,18 +878,18 @@ def _connect(
         ContractError: too many lots would be connected.
     """
     for source, made in (*((each, name) for each in sources), *((name, each) for each in products)):
-        if source != made and made not in (others := DERIVED_LOTS.get(draft, source)):
-            its_sources = (*SOURCE_LOTS.get(draft, made), source)
+        if source != made and made not in (others := DERIVED_LOTS.get(overlay, source)):
+            its_sources = (*SOURCE_LOTS.get(overlay, made), source)
             if len(its_sources) > DIRECT_SOURCES_MAX:
                 raise ContractError("product.too_many_lots", "lot", most=DIRECT_SOURCES_MAX)
-            draft.apply(DERIVED_LOTS.put((*others, made), source) | SOURCE_LOTS.put(its_sources, made))
+            overlay.apply(DERIVED_LOTS.put((*others, made), source) | SOURCE_LOTS.put(its_sources, made))
             for each in (source, made):
-                if (lot := LOTS.get(draft, each)) is not None:
-                    draft.apply(LOT_MAKERS.put(lot.member, each))
-    _check_places(draft, member, name, before)
+                if (lot := LOTS.get(overlay, each)) is not None:
+                    overlay.apply(LOT_MAKERS.put(lot.member, each))
+    _check_places(overlay, member, name, before)
 
 
-def _check_places(draft: StateOverlay, member: str, name: bytes, before: StateReader) -> None:
+def _check_places(overlay: StateOverlay, member: str, name: bytes, before: StateReader) -> None:
     """Check that a lot and its products fit among the lots that come from each of its origins.
 
     Attack: a maker uses up the places of another maker's lot, so that a recall does not reach honest makers' lots.
@@ -886,16 +898,16 @@ def _check_places(draft: StateOverlay, member: str, name: bytes, before: StateRe
     Raises:
         ContractError: they do not fit.
     """
-    made_from, made_before = cache(partial(DERIVED_LOTS.get, draft)), cache(partial(DERIVED_LOTS.get, before))
+    made_from, made_before = cache(partial(DERIVED_LOTS.get, overlay)), cache(partial(DERIVED_LOTS.get, before))
 
     @cache
     def is_own(lot: bytes) -> bool:
-        maker = LOT_MAKERS.get(draft, lot)
+        maker = LOT_MAKERS.get(overlay, lot)
         assert maker is not None, "every connected lot has this entry"
-        return is_member_or_successor(member, maker, draft)
+        return is_member_or_successor(member, maker, overlay)
 
     added = {name, *_reached(name, made_from)}
-    for origin in _reached(name, partial(SOURCE_LOTS.get, draft)):
+    for origin in _reached(name, partial(SOURCE_LOTS.get, overlay)):
         lots = _reached(origin, made_from)
         if not is_own(origin) and len(lots) > len(_reached(origin, made_before)):
             taken = sum(lot in added or is_own(lot) for lot in lots)
@@ -965,18 +977,18 @@ def _check_holder_key(key: bytes, field: str) -> None:
         raise ContractError("product.key_unsound", field)
 
 
-def _signing_holders(call: ExecutionContext, state: StateReader) -> tuple[bytes, ...]:
+def _signing_holders(context: ExecutionContext, state: StateReader) -> tuple[bytes, ...]:
     """Return the signing holders' keys: all signers except the last, which is the paying member's service key.
 
     Raises:
         ContractError: only the member signed, or the last signer is not the member.
     """
-    count = max(2, len(call.signers))
-    acting_member(call, state, position=count - 1, count=count)
-    return call.signers[:-1]
+    count = max(2, len(context.signers))
+    acting_member(context, state, position=count - 1, count=count)
+    return context.signers[:-1]
 
 
-def _new_holding(holder: bytes, series: bytes, runs: Runs, call: ExecutionContext) -> HoldingEntry:
+def _new_holding(holder: bytes, series: bytes, runs: Runs, context: ExecutionContext) -> HoldingEntry:
     """Return an open holding with units of one series."""
     return HoldingEntry(
         holder=holder,
@@ -987,8 +999,8 @@ def _new_holding(holder: bytes, series: bytes, runs: Runs, call: ExecutionContex
         depth=0,
         terms=None,
         transfer=None,
-        transaction=call.tx_id,
-        since_ms=call.time_ms,
+        transaction=context.tx_id,
+        since_ms=context.time_ms,
     )
 
 
@@ -1018,7 +1030,7 @@ def load_outermost_holding(state: StateReader, entry: HoldingEntry, *, into_clos
     return entry
 
 
-def check_held(state: StateReader, entry: HoldingEntry, keys: tuple[bytes, ...], call: ExecutionContext) -> None:
+def check_held(state: StateReader, entry: HoldingEntry, keys: tuple[bytes, ...], context: ExecutionContext) -> None:
     """Check that one of these keys holds a holding now.
 
     Raises:
@@ -1026,13 +1038,15 @@ def check_held(state: StateReader, entry: HoldingEntry, keys: tuple[bytes, ...],
             this.
     """
     outer = load_outermost_holding(state, entry)
-    if outer.on_its_way(call.time_ms) is not None:
+    if outer.on_its_way(context.time_ms) is not None:
         raise ContractError("product.not_holder", "holding", shipped=outer.transaction.hex())
     if outer.holder not in keys:
         raise ContractError("product.not_holder", "holding", taken=outer.transaction.hex())
 
 
-def remove_units_from_holding(draft: StateOverlay, part: Part, keys: tuple[bytes, ...], call: ExecutionContext) -> None:
+def remove_units_from_holding(
+    overlay: StateOverlay, part: Part, keys: tuple[bytes, ...], context: ExecutionContext
+) -> None:
     """Take units out of an open holding.
 
     Raises:
@@ -1041,19 +1055,19 @@ def remove_units_from_holding(draft: StateOverlay, part: Part, keys: tuple[bytes
     """
     if not is_orderly(part.runs):
         raise ContractError("product.runs", "runs")
-    entry = _known_holding(draft, part.holding)
-    check_held(draft, entry, keys, call)
+    entry = _known_holding(overlay, part.holding)
+    check_held(overlay, entry, keys, context)
     if entry.is_closed:
         raise ContractError("product.in_container", "holding", container=part.holding.hex())
     runs = entry.runs_of(part.series)
     if not contain(runs, part.runs):
         raise ContractError("product.not_holder", "holding", changed=entry.transaction.hex())
     left = entry.with_runs(part.series, without(runs, part.runs))
-    draft.apply(HOLDINGS.put(replace(left, transfer=None, transaction=call.tx_id), part.holding))
+    overlay.apply(HOLDINGS.put(replace(left, transfer=None, transaction=context.tx_id), part.holding))
 
 
 def move_goods_to_new_holding(
-    draft: StateOverlay, goods: Goods, keys: tuple[bytes, ...], call: ExecutionContext, made: bytes
+    overlay: StateOverlay, goods: Goods, keys: tuple[bytes, ...], context: ExecutionContext, made: bytes
 ) -> HoldingEntry:
     """Take goods out of their holdings, and return the closed holding ``made`` with them, held by the first key.
 
@@ -1071,34 +1085,36 @@ def move_goods_to_new_holding(
         depth=0,
         terms=None,
         transfer=None,
-        transaction=call.tx_id,
-        since_ms=call.time_ms,
+        transaction=context.tx_id,
+        since_ms=context.time_ms,
     )
     # The new holding exists while it is being filled. So if a transaction names something twice, the second one is
     # found in a closed container.
-    draft.apply(HOLDINGS.put(filled, made))
+    overlay.apply(HOLDINGS.put(filled, made))
     for part in goods.parts:
-        remove_units_from_holding(draft, part, keys, call)
+        remove_units_from_holding(overlay, part, keys, context)
         filled = filled.with_runs(part.series, joined(filled.runs_of(part.series), part.runs))
-    depths = [_move(draft, holding, keys, call, made) for holding in goods.holdings]
+    depths = [_move(overlay, holding, keys, context, made) for holding in goods.holdings]
     depth = 1 + max(depths) if depths else 0
     if depth > DEPTH_MAX:
         raise ContractError("product.too_deep", "goods.holdings", most=DEPTH_MAX)
     return replace(filled, depth=depth)
 
 
-def _move(draft: StateOverlay, holding: bytes, keys: tuple[bytes, ...], call: ExecutionContext, made: bytes) -> int:
-    entry = _known_holding(draft, holding, "goods.holdings")
-    check_held(draft, entry, keys, call)
+def _move(
+    overlay: StateOverlay, holding: bytes, keys: tuple[bytes, ...], context: ExecutionContext, made: bytes
+) -> int:
+    entry = _known_holding(overlay, holding, "goods.holdings")
+    check_held(overlay, entry, keys, context)
     if not entry.is_closed:
         raise ContractError("product.open", "goods.holdings")
     if entry.inside is not None:
-        around = _known_holding(draft, entry.inside)
+        around = _known_holding(overlay, entry.inside)
         others = tuple(each for each in around.holdings if each != holding)
-        left = replace(around, holdings=others, transfer=None, transaction=call.tx_id)
-        draft.apply(HOLDINGS.put(left, entry.inside))
-    moved = replace(entry, holder=None, inside=made, transfer=None, transaction=call.tx_id)
-    draft.apply(HOLDINGS.put(moved, holding))
+        left = replace(around, holdings=others, transfer=None, transaction=context.tx_id)
+        overlay.apply(HOLDINGS.put(left, entry.inside))
+    moved = replace(entry, holder=None, inside=made, transfer=None, transaction=context.tx_id)
+    overlay.apply(HOLDINGS.put(moved, holding))
     return entry.depth
 
 
@@ -1114,7 +1130,7 @@ def _sources_of(goods: Goods) -> tuple[bytes, ...]:
 PREFIXES_MAX = 1024
 
 
-def check_product_right_change(change: AssignPrefix | SetRegulator, state: StateReader) -> None:
+def check_prefix_or_regulator_change(change: AssignPrefix | SetRegulator, state: StateReader) -> None:
     """Check that a right can be given or ended now.
 
     Raises:
@@ -1137,8 +1153,8 @@ def check_product_right_change(change: AssignPrefix | SetRegulator, state: State
         raise ContractError("right.too_many", "change.prefix", most=PREFIXES_MAX)
 
 
-def apply_product_right(change: AssignPrefix | SetRegulator, state: StateReader) -> StateChanges:
-    """Give or end a right. ``check_product_right_change`` must have checked it."""
+def apply_prefix_or_regulator_change(change: AssignPrefix | SetRegulator, state: StateReader) -> StateChanges:
+    """Give or end a right. ``check_prefix_or_regulator_change`` must have checked it."""
     member = load_member(state, change.name)
     if isinstance(change, SetRegulator):
         others = [name for name in REGULATORS.get(state) if name != change.name]

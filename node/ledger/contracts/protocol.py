@@ -8,7 +8,7 @@ from node.ledger.contracts.entries import MEMBER_NAMES, PROPOSAL_LIST, PROPOSALS
 from node.ledger.contracts.treatment import mark_all_treating
 
 
-class ProtocolEntry(StateEntry, frozen=True):
+class ProtocolVersionEntry(StateEntry, frozen=True):
     """The version in force from version 1 on, and the height of the newest block.
 
     Each block writes its height here. A release that only knows version 0 does not do this. So it computes another
@@ -19,7 +19,7 @@ class ProtocolEntry(StateEntry, frozen=True):
     height: int
 
 
-PROTOCOL = Table(Key("protocol"), ProtocolEntry, "The protocol version in force, from version 1 on")
+PROTOCOL = Table(Key("protocol"), ProtocolVersionEntry, "The protocol version in force, from version 1 on")
 
 
 def version_in_force(state: StateReader) -> int:
@@ -52,7 +52,7 @@ def header_version(state: StateReader, time_ms: int) -> int:
     return version if version > version_in_force(state) else min(version, FORM)
 
 
-def is_upgrade_fence(stated_version: int) -> bool:
+def header_stops_older_releases(stated_version: int) -> bool:
     """Tell whether a header is a fence. The next block follows at once, so that proofs of the state do not end here."""
     return stated_version > FORM
 
@@ -74,11 +74,11 @@ def _is_in_time(upgrade: Upgrade, state: StateReader) -> bool:
     return False
 
 
-def begin_block(state: StateReader, version: int, height: int) -> Writes:
+def protocol_version_writes(state: StateReader, version: int, height: int) -> Writes:
     """Return what a block writes before its first transaction: from version 1 on, its protocol version."""
     if version == 0:
         return {}
-    writes = PROTOCOL.put(ProtocolEntry(version, height))
+    writes = PROTOCOL.put(ProtocolVersionEntry(version, height))
     if version > version_in_force(state):
         # The upgrade is done, so remove its prefix, which belongs to no company.
         prefixes = COMPANY_PREFIXES.get(state)

@@ -92,7 +92,7 @@ from node.ledger.contracts.record_state import (
     serving_members,
     v0_record_classification,
 )
-from node.ledger.contracts.rule import ConsentCheck, ContractError, ExecutionContext, StateChanges, StateOverlay, rule
+from node.ledger.contracts.rule import ConsentParties, ContractError, ExecutionContext, StateChanges, StateOverlay, rule
 from node.ledger.contracts.signers import (
     KEPT_KEYS,
     acting_member,
@@ -115,13 +115,13 @@ YEAR_SECONDS = 31_556_952
 HOLDERS_MAX = 16
 
 
-def _check_to_register(transaction: Transaction, state: StateReader, _: int) -> ConsentCheck | None:
+def _check_to_register(transaction: Transaction, state: StateReader, _: int) -> ConsentParties | None:
     did, payer = transaction.arguments.patient, transaction.body.payer
     patient = PEOPLE.get(state, did)
     # The sponsor may add to a patient's chart without a consent.
     if patient is None or is_member_or_successor(payer, patient.member, state):
         return None
-    return ConsentCheck(patient=did, practitioner=None, member=payer)
+    return ConsentParties(patient=did, practitioner=None, member=payer)
 
 
 class _Description(msgspec.Struct, frozen=True, kw_only=True):
@@ -145,64 +145,64 @@ class _Description(msgspec.Struct, frozen=True, kw_only=True):
 
 @rule(RegisterRecordOfKinds, checks_consents=_check_to_register)
 @rule(RegisterRecord, checks_consents=_check_to_register)
-def register_record(call: ExecutionContext, state: StateReader) -> StateChanges:
+def register_record(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Register a record of a patient, as its custodian.
 
     The patient's sponsor may do this. Another member needs a consent for the action ``correct`` and the purpose
     treatment. In FHIR, ``correct`` includes adding to a chart.
     """
-    arguments: RegisterRecord | RegisterRecordOfKinds = call.arguments
-    acting_member(call, state, position=0, count=1)
-    stated = _stated(call)
+    arguments: RegisterRecord | RegisterRecordOfKinds = context.arguments
+    acting_member(context, state, position=0, count=1)
+    description = _stated(context)
     patient = require_patient(state, arguments.patient)
-    if not is_member_or_successor(call.payer, patient.member, state) and not _may_add(
-        call, state, arguments.patient, stated
+    if not is_member_or_successor(context.payer, patient.member, state) and not _may_add(
+        context, state, arguments.patient, description
     ):
         raise ContractError("record.not_permitted", "patient")
-    record = derived_id(call.tx_id)
-    event = RecordRegistered(record, arguments.patient, call.payer, stated.category)
-    return StateChanges(_added(call, state, arguments.patient, stated, record), (event,))
+    record = derived_id(context.tx_id)
+    event = RecordRegistered(record, arguments.patient, context.payer, description.category)
+    return StateChanges(_added(context, state, arguments.patient, description, record), (event,))
 
 
 def max_records_per_transaction(
-    state: StateReader, patient: bytes, member: str, *, call: ExecutionContext | None = None
+    state: StateReader, patient: bytes, member: str, *, context: ExecutionContext | None = None
 ) -> int:
     """Return how many records of a patient a member may register in one transaction.
 
-    Pass ``call`` while executing the transaction.
+    Pass ``context`` while executing the transaction.
 
     For members other than the sponsor, the patient's consents decide about each record.
     """
     person = PEOPLE.get(state, patient)
     if person is None or is_member_or_successor(member, person.member, state):
         return REGISTERED_MAX
-    return max(1, min(REGISTERED_MAX, max_decisions_per_transaction(state, patient, None, member, call=call)))
+    return max(1, min(REGISTERED_MAX, max_decisions_per_transaction(state, patient, None, member, context=context)))
 
 
 @rule(RegisterRepeatingRecords, checks_consents=_check_to_register, reads=lambda call: len(call.records))
 @rule(RegisterRecords, checks_consents=_check_to_register, reads=lambda call: len(call.records))
-def register_records(call: ExecutionContext, state: StateReader) -> StateChanges:
+def register_records(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Register several records of a patient, under the same rules as single records."""
-    arguments: RegisterRecords = call.arguments
-    acting_member(call, state, position=0, count=1)
+    arguments: RegisterRecords = context.arguments
+    acting_member(context, state, position=0, count=1)
     patient = require_patient(state, arguments.patient)
-    most = max_records_per_transaction(state, arguments.patient, call.payer, call=call)
+    most = max_records_per_transaction(state, arguments.patient, context.payer, context=context)
     if len(arguments.records) > most:
         raise ContractError("record.too_many", "records", most=most)
-    ids = joint_ids(call.signers[0], arguments.salt, len(arguments.records))
+    ids = joint_ids(context.signers[0], arguments.salt, len(arguments.records))
     if RECORDS.get(state, ids[0]) is not None:
         raise ContractError("record.salt_used", "salt")
     draft, events = StateOverlay(state), list[RecordRegistered]()
-    is_sponsor = is_member_or_successor(call.payer, patient.member, state)
-    for place, (record, said) in enumerate(zip(ids, arguments.records, strict=True)):
-        stated = _stated_kinds(said, call, f"records[{place}].")
-        if not is_sponsor and not _may_add(call, state, arguments.patient, stated):
+    is_sponsor = is_member_or_successor(context.payer, patient.member, state)
+    for place, (record, declared) in enumerate(zip(ids, arguments.records, strict=True)):
+        description = _stated_kinds(declared, context, f"records[{place}].")
+        if not is_sponsor and not _may_add(context, state, arguments.patient, description):
             raise ContractError("record.not_permitted", f"records[{place}]")
-        draft.apply(_added(call, draft, arguments.patient, stated, record))
-        told = (record, arguments.patient, call.payer, stated.category)
-        if isinstance(said, RepeatingRecord) and said.repeats is not None:
-            _check_erased(state, said.repeats, arguments.patient, f"records[{place}].repeats")
-            events.append(RecordAddedAgain(*told, said.repeats))
+        draft.apply(_added(context, draft, arguments.patient, description, record))
+        told = (record, arguments.patient, context.payer, description.category)
+        if isinstance(declared, RepeatingRecord) and declared.repeats is not None:
+            _check_erased(state, declared.repeats, arguments.patient, f"records[{place}].repeats")
+            events.append(RecordAddedAgain(*told, declared.repeats))
         else:
             events.append(RecordRegistered(*told))
     return StateChanges(draft.writes(), tuple(events))
@@ -216,65 +216,67 @@ def _check_erased(state: StateReader, record: bytes, patient: bytes, field: str)
         raise ContractError("record.not_erased", field)
 
 
-def _consent_check(transaction: Transaction, state: StateReader, _: int) -> ConsentCheck | None:
+def _consent_check(transaction: Transaction, state: StateReader, _: int) -> ConsentParties | None:
     """Return whose consents decide whether a member may correct a record or have a copy."""
     record, payer = RECORDS.get(state, transaction.arguments.record), transaction.body.payer
     if record is None or is_member_or_successor(payer, record.custodian, state):
         return None
-    return ConsentCheck(patient=record.patient, practitioner=None, member=payer)
+    return ConsentParties(patient=record.patient, practitioner=None, member=payer)
 
 
 @rule(AmendRecordOfKinds, checks_consents=_consent_check)
 @rule(AmendRecord, checks_consents=_consent_check)
-def amend_record(call: ExecutionContext, state: StateReader) -> StateChanges:
+def amend_record(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Register a correction of a record's newest version; both stay.
 
     The custodian of the first version, or of one of the newest 64, may do this. Another member needs a consent for the
     action ``correct`` on this record, for treatment. It then becomes the custodian of the correction.
     """
-    arguments: AmendRecord | AmendRecordOfKinds = call.arguments
-    acting_member(call, state, position=0, count=1)
-    stated = _stated(call)
+    arguments: AmendRecord | AmendRecordOfKinds = context.arguments
+    acting_member(context, state, position=0, count=1)
+    description = _stated(context)
     before = require_record(state, arguments.record)
     versions = load_versions(state, arguments.record)
     # If two corrections of the same version were possible, one would hide the other.
     if versions[-1] != arguments.record:
         raise ContractError("record.amended_before", "record")
-    most = PAGED_VERSIONS_MAX if call.version >= 3 else VERSIONS_MAX
+    most = PAGED_VERSIONS_MAX if context.version >= 3 else VERSIONS_MAX
     if len(versions) >= most:
         raise ContractError("record.too_many_versions", "record", most=most)
     _check_not_erased(state, arguments.record, before)
-    asked = with_record_facts(state, _member_request(call.payer, "correct", call.time_s), arguments.record, before)
-    if call.version:
+    request = with_record_facts(
+        state, _member_request(context.payer, "correct", context.time_s), arguments.record, before
+    )
+    if context.version:
         # Attack: a member that may only correct laboratory results adds something else as a "correction" of one.
-        asked = asked.with_facts(
+        request = request.with_facts(
             merge_record_facts(
-                (load_record_facts(state, arguments.record, before), facts_from_classification(stated.kinds))
+                (load_record_facts(state, arguments.record, before), facts_from_classification(description.kinds))
             )
         )
-    if not _is_custodian(state, versions, call.payer) and not _is_permitted(state, before.patient, asked):
+    if not _is_custodian(state, versions, context.payer) and not _is_permitted(state, before.patient, request):
         raise ContractError("record.not_permitted", "record")
-    record = derived_id(call.tx_id)
-    writes = _added(call, state, before.patient, stated, record) | new_version_writes(versions, record)
-    event = RecordAmended(record, arguments.record, before.patient, call.payer, stated.category)
+    record = derived_id(context.tx_id)
+    writes = _added(context, state, before.patient, description, record) | new_version_writes(versions, record)
+    event = RecordAmended(record, arguments.record, before.patient, context.payer, description.category)
     return StateChanges(writes, (event,))
 
 
 @rule(HoldRecord, checks_consents=_consent_check)
-def add_record_holder(call: ExecutionContext, state: StateReader) -> StateChanges:
+def add_record_holder(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Let another member have a copy of a record and its data key, to serve it while the custodian is offline.
 
     The member needs a consent for the action ``share``, for treatment. From now on, the ledger lists it as a holder,
     even if the copy never arrives. So an erasure reaches every member that may have a key. A copy that
     was taken back or destroyed can be given again.
     """
-    arguments: HoldRecord = call.arguments
-    acting_member(call, state, position=0, count=1)
+    arguments: HoldRecord = context.arguments
+    acting_member(context, state, position=0, count=1)
     record = require_record(state, arguments.record)
     holders = _check_not_erased(state, arguments.record, record)
-    kept = (holder for holder in holder_entries_of(state, holders, call.payer) if holder.destroyed_ms is None)
-    before = next(kept, None) or next((holder for holder in holders.holders if holder.member == call.payer), None)
-    is_taken_back = call.payer in members_with_revoked_copy(state, arguments.record, holders)
+    kept = (holder for holder in holder_entries_of(state, holders, context.payer) if holder.destroyed_ms is None)
+    before = next(kept, None) or next((holder for holder in holders.holders if holder.member == context.payer), None)
+    is_taken_back = context.payer in members_with_revoked_copy(state, arguments.record, holders)
     if before and before.destroyed_ms is None and not is_taken_back:
         raise ContractError("record.held_before", "record")
     others = tuple(holder for holder in holders.holders if holder is not before)
@@ -282,28 +284,28 @@ def add_record_holder(call: ExecutionContext, state: StateReader) -> StateChange
         raise ContractError("record.too_many_holders", "record", most=HOLDERS_MAX)
     if not serving_members(state, holders):
         raise ContractError("record.unservable", "record")
-    if not may_have_copy(state, call.payer, arguments.record, record, call.time_s):
+    if not may_have_copy(state, context.payer, arguments.record, record, context.time_s):
         raise ContractError("record.not_permitted", "record")
     # A copy that was not destroyed yet keeps its legal basis.
-    holder = before if before and is_taken_back else Holder(call.payer)
+    holder = before if before and is_taken_back else Holder(context.payer)
     writes = HOLDERS.put(HoldersEntry((*others, holder), None, None), arguments.record)
     if is_taken_back:
         writes |= remove_pending_erasure(state, arguments.record, holder.member)
-    return StateChanges(writes, (RecordHeld(arguments.record, record.patient, call.payer),))
+    return StateChanges(writes, (RecordHeld(arguments.record, record.patient, context.payer),))
 
 
 @rule(ReleaseLabels)
-def log_label_key_release(call: ExecutionContext, state: StateReader) -> StateChanges:
+def log_label_key_release(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Record that a patient's hospital, an earlier one, or a custodian gives a member the patient's label key."""
-    arguments: ReleaseLabels = call.arguments
-    acting_member(call, state, position=0, count=1)
+    arguments: ReleaseLabels = context.arguments
+    acting_member(context, state, position=0, count=1)
     patient = require_patient(state, arguments.patient)
     with_key = {patient.member, *CUSTODIANS.get(state, arguments.patient), *former_hospitals(state, arguments.patient)}
-    if with_key.isdisjoint(member_and_predecessors(call.payer, state)):
+    if with_key.isdisjoint(member_and_predecessors(context.payer, state)):
         raise ContractError("access.not_custodian", "patient")
     if MEMBERS.get(state, arguments.member) is None or is_removed(arguments.member, state):
         raise ContractError("member.unknown", "member")
-    return StateChanges({}, (LabelsReleased(arguments.patient, call.payer, arguments.member),))
+    return StateChanges({}, (LabelsReleased(arguments.patient, context.payer, arguments.member),))
 
 
 def must_destroy_copy(
@@ -313,7 +315,7 @@ def must_destroy_copy(
     record: RecordEntry,
     time_s: int,
     *,
-    known: RecordFacts | None = None,
+    facts: RecordFacts | None = None,
 ) -> bool:
     """Tell a record holder whether it has a copy that the patient has taken back, or no longer permits.
 
@@ -330,7 +332,7 @@ def must_destroy_copy(
         member,
         *(holder.member for holder in holder_entries_of(state, holders, member) if holder.destroyed_ms is None),
     }
-    return is_copy and not any(may_have_copy(state, name, record_id, record, time_s, known=known) for name in names)
+    return is_copy and not any(may_have_copy(state, name, record_id, record, time_s, facts=facts) for name in names)
 
 
 def may_have_copy(
@@ -340,11 +342,11 @@ def may_have_copy(
     record: RecordEntry,
     time_s: int,
     *,
-    known: RecordFacts | None = None,
+    facts: RecordFacts | None = None,
 ) -> bool:
     """Tell whether a patient permits a member to have a copy.
 
-    The holder that gives the copy decides with everything that is ``known``.
+    The holder that gives the copy decides with everything that is ``facts``.
     """
     version = version_in_force(state)
     wish = replace(
@@ -354,10 +356,10 @@ def may_have_copy(
     reading = replace(sharing, action="read")
     consents = applicable_consents(state, record.patient, sharing)
     decision = evaluate_consents(consents, sharing)
-    if not (decision if known is None else decide_at_holder(state, consents, sharing, known, decision)).is_permitted:
+    if not (decision if facts is None else decide_at_holder(state, consents, sharing, facts, decision)).is_permitted:
         return False
     # A member that may not read a record may not have a copy either. Version 0 does not check this.
-    readings = reading.at_holder(known) if known else [reading] if version else []
+    readings = reading.at_holder(facts) if facts else [reading] if version else []
     return all(evaluate_consents(consents, each).reason != "excluded" for each in readings)
 
 
@@ -366,16 +368,16 @@ def _member_request(member: str, action: str, time_s: int) -> PolicyRequest:
     return PolicyRequest.of_member(member, action=action, purpose="TREAT", time_s=time_s)
 
 
-def _may_add(call: ExecutionContext, state: StateReader, patient: bytes, stated: _Description) -> bool:
-    wish = _member_request(call.payer, "correct", call.time_s)
-    asked = replace(wish, category=stated.category, tags=stated.tags, days=day_range(stated.year))
+def _may_add(context: ExecutionContext, state: StateReader, patient: bytes, description: _Description) -> bool:
+    wish = _member_request(context.payer, "correct", context.time_s)
+    request = replace(wish, category=description.category, tags=description.tags, days=day_range(description.year))
     return _is_permitted(
-        state, patient, asked.with_facts(facts_from_classification(stated.kinds)) if call.version else asked
+        state, patient, request.with_facts(facts_from_classification(description.kinds)) if context.version else request
     )
 
 
-def _is_permitted(state: StateReader, patient: bytes, asked: PolicyRequest) -> bool:
-    return evaluate_consents(applicable_consents(state, patient, asked), asked).is_permitted
+def _is_permitted(state: StateReader, patient: bytes, request: PolicyRequest) -> bool:
+    return evaluate_consents(applicable_consents(state, patient, request), request).is_permitted
 
 
 def _is_custodian(state: StateReader, versions: tuple[bytes, ...], member: str) -> bool:
@@ -392,73 +394,75 @@ def _check_not_erased(state: StateReader, record: bytes, entry: RecordEntry) -> 
     return holders
 
 
-def _stated(call: ExecutionContext) -> _Description:
+def _stated(context: ExecutionContext) -> _Description:
     """Return the description of a new record in a transaction.
 
     Raises:
         ContractError: a category is unknown, or a year is impossible.
     """
-    said: RegisterRecord | AmendRecord | RegisterRecordOfKinds | AmendRecordOfKinds = call.arguments
-    if not isinstance(said, RegisterRecord | AmendRecord):
-        return _stated_kinds(said, call)
-    _check_stated({"category": said.category}, {"year": said.year}, call)
+    declared: RegisterRecord | AmendRecord | RegisterRecordOfKinds | AmendRecordOfKinds = context.arguments
+    if not isinstance(declared, RegisterRecord | AmendRecord):
+        return _stated_kinds(declared, context)
+    _check_stated({"category": declared.category}, {"year": declared.year}, context)
     return _Description(
-        kinds=v0_record_classification(said.category, said.tags, said.year),
-        tags=said.tags,
-        commitment=said.commitment,
-        pointer=said.pointer,
+        kinds=v0_record_classification(declared.category, declared.tags, declared.year),
+        tags=declared.tags,
+        commitment=declared.commitment,
+        pointer=declared.pointer,
     )
 
 
 def _stated_kinds(
-    said: RegisterRecordOfKinds | AmendRecordOfKinds | NewRecord, call: ExecutionContext, where: str = ""
+    declared: RegisterRecordOfKinds | AmendRecordOfKinds | NewRecord, context: ExecutionContext, where: str = ""
 ) -> _Description:
     """Return the description of a new record that states its kinds. ``where`` is the prefix of the argument names."""
-    kinds = said.kinds
+    kinds = declared.kinds
     categories = {f"{where}kinds.categories[{place}]": category for place, category in enumerate(kinds.categories)}
     years = {f"{where}kinds.first_year": kinds.first_year, f"{where}kinds.last_year": kinds.last_year}
-    _check_stated(categories, years, call)
-    return _Description(kinds=kinds, tags=said.tags, commitment=said.commitment, pointer=said.pointer)
+    _check_stated(categories, years, context)
+    return _Description(kinds=kinds, tags=declared.tags, commitment=declared.commitment, pointer=declared.pointer)
 
 
-def _check_stated(categories: dict[str, str], years: dict[str, int], call: ExecutionContext) -> None:
+def _check_stated(categories: dict[str, str], years: dict[str, int], context: ExecutionContext) -> None:
     """Check the stated categories and years."""
-    known = categories_in(call.version)
+    known = categories_in(context.version)
     for field, category in categories.items():
         if category not in known:
             raise ContractError("category.unknown", field)
     # The year comes from mean years, so it may be a day off at New Year. Records with a date slightly in the future are
     # accepted with the next year.
-    earliest, latest = YEAR_MIN, 1971 + call.time_s // YEAR_SECONDS
+    earliest, latest = YEAR_MIN, 1971 + context.time_s // YEAR_SECONDS
     for field, year in years.items():
         if year and not earliest <= year <= latest:
             raise ContractError("record.year_implausible", field, earliest=earliest, latest=latest)
         earliest = max(earliest, year)
 
 
-def _added(call: ExecutionContext, state: StateReader, did: bytes, stated: _Description, record: bytes) -> Writes:
+def _added(
+    context: ExecutionContext, state: StateReader, did: bytes, description: _Description, record: bytes
+) -> Writes:
     """Return the writes that make the transaction's member the custodian of a new record of a patient."""
     patient = PEOPLE.get(state, did)
     assert isinstance(patient, Patient), "only patients have records"
     entry = RecordEntry(
         patient=did,
-        custodian=call.payer,
-        category=stated.category,
-        tags=stated.tags,
-        year=stated.year,
-        commitment=stated.commitment,
-        pointer=stated.pointer,
-        height=call.height,
-        time_ms=call.time_ms,
+        custodian=context.payer,
+        category=description.category,
+        tags=description.tags,
+        year=description.year,
+        commitment=description.commitment,
+        pointer=description.pointer,
+        height=context.height,
+        time_ms=context.time_ms,
         previous=patient.newest_record,
     )
     newest = replace(patient, newest_record=record)
     writes = RECORDS.put(entry, record) | PEOPLE.put(newest, did)
-    if stated.kinds != v0_record_classification(entry.category, entry.tags, entry.year):
-        writes |= KINDS.put(stated.kinds, record)
+    if description.kinds != v0_record_classification(entry.category, entry.tags, entry.year):
+        writes |= KINDS.put(description.kinds, record)
     custodians = CUSTODIANS.get(state, did)
-    if call.payer not in custodians:
-        writes |= CUSTODIANS.put((*custodians, call.payer), did)
+    if context.payer not in custodians:
+        writes |= CUSTODIANS.put((*custodians, context.payer), did)
     return writes
 
 
@@ -467,7 +471,7 @@ def _added(call: ExecutionContext, state: StateReader, did: bytes, stated: _Desc
 # request.
 
 
-class CorrectionEntry(StateEntry, frozen=True, kw_only=True):
+class CorrectionRequestEntry(StateEntry, frozen=True, kw_only=True):
     """The newest request to correct a record: the delegate, if any, the time, the transaction, and the refusal."""
 
     delegate: bytes | None
@@ -478,7 +482,7 @@ class CorrectionEntry(StateEntry, frozen=True, kw_only=True):
 
 
 CORRECTIONS = Table(
-    Key("correction").by_id("record"), CorrectionEntry, "The newest request of a patient to correct a record"
+    Key("correction").by_id("record"), CorrectionRequestEntry, "The newest request of a patient to correct a record"
 )
 CORRECTION_COUNTS = Table(
     Key("correction-count").by_id("subject"),
@@ -499,18 +503,18 @@ def next_record_version(state: StateReader, record: bytes) -> bytes | None:
     return next(iter(versions[versions.index(record) + 1 :]), None)
 
 
-def is_correction_pending(state: StateReader, record: bytes, entry: CorrectionEntry) -> bool:
+def is_correction_pending(state: StateReader, record: bytes, entry: CorrectionRequestEntry) -> bool:
     """Tell whether a correction request still waits for the custodian's answer."""
     return entry.refusal is None and next_record_version(state, record) is None
 
 
 @rule(RequestCorrection)
-def request_correction(call: ExecutionContext, state: StateReader) -> StateChanges:
+def request_correction(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Ask the custodian to correct the newest version of a record: the patient signs, or a delegate who may read."""
-    arguments: RequestCorrection = call.arguments
-    did, _ = signing_person(call, state)
+    arguments: RequestCorrection = context.arguments
+    did, _ = signing_person(context, state)
     record = require_record(state, arguments.record)
-    if not reads_as_patient(state, record.patient, did, call.time_s):
+    if not reads_as_patient(state, record.patient, did, context.time_s):
         raise ContractError("record.not_yours", "record")
     if load_holders(state, arguments.record, record).requested_ms is not None:
         raise ContractError("record.erased", "record")
@@ -522,8 +526,8 @@ def request_correction(call: ExecutionContext, state: StateReader) -> StateChang
     if before is not None and before.refusal is None:
         raise ContractError("correction.pending", "record")
     delegate = None if did == record.patient else did
-    entry = CorrectionEntry(
-        delegate=delegate, time_ms=call.time_ms, transaction=call.tx_id, ended_ms=None, refusal=None
+    entry = CorrectionRequestEntry(
+        delegate=delegate, time_ms=context.time_ms, transaction=context.tx_id, ended_ms=None, refusal=None
     )
     writes = CORRECTIONS.put(entry, arguments.record)
     if before is None:
@@ -541,15 +545,15 @@ def _with_correction_request(state: StateReader, record: bytes, patient: bytes, 
 
 
 @rule(RefuseCorrection)
-def refuse_correction(call: ExecutionContext, state: StateReader) -> StateChanges:
+def refuse_correction(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Refuse a correction that a patient has asked for: the custodian's service key signs."""
-    arguments: RefuseCorrection = call.arguments
-    record = require_signed_by_custodian(call, state, arguments.record)
+    arguments: RefuseCorrection = context.arguments
+    record = require_signed_by_custodian(context, state, arguments.record)
     entry = CORRECTIONS.get(state, arguments.record)
     if entry is None or not is_correction_pending(state, arguments.record, entry):
         raise ContractError("correction.not_found", "record")
-    refused = replace(entry, ended_ms=call.time_ms, refusal=call.tx_id)
-    event = CorrectionRefused(arguments.record, record.patient, call.payer)
+    refused = replace(entry, ended_ms=context.time_ms, refusal=context.tx_id)
+    event = CorrectionRefused(arguments.record, record.patient, context.payer)
     return StateChanges(CORRECTIONS.put(refused, arguments.record), (event,))
 
 
@@ -578,20 +582,22 @@ def clinician_by_key(state: StateReader, member: str, signing_key: bytes, time_s
 
 
 @rule(ReleaseRecord)
-def release_to_patient(call: ExecutionContext, state: StateReader) -> StateChanges:
+def release_to_patient(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Record that a clinician of the custodian released a record to its patient. The custodian's service key signs."""
-    arguments: ReleaseRecord = call.arguments
-    record = require_signed_by_custodian(call, state, arguments.record)
+    arguments: ReleaseRecord = context.arguments
+    record = require_signed_by_custodian(context, state, arguments.record)
     if RELEASES.get(state, arguments.record) is not None:
         raise ContractError("release.known", "record")
-    clinician = clinician_by_key(state, call.payer, arguments.signing_key, call.time_s)
+    clinician = clinician_by_key(state, context.payer, arguments.signing_key, context.time_s)
     if clinician is None:
         raise ContractError("release.not_permitted", "signing_key")
     try:
-        verify_signature(arguments.signing_key, release_preimage(call.chain_id, arguments.record), arguments.signature)
+        verify_signature(
+            arguments.signing_key, release_preimage(context.chain_id, arguments.record), arguments.signature
+        )
     except SignatureError:
         raise ContractError("release.not_signed", "signature") from None
-    event = RecordReleased(arguments.record, record.patient, clinician, call.payer)
+    event = RecordReleased(arguments.record, record.patient, clinician, context.payer)
     return StateChanges(RELEASES.put(clinician, arguments.record), (event,))
 
 
@@ -601,17 +607,17 @@ def release_to_patient(call: ExecutionContext, state: StateReader) -> StateChang
 
 
 @rule(RequestErasure)
-def request_erasure(call: ExecutionContext, state: StateReader) -> StateChanges:
+def request_erasure(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Ask every holder of a record to destroy its data key. From now on, nobody is served the record."""
-    arguments: RequestErasure = call.arguments
-    did, _ = signing_person(call, state) if call.version >= 5 else signing_patient(call, state)
+    arguments: RequestErasure = context.arguments
+    did, _ = signing_person(context, state) if context.version >= 5 else signing_patient(context, state)
     record, holders = _held(state, arguments.record)
     if record.patient != did:
-        _check_erasing_guardian(call, state, record.patient, did)
+        _check_erasing_guardian(context, state, record.patient, did)
     if holders.requested_ms is not None:
         raise ContractError("record.erased", "record")
-    asked = replace(holders, requested_ms=call.time_ms, transaction=call.tx_id)
-    writes = HOLDERS.put(asked, arguments.record)
+    request = replace(holders, requested_ms=context.time_ms, transaction=context.tx_id)
+    writes = HOLDERS.put(request, arguments.record)
     members = tuple(holder.member for holder in holders.holders if holder.destroyed_ms is None)
     for member in members:
         if not is_erasure_pending(state, arguments.record, member):
@@ -619,26 +625,26 @@ def request_erasure(call: ExecutionContext, state: StateReader) -> StateChanges:
     return StateChanges(writes, (ErasureRequested(arguments.record, record.patient, members),))
 
 
-def _check_erasing_guardian(call: ExecutionContext, state: StateReader, patient: bytes, did: bytes) -> None:
+def _check_erasing_guardian(context: ExecutionContext, state: StateReader, patient: bytes, did: bytes) -> None:
     """From version 5 on, a guardian who decides about consents may ask for an erasure. Other delegates may not."""
     if (
-        call.version < 5
+        context.version < 5
         or not is_guardian(state, patient, did)
-        or not may_act_for_patient(state, patient, did, "consent", call.time_s)
+        or not may_act_for_patient(state, patient, did, "consent", context.time_s)
     ):
         raise ContractError("record.not_yours", "record")
     # Attack: a guardian destroys what the patient hides from them.
-    if exclusions_naming(state, patient, did, call.time_s):
+    if exclusions_naming(state, patient, did, context.time_s):
         raise ContractError("consent.binds_delegate", "record")
 
 
 @rule(TakeBackCopy)
-def request_copy_destruction(call: ExecutionContext, state: StateReader) -> StateChanges:
+def request_copy_destruction(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Ask one member to destroy its copy of a record. From now on, that member serves the record to nobody."""
-    arguments: TakeBackCopy = call.arguments
-    did, _ = signing_person(call, state)
+    arguments: TakeBackCopy = context.arguments
+    did, _ = signing_person(context, state)
     record, holders = _held(state, arguments.record)
-    if did != record.patient and not may_act_for_patient(state, record.patient, did, "consent", call.time_s):
+    if did != record.patient and not may_act_for_patient(state, record.patient, did, "consent", context.time_s):
         raise ContractError("record.not_yours", "record")
     if holders.requested_ms is not None:
         raise ContractError("record.erased", "record")
@@ -659,48 +665,48 @@ def request_copy_destruction(call: ExecutionContext, state: StateReader) -> Stat
 
 
 @rule(DestroyedRecord)
-def confirm_key_destroyed(call: ExecutionContext, state: StateReader) -> StateChanges:
+def confirm_key_destroyed(context: ExecutionContext, state: StateReader) -> StateChanges:
     """State that the signing member no longer has a data key of a record that its patient wants erased.
 
     From version 3 on, a member may also state this of any copy, for example after the patient has revoked the consent.
     """
-    arguments: DestroyedRecord = call.arguments
-    acting_member(call, state, position=0, count=1)
+    arguments: DestroyedRecord = context.arguments
+    acting_member(context, state, position=0, count=1)
     record, holders = _held(state, arguments.record)
-    own = _answering_for(call, holders, state)
+    own = _answering_for(context, holders, state)
     due = [member for member in own if is_erasure_pending(state, arguments.record, member)]
     # After a merger, a member may have to erase one copy, and keep the original or another copy.
     answering = due if due and holders.requested_ms is None else own
-    if holders.requested_ms is None and (call.version < 3 or record.custodian in answering):
+    if holders.requested_ms is None and (context.version < 3 or record.custodian in answering):
         raise ContractError("record.not_to_erase", "record")
-    gone = [Holder(member, destroyed_ms=call.time_ms, transaction=call.tx_id) for member in answering]
+    gone = [Holder(member, destroyed_ms=context.time_ms, transaction=context.tx_id) for member in answering]
     writes = _answered(arguments.record, holders, gone)
     for member in due:
         writes |= remove_pending_erasure(state, arguments.record, member)
-    return StateChanges(writes, (RecordDestroyed(arguments.record, record.patient, call.payer),))
+    return StateChanges(writes, (RecordDestroyed(arguments.record, record.patient, context.payer),))
 
 
 @rule(RetainRecord)
-def declare_retention(call: ExecutionContext, state: StateReader) -> StateChanges:
+def declare_retention(context: ExecutionContext, state: StateReader) -> StateChanges:
     """State the law that requires the signing member to keep a record, and until when.
 
     This is possible before a request too.
     """
-    arguments: RetainRecord = call.arguments
-    acting_member(call, state, position=0, count=1)
+    arguments: RetainRecord = context.arguments
+    acting_member(context, state, position=0, count=1)
     if arguments.basis not in RETENTION_BASES:
         raise ContractError("retention.basis_unknown", "basis")
-    if arguments.until_s < call.time_s:
+    if arguments.until_s < context.time_s:
         raise ContractError("retention.period_over", "until_s")
     record, holders = _held(state, arguments.record)
-    own = _answering_for(call, holders, state)
-    if arguments.basis == "legal-claims" and call.payer not in own:
+    own = _answering_for(context, holders, state)
+    if arguments.basis == "legal-claims" and context.payer not in own:
         # A claim lets the holder's own people read. A successor gets this right by its own transaction, never by the
         # merger.
-        others = tuple(holder for holder in holders.holders if holder.member != call.payer)
-        holders, own = replace(holders, holders=(*others, Holder(call.payer))), [*own, call.payer]
-    kept = [Holder(member, arguments.basis, arguments.until_s, None, call.tx_id) for member in own]
-    event = RecordRetained(arguments.record, record.patient, call.payer, arguments.basis, arguments.until_s)
+        others = tuple(holder for holder in holders.holders if holder.member != context.payer)
+        holders, own = replace(holders, holders=(*others, Holder(context.payer))), [*own, context.payer]
+    kept = [Holder(member, arguments.basis, arguments.until_s, None, context.tx_id) for member in own]
+    event = RecordRetained(arguments.record, record.patient, context.payer, arguments.basis, arguments.until_s)
     return StateChanges(_answered(arguments.record, holders, kept), (event,))
 
 
@@ -709,9 +715,9 @@ def _held(state: StateReader, record: bytes) -> tuple[RecordEntry, HoldersEntry]
     return entry, load_holders(state, record, entry)
 
 
-def _answering_for(call: ExecutionContext, holders: HoldersEntry, state: StateReader) -> list[str]:
+def _answering_for(context: ExecutionContext, holders: HoldersEntry, state: StateReader) -> list[str]:
     """Return the names under which the signing member still has a key: its own, and those of its predecessors."""
-    own = holder_entries_of(state, holders, call.payer)
+    own = holder_entries_of(state, holders, context.payer)
     if not own:
         raise ContractError("record.not_holder", "record")
     names = [holder.member for holder in own if holder.destroyed_ms is None]

@@ -57,17 +57,17 @@ class AccessDecisionCache(Generic[T]):
         entry: RecordEntry,
         decide_alone: Callable[[], T],
         *,
-        known: RecordFacts | None = None,
+        facts: RecordFacts | None = None,
         other_charts: Sequence[bytes] = (),
         other_facts: Hashable = None,
     ) -> T:
         """Return what ``decide_alone`` has returned for a record of the same class, or else call it.
 
-        Pass all else that it depends on: the holder's ``known`` facts, the ``other_charts`` whose rules it applies, and
+        Pass all else that it depends on: the holder's ``facts`` facts, the ``other_charts`` whose rules it applies, and
         any ``other_facts``.
         """
         charts = (self._patient, *other_charts)
-        record_class = self._classify(record, entry, known, charts)
+        record_class = self._classify(record, entry, facts, charts)
         if record_class is None:
             return decide_alone()
         key = (record_class, charts, other_facts)
@@ -80,7 +80,7 @@ class AccessDecisionCache(Generic[T]):
         return decision
 
     def _classify(
-        self, record: bytes, entry: RecordEntry, known: RecordFacts | None, charts: Sequence[bytes]
+        self, record: bytes, entry: RecordEntry, facts: RecordFacts | None, charts: Sequence[bytes]
     ) -> Hashable | None:
         """Return the facts of a record that rules can test; None if it needs a decision of its own."""
         state, periods, is_dated = self._state, list[int](), False
@@ -92,12 +92,12 @@ class AccessDecisionCache(Generic[T]):
                 return None
             if criteria.day_cuts:
                 is_dated = True
-                periods += [bisect_right(criteria.day_cuts, day) for day in known.days] if known else []
+                periods += [bisect_right(criteria.day_cuts, day) for day in facts.days] if facts else []
         if entry.patient != self._patient or VERSIONS.get(state, record) or HOLDERS.get(state, record):
             return None
         kinds = KINDS.get(state, record)
         stated = (entry.year, kinds) if is_dated else kinds and (kinds.categories, kinds.labels)
-        return entry.custodian, entry.category, entry.tags, stated, known and replace(known, days=(0, 0)), *periods
+        return entry.custodian, entry.category, entry.tags, stated, facts and replace(facts, days=(0, 0)), *periods
 
     def _load_criteria(self, patient: bytes) -> _Criteria | None:
         """Return what a patient's rules for the reader test; None if the reader is no practitioner."""

@@ -141,9 +141,9 @@ def possible_day_range(kinds: Kinds) -> tuple[int, int]:
     return (kinds.first_year * 10_000 + 101 if kinds.first_year else 0), last
 
 
-def merge_record_facts(known: Iterable[RecordFacts]) -> RecordFacts:
+def merge_record_facts(facts: Iterable[RecordFacts]) -> RecordFacts:
     """Combine the facts from several sources."""
-    sources = list(known)
+    sources = list(facts)
     return RecordFacts(
         categories=tuple(dict.fromkeys(category for each in sources for category in each.categories)),
         labels=tuple(dict.fromkeys(label for each in sources for label in each.labels)),
@@ -188,11 +188,11 @@ def require_record(state: StateReader, record: bytes) -> RecordEntry:
     return entry
 
 
-def require_signed_by_custodian(call: ExecutionContext, state: StateReader, record: bytes) -> RecordEntry:
+def require_signed_by_custodian(context: ExecutionContext, state: StateReader, record: bytes) -> RecordEntry:
     """Return the record of a transaction, if only its custodian's service key has signed the transaction."""
-    acting_member(call, state, position=0, count=1)
+    acting_member(context, state, position=0, count=1)
     entry = require_record(state, record)
-    if not is_member_or_successor(call.payer, entry.custodian, state):
+    if not is_member_or_successor(context.payer, entry.custodian, state):
         raise ContractError("access.not_custodian", "record")
     return entry
 
@@ -244,7 +244,7 @@ def is_blocked_by_erasure(holders: HoldersEntry, *, is_own: bool) -> bool:
     return not (is_own and any(_is_kept(holder) for holder in holders.holders))
 
 
-def legal_claim_ends_s(state: StateReader, record: bytes, person: Person, purpose: str, time_s: int) -> int | None:
+def legal_hold_access_end_s(state: StateReader, record: bytes, person: Person, purpose: str, time_s: int) -> int | None:
     """Return until when somebody may read a record because their hospital holds it for a legal claim; else None.
 
     Neither an erasure that was asked for nor an exclusion prevents this (GDPR, article 18(2)).
@@ -262,9 +262,9 @@ def _is_kept(holder: Holder) -> bool:
     return holder.basis is not None and holder.destroyed_ms is None
 
 
-def load_pending_erasure_at(state: StateReader, number: int, member: str) -> bytes:
+def load_pending_erasure_at(state: StateReader, index: int, member: str) -> bytes:
     """Return the record at this index among those that a member still has to erase."""
-    record = ERASURE_PLACES.get(state, number, member)
+    record = ERASURE_PLACES.get(state, index, member)
     assert record is not None, "the list has as many entries as the count says"
     return record
 
@@ -276,11 +276,11 @@ def is_erasure_pending(state: StateReader, record: bytes, member: str) -> bool:
 
 def add_pending_erasure(state: StateReader, record: bytes, member: str) -> Writes:
     """Return the writes that add a record to those that a member has to erase."""
-    number = ERASURE_COUNTS.get(state, member)
+    index = ERASURE_COUNTS.get(state, member)
     return (
-        ERASURE_PLACES.put(record, number, member)
-        | ERASURE_NUMBERS.put(number, record, member)
-        | ERASURE_COUNTS.put(number + 1, member)
+        ERASURE_PLACES.put(record, index, member)
+        | ERASURE_NUMBERS.put(index, record, member)
+        | ERASURE_COUNTS.put(index + 1, member)
     )
 
 
@@ -289,13 +289,13 @@ def remove_pending_erasure(state: StateReader, record: bytes, member: str) -> Wr
 
     The last record in the list takes its index.
     """
-    number = ERASURE_NUMBERS.get(state, record, member)
-    assert number is not None, "each holder lists the requested erasures"
+    index = ERASURE_NUMBERS.get(state, record, member)
+    assert index is not None, "each holder lists the requested erasures"
     last = ERASURE_COUNTS.get(state, member) - 1
     moved = load_pending_erasure_at(state, last, member)
     return (
-        ERASURE_PLACES.put(moved, number, member)
-        | ERASURE_NUMBERS.put(number, moved, member)
+        ERASURE_PLACES.put(moved, index, member)
+        | ERASURE_NUMBERS.put(index, moved, member)
         | ERASURE_PLACES.put(None, last, member)
         | ERASURE_NUMBERS.put(None, record, member)
         | ERASURE_COUNTS.put(last or None, member)

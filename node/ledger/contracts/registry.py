@@ -23,13 +23,13 @@ RULES: dict[str, ContractRule] = DECLARED
 assert RULES.keys() == METHODS.keys(), f"methods without a rule: {sorted(METHODS.keys() - RULES.keys())}"
 
 
-def execute_rule(call: ExecutionContext, state: StateReader) -> StateChanges:
+def execute_rule(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Apply the rule of a transaction, and return its changes. The given state does not change.
 
     Raises:
         ContractError: the rule refuses the transaction.
     """
-    return RULES[call.method].execute(call, state)
+    return RULES[context.method].execute(context, state)
 
 
 def is_emergency(transaction: Transaction, state: StateReader) -> bool:

@@ -89,7 +89,7 @@ class StateOverlay:
 Execute = Callable[[ExecutionContext, StateReader], StateChanges]
 
 
-class ConsentCheck(msgspec.Struct, frozen=True, gc=False, kw_only=True):
+class ConsentParties(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """Whose consents decide about a transaction, and for whom: a practitioner or a member, perhaps for a study."""
 
     patient: bytes
@@ -100,7 +100,7 @@ class ConsentCheck(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
 CreatedIdFinder = Callable[[Transaction], bytes]
 MissingIdFinder = Callable[[Any, StateReader], bytes | None]
-ChecksConsents = Callable[[Transaction, StateReader, int], ConsentCheck | None]
+ChecksConsents = Callable[[Transaction, StateReader, int], ConsentParties | None]
 PatientAskedAbout = Callable[[Any, StateReader], bytes | None]
 InEmergency = Callable[[Any, StateReader], bool]
 

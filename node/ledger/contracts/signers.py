@@ -17,37 +17,37 @@ from node.ledger.contracts.entries import (
     Practitioner,
     StateEntry,
     current_member_name,
-    grants_suspended_up_to_ms,
     load_member,
+    moved_practitioner_grant_cutoff_ms,
 )
 from node.ledger.contracts.rule import ContractError, ExecutionContext
 
 # --- Members and people -----------------------------------------------------------------------------------------------
 
 
-def acting_member(call: ExecutionContext, state: StateReader, *, position: int, count: int) -> MemberEntry:
+def acting_member(context: ExecutionContext, state: StateReader, *, position: int, count: int) -> MemberEntry:
     """Return the member that pays for this transaction. Its service key must be the signer at ``position``.
 
     Raises:
         ContractError: another number of signers than ``count``, another key, or a member that has been removed.
     """
-    _require_signers(call, count)
-    member = MEMBERS.get(state, call.payer)
-    if member is None or call.signers[position] != member.service_key:
+    _require_signers(context, count)
+    member = MEMBERS.get(state, context.payer)
+    if member is None or context.signers[position] != member.service_key:
         raise ContractError("signers.not_service_key", "signers", position=position + 1)
     return _present(member)
 
 
-def member_signed_by_officers(call: ExecutionContext, state: StateReader) -> MemberEntry:
+def member_signed_by_officers(context: ExecutionContext, state: StateReader) -> MemberEntry:
     """Return the member that pays for this transaction. Only its officers must have signed.
 
     Raises:
         ContractError: another number of signers, another key, or a member that has been removed.
     """
-    member = MEMBERS.get(state, call.payer)
+    member = MEMBERS.get(state, context.payer)
     if member is None:
         raise ContractError("signers.not_organisation_key", "signers")
-    _require_officers(call, member, state)
+    _require_officers(context, member, state)
     return _present(member)
 
 
@@ -75,23 +75,23 @@ def _present(member: MemberEntry) -> MemberEntry:
     return member
 
 
-def _require_signers(call: ExecutionContext, count: int) -> None:
+def _require_signers(context: ExecutionContext, count: int) -> None:
     """Refuse a transaction with more or fewer signatures than it requires."""
-    if len(call.signers) != count:
-        raise ContractError("signers.count", "signers", takes=count, given=len(call.signers))
+    if len(context.signers) != count:
+        raise ContractError("signers.count", "signers", takes=count, given=len(context.signers))
 
 
 def signing_person(
-    call: ExecutionContext, state: StateReader, *, count: int = 1
+    context: ExecutionContext, state: StateReader, *, count: int = 1
 ) -> tuple[bytes, Patient | Practitioner]:
     """Return the DID and the person who signed first, of ``count`` signers.
 
     Raises:
         ContractError: nobody is registered under the key, it has been replaced, or the transaction lacks a login.
     """
-    _require_signers(call, count)
-    did, person = require_key_owner(call.signers[0], state)
-    check_login(call, state, did)
+    _require_signers(context, count)
+    did, person = require_key_owner(context.signers[0], state)
+    check_hosted_key_names_login(context, state, did)
     return did, person
 
 
@@ -114,28 +114,28 @@ def require_current_key(person: Patient | Practitioner, key: bytes) -> None:
         raise ContractError("identity.key_replaced", "signers")
 
 
-def signing_patient(call: ExecutionContext, state: StateReader, *, count: int = 1) -> tuple[bytes, Patient]:
+def signing_patient(context: ExecutionContext, state: StateReader, *, count: int = 1) -> tuple[bytes, Patient]:
     """Return the DID and the patient who signed first, of ``count`` signers.
 
     Raises:
         ContractError: the signer is not a patient.
     """
-    did, person = signing_person(call, state, count=count)
+    did, person = signing_person(context, state, count=count)
     if not isinstance(person, Patient):
         raise ContractError("identity.not_patient", "signers")
     return did, person
 
 
-def signing_practitioner(call: ExecutionContext, state: StateReader) -> tuple[bytes, Practitioner]:
+def signing_practitioner(context: ExecutionContext, state: StateReader) -> tuple[bytes, Practitioner]:
     """Return the DID and the practitioner who signed.
 
     Raises:
         ContractError: the signer is not a practitioner, or the enrolment is not valid now.
     """
-    did, person = signing_person(call, state)
+    did, person = signing_person(context, state)
     if not isinstance(person, Practitioner):
         raise ContractError("identity.not_practitioner", "signers")
-    if code := enrolment_refusal_code(person, call.time_s, state):
+    if code := enrolment_refusal_code(person, context.time_s, state):
         raise ContractError(code, "signers")
     return did, person
 
@@ -236,20 +236,20 @@ def is_unclaimed(state: StateReader, did: bytes) -> bool:
     return KEPT_KEYS.get(state, did) and isinstance(PEOPLE.get(state, did), Patient)
 
 
-def check_login(call: ExecutionContext, state: StateReader, did: bytes) -> None:
+def check_hosted_key_names_login(context: ExecutionContext, state: StateReader, did: bytes) -> None:
     """Check that a person's transaction names a login if, and only if, the hospital keeps the signer's key.
 
     Raises:
         ContractError: it lacks one, has one that it should not have, or the signer is an unclaimed patient.
     """
-    login = getattr(call.arguments, "login", None)
+    login = getattr(context.arguments, "login", None)
     if not KEPT_KEYS.get(state, did):
         if login is not None:
             raise ContractError("login.not_kept", "login")
     elif is_unclaimed(state, did):
         raise ContractError("identity.unclaimed", "signers")
-    elif login is None and not isinstance(call.arguments, _WITHOUT_LOGIN):
-        raise ContractError("login.missing", "login" if hasattr(call.arguments, "login") else "signers")
+    elif login is None and not isinstance(context.arguments, _WITHOUT_LOGIN):
+        raise ContractError("login.missing", "login" if hasattr(context.arguments, "login") else "signers")
 
 
 # --- Officers ---------------------------------------------------------------------------------------------------------
@@ -291,17 +291,17 @@ def load_officers(member: MemberEntry, state: StateReader) -> OfficersEntry:
     )
 
 
-def _require_officers(call: ExecutionContext, member: MemberEntry, state: StateReader) -> None:
+def _require_officers(context: ExecutionContext, member: MemberEntry, state: StateReader) -> None:
     """Check that exactly as many officers have signed as the member requires.
 
     Raises:
         ContractError: another number of signatures, or a signature of somebody else.
     """
-    officers = load_officers(member, state).at(call.time_ms).officers
-    if len(call.signers) != officers.needed:
-        raise ContractError("signers.count", "signers", takes=officers.needed, given=len(call.signers))
+    officers = load_officers(member, state).at(context.time_ms).officers
+    if len(context.signers) != officers.needed:
+        raise ContractError("signers.count", "signers", takes=officers.needed, given=len(context.signers))
     # Attack: one officer signs twice. A transaction with equal signers does not decode.
-    if not set(call.signers) <= set(officers.keys):
+    if not set(context.signers) <= set(officers.keys):
         raise ContractError("signers.not_organisation_key", "signers")
 
 
@@ -377,7 +377,7 @@ def is_delegation_suspended(state: StateReader, patient: bytes, delegate: bytes,
 
     A guardian's is not, because the patient may be unable to answer.
     """
-    return entry.time_ms <= grants_suspended_up_to_ms(state, patient, delegate) and not is_guardian(
+    return entry.time_ms <= moved_practitioner_grant_cutoff_ms(state, patient, delegate) and not is_guardian(
         state, patient, delegate
     )
 
@@ -388,7 +388,7 @@ def reads_as_patient(state: StateReader, patient: bytes, did: bytes, time_s: int
 
 
 def acting_patient(
-    call: ExecutionContext, state: StateReader, patient: bytes | None, scope: str, *, count: int = 1
+    context: ExecutionContext, state: StateReader, patient: bytes | None, scope: str, *, count: int = 1
 ) -> ActingPatient:
     """Return the patient for whom this transaction acts: the signer, or the ``patient`` that a delegate names.
 
@@ -396,13 +396,13 @@ def acting_patient(
         ContractError: the signer is not a patient, or may not do this for the named one.
     """
     if patient is None:
-        did, signer = signing_patient(call, state, count=count)
+        did, signer = signing_patient(context, state, count=count)
         return ActingPatient(did=did, patient=signer, delegate=None)
-    did, _ = signing_person(call, state, count=count)
+    did, _ = signing_person(context, state, count=count)
     person = require_patient(state, patient)
     if did == patient:
         raise ContractError("delegation.self", "patient")
-    if not may_act_for_patient(state, patient, did, scope, call.time_s):
+    if not may_act_for_patient(state, patient, did, scope, context.time_s):
         raise ContractError("delegation.not_given", "signers", scope=scope)
     return ActingPatient(did=patient, patient=person, delegate=did)
 
@@ -412,7 +412,7 @@ def acting_patient(
 RECOVERY_LIFETIME_MS = 30 * 24 * 3600 * 1000
 
 
-class RecoveryCase(StateEntry, frozen=True, kw_only=True):
+class PendingKeyRecovery(StateEntry, frozen=True, kw_only=True):
     """A pending recovery: the new key, the person who named it first, and when a second person confirmed it."""
 
     signing_key: bytes
@@ -426,7 +426,7 @@ class RecoveryEntry(StateEntry, frozen=True):
     """The people whom a patient has chosen, and the pending recoveries, or only the confirmed one."""
 
     parties: tuple[bytes, ...]
-    cases: tuple[RecoveryCase, ...]
+    cases: tuple[PendingKeyRecovery, ...]
 
 
 RECOVERIES = Table(
@@ -463,12 +463,12 @@ def is_recovery_confirmed(state: StateReader, patient: bytes, time_ms: int) -> b
     return entry is not None and confirmed_recovery(pending_recoveries(entry, time_ms)) is not None
 
 
-def pending_recoveries(entry: RecoveryEntry | None, time_ms: int) -> tuple[RecoveryCase, ...]:
+def pending_recoveries(entry: RecoveryEntry | None, time_ms: int) -> tuple[PendingKeyRecovery, ...]:
     """Return the recoveries that are pending at a block time."""
-    cases = () if entry is None else entry.cases
-    return tuple(case for case in cases if time_ms < case.started_ms + RECOVERY_LIFETIME_MS)
+    recoveries = () if entry is None else entry.cases
+    return tuple(recovery for recovery in recoveries if time_ms < recovery.started_ms + RECOVERY_LIFETIME_MS)
 
 
-def confirmed_recovery(cases: tuple[RecoveryCase, ...]) -> RecoveryCase | None:
+def confirmed_recovery(recoveries: tuple[PendingKeyRecovery, ...]) -> PendingKeyRecovery | None:
     """Return the recovery that enough people have confirmed, if there is one."""
-    return next((case for case in cases if case.confirmed_ms is not None), None)
+    return next((recovery for recovery in recoveries if recovery.confirmed_ms is not None), None)

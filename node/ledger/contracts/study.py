@@ -132,7 +132,7 @@ class PendingEnrolments(StateEntry, frozen=True, kw_only=True):
     work: tuple[EnrolmentCursor, ...]
 
 
-class ResultsEntry(StateEntry, frozen=True, kw_only=True):
+class ParticipantResultEntry(StateEntry, frozen=True, kw_only=True):
     """The last result returned to a participant: its digest, and its location, encrypted for the patient."""
 
     digest: bytes
@@ -141,7 +141,7 @@ class ResultsEntry(StateEntry, frozen=True, kw_only=True):
     time_ms: int
 
 
-class SealedRuleEntry(StateEntry, frozen=True, kw_only=True):
+class EncryptedResearchRuleEntry(StateEntry, frozen=True, kw_only=True):
     """When a patient set and ended their encrypted rule, and the number of their encrypted withdrawals.
 
     ``revision`` rises with each of these changes, which makes all earlier tickets and admissions invalid.
@@ -154,21 +154,21 @@ class SealedRuleEntry(StateEntry, frozen=True, kw_only=True):
     ended_ms: int | None
 
 
-class SealedChoiceEntry(StateEntry, frozen=True):
+class EncryptedResearchChoiceEntry(StateEntry, frozen=True):
     """An encrypted rule or withdrawal."""
 
     choice: SealedChoice
     time_ms: int
 
 
-class SealedRuleCount(StateEntry, frozen=True):
+class EncryptedResearchRuleCount(StateEntry, frozen=True):
     """How many patients of a member ever had an encrypted rule, and the height at which the last one was set."""
 
     count: int
     height: int
 
 
-class AcceptedTicket(StateEntry, frozen=True, kw_only=True):
+class AcceptedParticipationTicket(StateEntry, frozen=True, kw_only=True):
     """A ticket that the ledger has accepted: for which version of the study, and which revision of the choices."""
 
     version: int
@@ -192,7 +192,7 @@ class CohortPullEntry(StateEntry, frozen=True):
     time_ms: int
 
 
-class SealedResults(StateEntry, frozen=True):
+class AnonymousParticipantResults(StateEntry, frozen=True):
     """A result for participants whom the ledger does not name: its digest, and its location, encrypted for each."""
 
     digest: bytes
@@ -226,7 +226,9 @@ COHORTS = Table(
     default=(),
 )
 RESULTS = Table(
-    Key("results").by_id("study").by_id("patient"), ResultsEntry, "What a study returned to a participant last"
+    Key("results").by_id("study").by_id("patient"),
+    ParticipantResultEntry,
+    "What a study returned to a participant last",
 )
 RESEARCH_RULES = Table(
     Key("research-rule").by_id("patient"), ResearchRuleEntry, "A patient's research rule, also after it ended"
@@ -239,18 +241,20 @@ RESEARCH_RULE_PAGES = Table(
     default=(),
 )
 SEALED_RULES = Table(
-    Key("sealed-rule").by_id("patient"), SealedRuleEntry, "That a patient has, or had, an encrypted research rule"
+    Key("sealed-rule").by_id("patient"),
+    EncryptedResearchRuleEntry,
+    "That a patient has, or had, an encrypted research rule",
 )
 CHOICES = Table(
     Key("sealed-choice").by_id("patient").by_number("number"),
-    SealedChoiceEntry,
+    EncryptedResearchChoiceEntry,
     "A patient's encrypted research rule (number 0), or one of their encrypted withdrawals",
 )
 SEALED_RULE_COUNTS = Table(
     Key("sealed-rules").by_name("member"),
-    SealedRuleCount,
+    EncryptedResearchRuleCount,
     "How many patients of a member have, or had, an encrypted research rule",
-    default=SealedRuleCount(0, 0),
+    default=EncryptedResearchRuleCount(0, 0),
 )
 SEALED_RULE_PAGES = Table(
     Key("sealed-page").by_number("page").by_name("member"),
@@ -260,7 +264,7 @@ SEALED_RULE_PAGES = Table(
 )
 ADMISSIONS = Table(
     Key("admission").by_id("study").by_id("patient"),
-    AcceptedTicket,
+    AcceptedParticipationTicket,
     "That a study got a permit with a patient's ticket",
 )
 COUNTS = Table(
@@ -276,7 +280,7 @@ SEALED_RESULT_COUNTS = Table(
 )
 SEALED_RESULTS = Table(
     Key("sealed-result").by_id("study").by_number("number"),
-    SealedResults,
+    AnonymousParticipantResults,
     "What a study returned to up to eight participants whom the ledger does not name",
 )
 
@@ -291,24 +295,24 @@ PORTIONS_PER_BLOCK_MAX = 8
 
 @rule(RegisterWithPlan, makes=first_created_id)
 @rule(RegisterStudy, makes=first_created_id)
-def register_study(call: ExecutionContext, state: StateReader) -> StateChanges:
+def register_study(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Register a study, or a new version of one's own protocol.
 
     A new version starts without participants and approval.
     """
-    arguments: RegisterStudy = call.arguments
-    did, person = signing_practitioner(call, state)
+    arguments: RegisterStudy = context.arguments
+    did, person = signing_practitioner(context, state)
     if person.role != "researcher":
         raise ContractError("study.not_researcher", "signers")
-    _check_study_terms(arguments.terms, call)
-    newest, study = NEWEST_STUDY.get(state), derived_id(call.tx_id)
+    _check_study_terms(arguments.terms, context)
+    newest, study = NEWEST_STUDY.get(state), derived_id(context.tx_id)
     entry = StudyEntry(
         researcher=did,
         member=person.member,
         version=1,
         terms=arguments.terms,
-        height=call.height,
-        time_ms=call.time_ms,
+        height=context.height,
+        time_ms=context.time_ms,
         board=None,
         approved_ms=None,
         stopped_ms=None,
@@ -330,27 +334,27 @@ def register_study(call: ExecutionContext, state: StateReader) -> StateChanges:
     return StateChanges(writes, (event,))
 
 
-def plan_of(state: StateReader, study_id: bytes, study: StudyEntry) -> Plan:
+def load_study_data_plan(state: StateReader, study_id: bytes, study: StudyEntry) -> Plan:
     """Return the plan of a study's newest version."""
     return PLANS.get(state, study_id, study.version) or PLAIN_PLAN
 
 
-def _check_study_terms(terms: StudyTerms, call: ExecutionContext) -> None:
+def _check_study_terms(terms: StudyTerms, context: ExecutionContext) -> None:
     _check_terms(terms, "terms.")
     if not terms.categories:
         raise ContractError("study.categories_empty", "terms.categories")
-    check_categories(terms.categories, "terms.", call.version)
+    check_categories(terms.categories, "terms.", context.version)
     if terms.start_s > terms.end_s:
         raise ContractError("study.period_reversed", "terms.end_s")
-    if terms.end_s < call.time_s:
+    if terms.end_s < context.time_s:
         raise ContractError("study.period_over", "terms.end_s")
 
 
 @rule(ApproveStudy)
-def approve_study(call: ExecutionContext, state: StateReader) -> StateChanges:
+def approve_study(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Approve the version of a study that an ethics board has read. From now on, the ledger enrols participants."""
-    arguments: ApproveStudy = call.arguments
-    did, person = signing_practitioner(call, state)
+    arguments: ApproveStudy = context.arguments
+    did, person = signing_practitioner(context, state)
     study = require_study(arguments.study, state)
     if did not in ETHICS_BOARDS.get(state):
         raise ContractError("study.not_board", "signers")
@@ -358,18 +362,21 @@ def approve_study(call: ExecutionContext, state: StateReader) -> StateChanges:
         raise ContractError("study.own", "signers")
     _check_not_stopped(study)
     stated = (arguments.version, arguments.protocol)
-    if stated != (study.version, approval_digest(study.terms.protocol, plan_of(state, arguments.study, study))):
+    if stated != (
+        study.version,
+        approval_digest(study.terms.protocol, load_study_data_plan(state, arguments.study, study)),
+    ):
         if stated == (study.version, study.terms.protocol):
             raise ContractError("study.plan_not_signed", "protocol")
         raise ContractError("study.other_version", "version", version=study.version)
     if study.approved_ms is not None:
         raise ContractError("study.already_approved", "version")
-    if study.terms.end_s < call.time_s:
+    if study.terms.end_s < context.time_s:
         raise ContractError("study.period_over", "study")
-    standing = tuple(line for line in OPEN_STUDIES.get(state) if line.end_s >= call.time_s)
+    standing = tuple(line for line in OPEN_STUDIES.get(state) if line.end_s >= context.time_s)
     if len(standing) >= STUDIES_OPEN_MAX:
         raise ContractError("study.too_many", "study", most=STUDIES_OPEN_MAX)
-    writes = STUDIES.put(replace(study, board=did, approved_ms=call.time_ms), arguments.study) | OPEN_STUDIES.put(
+    writes = STUDIES.put(replace(study, board=did, approved_ms=context.time_ms), arguments.study) | OPEN_STUDIES.put(
         (*standing, OpenStudy(arguments.study, study.terms.end_s))
     )
     pages = -(-RESEARCH_RULE_COUNT.get(state) // PORTION)
@@ -382,16 +389,16 @@ def approve_study(call: ExecutionContext, state: StateReader) -> StateChanges:
 
 
 @rule(StopStudy, lacks=missing_entry_finder(STUDIES, lambda call: call.study))
-def stop_study(call: ExecutionContext, state: StateReader) -> StateChanges:
+def stop_study(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Stop a study permanently. An ethics board or the study's researcher signs. Its permits end too."""
-    arguments: StopStudy = call.arguments
-    did, person = signing_practitioner(call, state)
+    arguments: StopStudy = context.arguments
+    did, person = signing_practitioner(context, state)
     study = require_study(arguments.study, state)
     if did != study.researcher and did not in ETHICS_BOARDS.get(state):
         raise ContractError("study.not_board", "signers")
     _check_not_stopped(study)
     writes = _closed(state, arguments.study)
-    writes |= STUDIES.put(replace(study, stopped_ms=call.time_ms), arguments.study)
+    writes |= STUDIES.put(replace(study, stopped_ms=context.time_ms), arguments.study)
     return StateChanges(writes, (StudyStopped(arguments.study, did, person.member),))
 
 
@@ -409,69 +416,69 @@ def _closed(state: StateReader, study: bytes) -> Writes:
 
 
 @rule(EnrolPortion)
-def enrol_next_batch(call: ExecutionContext, state: StateReader) -> StateChanges:
+def enrol_next_batch(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Carry out the next portion of an enrolment. Any member can submit it, because the rule decides who matches."""
-    arguments: EnrolPortion = call.arguments
-    member = acting_member(call, state, position=0, count=1)
+    arguments: EnrolPortion = context.arguments
+    member = acting_member(context, state, position=0, count=1)
     enrolling = ENROLLING.get(state)
     line = next((line for line in enrolling.work if line.study == arguments.study), None)
     if line is None:
         raise ContractError("study.portion_not_due", "page")
     if line.page != arguments.page:
         raise ContractError("study.portion_not_due", "page", due=line.page)
-    portions = enrolling.portions if enrolling.height == call.height else 0
+    portions = enrolling.portions if enrolling.height == context.height else 0
     if portions >= PORTIONS_PER_BLOCK_MAX:
         raise ContractError("study.block_full", "page", most=PORTIONS_PER_BLOCK_MAX)
     study = require_study(arguments.study, state)
     after = replace(line, page=line.page + 1)
     # Patients who set their first rule after the approval were matched at that time.
-    is_done = after.page == after.pages or not is_study_open(study, call.time_s)
+    is_done = after.page == after.pages or not is_study_open(study, context.time_s)
     work = tuple(after if each is line else each for each in enrolling.work if each is not line or not is_done)
     draft = StateOverlay(state)
-    draft.apply(ENROLLING.put(PendingEnrolments(height=call.height, portions=portions + 1, work=work)))
-    participants = _match_page(draft, study, call) if is_study_open(study, call.time_s) else ()
+    draft.apply(ENROLLING.put(PendingEnrolments(height=context.height, portions=portions + 1, work=work)))
+    participants = _match_page(draft, study, context) if is_study_open(study, context.time_s) else ()
     event = StudyEnrolled(arguments.study, member.name, study.version, arguments.page, participants)
     return StateChanges(draft.writes(), (event,))
 
 
-def _match_page(draft: StateOverlay, study: StudyEntry, call: ExecutionContext) -> tuple[Participant, ...]:
-    arguments: EnrolPortion = call.arguments
+def _match_page(overlay: StateOverlay, study: StudyEntry, context: ExecutionContext) -> tuple[Participant, ...]:
+    arguments: EnrolPortion = context.arguments
     found = []
-    for patient in RESEARCH_RULE_PAGES.get(draft, arguments.page):
-        entry = RESEARCH_RULES.get(draft, patient)
+    for patient in RESEARCH_RULE_PAGES.get(overlay, arguments.page):
+        entry = RESEARCH_RULES.get(overlay, patient)
         assert entry is not None, "the index names only patients with a rule"
-        if _matches(entry, arguments.study, study) and _may_join(draft, arguments.study, study, patient):
-            study = _join(draft, arguments.study, study, patient, entry.rule, call)
+        if _matches(entry, arguments.study, study) and _may_join(overlay, arguments.study, study, patient):
+            study = _join(overlay, arguments.study, study, patient, entry.rule, context)
             found.append(Participant(patient, entry.rule.permission, entry.rule.modifiers))
     return tuple(found)
 
 
 @rule(WithdrawFromStudy, lacks=missing_entry_finder(STUDIES, lambda call: call.study))
-def withdraw_from_study(call: ExecutionContext, state: StateReader) -> StateChanges:
+def withdraw_from_study(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Withdraw from all versions of a study, whatever the research rule says."""
-    arguments: WithdrawFromStudy = call.arguments
-    patient, _ = signing_patient(call, state)
+    arguments: WithdrawFromStudy = context.arguments
+    patient, _ = signing_patient(context, state)
     study = require_study(arguments.study, state)
     before = PARTICIPANTS.get(state, arguments.study, patient)
     if before is not None and before.ending == "withdrawn":
         raise ContractError("study.already_withdrawn", "study")
     draft = StateOverlay(state)
-    _leave(draft, arguments.study, study, patient, call, withdraws=True)
+    _leave(draft, arguments.study, study, patient, context, withdraws=True)
     return StateChanges(draft.writes(), (StudyWithdrawn(arguments.study, patient),))
 
 
 @rule(CountParticipants)
-def store_participant_count(call: ExecutionContext, state: StateReader) -> StateChanges:
+def store_participant_count(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Store a member's count of its patients who joined a study by encrypted rules. No permission depends on it."""
-    arguments: CountParticipants = call.arguments
-    member = acting_member(call, state, position=0, count=1).name
+    arguments: CountParticipants = context.arguments
+    member = acting_member(context, state, position=0, count=1).name
     study = require_study(arguments.study, state)
-    if not is_study_open(study, call.time_s):
+    if not is_study_open(study, context.time_s):
         raise ContractError("study.not_open", "study")
     if arguments.version != study.version:
         raise ContractError("study.other_version", "version", version=study.version)
     counts = {each.member: each for each in COUNTS.get(state, arguments.study) if each.version == study.version}
-    if not (counts[member].height if member in counts else 0) < arguments.height < call.height:
+    if not (counts[member].height if member in counts else 0) < arguments.height < context.height:
         raise ContractError("study.count_impossible", "height")
     if arguments.count > _sealed_rule_count(state, member):
         raise ContractError("study.count_impossible", "count")
@@ -483,26 +490,28 @@ def store_participant_count(call: ExecutionContext, state: StateReader) -> State
 
 
 @rule(ReturnResults)
-def return_results(call: ExecutionContext, state: StateReader) -> StateChanges:
+def return_results(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Return a result to a current or former participant, also after the end of the study."""
-    arguments: ReturnResults = call.arguments
-    did, person = signing_practitioner(call, state)
+    arguments: ReturnResults = context.arguments
+    did, person = signing_practitioner(context, state)
     check_is_researcher(require_study(arguments.study, state), did)
     if not is_known_participant(state, arguments.study, arguments.patient):
         raise ContractError("study.not_participant", "patient")
-    entry = ResultsEntry(digest=arguments.digest, pointer=arguments.pointer, height=call.height, time_ms=call.time_ms)
+    entry = ParticipantResultEntry(
+        digest=arguments.digest, pointer=arguments.pointer, height=context.height, time_ms=context.time_ms
+    )
     event = ResultsReturned(arguments.study, arguments.patient, did, person.member, arguments.digest)
     return StateChanges(RESULTS.put(entry, arguments.study, arguments.patient), (event,))
 
 
 @rule(ReturnSealedResults)
-def return_sealed_results(call: ExecutionContext, state: StateReader) -> StateChanges:
+def return_results_to_unnamed_participants(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Return a result to participants without naming them. Each finds their pointer by trying to decrypt all."""
-    arguments: ReturnSealedResults = call.arguments
-    did, person = signing_practitioner(call, state)
+    arguments: ReturnSealedResults = context.arguments
+    did, person = signing_practitioner(context, state)
     check_is_researcher(require_study(arguments.study, state), did)
     number = SEALED_RESULT_COUNTS.get(state, arguments.study)
-    entry = SealedResults(arguments.digest, arguments.pointers, call.time_ms)
+    entry = AnonymousParticipantResults(arguments.digest, arguments.pointers, context.time_ms)
     writes = SEALED_RESULTS.put(entry, arguments.study, number) | SEALED_RESULT_COUNTS.put(number + 1, arguments.study)
     return StateChanges(writes, (ResultsSealed(arguments.study, did, person.member, arguments.digest),))
 
@@ -532,73 +541,77 @@ def _check_not_stopped(study: StudyEntry) -> None:
 
 
 @rule(SetResearchRule)
-def set_research_rule(call: ExecutionContext, state: StateReader) -> StateChanges:
+def set_research_rule(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Permit some kind of studies to use the signing patient's records. This replaces the previous rule; None ends it.
 
     The patient joins matching open studies at once, leaves those that no longer match, and will join later ones.
     """
-    arguments: SetResearchRule = call.arguments
-    patient, _ = signing_patient(call, state)
+    arguments: SetResearchRule = context.arguments
+    patient, _ = signing_patient(context, state)
     rule = arguments.rule
     if rule is None:
-        return _end_rule(patient, call, state)
-    if is_recovery_confirmed(state, patient, call.time_ms):
+        return _end_rule(patient, context, state)
+    if is_recovery_confirmed(state, patient, context.time_ms):
         raise ContractError("recovery.under_way")
-    _check_rule(rule, call, state)
+    _check_rule(rule, context, state)
     # The ledger would enrol the patient in a study that an encrypted withdrawal names.
     if (sealed := SEALED_RULES.get(state, patient)) and sealed.withdrawals:
         raise ContractError("research.sealed", "rule")
     draft = StateOverlay(state)
-    _end_sealed(draft, patient, call)
+    _end_sealed(draft, patient, context)
     before = RESEARCH_RULES.get(state, patient)
     place = _take_place(draft, patient) if before is None else before.place
-    entry = ResearchRuleEntry(rule=rule, place=place, height=call.height, time_ms=call.time_ms, ended_ms=None)
+    entry = ResearchRuleEntry(rule=rule, place=place, height=context.height, time_ms=context.time_ms, ended_ms=None)
     draft.apply(RESEARCH_RULES.put(entry, patient))
-    joined, left = _follow_rule(draft, patient, entry, call)
+    joined, left = _follow_rule(draft, patient, entry, context)
     return StateChanges(draft.writes(), (ResearchRuleSet(patient, rule.permission, rule.modifiers, joined, left),))
 
 
 @rule(SetSealedRule)
-def set_sealed_rule(call: ExecutionContext, state: StateReader) -> StateChanges:
+def set_encrypted_research_rule(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Replace the signing patient's rule, public or sealed, by a sealed one. Withdrawals stay in force."""
-    arguments: SetSealedRule = call.arguments
-    patient, person = signing_patient(call, state)
-    if is_recovery_confirmed(state, patient, call.time_ms):
+    arguments: SetSealedRule = context.arguments
+    patient, person = signing_patient(context, state)
+    if is_recovery_confirmed(state, patient, context.time_ms):
         raise ContractError("recovery.under_way")
     draft = StateOverlay(state)
-    left = _end_public(draft, patient, call)
+    left = _end_public(draft, patient, context)
     before = SEALED_RULES.get(state, patient)
     if before is None:
-        draft.apply(index_sealed_rule(state, patient, person.member, call.height))
+        draft.apply(index_encrypted_research_rule(state, patient, person.member, context.height))
     else:
         count = SEALED_RULE_COUNTS.get(state, person.member).count
-        draft.apply(SEALED_RULE_COUNTS.put(SealedRuleCount(count, call.height), person.member))
+        draft.apply(SEALED_RULE_COUNTS.put(EncryptedResearchRuleCount(count, context.height), person.member))
     revision, withdrawals = (0, 0) if before is None else (before.revision + 1, before.withdrawals)
     draft.apply(
         SEALED_RULES.put(
-            SealedRuleEntry(
-                revision=revision, withdrawals=withdrawals, height=call.height, time_ms=call.time_ms, ended_ms=None
+            EncryptedResearchRuleEntry(
+                revision=revision,
+                withdrawals=withdrawals,
+                height=context.height,
+                time_ms=context.time_ms,
+                ended_ms=None,
             ),
             patient,
         )
     )
-    draft.apply(CHOICES.put(SealedChoiceEntry(arguments.choice, call.time_ms), patient, 0))
+    draft.apply(CHOICES.put(EncryptedResearchChoiceEntry(arguments.choice, context.time_ms), patient, 0))
     return StateChanges(draft.writes(), (ResearchRuleSealed(patient, left),))
 
 
-def index_sealed_rule(state: StateReader, patient: bytes, member: str, height: int) -> Writes:
+def index_encrypted_research_rule(state: StateReader, patient: bytes, member: str, height: int) -> Writes:
     """Return the writes that add a patient to a member's list of those with an encrypted rule."""
     count = SEALED_RULE_COUNTS.get(state, member).count
     page = (count // PORTION, member)
     writes = SEALED_RULE_PAGES.put((*SEALED_RULE_PAGES.get(state, *page), patient), *page)
-    return writes | SEALED_RULE_COUNTS.put(SealedRuleCount(count + 1, height), member)
+    return writes | SEALED_RULE_COUNTS.put(EncryptedResearchRuleCount(count + 1, height), member)
 
 
 @rule(WithdrawSealed)
-def withdraw_from_unnamed_study(call: ExecutionContext, state: StateReader) -> StateChanges:
+def withdraw_from_unnamed_study(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Withdraw from a study without naming it. All of the patient's studies need a new ticket."""
-    arguments: WithdrawSealed = call.arguments
-    patient, _ = signing_patient(call, state)
+    arguments: WithdrawSealed = context.arguments
+    patient, _ = signing_patient(context, state)
     before = SEALED_RULES.get(state, patient)
     if before is None:
         raise ContractError("research.no_rule", "signers")
@@ -607,77 +620,81 @@ def withdraw_from_unnamed_study(call: ExecutionContext, state: StateReader) -> S
     draft = StateOverlay(state)
     # An older release may have set a public rule while this transaction was pending. That rule would ignore the
     # withdrawal.
-    left = _end_public(draft, patient, call)
+    left = _end_public(draft, patient, context)
     entry = replace(before, revision=before.revision + 1, withdrawals=before.withdrawals + 1)
     draft.apply(SEALED_RULES.put(entry, patient))
-    draft.apply(CHOICES.put(SealedChoiceEntry(arguments.choice, call.time_ms), patient, entry.withdrawals))
+    draft.apply(
+        CHOICES.put(EncryptedResearchChoiceEntry(arguments.choice, context.time_ms), patient, entry.withdrawals)
+    )
     return StateChanges(draft.writes(), (WithdrawalSealed(patient, left),))
 
 
-def _check_rule(rule: ResearchRule, call: ExecutionContext, state: StateReader) -> None:
+def _check_rule(rule: ResearchRule, context: ExecutionContext, state: StateReader) -> None:
     _check_terms(rule, "rule.")
-    check_categories(rule.categories, "rule.", call.version)
+    check_categories(rule.categories, "rule.", context.version)
     for position, name in enumerate(rule.members):
         if MEMBERS.get(state, name) is None:
             raise ContractError("member.unknown", f"rule.members[{position}]")
     for position, study in enumerate(rule.studies):
         if STUDIES.get(state, study) is None:
             raise ContractError("study.not_found", f"rule.studies[{position}]")
-    if rule.until_s is not None and rule.until_s < call.time_s:
+    if rule.until_s is not None and rule.until_s < context.time_s:
         raise ContractError("study.period_over", "rule.until_s")
 
 
-def _end_rule(patient: bytes, call: ExecutionContext, state: StateReader) -> StateChanges:
+def _end_rule(patient: bytes, context: ExecutionContext, state: StateReader) -> StateChanges:
     draft = StateOverlay(state)
-    left = _end_public(draft, patient, call)
-    _end_sealed(draft, patient, call)
+    left = _end_public(draft, patient, context)
+    _end_sealed(draft, patient, context)
     if not draft.writes():
         raise ContractError("research.no_rule", "signers")
     return StateChanges(draft.writes(), (ResearchRuleEnded(patient, left),))
 
 
-def _end_public(draft: StateOverlay, patient: bytes, call: ExecutionContext) -> tuple[bytes, ...]:
+def _end_public(overlay: StateOverlay, patient: bytes, context: ExecutionContext) -> tuple[bytes, ...]:
     """End a patient's public rule, if one is in force. Return the studies that the patient leaves."""
-    before = RESEARCH_RULES.get(draft, patient)
+    before = RESEARCH_RULES.get(overlay, patient)
     if before is None or before.ended_ms is not None:
         return ()
-    entry = replace(before, ended_ms=call.time_ms)
-    draft.apply(RESEARCH_RULES.put(entry, patient))
-    return _follow_rule(draft, patient, entry, call)[1]
+    entry = replace(before, ended_ms=context.time_ms)
+    overlay.apply(RESEARCH_RULES.put(entry, patient))
+    return _follow_rule(overlay, patient, entry, context)[1]
 
 
-def _end_sealed(draft: StateOverlay, patient: bytes, call: ExecutionContext) -> None:
-    before = SEALED_RULES.get(draft, patient)
+def _end_sealed(overlay: StateOverlay, patient: bytes, context: ExecutionContext) -> None:
+    before = SEALED_RULES.get(overlay, patient)
     if before is not None and before.ended_ms is None:
-        draft.apply(SEALED_RULES.put(replace(before, revision=before.revision + 1, ended_ms=call.time_ms), patient))
+        overlay.apply(
+            SEALED_RULES.put(replace(before, revision=before.revision + 1, ended_ms=context.time_ms), patient)
+        )
 
 
-def _take_place(draft: StateOverlay, patient: bytes) -> int:
+def _take_place(overlay: StateOverlay, patient: bytes) -> int:
     """Add a patient to the list of those with a rule. Patients who end a rule and set one again keep their place."""
-    place = RESEARCH_RULE_COUNT.get(draft)
+    place = RESEARCH_RULE_COUNT.get(overlay)
     page = place // PORTION
-    draft.apply(RESEARCH_RULE_PAGES.put((*RESEARCH_RULE_PAGES.get(draft, page), patient), page))
-    draft.apply(RESEARCH_RULE_COUNT.put(place + 1))
+    overlay.apply(RESEARCH_RULE_PAGES.put((*RESEARCH_RULE_PAGES.get(overlay, page), patient), page))
+    overlay.apply(RESEARCH_RULE_COUNT.put(place + 1))
     return place
 
 
 def _follow_rule(
-    draft: StateOverlay, patient: bytes, entry: ResearchRuleEntry, call: ExecutionContext
+    overlay: StateOverlay, patient: bytes, entry: ResearchRuleEntry, context: ExecutionContext
 ) -> tuple[tuple[bytes, ...], tuple[bytes, ...]]:
     """Join and leave open studies according to the new rule. The number of open studies limits the work."""
     joined, left = [], []
-    for line in OPEN_STUDIES.get(draft):
-        study = STUDIES.get(draft, line.study)
+    for line in OPEN_STUDIES.get(overlay):
+        study = STUDIES.get(overlay, line.study)
         assert study is not None, "every entry of the index exists"
-        if not is_study_open(study, call.time_s):
+        if not is_study_open(study, context.time_s):
             continue
-        is_in = is_public_participant(draft, line.study, study, patient)
+        is_in = is_public_participant(overlay, line.study, study, patient)
         if not _matches(entry, line.study, study):
             if is_in:
-                _leave(draft, line.study, study, patient, call, withdraws=False)
+                _leave(overlay, line.study, study, patient, context, withdraws=False)
                 left.append(line.study)
-        elif not is_in and _may_join(draft, line.study, study, patient):
-            _join(draft, line.study, study, patient, entry.rule, call)
+        elif not is_in and _may_join(overlay, line.study, study, patient):
+            _join(overlay, line.study, study, patient, entry.rule, context)
             joined.append(line.study)
     return tuple(joined), tuple(left)
 
@@ -710,7 +727,7 @@ def _matches(entry: ResearchRuleEntry, study_id: bytes, study: StudyEntry) -> bo
     return entry.ended_ms is None and not predates(entry.height, study) and permits(entry.rule, study_id, study)
 
 
-def rule_permits(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> bool:
+def public_research_rule_permits(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> bool:
     """Tell whether a patient has a public rule that permits a study, whether or not that is open."""
     entry = RESEARCH_RULES.get(state, patient)
     return entry is not None and _matches(entry, study_id, study)
@@ -739,47 +756,64 @@ def _may_join(state: StateReader, study_id: bytes, study: StudyEntry, patient: b
 
 
 def _join(
-    draft: StateOverlay, study_id: bytes, study: StudyEntry, patient: bytes, rule: ResearchRule, call: ExecutionContext
+    overlay: StateOverlay,
+    study_id: bytes,
+    study: StudyEntry,
+    patient: bytes,
+    rule: ResearchRule,
+    context: ExecutionContext,
 ) -> StudyEntry:
     """Add a patient to a study with the reason. Return the changed entry of the study."""
-    before = PARTICIPANTS.get(draft, study_id, patient)
+    before = PARTICIPANTS.get(overlay, study_id, patient)
     entry = ParticipantEntry(
         version=study.version,
         permission=rule.permission,
         modifiers=rule.modifiers,
-        height=call.height,
-        time_ms=call.time_ms,
+        height=context.height,
+        time_ms=context.time_ms,
         ending=None,
         ended_ms=None,
     )
-    draft.apply(PARTICIPANTS.put(entry, study_id, patient))
+    overlay.apply(PARTICIPANTS.put(entry, study_id, patient))
     lines = study.lines
     # Patients who left and return to the same version are already in its cohort.
     if before is None or before.version != study.version:
         page = lines // PORTION
-        cohort = (*COHORTS.get(draft, study_id, study.version, page), patient)
-        draft.apply(COHORTS.put(cohort, study_id, study.version, page))
+        cohort = (*COHORTS.get(overlay, study_id, study.version, page), patient)
+        overlay.apply(COHORTS.put(cohort, study_id, study.version, page))
         lines += 1
     after = replace(study, participants=study.participants + 1, lines=lines)
-    draft.apply(STUDIES.put(after, study_id))
+    overlay.apply(STUDIES.put(after, study_id))
     return after
 
 
 def _leave(
-    draft: StateOverlay, study_id: bytes, study: StudyEntry, patient: bytes, call: ExecutionContext, *, withdraws: bool
+    overlay: StateOverlay,
+    study_id: bytes,
+    study: StudyEntry,
+    patient: bytes,
+    context: ExecutionContext,
+    *,
+    withdraws: bool,
 ) -> None:
     """Remove a patient from a study.
 
     With ``withdraws``, also from later versions, even if the patient never took part.
     """
-    before = PARTICIPANTS.get(draft, study_id, patient)
-    if is_public_participant(draft, study_id, study, patient):
-        draft.apply(STUDIES.put(replace(study, participants=study.participants - 1), study_id))
+    before = PARTICIPANTS.get(overlay, study_id, patient)
+    if is_public_participant(overlay, study_id, study, patient):
+        overlay.apply(STUDIES.put(replace(study, participants=study.participants - 1), study_id))
     entry = before or ParticipantEntry(
-        version=0, permission="", modifiers=(), height=call.height, time_ms=call.time_ms, ending=None, ended_ms=None
+        version=0,
+        permission="",
+        modifiers=(),
+        height=context.height,
+        time_ms=context.time_ms,
+        ending=None,
+        ended_ms=None,
     )
-    ended = replace(entry, ending="withdrawn" if withdraws else "rule", ended_ms=call.time_ms)
-    draft.apply(PARTICIPANTS.put(ended, study_id, patient))
+    ended = replace(entry, ending="withdrawn" if withdraws else "rule", ended_ms=context.time_ms)
+    overlay.apply(PARTICIPANTS.put(ended, study_id, patient))
 
 
 # --- Tickets for encrypted rules --------------------------------------------------------------------------------------
@@ -788,7 +822,9 @@ def _leave(
 # (docs/adr/0060).
 
 
-def sealed_rule_for(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> SealedRuleEntry | None:
+def applicable_encrypted_research_rule(
+    state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes
+) -> EncryptedResearchRuleEntry | None:
     """Return a patient's encrypted rule, unless the ledger can see that it does not permit the study."""
     entry = SEALED_RULES.get(state, patient)
     if entry is None or entry.ended_ms is not None or predates(entry.height, study):
@@ -796,20 +832,20 @@ def sealed_rule_for(state: StateReader, study_id: bytes, study: StudyEntry, pati
     return entry if withdrawn_ms(state, study_id, patient) < 0 else None
 
 
-def is_admitted(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> bool:
+def has_accepted_participation_ticket(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> bool:
     """Tell whether the ledger has accepted a ticket for the patient's current choices and this version."""
     admission = ADMISSIONS.get(state, study_id, patient)
     if admission is None or admission.version != study.version:
         return False
-    entry = sealed_rule_for(state, study_id, study, patient)
+    entry = applicable_encrypted_research_rule(state, study_id, study, patient)
     return entry is not None and entry.revision == admission.revision
 
 
-def needs_ticket(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> bool:
+def needs_participation_ticket(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> bool:
     """Tell whether a patient may take part by an encrypted rule, and only a ticket can show it."""
-    return sealed_rule_for(state, study_id, study, patient) is not None and not is_admitted(
+    return applicable_encrypted_research_rule(
         state, study_id, study, patient
-    )
+    ) is not None and not has_accepted_participation_ticket(state, study_id, study, patient)
 
 
 def is_known_participant(state: StateReader, study_id: bytes, patient: bytes) -> bool:
@@ -818,16 +854,20 @@ def is_known_participant(state: StateReader, study_id: bytes, patient: bytes) ->
     return (public is not None and public.version > 0) or ADMISSIONS.get(state, study_id, patient) is not None
 
 
-def is_valid_ticket(
+def is_valid_participation_ticket(
     ticket: Ticket, state: StateReader, chain_id: bytes, study_id: bytes, study: StudyEntry, patient: bytes
 ) -> bool:
     """Tell whether a ticket opens all of the patient's locks for a study, and has their hospital's signature."""
-    entry = sealed_rule_for(state, study_id, study, patient)
+    entry = applicable_encrypted_research_rule(state, study_id, study, patient)
     hospital = MEMBERS.get(state, hospital_of(state, patient))
     if entry is None or hospital is None or not hospital.roles:
         return False
     # Attack: a hospital signs for a study that its patient has refused or left. It has no key for that lock.
-    locks = [lock for each in sealed_choices_of(state, patient, entry) if (lock := each.choice.lock_for(study_id))]
+    locks = [
+        lock
+        for each in encrypted_rule_and_withdrawals(state, patient, entry)
+        if (lock := each.choice.lock_for(study_id))
+    ]
     if locks != [lock_digest(key) for key in ticket.keys]:
         return False
     preimage = ticket_preimage(chain_id, study_id, study.version, patient, entry.revision)
@@ -847,13 +887,17 @@ def state_with_accepted_ticket(
     draft = StateOverlay(state)
     draft.apply(
         ADMISSIONS.put(
-            AcceptedTicket(version=study.version, revision=entry.revision, time_ms=time_ms), study_id, patient
+            AcceptedParticipationTicket(version=study.version, revision=entry.revision, time_ms=time_ms),
+            study_id,
+            patient,
         )
     )
     return draft
 
 
-def sealed_choices_of(state: StateReader, patient: bytes, entry: SealedRuleEntry) -> Iterator[SealedChoiceEntry]:
+def encrypted_rule_and_withdrawals(
+    state: StateReader, patient: bytes, entry: EncryptedResearchRuleEntry
+) -> Iterator[EncryptedResearchChoiceEntry]:
     """Yield a patient's encrypted rule, and then their encrypted withdrawals, oldest first."""
     for number in range(1 + entry.withdrawals):
         choice = CHOICES.get(state, patient, number)
@@ -868,7 +912,7 @@ def hospital_of(state: StateReader, patient: bytes) -> str:
     return current_member_name(person.member, state)
 
 
-def sealed_rules_by_member(state: StateReader) -> dict[str, int]:
+def count_encrypted_rules_by_member(state: StateReader) -> dict[str, int]:
     """Return how many patients have, or had, an encrypted rule, for each current member that has some."""
     return {name: count for name in MEMBER_NAMES.get(state) if (count := _sealed_rule_count(state, name))}
 

@@ -40,15 +40,15 @@ from node.ledger.contracts.study import (
     PULLS,
     CohortPullEntry,
     check_is_researcher,
+    count_encrypted_rules_by_member,
+    has_accepted_participation_ticket,
     hospital_of,
-    is_admitted,
     is_public_participant,
     is_study_open,
-    is_valid_ticket,
-    needs_ticket,
-    plan_of,
+    is_valid_participation_ticket,
+    load_study_data_plan,
+    needs_participation_ticket,
     require_study,
-    sealed_rules_by_member,
     state_with_accepted_ticket,
 )
 
@@ -58,7 +58,7 @@ EXPORT_VALID_MS = 24 * 3600 * 1000
 """How long custodians release a patient's de-identified records after the export's audit trail entry."""
 
 
-class ExportEntry(StateEntry, frozen=True, kw_only=True):
+class PatientExportEntry(StateEntry, frozen=True, kw_only=True):
     """A patient's index in a study's export list, and the version and time of their newest export (0: none yet)."""
 
     place: int
@@ -71,7 +71,7 @@ EXPORT_LENGTHS = Table(
     Key("export-length").by_id("study"), int, "How many patients a study's export list has", default=0
 )
 EXPORT_LIST = Table(Key("export-list").by_id("study").by_number("place"), bytes, "The DID at one place of that list")
-EXPORTS = Table(Key("export").by_id("study").by_id("patient"), ExportEntry, "A patient in a study's export list")
+EXPORTS = Table(Key("export").by_id("study").by_id("patient"), PatientExportEntry, "A patient in a study's export list")
 EXPORTED_COUNTS = Table(
     Key("exported").by_id("study").by_number("version"),
     int,
@@ -81,30 +81,30 @@ EXPORTED_COUNTS = Table(
 
 
 @rule(PullCohort)
-def pull_cohort(call: ExecutionContext, state: StateReader) -> StateChanges:
+def pull_cohort(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Give a study's researcher a page of the current participants, unless there are too few to hide among.
 
     The page has participants with public rules. After the transaction, hospitals tell the researcher those with sealed
     rules.
     """
-    arguments: PullCohort = call.arguments
-    payer = MEMBERS.get(state, call.payer)
-    if call.version >= EXPORT_SINCE and payer is not None and call.signers[0] == payer.service_key:
-        return _log_export(call, state)
-    did, person = signing_practitioner(call, state)
+    arguments: PullCohort = context.arguments
+    payer = MEMBERS.get(state, context.payer)
+    if context.version >= EXPORT_SINCE and payer is not None and context.signers[0] == payer.service_key:
+        return _log_export(context, state)
+    did, person = signing_practitioner(context, state)
     study = require_study(arguments.study, state)
     check_is_researcher(study, did)
     if person.member != study.member:
         raise ContractError("identity.moved", "signers")
-    if not is_study_open(study, call.time_s):
+    if not is_study_open(study, context.time_s):
         raise ContractError("study.not_open", "study")
-    least = call.parameters.study_count_min
-    if study.participants + sum(sealed_rules_by_member(state).values()) < least:
+    least = context.parameters.study_count_min
+    if study.participants + sum(count_encrypted_rules_by_member(state).values()) < least:
         raise ContractError("study.too_few", "study", least=least)
-    pages, pulled = max(1, -(-study.lines // PORTION)), CohortPullEntry(study.version, call.time_ms)
-    writes = PULLS.put(pulled, arguments.study) if call.version >= SEALED_SINCE else {}
-    if call.version >= EXPORT_SINCE and arguments.page == EXPORT_PAGE:
-        if call.time_s < study.terms.start_s:
+    pages, pulled = max(1, -(-study.lines // PORTION)), CohortPullEntry(study.version, context.time_ms)
+    writes = PULLS.put(pulled, arguments.study) if context.version >= SEALED_SINCE else {}
+    if context.version >= EXPORT_SINCE and arguments.page == EXPORT_PAGE:
+        if context.time_s < study.terms.start_s:
             raise ContractError("study.not_open", "study")
         return StateChanges(
             writes | EXPORT_REQUESTS.put(pulled, arguments.study), (_pulled(arguments, study, pages, ()),)
@@ -129,24 +129,30 @@ def _pulled(arguments: PullCohort, study: StudyEntry, pages: int, patients: tupl
 
 
 @rule(AdmitToExport)
-def admit_to_export(call: ExecutionContext, state: StateReader) -> StateChanges:
+def admit_to_export(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Accept the tickets of a hospital's patients, and give each participant a place in the study's export list.
 
     Patients who do not take part are skipped, because one of them may have withdrawn a moment ago.
     """
-    arguments: AdmitToExport = call.arguments
-    member = acting_member(call, state, position=0, count=1).name
-    study, draft, is_any = _requested(arguments.study, call, state), StateOverlay(state), False
+    arguments: AdmitToExport = context.arguments
+    member = acting_member(context, state, position=0, count=1).name
+    study, draft, is_any = _requested(arguments.study, context, state), StateOverlay(state), False
     for each in arguments.patients:
         about = (arguments.study, study, each.patient)
-        if each.ticket and needs_ticket(draft, *about) and is_valid_ticket(each.ticket, draft, call.chain_id, *about):
-            draft.apply(state_with_accepted_ticket(draft, *about, call.time_ms).writes())
+        if (
+            each.ticket
+            and needs_participation_ticket(draft, *about)
+            and is_valid_participation_ticket(each.ticket, draft, context.chain_id, *about)
+        ):
+            draft.apply(state_with_accepted_ticket(draft, *about, context.time_ms).writes())
         if _joined_ms(draft, *about) is None or hospital_of(state, each.patient) != member:
             continue
         is_any = True
         if EXPORTS.get(draft, arguments.study, each.patient) is None:
             place = EXPORT_LENGTHS.get(draft, arguments.study)
-            draft.apply(EXPORTS.put(ExportEntry(place=place, version=0, time_ms=0), arguments.study, each.patient))
+            draft.apply(
+                EXPORTS.put(PatientExportEntry(place=place, version=0, time_ms=0), arguments.study, each.patient)
+            )
             draft.apply(EXPORT_LIST.put(each.patient, arguments.study, place))
             draft.apply(EXPORT_LENGTHS.put(place + 1, arguments.study))
     if not is_any:
@@ -154,11 +160,11 @@ def admit_to_export(call: ExecutionContext, state: StateReader) -> StateChanges:
     return StateChanges(draft.writes(), (StudyCounted(arguments.study, member, study.version),))
 
 
-def _log_export(call: ExecutionContext, state: StateReader) -> StateChanges:
+def _log_export(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Put an export into the trail of the patient at one place of the export list."""
-    arguments: PullCohort = call.arguments
-    member = acting_member(call, state, position=0, count=1).name
-    study = _requested(arguments.study, call, state)
+    arguments: PullCohort = context.arguments
+    member = acting_member(context, state, position=0, count=1).name
+    study = _requested(arguments.study, context, state)
     is_listed = arguments.page < EXPORT_LENGTHS.get(state, arguments.study)
     patient = EXPORT_LIST.get(state, arguments.study, arguments.page) if is_listed else None
     if (
@@ -169,19 +175,19 @@ def _log_export(call: ExecutionContext, state: StateReader) -> StateChanges:
         raise ContractError("study.not_participant", "page")
     before = EXPORTS.get(state, arguments.study, patient)
     assert before is not None, "each patient in the list has an entry"
-    writes = EXPORTS.put(replace(before, version=study.version, time_ms=call.time_ms), arguments.study, patient)
+    writes = EXPORTS.put(replace(before, version=study.version, time_ms=context.time_ms), arguments.study, patient)
     if before.version != study.version:
         count = EXPORTED_COUNTS.get(state, arguments.study, study.version)
         writes |= EXPORTED_COUNTS.put(count + 1, arguments.study, study.version)
     return StateChanges(writes, (_pulled(arguments, study, 0, (patient,)),))
 
 
-def _requested(study_id: bytes, call: ExecutionContext, state: StateReader) -> StudyEntry:
+def _requested(study_id: bytes, context: ExecutionContext, state: StateReader) -> StudyEntry:
     """Return an open study whose researcher has just asked for an export, and may still get it."""
     study, request = require_study(study_id, state), EXPORT_REQUESTS.get(state, study_id)
-    if code := study_refusal_code(state, study, call.time_s):
+    if code := study_refusal_code(state, study, context.time_s):
         raise ContractError(code, "study")
-    if request is None or request.version != study.version or call.time_ms > request.time_ms + REQUEST_VALID_MS:
+    if request is None or request.version != study.version or context.time_ms > request.time_ms + REQUEST_VALID_MS:
         raise ContractError("study.export_not_requested", "study")
     return study
 
@@ -207,7 +213,9 @@ def _joined_ms(state: StateReader, study_id: bytes, study: StudyEntry, patient: 
         public := PARTICIPANTS.get(state, study_id, patient)
     ):
         return public.time_ms
-    if is_admitted(state, study_id, study, patient) and (admission := ADMISSIONS.get(state, study_id, patient)):
+    if has_accepted_participation_ticket(state, study_id, study, patient) and (
+        admission := ADMISSIONS.get(state, study_id, patient)
+    ):
         return admission.time_ms
     return None
 
@@ -225,7 +233,7 @@ def export_logged_ms(state: StateReader, study_id: bytes, study: StudyEntry, pat
 
 
 def may_get_identified_record(
-    state: StateReader, permit: AccessEntry, record: RecordEntry, time_s: int, known: RecordFacts | None = None
+    state: StateReader, permit: AccessEntry, record: RecordEntry, time_s: int, facts: RecordFacts | None = None
 ) -> bool:
     """Tell whether a study's permit gets a record as it is stored.
 
@@ -233,14 +241,14 @@ def may_get_identified_record(
     """
     assert permit.study is not None, "only reads for a study come here"
     study = STUDIES.get(state, permit.study)
-    if study is None or not plan_of(state, permit.study, study).names:
+    if study is None or not load_study_data_plan(state, permit.study, study).names:
         return False
     about = (permit.record, record, permit.purpose, time_s)
-    asked = build_read_request(state, permit.requester, researcher_of(state, study), *about, study=permit.study)
+    request = build_read_request(state, permit.requester, researcher_of(state, study), *about, study=permit.study)
     # A permit by the patient's rule uses up no consent. So beside it, only consents without limits count.
     return any(
-        not decide_for_study(state, record.patient, asked, replace(permit, consent=name), known)[0]
-        for name, entry in applicable_consents(state, record.patient, asked)
+        not decide_for_study(state, record.patient, request, replace(permit, consent=name), facts)[0]
+        for name, entry in applicable_consents(state, record.patient, request)
         if permit.study in split_names_clause(entry.provision)[1]
         and (name == permit.consent or (entry.uses, entry.records_max) == (None, None))
     )

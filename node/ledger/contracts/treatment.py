@@ -59,7 +59,7 @@ def other_treating_members(state: StateReader, member: str) -> tuple[str, ...]:
     return tuple(name for name in MEMBER_NAMES.get(state) if name != member and TREATING.get(state, name))
 
 
-def has_others_treating(state: StateReader, member: str) -> bool:
+def has_other_treating_member(state: StateReader, member: str) -> bool:
     """Tell whether another member treats patients, and so could be the second hospital of an emergency."""
     member = current_member_name(member, state)
     return any(name != member and TREATING.get(state, name) for name in MEMBER_NAMES.get(state))
@@ -75,7 +75,7 @@ def check_treating_status_change(change: SetTreating, state: StateReader) -> Non
         raise ContractError("right.same", "change.treats")
 
 
-def set_treating(change: SetTreating, member: MemberEntry) -> StateChanges:
+def set_member_treating_status(change: SetTreating, member: MemberEntry) -> StateChanges:
     """Store what the members decided. Emergencies that are open go on."""
     event = TreatingChanged(member.name, member.organisation_key, change.treats)
     return StateChanges(TREATING.put(change.treats, member.name), (event,))
@@ -117,9 +117,9 @@ def check_treatment_access_change(change: SetTreatmentGround, state: StateReader
         raise ContractError("right.same", "change.permits")
 
 
-def set_treatment_based_access(change: SetTreatmentGround, call: ExecutionContext) -> StateChanges:
+def set_treatment_based_access(change: SetTreatmentGround, context: ExecutionContext) -> StateChanges:
     """Store what the members decided. Switching the rule off ends all treatments for good."""
-    since = call.height if change.permits else None
+    since = context.height if change.permits else None
     return StateChanges(TREATMENT_GROUND.put(since), (TreatmentGroundChanged(change.permits),))
 
 
@@ -173,41 +173,41 @@ def treatment_as_grant(patient: bytes, member: str, entry: TreatmentEntry) -> Co
 
 
 @rule(DeclareTreatment)
-def declare_treatment(call: ExecutionContext, state: StateReader) -> StateChanges:
+def declare_treatment(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Declare a treatment, or change its end or its reason."""
-    arguments: DeclareTreatment = call.arguments
+    arguments: DeclareTreatment = context.arguments
     patient, start_s, end_s, reason = arguments.patient, arguments.start_s, arguments.end_s, arguments.reason
-    acting_member(call, state, position=0, count=1)
+    acting_member(context, state, position=0, count=1)
     if TREATMENT_GROUND.get(state) is None:
         raise ContractError("treatment.no_ground")
-    if not TREATING.get(state, call.payer):
+    if not TREATING.get(state, context.payer):
         raise ContractError("treatment.member_not_treating", "signers")
     require_patient(state, patient)
-    if end_s < max(start_s, call.time_s):
+    if end_s < max(start_s, context.time_s):
         raise ContractError("treatment.period", "end_s")
-    if end_s > call.time_s + TREATMENT_DAYS_MAX * 24 * 3600:
+    if end_s > context.time_s + TREATMENT_DAYS_MAX * 24 * 3600:
         raise ContractError("treatment.too_long", "end_s", days=TREATMENT_DAYS_MAX)
-    if before := load_treatment(state, patient, call.payer, call.time_s):
+    if before := load_treatment(state, patient, context.payer, context.time_s):
         if (before.start_s, before.end_s, before.reason) == (start_s, end_s, reason):
             raise ContractError("treatment.same", "patient")
         # Otherwise a planned next stay would lock the clinicians out of the present one.
-        if before.start_s <= call.time_s < start_s:
+        if before.start_s <= context.time_s < start_s:
             raise ContractError("treatment.under_way", "start_s")
-    entry = TreatmentEntry(start_s=start_s, end_s=end_s, reason=reason, height=call.height, time_ms=call.time_ms)
-    event = TreatmentDeclared(patient, call.payer, start_s, end_s, reason)
-    return StateChanges(TREATMENTS.put(entry, patient, call.payer), (event,))
+    entry = TreatmentEntry(start_s=start_s, end_s=end_s, reason=reason, height=context.height, time_ms=context.time_ms)
+    event = TreatmentDeclared(patient, context.payer, start_s, end_s, reason)
+    return StateChanges(TREATMENTS.put(entry, patient, context.payer), (event,))
 
 
 @rule(EndTreatment)
-def end_treatment(call: ExecutionContext, state: StateReader) -> StateChanges:
+def end_treatment(context: ExecutionContext, state: StateReader) -> StateChanges:
     """End a treatment early. Its permits that were not served end too."""
-    arguments: EndTreatment = call.arguments
-    acting_member(call, state, position=0, count=1)
+    arguments: EndTreatment = context.arguments
+    acting_member(context, state, position=0, count=1)
     writes: Writes = {}
-    for name in member_and_predecessors(call.payer, state):
+    for name in member_and_predecessors(context.payer, state):
         entry = TREATMENTS.get(state, arguments.patient, name)
-        if entry is not None and entry.end_s >= call.time_s:
+        if entry is not None and entry.end_s >= context.time_s:
             writes |= TREATMENTS.put(None, arguments.patient, name)
     if not writes:
         raise ContractError("treatment.not_found", "patient")
-    return StateChanges(writes, (TreatmentEnded(arguments.patient, call.payer),))
+    return StateChanges(writes, (TreatmentEnded(arguments.patient, context.payer),))

@@ -36,9 +36,9 @@ from caretrace.protocol.transaction import (
     derived_id,
 )
 from caretrace.protocol.versions import FORM
-from node.ledger.contracts.consent import check_delegate_not_bypassing, check_guardians_exclusion
+from node.ledger.contracts.consent import check_delegate_respects_exclusions, check_excludes_no_other_guardian
 from node.ledger.contracts.entries import ACCESSES, MEMBERS, MemberEntry, Patient, former_hospitals
-from node.ledger.contracts.protocol import header_version, is_upgrade_fence, version_at, version_in_force
+from node.ledger.contracts.protocol import header_stops_older_releases, header_version, version_at, version_in_force
 from node.ledger.contracts.registry import RULES
 from node.ledger.contracts.rule import ContractError, ExecutionContext, record_count_of
 from node.ledger.contracts.signers import is_removed, load_key_owner, load_officers
@@ -47,7 +47,7 @@ from node.ledger.execution.quotas import (
     BlockQuotas,
     QuotaDemand,
     count_refusals,
-    refusals_left,
+    remaining_denials_by_counter,
     signer_remaining_denial_quota,
 )
 from node.ledger.execution.transition import ParentLedger
@@ -162,7 +162,7 @@ def check_denial_limit(transaction: Transaction, state: StateReader, parameters:
         AdmissionError: no block of this time may contain the request.
     """
     if _has_limited_refusals(transaction, state) and any(
-        left <= 0 for _, left in refusals_left(transaction, state, parameters, time_s)
+        left <= 0 for _, left in remaining_denials_by_counter(transaction, state, parameters, time_s)
     ):
         raise AdmissionError("access.denied_too_often", "")
 
@@ -178,12 +178,12 @@ def check_delegate_exclusions(transaction: Transaction, state: StateReader, time
     arguments, key = transaction.arguments, transaction.body.signers[0]
     if isinstance(arguments, EndExclusion | ChangeCareTeam) and (signer := load_key_owner(state, key)):
         try:
-            check_delegate_not_bypassing(arguments, signer[0], state, time_s)
+            check_delegate_respects_exclusions(arguments, signer[0], state, time_s)
         except ContractError as error:
             raise AdmissionError("tx.binds_delegate", error.field) from None
     elif isinstance(arguments, Exclude) and arguments.patient and (signer := load_key_owner(state, key)):
         try:
-            check_guardians_exclusion(arguments, signer[0], state, time_s)
+            check_excludes_no_other_guardian(arguments, signer[0], state, time_s)
         except ContractError as error:
             raise AdmissionError("tx.excludes_guardian", error.field) from None
 
@@ -227,7 +227,7 @@ def would_permit_read(transaction: Transaction, ledger: ParentLedger, genesis: G
 def _dry_run(transaction: Transaction, ledger: ParentLedger, genesis: Genesis, time_ms: int) -> tuple[int, str]:
     """Dry-run a transaction's rule. Return how many reads it refuses, and the reason if it refuses all of it."""
     body = transaction.body
-    call = ExecutionContext(
+    context = ExecutionContext(
         tx_id=transaction.id,
         signers=body.signers,
         payer=body.payer,
@@ -241,7 +241,7 @@ def _dry_run(transaction: Transaction, ledger: ParentLedger, genesis: Genesis, t
         version=version_in_force(ledger.state),
     )
     try:
-        return count_refusals(RULES[body.method].execute(call, ledger.state).events), ""
+        return count_refusals(RULES[body.method].execute(context, ledger.state).events), ""
     except ContractError as error:
         return count_refusals(error.events), REFUSALS[error.code].text(error.data)
 
@@ -287,7 +287,7 @@ def _field_at_fault(envelope: bytes) -> str:
         method.form.decode(bytes(body.arguments))
     except DecodeError as error:
         return _field_name(value_type, str(error))
-    raise AssertionError("what failed to decode once fails again")
+    raise AssertionError("an envelope that failed to decode was decoded on the second attempt")
 
 
 def _field_name(value_type: Any, message: str) -> str:
@@ -431,10 +431,10 @@ def check_block(header: Header, transactions: Sequence[Transaction], parent: Par
     if parent.reopenings:
         if leaves:
             raise BlockInvalidError("the block that applies a recovery must contain no transactions")
-    elif is_upgrade_fence(header.version):
+    elif header_stops_older_releases(header.version):
         if leaves:
             raise BlockInvalidError("the first block of a protocol version must contain no transactions")
-    elif is_early and not leaves and not is_upgrade_fence(parent.head.header.version):
+    elif is_early and not leaves and not header_stops_older_releases(parent.head.header.version):
         raise BlockInvalidError("the block is empty, but idle_block_s has not passed since its parent")
     screen = InclusionChecker(parent, genesis, header.time_ms)
     may_be_urgent = True
@@ -471,7 +471,7 @@ def _check_header(header: Header, parent: ParentLedger, genesis: Genesis) -> Non
 
 
 def select_transactions(
-    waiting: Sequence[Transaction],
+    pending: Sequence[Transaction],
     parent: ParentLedger,
     genesis: Genesis,
     time_ms: int,
@@ -486,13 +486,13 @@ def select_transactions(
 
     Once the block has ``size`` transactions, it takes an ordinary one only if that is its payer's first.
     """
-    made = _made_by(waiting)
+    made = _made_by(pending)
     screen = InclusionChecker(parent, genesis, time_ms)
     included: list[Transaction] = []
     dropped: list[tuple[Transaction, str]] = []
     left: list[Transaction] = []
     served: set[str] = set()
-    ordered = sorted(waiting, key=attrgetter("method.urgent"), reverse=True)
+    ordered = sorted(pending, key=attrgetter("method.urgent"), reverse=True)
     for place, transaction in enumerate(ordered):
         if len(included) >= genesis.parameters.block_tx_max:
             left += ordered[place:]
@@ -531,7 +531,7 @@ def _servings_after_requests(included: Sequence[Transaction], state: StateReader
 
 
 def find_censored_transactions(
-    waiting: Sequence[Transaction], block: Sequence[Transaction], time_ms: int, parent: ParentLedger, genesis: Genesis
+    pending: Sequence[Transaction], block: Sequence[Transaction], time_ms: int, parent: ParentLedger, genesis: Genesis
 ) -> list[Transaction]:
     """Return the transactions that an honest primary would have included, of those pending when the block was drafted.
 
@@ -539,11 +539,11 @@ def find_censored_transactions(
     compete with urgent ones. ``parent`` may be the block's own state: a transaction that the block itself made possible
     was not left out for long.
     """
-    kinds = {transaction.method.urgent for transaction in waiting}
+    kinds = {transaction.method.urgent for transaction in pending}
     rooms = {urgent: _Room(block, time_ms, parent, genesis, urgent=urgent) for urgent in kinds}
     return [
         transaction
-        for transaction in waiting
+        for transaction in pending
         if rooms[transaction.method.urgent].was_due(transaction) and _missing_id(transaction, parent) is None
     ]
 
@@ -575,11 +575,11 @@ class _Room:
         return not code or (code in ("block.count_full", "block.bytes_full") and had_fewer_turns)
 
 
-def _made_by(waiting: Sequence[Transaction]) -> set[bytes]:
+def _made_by(pending: Sequence[Transaction]) -> set[bytes]:
     """Return the people that these transactions would register and, if one is urgent, the things they would create."""
-    made = {each.body.signers[0] for each in waiting if RULES[each.method.name].registers_signer}
-    if any(each.method.urgent for each in waiting):
-        for transaction in waiting:
+    made = {each.body.signers[0] for each in pending if RULES[each.method.name].registers_signer}
+    if any(each.method.urgent for each in pending):
+        for transaction in pending:
             makes = RULES[transaction.method.name].makes
             if makes is not None:
                 made.add(makes(transaction))

@@ -34,7 +34,7 @@ from node.ledger.contracts.access import (
 )
 from node.ledger.contracts.access_decisions import PROVISIONS_PER_MEMBER_MAX, applicable_provision_count
 from node.ledger.contracts.registry import RULES
-from node.ledger.contracts.rule import ConsentCheck, record_count_of
+from node.ledger.contracts.rule import ConsentParties, record_count_of
 from node.ledger.contracts.signers import load_key_owner
 
 _Refusing = AccessDenied | EmergencyDenied | ReadsDecided | ReadsServed
@@ -60,9 +60,9 @@ class RecordRequester(msgspec.Struct, frozen=True, gc=False):
         )
 
 
-def remaining_denial_quota(state: StateReader, parameters: Parameters, time_s: int, asker: RecordRequester) -> int:
+def remaining_denial_quota(state: StateReader, parameters: Parameters, time_s: int, requester: RecordRequester) -> int:
     """Return how many more refusals a node lets the ledger record for a person in the window of this time."""
-    return _room(state, asker.counters(parameters), time_s // parameters.denials_window_s)
+    return _room(state, requester.counters(parameters), time_s // parameters.denials_window_s)
 
 
 def _room(state: StateReader, counters: Iterable[tuple[bytes, int]], window: int) -> int:
@@ -78,7 +78,7 @@ def signer_remaining_denial_quota(
     return _room(state, counters, time_s // parameters.denials_window_s) if counters else None
 
 
-def refusals_left(
+def remaining_denials_by_counter(
     transaction: Transaction, state: StateReader, parameters: Parameters, time_s: int
 ) -> list[tuple[bytes, int]]:
     """Return the counters that a refusal of a transaction increases, each with the refusals that it still allows."""
@@ -132,7 +132,7 @@ class BlockQuotas:
         self._version, self._limits_refusals = version, version < 3
         self._reads: dict[bytes, int] = {}
         self._provisions: dict[str, int] = {}
-        self._provision_counts: dict[ConsentCheck, int] = {}
+        self._provision_counts: dict[ConsentParties, int] = {}
 
     def demand_of(self, transaction: Transaction) -> QuotaDemand:
         """Return what a transaction needs."""
@@ -140,7 +140,9 @@ class BlockQuotas:
         if rule.reads is None and rule.patient_asked_about is None and rule.checks_consents is None:
             return NO_DEMAND
         state, reads, time_s = self._state, record_count_of(transaction), self._time_ms // 1000
-        left = refusals_left(transaction, state, self._parameters, time_s) if self._limits_refusals else ()
+        left = (
+            remaining_denials_by_counter(transaction, state, self._parameters, time_s) if self._limits_refusals else ()
+        )
         check = rule.checks_consents and rule.checks_consents(transaction, state, self._time_ms)
         if check is None:
             return QuotaDemand(reads, left)
@@ -230,11 +232,11 @@ def _keys(
 ) -> tuple[tuple[bytes, int], ...]:
     """Return the counters that a refusal increases, with their limits."""
     signer = transaction.body.signers[0]
-    asker, _ = load_key_owner(state, signer) or (signer, None)
-    if asker == patient:
+    requester, _ = load_key_owner(state, signer) or (signer, None)
+    if requester == patient:
         return ()
     in_emergency = RULES[transaction.method.name].in_emergency
     is_emergency = in_emergency is not None and in_emergency(transaction.arguments, state)
-    of_pair, of_member = RecordRequester(patient, asker, transaction.body.payer, is_emergency).counters(parameters)
+    of_pair, of_member = RecordRequester(patient, requester, transaction.body.payer, is_emergency).counters(parameters)
     # A custodian's refused transaction does not count for the reader.
     return (of_member,) if transaction.method.by_member else (of_pair, of_member)

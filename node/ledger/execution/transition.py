@@ -13,8 +13,8 @@ from caretrace.protocol.genesis import Genesis, Parameters
 from caretrace.protocol.trail import HEADS_SINCE, TRAIL_HEADS, TrailHead, concerned, named_in, subjects_of
 from caretrace.protocol.transaction import SEEN_LIST_COUNT, Transaction, seen_digest, seen_key
 from node.ledger.contracts.entries import PEOPLE, Patient, load_validators
-from node.ledger.contracts.members import reopening_writes
-from node.ledger.contracts.protocol import begin_block, version_in_force
+from node.ledger.contracts.members import network_reopening_writes
+from node.ledger.contracts.protocol import protocol_version_writes, version_in_force
 from node.ledger.contracts.registry import RULES
 from node.ledger.contracts.rule import ContractError, ExecutionContext, StateOverlay
 from node.ledger.contracts.signers import KEY_OWNERS
@@ -145,9 +145,9 @@ def execute_block(
     """
     overlay = StateOverlay(parent.state)
     version = max(header.version, version_in_force(overlay))
-    overlay.apply(begin_block(overlay, version, header.height))
+    overlay.apply(protocol_version_writes(overlay, version, header.height))
     for reopening in parent.reopenings:
-        overlay.apply(reopening_writes(reopening, overlay, header.time_ms))
+        overlay.apply(network_reopening_writes(reopening, overlay, header.time_ms))
     in_force = load_validators(overlay)
     outcomes: list[bytes] = []
     leaves: list[bytes] = []
@@ -200,7 +200,7 @@ def _execute_one(
 ) -> tuple[str, tuple[Event, ...]]:
     """Apply one transaction to ``overlay``, unless its rule refuses it. Return its outcome's code and events."""
     body = transaction.body
-    call = ExecutionContext(
+    context = ExecutionContext(
         tx_id=transaction.id,
         signers=body.signers,
         payer=body.payer,
@@ -214,7 +214,7 @@ def _execute_one(
         version=version,
     )
     try:
-        changes = RULES[body.method].execute(call, overlay)
+        changes = RULES[body.method].execute(context, overlay)
     except ContractError as error:
         return error.code, refused_events(error, body.method, version)
     overlay.apply(changes.writes)

@@ -91,7 +91,7 @@ class PeerRequester:
         try:
             with deadline.scope:
                 async with self._turns:
-                    answer = await self._exchange(request)
+                    response = await self._exchange(request)
         except STREAM_ENDS as error:
             raise PeerUnreachableError("the connection ended before the response") from error
         except ProtocolRefusedError as error:
@@ -99,7 +99,7 @@ class PeerRequester:
         finally:
             self._deadlines.remove(deadline)
         if not deadline.scope.cancelled_caught:
-            return _content_of(answer)
+            return _content_of(response)
         waited_s = deadline.scope.deadline - began_s
         if waited_s > timeout_s + 1:
             raise RequestTimeoutError(f"no complete response within {waited_s:.0f} s: the connection may be too slow")
@@ -112,14 +112,14 @@ class PeerRequester:
         stream.may_grow = True  # A response is kept whole anyway, so a small window saves no memory.
         try:
             await stream.write(request)
-            answer = await self._read_answer(stream)
+            response = await self._read_answer(stream)
         except BaseException:
             stream.reset_nowait()
             raise
         finally:
             self._arriving.discard(stream)
         self._idle.append(stream)
-        return answer
+        return response
 
     async def _read_answer(self, stream: MuxerStream) -> bytes:
         decoder = FrameDecoder(self._frame_bytes_max)
@@ -135,13 +135,13 @@ class PeerRequester:
                 return messages[0]
 
 
-def _content_of(answer: bytes) -> bytes:
-    if answer[:1] == _REFUSED:
-        words = answer[1 : _REASON_BYTES_MAX + 1].decode("utf-8", "replace")
-        raise RequestRefusedError("".join(filter(str.isprintable, words)))  # It may be logged.
-    if answer[:1] != _ANSWERED:
+def _content_of(response: bytes) -> bytes:
+    if response[:1] == _REFUSED:
+        message = response[1 : _REASON_BYTES_MAX + 1].decode("utf-8", "replace")
+        raise RequestRefusedError("".join(filter(str.isprintable, message)))  # It may be logged.
+    if response[:1] != _ANSWERED:
         raise PeerFaultError("sent a malformed response")
-    return answer[1:]
+    return response[1:]
 
 
 class PeerResponder:
@@ -180,10 +180,10 @@ class PeerResponder:
             return _REFUSED + NO_SUCH_SERVICE.encode()
         try:
             with trio.fail_after(self._limits.request_handling_s_max):
-                answer = await handler(self._peer_name, request[name_end:])
+                response = await handler(self._peer_name, request[name_end:])
         except RequestRefusedError as refusal:
             return _REFUSED + str(refusal).encode()[:_REASON_BYTES_MAX]
         except trio.TooSlowError:
             return _REFUSED + b"took too long"
-        assert len(answer) <= self._limits.message_size_bytes_max, f"an answer of {len(answer)} bytes is too large"
-        return _ANSWERED + answer
+        assert len(response) <= self._limits.message_size_bytes_max, f"an answer of {len(response)} bytes is too large"
+        return _ANSWERED + response

@@ -39,9 +39,9 @@ class ListenError(Exception):
 
     code = "network.cannot_listen"
 
-    def __init__(self, address: str, words: str) -> None:
+    def __init__(self, address: str, reason: str) -> None:
         """Name the address and what is wrong with it."""
-        super().__init__(f"cannot listen on {address}: {words}")
+        super().__init__(f"cannot listen on {address}: {reason}")
         self.address = address
 
 

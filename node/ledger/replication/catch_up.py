@@ -252,22 +252,22 @@ class BlockSync:
         before = height, epoch = self._place
         request = encode(BlocksRequest(height + 1, epoch))
         try:
-            answer = BLOCKS_RESPONSE.decode(await self._network.request(holder, service, request, timeout_s))
-            for link in answer.reopenings:
+            response = BLOCKS_RESPONSE.decode(await self._network.request(holder, service, request, timeout_s))
+            for link in response.reopenings:
                 if link.recovery.epoch == self._chain.ledger.validators.epoch:
                     self._driver.reopen(link)
             # A state from before the reopening must not replace the blocks that the reopening has left out.
             if self._chain.left_out is not None:
                 return False
             # The peer's height is not proven, but the state that is fetched then will be.
-            if answer.head_height - height > self._blocks_behind_max and await self._take_state():
+            if response.head_height - height > self._blocks_behind_max and await self._take_state():
                 return False
-            if not answer.blocks and answer.head_height > height and self._place == before:
+            if not response.blocks and response.head_height > height and self._place == before:
                 self._pruned.add(holder)  # Its own history begins above this node's last block.
                 return False
             # One response at a time, so that a block that two peers have sent is checked once.
             async with self._applying:
-                for encoded in answer.blocks:
+                for encoded in response.blocks:
                     await self._apply(holder, decode_certified_block(encoded))
         except RequestError as error:
             log.log(
@@ -612,5 +612,5 @@ async def wait_for_quorum_height(chain: Blockchain, network: PeerMessaging) -> N
 
 async def _ask_head_height(peer: str, request: bytes, network: PeerMessaging, heights: dict[str, int]) -> None:
     with suppress(RequestError, DecodeError):
-        answer = await network.request(peer, BLOCKS_SERVICE, request, HEIGHT_TIMEOUT_S)
-        heights[peer] = BLOCKS_RESPONSE.decode(answer).head_height
+        response = await network.request(peer, BLOCKS_SERVICE, request, HEIGHT_TIMEOUT_S)
+        heights[peer] = BLOCKS_RESPONSE.decode(response).head_height

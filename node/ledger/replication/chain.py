@@ -17,7 +17,7 @@ from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.transaction import Transaction
 from caretrace.protocol.versions import FIRST_PROGRAMS, NEWEST
 from node.ledger.contracts.entries import MEMBERS
-from node.ledger.contracts.members import check_reopened_members, reopening_writes
+from node.ledger.contracts.members import check_members_of_network_reopening, network_reopening_writes
 from node.ledger.contracts.protocol import header_version, version_at, version_in_force
 from node.ledger.contracts.rule import StateOverlay
 from node.ledger.execution.includable import check_block, select_transactions
@@ -112,8 +112,8 @@ class Blockchain:
             raise ReopeningError(f"it builds on block {named.height}, which is not this node's head")
         state = StateOverlay(self.ledger.state)
         for earlier in self.ledger.reopenings:
-            state.apply(reopening_writes(earlier, state, 0))
-        check_reopened_members(named, state)
+            state.apply(network_reopening_writes(earlier, state, 0))
+        check_members_of_network_reopening(named, state)
         self.ledger.reopen(link)
         log.warning("the organisations' recovery has ended epoch %d with block %d", named.epoch, named.height)
         return True

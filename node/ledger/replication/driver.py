@@ -36,11 +36,11 @@ from consensus.engine import (
     PersistedState,
     ShuttingDown,
     TimerFired,
-    WorkWaiting,
+    TransactionsPending,
 )
 from consensus.pbft.replica import PbftReplica
 from consensus.raft.replica import RaftReplica
-from node.ledger.contracts.protocol import header_version, is_upgrade_fence
+from node.ledger.contracts.protocol import header_stops_older_releases, header_version
 from node.ledger.contracts.rule import record_count_of
 from node.ledger.execution.includable import BlockInvalidError, select_transactions
 from node.ledger.execution.transition import BlockExecution
@@ -113,8 +113,8 @@ class BlockProposer:
         if self._drafted is not None:
             included, drafted_ms = self._drafted
             if (count := len(included)) < BLOCK_TRANSACTIONS_MIN:
-                calls = (*included, *self._mempool.oldest(BLOCK_TRANSACTIONS_MIN))
-                if sum(record_count_of(each) == 1 for each in calls) >= CROWD_TRANSACTIONS:
+                transactions = (*included, *self._mempool.oldest(BLOCK_TRANSACTIONS_MIN))
+                if sum(record_count_of(each) == 1 for each in transactions) >= CROWD_TRANSACTIONS:
                     self._crowded_until_ms = now_ms + min(CROWD_HOLD_MS_MAX, 2 * (now_ms - drafted_ms))
             # A small block that was quick says nothing about a full one.
             if count >= self._pace.size or now_ms - drafted_ms > BLOCK_TARGET_MS:
@@ -129,7 +129,7 @@ class BlockProposer:
 
     def _owes_block(self) -> bool:
         """Tell whether the next block is due now, also without transactions."""
-        return bool(self._chain.ledger.reopenings) or is_upgrade_fence(self._chain.head.header.version)
+        return bool(self._chain.ledger.reopenings) or header_stops_older_releases(self._chain.head.header.version)
 
     def overdue_ms(self, now_ms: int) -> int:
         """Return the time by which a working primary would have made an empty block, to advance the block time.
@@ -166,7 +166,7 @@ class BlockProposer:
             return None
         parameters = self._chain.genesis.parameters
         time_ms = max(head.time_ms + 1, self._wall_ms())
-        is_empty = bool(self._chain.ledger.reopenings) or is_upgrade_fence(
+        is_empty = bool(self._chain.ledger.reopenings) or header_stops_older_releases(
             header_version(self._chain.ledger.state, time_ms)
         )
         is_due = is_empty or self._owes_block()
@@ -269,8 +269,8 @@ class BlockBodyFetcher:
             if not missing:
                 break
             try:
-                answer = await self._network.request(holder, BODIES_SERVICE, encode(missing), FETCH_TIMEOUT_S)
-                self._take(decode_bodies(answer), wanted, found)
+                response = await self._network.request(holder, BODIES_SERVICE, encode(missing), FETCH_TIMEOUT_S)
+                self._take(decode_bodies(response), wanted, found)
             except RequestError:
                 continue
             except BlockBodyError as error:
@@ -621,13 +621,13 @@ class ConsensusDriver:
         self._waiting_since_ms = 0
         self._outside_from_ms: int | None = None
         self.halted: str | None = None
-        self._duties = self._handlers_by_effect()
-        self._new_start_number: Callable[[], bytes] = bytes
+        self._effect_handlers = self._handlers_by_effect()
+        self._new_hello_nonce: Callable[[], bytes] = bytes
         self._listeners: ConsensusCallbacks  # Set by ``listen``.
 
-    async def run(self, new_start_number: Callable[[], bytes]) -> None:
+    async def run(self, new_hello_nonce: Callable[[], bytes]) -> None:
         """Start the engine and step it until cancelled; ``new_start_nonce`` gives 16 fresh random bytes."""
-        self._new_start_number = new_start_number
+        self._new_hello_nonce = new_hello_nonce
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             self._start_engine()
@@ -662,7 +662,7 @@ class ConsensusDriver:
     def _start_engine(self) -> None:
         self._outside_from_ms = _now_ms()
         self._carry_out(
-            self.engine.start(_now_ms(), self._stored_votes.on_disk(self._chain.head), self._new_start_number())
+            self.engine.start(_now_ms(), self._stored_votes.on_disk(self._chain.head), self._new_hello_nonce())
         )
 
     def _begin_epoch(self) -> None:
@@ -760,7 +760,7 @@ class ConsensusDriver:
         if is_waiting != self._was_waiting:
             self._was_waiting = is_waiting
             self._waiting_since_ms = now_ms
-            self._step(WorkWaiting(self._was_waiting))
+            self._step(TransactionsPending(self._was_waiting))
         draft_ms = self._proposer.due_ms(now_ms)
         if draft_ms is not None and draft_ms <= _now_ms():
             draft = self._proposer.draft(now_ms)
@@ -775,15 +775,17 @@ class ConsensusDriver:
     def _carry_out(self, effects: tuple[engine.Effect, ...]) -> None:
         running = self.engine
         for effect in effects:
-            self._duties[type(effect)](effect)
+            self._effect_handlers[type(effect)](effect)
             if self.engine is not running:
                 return  # The engine's epoch has ended.
 
     def _handlers_by_effect(self) -> dict[type, Callable[[Any], object]]:
         """Return the function that carries out each kind of effect."""
         return {
-            engine.Persist: self._persist,
-            engine.Truncate: lambda spent: self._stored_votes.truncate(spent.records, self._chain.head.header.height),
+            engine.PersistVotes: self._persist,
+            engine.CompactVoteLog: lambda spent: self._stored_votes.truncate(
+                spent.records, self._chain.head.header.height
+            ),
             engine.Send: lambda send: self._network.send(send.peer, _channel(send.data), send.data),
             engine.Broadcast: self._broadcast,
             engine.DraftBlock: self._proposer.want,
@@ -793,7 +795,7 @@ class ConsensusDriver:
             engine.SetTimer: lambda timer: self._timers.__setitem__(timer.name, timer.at_ms),
             engine.CancelTimer: lambda timer: self._timers.pop(timer.name, None),
             engine.CatchUp: lambda behind: self._listeners.catch_up(behind.height, behind.peers),
-            engine.LaterEpoch: lambda later: self._listeners.later_epoch(later.peer),
+            engine.PeerInLaterEpoch: lambda later: self._listeners.later_epoch(later.peer),
             engine.ViewEntered: self._enter_view,
             engine.ViewLeft: self._leave_view,
             engine.ReadConfirmed: lambda found: self._listeners.confirmed(found.number, found.height),
@@ -827,7 +829,7 @@ class ConsensusDriver:
         self.halted = effect.reason
         log.error("this node is non-voting: %s", effect.reason)
 
-    def _persist(self, effect: engine.Persist) -> None:
+    def _persist(self, effect: engine.PersistVotes) -> None:
         bodies = self._in_flight.transactions(effect.bodies_of) if effect.bodies_of is not None else ()
         self._stored_votes.keep(effect.records, bodies)
         self._metrics.vote_syncs.inc()
@@ -888,20 +890,20 @@ class LinearizableReads:
     The engine asks a majority for the highest height that they voted for. The request then waits for that height.
     """
 
-    def __init__(self, chain: Blockchain, driver: ConsensusDriver, new_number: Callable[[], bytes]) -> None:
-        """``new_number`` returns a nonce: 16 bytes that it has never returned before."""
+    def __init__(self, chain: Blockchain, driver: ConsensusDriver, new_nonce: Callable[[], bytes]) -> None:
+        """``new_nonce`` returns a nonce: 16 bytes that it has never returned before."""
         self._chain = chain
         self._driver = driver
-        self._new_number = new_number
+        self._new_nonce = new_nonce
         self._confirmed: dict[bytes, int] = {}
         self._changed = trio.Event()
         self._open: set[bytes] = set()
         chain.listen(self._on_commit)
 
-    def on_confirmed(self, number: bytes, height: int) -> None:
+    def on_confirmed(self, nonce: bytes, height: int) -> None:
         """Store the height that the engine has found for a read, if a request still waits for it."""
-        if number in self._open:
-            self._confirmed[number] = height
+        if nonce in self._open:
+            self._confirmed[nonce] = height
             self._wake()
 
     async def catch_up(self) -> int | None:
@@ -918,21 +920,21 @@ class LinearizableReads:
         asked: set[bytes] = set()
         try:
             while True:
-                number = self._new_number()
-                asked.add(number)
-                self._open.add(number)
-                self._driver.post(ConfirmRead(number))
+                nonce = self._new_nonce()
+                asked.add(nonce)
+                self._open.add(nonce)
+                self._driver.post(ConfirmRead(nonce))
                 with trio.move_on_after(ASK_AGAIN_S):
                     while not asked & self._confirmed.keys():
                         await self._changed.wait()
-                    height = min(self._confirmed[number] for number in asked & self._confirmed.keys())
+                    height = min(self._confirmed[nonce] for nonce in asked & self._confirmed.keys())
                     while self._chain.head.header.height < height:
                         await self._changed.wait()
                     return height
         finally:
             self._open -= asked
-            for number in asked:
-                self._confirmed.pop(number, None)
+            for nonce in asked:
+                self._confirmed.pop(nonce, None)
 
     def _on_commit(self, _: NewBlock) -> None:
         self._wake()

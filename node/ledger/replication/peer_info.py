@@ -43,17 +43,17 @@ ASK_AGAIN_S = 2.0
 PEERS_ASKED_MAX = 32
 
 
-class Presence(Value, frozen=True):
+class VotingStatusAndClock(Value, frozen=True):
     """Whether a node votes, and its clock."""
 
     votes: bool
     time_ms: Uint
 
 
-PRESENCE: Form[Presence] = Form(Presence, 64)
+PRESENCE: Form[VotingStatusAndClock] = Form(VotingStatusAndClock, 64)
 
 
-class PresenceMonitor:
+class PeerVotingAndClockMonitor:
     """Regularly asks the connected members whether they vote, and what time their clocks show.
 
     A node that was restored, has lost its vote log, or is alone in its view connects like the others but does not vote.
@@ -106,15 +106,15 @@ class PresenceMonitor:
     async def _ask(self, peer: str) -> None:
         asked_ms = self._wall_ms()
         try:
-            answer = PRESENCE.decode(await self._network.request(peer, PRESENCE_SERVICE, b"", REQUEST_TIMEOUT_S))
+            response = PRESENCE.decode(await self._network.request(peer, PRESENCE_SERVICE, b"", REQUEST_TIMEOUT_S))
         except RequestError as error:
             log.debug("%s did not say whether it votes: %s", peer, error)
             return
         except DecodeError as error:
             self._network.drop(peer, f"sent a malformed presence: {error}")
             return
-        self._ahead_ms[peer] = (asked_ms + self._wall_ms()) // 2 - answer.time_ms
-        if answer.votes:
+        self._ahead_ms[peer] = (asked_ms + self._wall_ms()) // 2 - response.time_ms
+        if response.votes:
             self._followers.discard(peer)
         else:
             self._followers.add(peer)
@@ -125,7 +125,7 @@ class PresenceMonitor:
         self._wake.set()
 
     async def _answer(self, _peer: str, _payload: bytes) -> bytes:
-        return encode(Presence(self._votes(), self._wall_ms()))
+        return encode(VotingStatusAndClock(self._votes(), self._wall_ms()))
 
 
 # --- Releases ---------------------------------------------------------------------------------------------------------
@@ -189,11 +189,11 @@ class PeerReleases:
 
     async def _ask(self, peer: str) -> None:
         try:
-            program = PROGRAM.decode(await self._network.request(peer, PROGRAM_SERVICE, b"", REQUEST_TIMEOUT_S))
+            release = PROGRAM.decode(await self._network.request(peer, PROGRAM_SERVICE, b"", REQUEST_TIMEOUT_S))
         except RequestRefusedError as error:
             if str(error) != NO_SUCH_SERVICE:
                 return
-            program = _FIRST_PROGRAM
+            release = _FIRST_PROGRAM
         except RequestError as error:
             log.debug("%s did not say which release it runs: %s", peer, error)
             return
@@ -201,9 +201,9 @@ class PeerReleases:
             self._network.drop(peer, f"sent a malformed release version: {error}")
             return
         self._unasked.discard(peer)
-        program = ReleaseInfo(program.release, supported_version(program.release, program.newest_version))
-        self._known[peer] = program
-        self._chain.releases.setdefault(program.newest_version, program.release)
+        release = ReleaseInfo(release.release, supported_version(release.release, release.newest_version))
+        self._known[peer] = release
+        self._chain.releases.setdefault(release.newest_version, release.release)
 
     async def _answer(self, _peer: str, _payload: bytes) -> bytes:
         return encode(self.own)
@@ -333,7 +333,7 @@ class AddressBook:
         # Do this before the request: if this node learns a new address during the request, it must ask the peer again.
         self._unasked.discard(peer)
         try:
-            answer = await self._network.request(peer, ADDRESS_SERVICE, self._encoded(), REQUEST_TIMEOUT_S)
+            response = await self._network.request(peer, ADDRESS_SERVICE, self._encoded(), REQUEST_TIMEOUT_S)
         except RequestRefusedError as error:
             if str(error) != NO_SUCH_SERVICE:  # Older releases do not have this service.
                 self._unasked.add(peer)
@@ -343,7 +343,7 @@ class AddressBook:
             log.debug("%s did not say where members have moved to: %s", peer, error)
             return
         try:
-            moves = decode_addresses(answer)
+            moves = decode_addresses(response)
         except DecodeError as error:
             self._network.drop(peer, f"sent malformed addresses: {error}")
             return
@@ -390,7 +390,7 @@ FORGET_S = 30.0
 RUNS_MAX = 4
 
 
-class NodeRun(Value, frozen=True):
+class NodeProcessIdentity(Value, frozen=True):
     """One start of a node, and the IP address from which a peer has seen it; empty if that is unknown."""
 
     id: Bytes32
@@ -400,7 +400,7 @@ class NodeRun(Value, frozen=True):
 class DuplicateNodeRuns(Value, frozen=True):
     """The runs that use the receiver's key at the same time; usually none."""
 
-    runs: Annotated[tuple[NodeRun, ...], msgspec.Meta(max_length=2)]
+    runs: Annotated[tuple[NodeProcessIdentity, ...], msgspec.Meta(max_length=2)]
 
 
 RIVAL_RUNS: Form[DuplicateNodeRuns] = Form(DuplicateNodeRuns, 256)
@@ -420,7 +420,7 @@ class DuplicateNodeDetector:
         self._run_id = run_id
         self._network = network
         self._wall_ms = wall_ms
-        self._runs: dict[str, list[NodeRun]] = {}
+        self._runs: dict[str, list[NodeProcessIdentity]] = {}
         self._doubled_ms: dict[str, int] = {}
         self._reports: dict[str, tuple[str, int]] = {}
         self._unasked: set[str] = set()
@@ -465,10 +465,10 @@ class DuplicateNodeDetector:
             # Releases up to 0.4.0 do not have this service.
             log.debug("%s did not send its run id: %s", peer, error)
 
-    def _note(self, peer: str, run_id: bytes) -> tuple[NodeRun, ...]:
+    def _note(self, peer: str, run_id: bytes) -> tuple[NodeProcessIdentity, ...]:
         """Remember a peer's run. If an earlier run has returned, return it and the run that it has replaced."""
         host = next((each.host for each in self._network.statuses() if each.name == peer), "")
-        run, before = NodeRun(run_id, host), self._runs.get(peer, [])
+        run, before = NodeProcessIdentity(run_id, host), self._runs.get(peer, [])
         self._runs[peer] = [*(each for each in before if each.id != run_id), run][-RUNS_MAX:]
         if all(each.id != run_id for each in before[:-1]):
             return ()

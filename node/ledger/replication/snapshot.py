@@ -156,10 +156,10 @@ class SnapshotServer:
                 parts.append(tuple(entries))
             return parts
 
-        answer = encode(await self._read_in_thread(read))
+        response = encode(await self._read_in_thread(read))
         if request.height in self._held:
-            self._held[request.height].sent_bytes += len(answer)
-        return answer
+            self._held[request.height].sent_bytes += len(response)
+        return response
 
     async def _seen(self, _peer: str, payload: bytes) -> bytes:
         request = _decoded(SEEN_REQUEST, payload)
@@ -259,9 +259,9 @@ class _MissingParts:
         self.in_flight += len(taken)
         return taken
 
-    def give_back(self, asked: Sequence[int], given: Sequence[int]) -> None:
-        self.in_flight -= len(asked)
-        self._missing.update(dict.fromkeys(asked[len(given) :]))
+    def give_back(self, requested: Sequence[int], given: Sequence[int]) -> None:
+        self.in_flight -= len(requested)
+        self._missing.update(dict.fromkeys(requested[len(given) :]))
 
 
 class SnapshotFetcher:
@@ -303,8 +303,8 @@ class SnapshotFetcher:
         done = False
         self._slow.clear()
         try:
-            with closing(IncomingSnapshot.open(self._folder, self._depth)) as arriving:
-                done = await self._fetch_into(arriving)
+            with closing(IncomingSnapshot.open(self._folder, self._depth)) as incoming:
+                done = await self._fetch_into(incoming)
         except* DatabaseCorruptError as group:
             # The new copy is damaged, not the ledger. Otherwise the node would move the ledger to quarantine.
             log.error("the downloaded snapshot is damaged on disk, so it is fetched again: %s", group.exceptions)
@@ -313,7 +313,7 @@ class SnapshotFetcher:
             self.progress = None
         return done
 
-    async def _fetch_into(self, arriving: IncomingSnapshot) -> bool:
+    async def _fetch_into(self, incoming: IncomingSnapshot) -> bool:
         fruitless = 0
         while fruitless < ROUNDS_WITHOUT_GAIN_MAX:
             offers = await self._offers()
@@ -325,14 +325,14 @@ class SnapshotFetcher:
             if newest.header.height <= self._chain.head.height:
                 return False
             log.info("fetching the snapshot of block %d from %s", newest.header.height, ", ".join(sorted(offers)))
-            await trio.to_thread.run_sync(arriving.begin, newest)
-            before = len(arriving.missing)
-            await self._fetch_parts(arriving, offers)
-            if not arriving.missing and await self._fetch_seen(arriving, offers):
-                arriving.finish(self._chain.genesis, self._genesis_state, self._chain.ledger.vote_log_key)
+            await trio.to_thread.run_sync(incoming.begin, newest)
+            before = len(incoming.missing)
+            await self._fetch_parts(incoming, offers)
+            if not incoming.missing and await self._fetch_seen(incoming, offers):
+                incoming.finish(self._chain.genesis, self._genesis_state, self._chain.ledger.vote_log_key)
                 log.info("the snapshot of block %d is complete and verified", newest.header.height)
                 return True
-            fruitless = 0 if len(arriving.missing) < before else fruitless + 1
+            fruitless = 0 if len(incoming.missing) < before else fruitless + 1
             await trio.sleep(ROUND_PAUSE_S)
         log.warning("no member can send a snapshot now")
         return False
@@ -369,40 +369,40 @@ class SnapshotFetcher:
         else:
             offers[peer] = offer
 
-    async def _fetch_parts(self, arriving: IncomingSnapshot, offers: Mapping[str, SnapshotManifest]) -> None:
+    async def _fetch_parts(self, incoming: IncomingSnapshot, offers: Mapping[str, SnapshotManifest]) -> None:
         """Fetch the missing parts from the members that offer the state, several at a time."""
-        parts = _MissingParts(arriving.missing, min(len(offers), SENDERS_MAX))
-        self._report_progress(arriving)
+        parts = _MissingParts(incoming.missing, min(len(offers), SENDERS_MAX))
+        self._report_progress(incoming)
         unasked = iter(sorted(offers, key=lambda peer: (peer in self._slow, -offers[peer].header.height)))
 
         async def fetch() -> None:
             for peer in unasked:
-                await self._fetch_from(peer, offers[peer], arriving, parts)
+                await self._fetch_from(peer, offers[peer], incoming, parts)
 
         async with trio.open_nursery() as nursery:
             for _ in range(SENDERS_MAX):
                 nursery.start_soon(fetch)
 
     async def _fetch_from(
-        self, peer: str, offer: SnapshotManifest, arriving: IncomingSnapshot, parts: _MissingParts
+        self, peer: str, offer: SnapshotManifest, incoming: IncomingSnapshot, parts: _MissingParts
     ) -> None:
-        foundation = arriving.foundation
+        foundation = incoming.foundation
         assert foundation is not None, "a foundation is chosen before its parts are fetched"
         while parts.are_missing:
-            asked = parts.take(lambda part: offer.part_hash(part) == foundation.part_hash(part))
-            if not asked:
+            requested = parts.take(lambda part: offer.part_hash(part) == foundation.part_hash(part))
+            if not requested:
                 if not parts.in_flight:
                     return
                 await trio.sleep(0.05)  # Another member may still fail to send its part.
                 continue
             given: Sequence[int] = ()
             try:
-                answer = await self._ask_parts(peer, offer.header.height, asked)
+                response = await self._ask_parts(peer, offer.header.height, requested)
                 async with self._writing:
-                    found = dict(zip(asked, answer, strict=False))
-                    await trio.to_thread.run_sync(arriving.add_chunks, found)
-                given = asked[: len(answer)]
-                self._report_progress(arriving)
+                    found = dict(zip(requested, response, strict=False))
+                    await trio.to_thread.run_sync(incoming.add_chunks, found)
+                given = requested[: len(response)]
+                self._report_progress(incoming)
             except RequestError as error:
                 log.info("%s did not send snapshot parts: %s", peer, error)
                 self._slow.add(peer)
@@ -411,52 +411,52 @@ class SnapshotFetcher:
                 self._network.drop(peer, f"sent invalid snapshot parts: {error}")
                 return
             finally:
-                parts.give_back(asked, given)
+                parts.give_back(requested, given)
 
-    async def _ask_parts(self, peer: str, height: int, asked: Sequence[int]) -> Sequence[SnapshotChunk]:
+    async def _ask_parts(self, peer: str, height: int, requested: Sequence[int]) -> Sequence[SnapshotChunk]:
         """Ask for parts. A part that is too large for one response takes several.
 
         Attack: somebody chooses the names of their entries so that all belong to one part.
         """
         begun: SnapshotChunk = ()
         while True:
-            request = encode(SnapshotPartsRequest(height, begun[-1][0] if begun else bytes(32), tuple(asked)))
-            answer = PARTS.decode(await self._network.request(peer, PARTS_SERVICE, request, REQUEST_TIMEOUT_S))
-            if not 0 < len(answer) <= len(asked):
+            request = encode(SnapshotPartsRequest(height, begun[-1][0] if begun else bytes(32), tuple(requested)))
+            response = PARTS.decode(await self._network.request(peer, PARTS_SERVICE, request, REQUEST_TIMEOUT_S))
+            if not 0 < len(response) <= len(requested):
                 raise SnapshotError("the response has no parts, or more than requested")
-            begun += answer[0]
-            if part_size_bytes(answer[0]) < PARTS_BYTES_MAX:
-                return (begun, *answer[1:])
+            begun += response[0]
+            if part_size_bytes(response[0]) < PARTS_BYTES_MAX:
+                return (begun, *response[1:])
             if part_size_bytes(begun) > PART_BYTES_MAX:
                 raise SnapshotError("a part exceeds the size limit")
-            asked = asked[:1]
+            requested = requested[:1]
 
-    async def _fetch_seen(self, arriving: IncomingSnapshot, offers: Mapping[str, SnapshotManifest]) -> bool:
+    async def _fetch_seen(self, incoming: IncomingSnapshot, offers: Mapping[str, SnapshotManifest]) -> bool:
         """Fetch the state's lists of known transaction ids, from one member after the other."""
-        assert arriving.foundation is not None, "the parts of the state are complete"
-        height = arriving.foundation.header.height
+        assert incoming.foundation is not None, "the parts of the state are complete"
+        height = incoming.foundation.header.height
         for peer in sorted(peer for peer, offer in offers.items() if offer.header.height == height):
             try:
-                while not arriving.is_every_list_here:
-                    request = encode(SeenIdsRequest(height, *arriving.last_seen))
-                    answer = SEEN.decode(await self._network.request(peer, SEEN_SERVICE, request, REQUEST_TIMEOUT_S))
-                    if not answer:
+                while not incoming.is_every_list_here:
+                    request = encode(SeenIdsRequest(height, *incoming.last_seen))
+                    response = SEEN.decode(await self._network.request(peer, SEEN_SERVICE, request, REQUEST_TIMEOUT_S))
+                    if not response:
                         raise SnapshotError("lists of seen transaction ids are missing")
-                    await trio.to_thread.run_sync(arriving.add_seen, answer)
+                    await trio.to_thread.run_sync(incoming.add_seen, response)
             except RequestError as error:
                 log.info("%s did not send the seen transaction ids: %s", peer, error)
                 self._slow.add(peer)
             except (DecodeError, SnapshotError) as error:
                 # It is unknown which ids this member left out, so start again with the next member.
-                arriving.drop_seen()
+                incoming.drop_seen()
                 self._network.drop(peer, f"sent invalid lists of seen transaction ids: {error}")
             else:
                 return True
         return False
 
-    def _report_progress(self, arriving: IncomingSnapshot) -> None:
+    def _report_progress(self, incoming: IncomingSnapshot) -> None:
         had = self.progress
-        here, of = arriving.part_counts
+        here, of = incoming.part_counts
         self.progress = (here, of)
         if had is None or here // LOG_EVERY_PARTS != had[0] // LOG_EVERY_PARTS:
             log.info("snapshot download: %d of %d parts", here, of)
@@ -484,15 +484,15 @@ class HistoryBackfill:
     """
 
     def __init__(
-        self, chain: Blockchain, network: PeerMessaging, on_whole: Callable[[], None], history_days: int
+        self, chain: Blockchain, network: PeerMessaging, on_complete: Callable[[], None], history_days: int
     ) -> None:
-        """Fetch over ``network``. ``on_whole`` is called once the history is complete, even if it was from the start.
+        """Fetch over ``network``. ``on_complete`` is called once the history is complete, also if it always was.
 
         The history is complete if it has all blocks of the last ``history_days`` days. 0 means all blocks.
         """
         self._chain = chain
         self._network = network
-        self._on_whole = on_whole
+        self._on_whole = on_complete
         self._history_days = history_days
         self._hasty_until = 0.0
 
@@ -570,8 +570,8 @@ async def _request_block(
         RequestError: the member does not send it.
         DecodeError, HistoryMismatchError: the member sent something else.
     """
-    answer = HISTORY.decode(await network.request(peer, HISTORY_SERVICE, encode(HistoryRequest(height)), timeout_s))
-    past = check_past_block(answer[0], link, epochs) if answer else None
+    response = HISTORY.decode(await network.request(peer, HISTORY_SERVICE, encode(HistoryRequest(height)), timeout_s))
+    past = check_past_block(response[0], link, epochs) if response else None
     if past is None or past.block.header.height != height:
         raise HistoryMismatchError("it is not the block of that height")
     return past

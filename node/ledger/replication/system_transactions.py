@@ -77,31 +77,31 @@ class StudyEnrolmentSubmitter:
             await self._wake.wait()
             self._wake = trio.Event()
 
-    async def _continue(self, line: EnrolmentCursor) -> None:
+    async def _continue(self, cursor: EnrolmentCursor) -> None:
         now_s = trio.current_time()
-        if line != self._seen:
-            self._seen, self._progress_s = line, now_s
+        if cursor != self._seen:
+            self._seen, self._progress_s = cursor, now_s
         study, submitted = self._submitted
-        is_mine = study == line.study and line.page <= submitted and now_s < self._submitted_s + PORTIONS_AGAIN_S
+        is_mine = study == cursor.study and cursor.page <= submitted and now_s < self._submitted_s + PORTIONS_AGAIN_S
         if not is_mine:
             due_s = self._progress_s + TURN_S * enrolment_submitter_rank(
-                self._chain.ledger.state, self._name, line.study
+                self._chain.ledger.state, self._name, cursor.study
             )
             if now_s < due_s:
                 return
-            submitted = line.page
-        until = min(line.pages, line.page + PORTIONS_PER_BLOCK_MAX)
+            submitted = cursor.page
+        until = min(cursor.pages, cursor.page + PORTIONS_PER_BLOCK_MAX)
         if submitted >= until:
             return
-        self._submitted, self._submitted_s = (line.study, until), now_s
-        await self._submit_portions([EnrolPortion(line.study, page) for page in range(submitted, until)])
+        self._submitted, self._submitted_s = (cursor.study, until), now_s
+        await self._submit_portions([EnrolPortion(cursor.study, page) for page in range(submitted, until)])
 
     async def _submit_portions(self, portions: Sequence[EnrolPortion]) -> None:
         not_after_s = self._wall_ms() // 1000 + LIFETIME_S
         envelopes = [self._sign(not_after_s, "study.enrol", portion)[1] for portion in portions]
-        for portion, answer in zip(portions, await self._submit(envelopes), strict=True):
-            if isinstance(answer, TransactionRejection):
-                log.warning("batch %d of a study's enrolment was rejected: %s", portion.page, answer.detail)
+        for portion, result in zip(portions, await self._submit(envelopes), strict=True):
+            if isinstance(result, TransactionRejection):
+                log.warning("batch %d of a study's enrolment was rejected: %s", portion.page, result.detail)
 
 
 def enrolment_submitter_rank(state: StateReader, name: str, study: bytes) -> int:
@@ -174,9 +174,9 @@ class ValidatorRoleAcceptor:
         if not self._is_ready():
             return ROLE_POLL_EVERY_S
         _, envelope = self._sign(self._wall_ms() // 1000 + LIFETIME_S, "network.take_seat", TakeSeat())
-        (answer,) = await self._submit([envelope])
-        if isinstance(answer, TransactionRejection):
-            log.warning("cannot accept the validator role yet: %s", answer.detail)
+        (result,) = await self._submit([envelope])
+        if isinstance(result, TransactionRejection):
+            log.warning("cannot accept the validator role yet: %s", result.detail)
         return LIFETIME_S
 
     def _due_ms(self) -> int | None:
@@ -271,11 +271,11 @@ class EquivocationReporter:
         elif height <= next_height and trio.current_time() >= report.due_s:
             report.due_s = trio.current_time() + REPORT_LIFETIME_S
             _, envelope = self._sign(self._wall_ms() // 1000 + REPORT_LIFETIME_S, "network.evidence", report.evidence)
-            (answer,) = await self._submit((envelope,))
-            if isinstance(answer, TransactionRejection):
-                log.error("the evidence against %s was rejected: %s", report.member, answer.detail)
+            (result,) = await self._submit((envelope,))
+            if isinstance(result, TransactionRejection):
+                log.error("the evidence against %s was rejected: %s", report.member, result.detail)
             else:
-                log.warning("reported that %s signed two conflicting votes: %s", report.member, answer.hex())
+                log.warning("reported that %s signed two conflicting votes: %s", report.member, result.hex())
 
 
 def equivocation_reporter_rank(validators: ValidatorSet, name: str, accused: str, evidence: bytes) -> int:

@@ -138,30 +138,30 @@ class TransactionRelay:
         Raises:
             DiskFullError, DiskFailedError: they could not be stored. They may still be committed.
         """
-        answers: list[Transaction | TransactionRejection] = []
+        results: list[Transaction | TransactionRejection] = []
         self._arriving_count += len(envelopes)
         try:
             for at in range(0, len(envelopes), VERIFY_CHUNK):
                 if at:
                     await trio.lowlevel.checkpoint()
-                answers += self._take(envelopes[at : at + VERIFY_CHUNK], is_from_client=True)
+                results += self._take(envelopes[at : at + VERIFY_CHUNK], is_from_client=True)
         finally:
             self._arriving_count -= len(envelopes)
         # A block may have committed some of them meanwhile.
-        pending = [each for each in answers if isinstance(each, Transaction) and each.id in self._mempool]
-        self._pass_on([transaction for transaction in pending if transaction.id not in self._accepted.calls])
+        pending = [each for each in results if isinstance(each, Transaction) and each.id in self._mempool]
+        self._pass_on([transaction for transaction in pending if transaction.id not in self._accepted.envelopes])
         is_urgent = any(transaction.method.urgent for transaction in pending)
         self._accepted.add({transaction.id: transaction.envelope for transaction in pending}, sync=is_urgent)
         if pending:
             self.on_accepted(pending[0].id)
-        return [each.id if isinstance(each, Transaction) else each for each in answers]
+        return [each.id if isinstance(each, Transaction) else each for each in results]
 
     def refusal_of_bulk(self, envelopes: Sequence[bytes] = ()) -> TransactionRejection | None:
         """Return why this node takes no bulk work now; None if it does. This checks no signature.
 
         A batch of ``envelopes`` is no bulk work if it contains an urgent transaction or an emergency.
         """
-        now_ms, pending = self._wall_ms(), len(self._accepted.calls) + self._arriving_count
+        now_ms, pending = self._wall_ms(), len(self._accepted.envelopes) + self._arriving_count
         committed = sum(count for at_ms, count in self._commits if 0 <= now_ms - at_ms < BULK_WAIT_MS_MAX)
         if pending < max(PENDING_ALWAYS_ALLOWED, committed) or any(map(self._is_pressing, envelopes)):
             return None
@@ -191,7 +191,7 @@ class TransactionRelay:
         """Admit the transactions again that were accepted before this start. Retry those that cannot be judged yet."""
         if self._accepted.skipped_bytes:
             log.warning("%d bytes of accepted transactions were torn or damaged on disk", self._accepted.skipped_bytes)
-        left = list(self._accepted.calls)
+        left = list(self._accepted.envelopes)
         while left:
             chunks = [left[at : at + VERIFY_CHUNK] for at in range(0, len(left), VERIFY_CHUNK)]
             left = []
@@ -202,11 +202,11 @@ class TransactionRelay:
 
     def _resume_some(self, tx_ids: Sequence[bytes]) -> list[bytes]:
         """Admit stored transactions again, and return the ids of those that have to wait."""
-        calls = self._accepted.calls
+        calls = self._accepted.envelopes
         stored = {tx_id: calls[tx_id] for tx_id in tx_ids if tx_id in calls}
-        answers = dict(zip(stored, self._take(stored.values()), strict=True))
-        self._pass_on([answer for answer in answers.values() if isinstance(answer, Transaction)])
-        codes = {tx_id: answer.code for tx_id, answer in answers.items() if isinstance(answer, TransactionRejection)}
+        results = dict(zip(stored, self._take(stored.values()), strict=True))
+        self._pass_on([result for result in results.values() if isinstance(result, Transaction)])
+        codes = {tx_id: result.code for tx_id, result in results.items() if isinstance(result, TransactionRejection)}
         self._accepted.forget(tx_id for tx_id, code in codes.items() if self._is_final(calls[tx_id], code))
         return [tx_id for tx_id in codes if tx_id in calls]
 
@@ -231,7 +231,7 @@ class TransactionRelay:
         self._forward(self._ours())
 
     def _ours(self) -> list[Transaction]:
-        return [each for tx_id in self._accepted.calls if (each := self._mempool.get(tx_id))]
+        return [each for tx_id in self._accepted.envelopes if (each := self._mempool.get(tx_id))]
 
     def _tell_again(self, peer: str) -> None:
         """After a reconnect, send the transactions that are next for a block, and all of this node's clients."""
@@ -272,14 +272,14 @@ class TransactionRelay:
         self, step: Callable[[T], Transaction | TransactionRejection], inputs: Iterable[T | TransactionRejection]
     ) -> list[Transaction | TransactionRejection]:
         """Do a step of the admission for all inputs that no earlier step has rejected."""
-        answers: list[Transaction | TransactionRejection] = []
+        results: list[Transaction | TransactionRejection] = []
         for each in inputs:
             try:
-                answers.append(each if isinstance(each, TransactionRejection) else step(each))
+                results.append(each if isinstance(each, TransactionRejection) else step(each))
             except (AdmissionError, DecodeError, SignatureError, MempoolFullError) as error:
                 self._metrics.admissions_refused.inc()
-                answers.append(TransactionRejection(error.code, str(error), getattr(error, "field", "")))
-        return answers
+                results.append(TransactionRejection(error.code, str(error), getattr(error, "field", "")))
+        return results
 
     def _decoded(self, envelope: bytes) -> Transaction | TransactionRejection:
         transaction = admit_transaction(envelope, self._chain.genesis.chain_id, self._wall_ms() // 1000)
@@ -454,9 +454,9 @@ class TransactionRelay:
         return bool(dropped)
 
     def _on_commit(self, committed: NewBlock) -> None:
-        pending = len(self._accepted.calls)
+        pending = len(self._accepted.envelopes)
         self._accepted.forget([transaction.id for transaction in committed.transactions])
-        self._commits.append((self._wall_ms(), pending - len(self._accepted.calls)))
+        self._commits.append((self._wall_ms(), pending - len(self._accepted.envelopes)))
         if len(self._recent) >= RECENT_LEAVES_MAX:
             self._less_recent, self._recent = self._recent, set()
         self._recent.update([transaction.leaf for transaction in committed.transactions])

@@ -61,7 +61,7 @@ from node.ledger.contracts.policy import (
     decide_emergency,
     evaluate_consents,
     explain_decision,
-    first_mismatch,
+    first_unmatched_criterion,
     has_usage_limits,
     provision_name,
 )
@@ -69,7 +69,7 @@ from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_classes import AccessDecisionCache
 from node.ledger.contracts.record_state import (
     is_blocked_by_erasure,
-    legal_claim_ends_s,
+    legal_hold_access_end_s,
     load_holders,
     load_record_facts,
     serving_members,
@@ -90,7 +90,7 @@ SAME = ("state", "actor", "action", "record", "purpose", "consent", "study", "ca
 """Entries repeat each other if these fields are equal."""
 
 
-def with_export_action(line: TrailLine, patient: str | None = None) -> TrailLine:
+def mark_if_study_export(line: TrailLine, patient: str | None = None) -> TrailLine:
     """Return a trail entry, with the export action if it is a study's export. Other entries are unchanged."""
     is_export = (line.action, line.detail) == (CohortPulled.action, EXPORT_DETAIL)
     return replace(line, action=EXPORT_ACTION, patient=patient, purpose=STUDY_PURPOSE) if is_export else line
@@ -109,7 +109,7 @@ class AccessHistory:
 
     def add(self, entry: TrailLine, also: Collection[str] = ()) -> None:
         """Add the next entry of the trail (``trail.audit_trail``) if it is about reading, or one of ``also``."""
-        entry = with_export_action(entry)
+        entry = mark_if_study_export(entry)
         # A record that is back after its erasure can be read again, so the patient sees it here too.
         if entry.action not in ACTIONS and entry.action not in also and not entry.repeats:
             return
@@ -218,20 +218,20 @@ def check_consent(
     time_s: int,
     *,
     action: str = "read",
-    known: RecordFacts | None = None,
+    facts: RecordFacts | None = None,
     is_for_patient: bool = False,
 ) -> ReadCheck:
     """Return whether this would be permitted now, by the same rules as a request. Nothing is recorded.
 
-    ``known`` has the details that a holder of the record uses before it releases the key. Without it, ``may_refuse``
+    ``facts`` has the details that a holder of the record uses before it releases the key. Without it, ``may_refuse``
     names the holders of a record that the ledger would permit. ``is_for_patient``: also return the consent and the
     provision that decide, and why. Only the patient may see that.
     """
-    found = _decide(state, requester, record_id, purpose, time_s * 1000, known, action=action)
+    found = _decide(state, requester, record_id, purpose, time_s * 1000, facts, action=action)
     if isinstance(found, str):
         return _checked(found)
     decision, shown = found.decision, _checked(found.decision.code)
-    if decision.is_permitted and decision not in (OWN, CLAIM) and (known is None or known.is_partial):
+    if decision.is_permitted and decision not in (OWN, CLAIM) and (facts is None or facts.is_partial):
         shown.may_refuse = holders_deciding(state, record_id)
     if is_for_patient:
         _add_reasons(shown, state, decision, found.because())
@@ -244,13 +244,13 @@ def predict_refused_reads(
     records: Iterable[bytes],
     purpose: str,
     time_ms: int,
-    known: Callable[[bytes], RecordFacts | None],
-    case: bytes | None = None,
+    load_facts: Callable[[bytes], RecordFacts | None],
+    emergency_id: bytes | None = None,
 ) -> dict[bytes, str]:
     """Return the codes of the records that would be refused if somebody requested these in order. Nothing is recorded.
 
     Readers leave them out of their requests. Before protocol version 3, the ledger accepts no more requests for a
-    patient from somebody who was refused too often, not even permitted ones. ``case`` is an emergency to cite.
+    patient from somebody who was refused too often, not even permitted ones. ``emergency_id`` is an emergency to cite.
     """
     draft, refused = StateOverlay(state), dict[bytes, str]()
     classes = dict[bytes, AccessDecisionCache[_ExplainedDecision | str]]()
@@ -262,9 +262,9 @@ def predict_refused_reads(
                 classes[entry.patient] = AccessDecisionCache(
                     state, requester, entry.patient, time_ms // 1000, is_holder=True
                 )
-            facts = known(record)
-            decide_alone = partial(_decide, draft, requester, record, purpose, time_ms, facts, case=case)
-            found = classes[entry.patient].decide(record, entry, decide_alone, known=facts)
+            facts = load_facts(record)
+            decide_alone = partial(_decide, draft, requester, record, purpose, time_ms, facts, case=emergency_id)
+            found = classes[entry.patient].decide(record, entry, decide_alone, facts=facts)
         if isinstance(found, str) or not found.decision.is_permitted:
             refused[record] = found if isinstance(found, str) else found.decision.code
         else:
@@ -286,7 +286,7 @@ def _decide(
     record_id: bytes,
     purpose: str,
     time_ms: int,
-    known: RecordFacts | None,
+    facts: RecordFacts | None,
     *,
     action: str = "read",
     case: bytes | None = None,
@@ -301,7 +301,9 @@ def _decide(
     if purpose not in PURPOSES:
         return "purpose.unknown"
     holders, is_own = load_holders(state, record_id, record), reads_as_patient(state, record.patient, requester, time_s)
-    is_claim = not is_own and case is None and legal_claim_ends_s(state, record_id, person, purpose, time_s) is not None
+    is_claim = (
+        not is_own and case is None and legal_hold_access_end_s(state, record_id, person, purpose, time_s) is not None
+    )
     if is_claim and action == "read" and isinstance(person, Practitioner):
         return enrolment_refusal_code(person, time_s, state) or _ExplainedDecision(CLAIM, lambda: _BECAUSE_CLAIM, {})
     if is_blocked_by_erasure(holders, is_own=is_own):
@@ -309,49 +311,49 @@ def _decide(
     if not serving_members(state, holders):
         return "record.unservable"
     if is_own:
-        own = decide_for_delegate(state, requester, record_id, record, purpose, time_s, known)
+        own = decide_for_delegate(state, requester, record_id, record, purpose, time_s, facts)
         because = BECAUSE_OWN if requester == record.patient else _BECAUSE_OF_DELEGATE[own.is_permitted]
         return _ExplainedDecision(own, lambda: because, {})
     if isinstance(person, Patient):
         return "identity.not_practitioner"
     if code := enrolment_refusal_code(person, time_s, state):
         return code
-    asked = build_read_request(state, requester, person, record_id, record, purpose, time_s, action=action)
-    return _by_consents(state, record.patient, asked, time_ms, known, case)
+    request = build_read_request(state, requester, person, record_id, record, purpose, time_s, action=action)
+    return _by_consents(state, record.patient, request, time_ms, facts, case)
 
 
 def _by_consents(
     state: StateReader,
     patient: bytes,
-    asked: PolicyRequest,
+    request: PolicyRequest,
     time_ms: int,
-    known: RecordFacts | None,
+    facts: RecordFacts | None,
     case: bytes | None,
 ) -> _ExplainedDecision | str:
-    assert asked.practitioner is not None, "a practitioner asks"
-    consents = applicable_consents(state, patient, asked)
+    assert request.practitioner is not None, "a practitioner asks"
+    consents = applicable_consents(state, patient, request)
     if case is None:
-        ledgers = evaluate_consents(consents, asked, exhausted_consents(state, consents, asked))
+        ledgers = evaluate_consents(consents, request, exhausted_consents(state, consents, request))
     else:
-        cited, categories = CASES.get(state, case), {*asked.categories, *(known.categories if known else ())}
+        cited, categories = CASES.get(state, case), {*request.categories, *(facts.categories if facts else ())}
         if cited is None:
             return "case.not_found"
-        if code := emergency_read_refusal_code(cited, asked, patient, categories, time_ms):
+        if code := emergency_read_refusal_code(cited, request, patient, categories, time_ms):
             return code
-        ledgers = decide_emergency(consents, asked)
-    decision = decide_at_holder(state, consents, asked, known, ledgers)
-    uses = count_consent_use(state, ledgers.consent, asked) if decision.is_permitted else {}
-    return _ExplainedDecision(decision, lambda: explain_decision(decision, consents, asked), uses)
+        ledgers = decide_emergency(consents, request)
+    decision = decide_at_holder(state, consents, request, facts, ledgers)
+    uses = count_consent_use(state, ledgers.consent, request) if decision.is_permitted else {}
+    return _ExplainedDecision(decision, lambda: explain_decision(decision, consents, request), uses)
 
 
-def check_for_study(
+def check_study_may_read(
     state: StateReader,
     requester: bytes,
     record_id: bytes,
     study_id: bytes,
     time_s: int,
     *,
-    known: RecordFacts | None = None,
+    facts: RecordFacts | None = None,
     is_for_patient: bool = False,
 ) -> ReadCheck:
     """Return whether a study's researcher could read this for the study, like ``check_consent``."""
@@ -369,15 +371,15 @@ def check_for_study(
         return _checked("record.unservable")
     if code := enrolment_refusal_code(person, time_s, state):
         return _checked(code)
-    asked = build_read_request(state, requester, person, record_id, record, STUDY_PURPOSE, time_s, study=study_id)
-    code, decision = decide_for_study(state, record.patient, asked, known=known)
+    request = build_read_request(state, requester, person, record_id, record, STUDY_PURPOSE, time_s, study=study_id)
+    code, decision = decide_for_study(state, record.patient, request, facts=facts)
     shown = _checked(code or "ok")
     if code == "consent.denied":
         shown.hint = LEAVE_OUT_OF_STUDY
-    if not code and (known is None or known.is_partial):
+    if not code and (facts is None or facts.is_partial):
         shown.may_refuse = holders_deciding(state, record_id)
     if is_for_patient:
-        because = _why_for_study(state, record, study, asked.with_facts(known) if known else asked, code, decision)
+        because = _why_for_study(state, record, study, request.with_facts(facts) if facts else request, code, decision)
         _add_reasons(shown, state, decision, because)
     return shown
 
@@ -393,17 +395,17 @@ def _why_for_study(
     state: StateReader,
     record: RecordEntry,
     study: StudyEntry,
-    asked: PolicyRequest,
+    request: PolicyRequest,
     code: str,
     decision: PolicyDecision,
 ) -> str:
     if decision.consent is not None:
-        return explain_decision(decision, applicable_consents(state, record.patient, asked), asked)
+        return explain_decision(decision, applicable_consents(state, record.patient, request), request)
     if not code:
         return "the patient takes part in the study"
     if code == "study.not_open":
         return "the study is not approved, has not started, or has ended"
-    if others := sorted(asked.categories - set(study.terms.categories)):
+    if others := sorted(request.categories - set(study.terms.categories)):
         return f"the study is not for records of the category {', '.join(others)}"
     return "the patient does not take part in the study, and has not granted it access"
 
@@ -431,7 +433,9 @@ def _add_reasons(shown: ReadCheck, state: StateReader, decision: PolicyDecision,
 class PractitionerAccess:
     """One practitioner and one patient: the consents and emergencies that give access."""
 
-    def __init__(self, state: StateReader, did: bytes, who: Practitioner, patient: bytes, time_ms: int) -> None:
+    def __init__(
+        self, state: StateReader, did: bytes, practitioner: Practitioner, patient: bytes, time_ms: int
+    ) -> None:
         """Use the consents and emergencies in force at this time."""
         self._state = state
         self._patient = patient
@@ -439,7 +443,7 @@ class PractitionerAccess:
         self._asked = build_practitioner_request(
             state,
             did,
-            who,
+            practitioner,
             patient,
             action="read",
             purpose="",
@@ -454,7 +458,7 @@ class PractitionerAccess:
             entry.provision
             for _, entry in self._consents
             if not entry.is_exclusion
-            and first_mismatch(entry.provision, self._asked_under(entry)) not in ("period", "actor")
+            and first_unmatched_criterion(entry.provision, self._asked_under(entry)) not in ("period", "actor")
             and "read" in (entry.provision.actions or ("read",))
         ]
         self._purposes = {purpose for grant in self._grants for purpose in grant.purposes}
@@ -546,8 +550,10 @@ class PractitionerAccess:
         exclusions = [
             each for each in self._consents if each[1].is_exclusion and (each[1].emergency or not is_emergency)
         ]
-        asked = replace(self._asked, purpose=purpose)
-        return any(evaluate_consents(exclusions, each).reason == "excluded" for each in (asked, *asked.at_holder(None)))
+        request = replace(self._asked, purpose=purpose)
+        return any(
+            evaluate_consents(exclusions, each).reason == "excluded" for each in (request, *request.at_holder(None))
+        )
 
     @property
     def until_s(self) -> int | None:
@@ -555,21 +561,21 @@ class PractitionerAccess:
         ends = [grant.period.end for grant in self._grants if not set(self.purposes).isdisjoint(grant.purposes)]
         return None if None in ends else max(filter(None, ends), default=None)
 
-    def covers(self, record_id: bytes, known: RecordFacts | None = None) -> bool:
+    def covers(self, record_id: bytes, facts: RecordFacts | None = None) -> bool:
         """Whether the practitioner may read one of the patient's records, for any purpose.
 
-        ``known`` has the details that a holder of the record checks before it releases the key.
+        ``facts`` has the details that a holder of the record checks before it releases the key.
         """
-        asked, entry = self._about(record_id), RECORDS.get(self._state, record_id)
-        if known is None and entry is not None and (marks := marks_in(entry.tags)):
-            known = replace(load_record_facts(self._state, record_id, entry), marks=marks)
-        categories = asked.categories if known is None else {*asked.categories, *known.categories}
+        request, entry = self._about(record_id), RECORDS.get(self._state, record_id)
+        if facts is None and entry is not None and (marks := marks_in(entry.tags)):
+            facts = replace(load_record_facts(self._state, record_id, entry), marks=marks)
+        categories = request.categories if facts is None else {*request.categories, *facts.categories}
         if any(categories <= opened for opened in self._emergencies):
-            in_need = replace(asked, purpose=EMERGENCY_PURPOSE)
-            if self._is_served(in_need, known, decide_emergency(self._consents, in_need)):
+            in_need = replace(request, purpose=EMERGENCY_PURPOSE)
+            if self._is_served(in_need, facts, decide_emergency(self._consents, in_need)):
                 return True
-        requests = (replace(asked, purpose=purpose) for purpose in self._purposes)
-        return any(self._is_served(each, known, evaluate_consents(self._consents, each)) for each in requests)
+        requests = (replace(request, purpose=purpose) for purpose in self._purposes)
+        return any(self._is_served(each, facts, evaluate_consents(self._consents, each)) for each in requests)
 
     def is_counted(self, record_id: bytes) -> bool:
         """Whether a read of one of the patient's records may count against the limits of a consent."""
@@ -582,15 +588,17 @@ class PractitionerAccess:
         assert record is not None, "the caller has found the record"
         return with_record_facts(self._state, self._asked, record_id, record)
 
-    def _is_served(self, asked: PolicyRequest, known: RecordFacts | None, ledgers: PolicyDecision) -> bool:
-        return decide_at_holder(self._state, self._consents, asked, known, ledgers).is_permitted
+    def _is_served(self, request: PolicyRequest, facts: RecordFacts | None, ledger_decision: PolicyDecision) -> bool:
+        return decide_at_holder(self._state, self._consents, request, facts, ledger_decision).is_permitted
 
 
-def has_care_relationship(state: StateReader, did: bytes, who: Practitioner, patient: bytes, time_ms: int) -> bool:
+def has_care_relationship(
+    state: StateReader, did: bytes, practitioner: Practitioner, patient: bytes, time_ms: int
+) -> bool:
     """Tell whether a practitioner may read for a patient's treatment, or has lately opened an emergency about them."""
     if not isinstance(PEOPLE.get(state, patient), Patient):
         return False
-    if "TREAT" in PractitionerAccess(state, did, who, patient, time_ms).purposes:
+    if "TREAT" in PractitionerAccess(state, did, practitioner, patient, time_ms).purposes:
         return True
     about = format_id("patient", patient)
     return any(each.patient == about for each in list_emergencies(state, did, time_ms).cases)

@@ -11,14 +11,14 @@ from node.ledger.views.trail import LedgerViewer
 from storage.ledger import Ledger
 
 
-def summarise_block(ledger: Ledger, height: int, viewer: LedgerViewer | None, calls_max: int) -> BlockSummary:
+def summarise_block(ledger: Ledger, height: int, viewer: LedgerViewer | None, transactions_max: int) -> BlockSummary:
     """Show a block above genesis with its first transactions. Those that do not concern the viewer are only counted.
 
     Raises:
         HistoryIncompleteError: this node does not store the block.
     """
-    block, calls = ledger.block(height), []
-    envelopes = block.envelopes[:calls_max]
+    block, transactions = ledger.block(height), []
+    envelopes = block.envelopes[:transactions_max]
     for index, envelope in enumerate(envelopes):
         body, outcome = decode_transaction(envelope).body, OUTCOME.decode(block.outcomes[index])
         is_seen = viewer is None or viewer.sees_outcome(ledger, height, index, outcome)
@@ -26,7 +26,7 @@ def summarise_block(ledger: Ledger, height: int, viewer: LedgerViewer | None, ca
         if is_seen or body.method.startswith("network."):
             codes = [each.code for each in single_outcomes(outcome)]
             done = codes.count("ok")
-            calls.append(
+            transactions.append(
                 CallSummary(
                     transaction=outcome.id.hex() if is_seen else UNSET,
                     method=body.method,
@@ -42,8 +42,8 @@ def summarise_block(ledger: Ledger, height: int, viewer: LedgerViewer | None, ca
         signers=[validators[signer].name for signer in block.certificate.signers],
         validators=len(validators),
         tx_count=block.header.tx_count,
-        calls=calls,
-        hidden=len(envelopes) - len(calls),
+        calls=transactions,
+        hidden=len(envelopes) - len(transactions),
         header=encode(block.header).hex(),
         result=encode(block.result).hex(),
         certificate=encode(block.certificate).hex(),

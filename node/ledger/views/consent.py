@@ -19,7 +19,7 @@ from node.ledger.contracts.access_decisions import (
     applicable_consents,
     build_read_request,
     count_consent_use,
-    exclusions_of_grantor,
+    exclusions_against_granting_delegate,
     exhausted_consents,
 )
 from node.ledger.contracts.consent import (
@@ -37,8 +37,8 @@ from node.ledger.contracts.entries import (
     ConsentEntry,
     Patient,
     Practitioner,
-    grants_suspended_up_to_ms,
     load_validators,
+    moved_practitioner_grant_cutoff_ms,
 )
 from node.ledger.contracts.policy import (
     PolicyDecision,
@@ -55,7 +55,7 @@ from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.registry import execute_rule
 from node.ledger.contracts.rule import ExecutionContext, StateOverlay
 from node.ledger.views.access import holders_deciding
-from node.ledger.views.delegates import ExcludedDelegate
+from node.ledger.views.delegates import RestrictedDelegate
 from node.ledger.views.rendering import (
     LIST_LENGTH_MAX,
     EntryFilter,
@@ -91,14 +91,17 @@ class DraftReplayLedger(Protocol):
 
 
 def show_consent(
-    state: StateReader, consent: bytes, time_s: int, viewer: ExcludedDelegate | None = None
+    state: StateReader, consent: bytes, time_s: int, viewer: RestrictedDelegate | None = None
 ) -> Consent | None:
     """Show a consent or an exclusion; None if there is none. ``withheld``: the ``viewer`` gets only a part of it."""
     whole = CONSENTS.get(state, consent)
     if whole is None:
         return None
     entry = viewer.redacted(whole) if viewer else whole
-    kind, paused = "exclusion" if entry.is_exclusion else "consent", paused_grantees(state, entry, time_s)
+    kind, paused = (
+        "exclusion" if entry.is_exclusion else "consent",
+        grantees_paused_by_hospital_change(state, entry, time_s),
+    )
     provision, named_for = (entry.provision, ()) if entry.is_exclusion else split_names_clause(entry.provision)
     return Consent(
         consent=format_id(kind, consent),
@@ -114,7 +117,7 @@ def show_consent(
         uses=entry.uses,
         records_max=entry.records_max,
         delegate=format_id("delegate", entry.delegate),
-        delegate_excluded=bool(exclusions_of_grantor(state, entry, time_s)),
+        delegate_excluded=bool(exclusions_against_granting_delegate(state, entry, time_s)),
         dated=entry.dated,
         height=entry.height,
         time=format_time_ms(entry.time_ms),
@@ -128,13 +131,13 @@ def list_consents(
     time_s: int,
     limit: int = LIST_LENGTH_MAX,
     before: bytes | None = None,
-    keep: EntryFilter = None,
-    viewer: ExcludedDelegate | None = None,
+    entry_filter: EntryFilter = None,
+    viewer: RestrictedDelegate | None = None,
 ) -> list[Consent]:
     """List a patient's consents and exclusions, also ended ones, the newest first; or those older than ``before``."""
     person = PEOPLE.get(state, patient)
     newest = person.newest_consent if isinstance(person, Patient) else None
-    found = walk_linked_list(newest, lambda consent: CONSENTS.get(state, consent), limit, before, keep)
+    found = walk_linked_list(newest, lambda consent: CONSENTS.get(state, consent), limit, before, entry_filter)
     return [shown for consent, _ in found if (shown := show_consent(state, consent, time_s, viewer)) is not None]
 
 
@@ -148,7 +151,7 @@ def _consent_status(entry: ConsentEntry, time_s: int) -> str:
 
 
 def show_as_fhir(
-    state: StateReader, consent: bytes, names: LedgerNameMapper, time_s: int, viewer: ExcludedDelegate | None = None
+    state: StateReader, consent: bytes, names: LedgerNameMapper, time_s: int, viewer: RestrictedDelegate | None = None
 ) -> dict[str, Any] | None:
     """Show a consent or an exclusion as a FHIR R4 Consent; None if there is none.
 
@@ -165,7 +168,7 @@ def show_as_fhir(
         if entry.is_exclusion
         else Grant(split_names_clause(entry.provision)[0], entry.uses, patient, entry.records_max, entry.dated)
     )
-    paused = paused_grantees(state, entry, time_s)
+    paused = grantees_paused_by_hospital_change(state, entry, time_s)
     is_active = entry.ended_ms is None and not is_consent_paused(state, entry, paused)
     stated = ParsedConsent(
         patient=entry.patient,
@@ -175,7 +178,7 @@ def show_as_fhir(
         paused_for=tuple(paused),
         is_withheld=entry != whole,
     )
-    moves_ms = [grants_suspended_up_to_ms(state, entry.patient, each) for each in paused]
+    moves_ms = [moved_practitioner_grant_cutoff_ms(state, entry.patient, each) for each in paused]
     name = entry.kind.id(consent)
     by_the_ledger = {
         "resourceType": "Consent",
@@ -203,9 +206,9 @@ def show_care_team(state: StateReader, team: bytes) -> CareTeam | None:
     )
 
 
-def list_care_teams(state: StateReader, patient: bytes, keep: EntryFilter = None) -> list[CareTeam]:
+def list_care_teams(state: StateReader, patient: bytes, entry_filter: EntryFilter = None) -> list[CareTeam]:
     """List a patient's care teams that are not empty."""
-    teams = filter(keep, CARE_TEAM_LISTS.get(state, patient))
+    teams = filter(entry_filter, CARE_TEAM_LISTS.get(state, patient))
     return [shown for team in teams if (shown := show_care_team(state, team)) is not None]
 
 
@@ -218,7 +221,7 @@ def apply_draft_consent(
         ContractError: the ledger would refuse it.
     """
     person = PEOPLE.get(state, patient)
-    call = ExecutionContext(
+    context = ExecutionContext(
         tx_id=bytes(32),
         signers=(patient if person is None else person.signing_key,),
         payer="" if person is None else person.member,
@@ -232,21 +235,21 @@ def apply_draft_consent(
         version=version_in_force(state),
     )
     overlay = StateOverlay(state)
-    overlay.apply(execute_rule(call, state).writes)
+    overlay.apply(execute_rule(context, state).writes)
     return overlay
 
 
 def replay_reads_under_draft(
-    ledger: DraftReplayLedger, state: StateOverlay, patient: bytes, known: Callable[[bytes], RecordFacts | None]
+    ledger: DraftReplayLedger, state: StateOverlay, patient: bytes, load_facts: Callable[[bytes], RecordFacts | None]
 ) -> Iterator[TriedRead]:
     """Yield each past request of a practitioner for a patient's records, with the result of the draft alone.
 
     The draft is tried as if it had been in force then, with the practitioner's current role. Its limits count from the
-    first request. ``known`` returns what this member knows of a record that it holds. For other records, ``may_refuse``
-    names the holders, which know more than the ledger and can be stricter. ``excluded_by`` is an exclusion in force
-    that forbids what the draft permits.
+    first request. ``load_facts`` returns what this member knows of a record that it holds. For other records,
+    ``may_refuse`` names the holders, which know more than the ledger and can be stricter. ``excluded_by`` is an
+    exclusion in force that forbids what the draft permits.
     """
-    known = cache(known)
+    load_facts = cache(load_facts)
     entry = CONSENTS.get(state, _DRAFT)
     assert entry is not None, "the rule has written it"
     for height, index in ledger.trail(patient, limit=READINGS_MAX):
@@ -255,7 +258,7 @@ def replay_reads_under_draft(
             event = outcome.events[0]
             if not isinstance(event, AccessPermitted | AccessDenied):
                 continue
-            if tried := _try_on(event, outcome, header, state, entry, known(event.record)):
+            if tried := _try_on(event, outcome, header, state, entry, load_facts(event.record)):
                 yield tried
 
 
@@ -265,7 +268,7 @@ def _try_on(
     header: Header,
     state: StateOverlay,
     entry: ConsentEntry,
-    known: RecordFacts | None,
+    facts: RecordFacts | None,
 ) -> TriedRead | None:
     person, record = PEOPLE.get(state, event.requester), RECORDS.get(state, event.record)
     assert record is not None, "what was asked for is a record"
@@ -273,20 +276,20 @@ def _try_on(
     if not isinstance(person, Practitioner):
         return None
     time_s = max(header.time_ms // 1000, entry.provision.period.start or 0)
-    asked = build_read_request(
+    request = build_read_request(
         *(state, event.requester, person, event.record, record, event.purpose, time_s),
         study=getattr(event, "study", None),
     )
     consents = [(_DRAFT, entry)]
     if event.case is None:
-        decision = evaluate_consents(consents, asked, exhausted_consents(state, consents, asked))
+        decision = evaluate_consents(consents, request, exhausted_consents(state, consents, request))
     else:
-        decision = decide_emergency(consents, asked)
-    decision, excluded_by = decide_as_holder(consents, asked, known, decision), None
+        decision = decide_emergency(consents, request)
+    decision, excluded_by = decide_as_holder(consents, request, facts, decision), None
     if decision.is_permitted:
-        state.apply(count_consent_use(state, decision.consent, asked))
-        excluded_by = _excluded_by(state, record.patient, asked, known, is_emergency=event.case is not None)
-    is_partial = known is None or known.is_partial
+        state.apply(count_consent_use(state, decision.consent, request))
+        excluded_by = _excluded_by(state, record.patient, request, facts, is_emergency=event.case is not None)
+    is_partial = facts is None or facts.is_partial
     return TriedRead(
         time=format_time_ms(header.time_ms),
         height=header.height,
@@ -300,19 +303,19 @@ def _try_on(
         purpose=event.purpose,
         decision=_word(decision),
         provision=None if decision.consent is None else provision_name(decision.path),
-        because=_because(decision, consents, asked),
+        because=_because(decision, consents, request),
         excluded_by=format_id("exclusion", excluded_by),
         may_refuse=holders_deciding(state, event.record) if decision.is_permitted and is_partial else [],
     )
 
 
 def _excluded_by(
-    state: StateOverlay, patient: bytes, asked: PolicyRequest, known: RecordFacts | None, *, is_emergency: bool
+    state: StateOverlay, patient: bytes, request: PolicyRequest, facts: RecordFacts | None, *, is_emergency: bool
 ) -> bytes | None:
     """Return the exclusion in force that forbids this, whatever is granted; None if there is none."""
-    exclusions = [each for each in applicable_consents(state, patient, asked) if each[1].is_exclusion]
+    exclusions = [each for each in applicable_consents(state, patient, request) if each[1].is_exclusion]
     deciding = decide_emergency if is_emergency else evaluate_consents
-    decisions = (deciding(exclusions, each) for each in (asked, *asked.at_holder(known)))
+    decisions = (deciding(exclusions, each) for each in (request, *request.at_holder(facts)))
     return next((each.consent for each in decisions if each.reason == "excluded"), None)
 
 
@@ -322,10 +325,10 @@ def _word(decision: PolicyDecision) -> str:
     return "permit" if decision.is_permitted else "deny"
 
 
-def _because(decision: PolicyDecision, consents: list[tuple[bytes, ConsentEntry]], asked: PolicyRequest) -> str:
+def _because(decision: PolicyDecision, consents: list[tuple[bytes, ConsentEntry]], request: PolicyRequest) -> str:
     if decision.reason == "emergency":
         return "an emergency needs no grant"
-    words = explain_decision(decision, consents, asked)
+    words = explain_decision(decision, consents, request)
     return words.replace(IdKind.CONSENT.id(_DRAFT), "the draft").replace(IdKind.EXCLUSION.id(_DRAFT), "the draft")
 
 
@@ -333,13 +336,15 @@ def _because(decision: PolicyDecision, consents: list[tuple[bytes, ConsentEntry]
 # A consent does not follow a practitioner to another hospital until the patient agrees.
 
 
-def paused_grantees(state: StateReader, entry: ConsentEntry, time_s: int) -> list[bytes]:
+def grantees_paused_by_hospital_change(state: StateReader, entry: ConsentEntry, time_s: int) -> list[bytes]:
     """Return the people whom a consent names but does not permit now, because they have changed hospital."""
     end_s = entry.provision.period.end
     if entry.ended_ms is not None or (end_s is not None and time_s > end_s) or version_in_force(state) < 3:
         return []
     permitted = dict.fromkeys(_permitted(state, entry.provision, is_grant=not entry.is_exclusion))
-    return [each for each in permitted if entry.time_ms <= grants_suspended_up_to_ms(state, entry.patient, each)]
+    return [
+        each for each in permitted if entry.time_ms <= moved_practitioner_grant_cutoff_ms(state, entry.patient, each)
+    ]
 
 
 def is_consent_paused(state: StateReader, entry: ConsentEntry, paused: list[bytes]) -> bool:
@@ -416,7 +421,7 @@ def list_consent_requests(
     before: int | None,
     limit: int,
     is_open: bool,
-    keep: EntryFilter = None,
+    entry_filter: EntryFilter = None,
 ) -> tuple[list[ConsentRequest], int | None]:
     """List the requests to a patient, or those by a practitioner, the newest first.
 
@@ -424,4 +429,6 @@ def list_consent_requests(
     that can still be answered.
     """
     tables, show = (REQUEST_COUNTS, REQUEST_PLACES), partial(show_consent_request, state, time_ms=time_ms)
-    return numbered_page(state, person, tables, show, before=before, limit=limit, is_open=is_open, keep=keep)
+    return numbered_page(
+        state, person, tables, show, before=before, limit=limit, is_open=is_open, entry_filter=entry_filter
+    )

@@ -20,7 +20,7 @@ from node.ledger.views.trail import LedgerReader, LedgerViewer
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ExcludedDelegate:
+class RestrictedDelegate:
     """A delegate whom an exclusion of the patient names, or a guardian to whom the hospitals have ``closed`` records.
 
     ``categories`` are those that such exclusions name.
@@ -32,13 +32,13 @@ class ExcludedDelegate:
     categories: frozenset[str] = frozenset()
     closed: frozenset[bytes] = frozenset()
 
-    def sees_record(self, state: StateReader, record: bytes, known: RecordFacts | None) -> bool:
-        """Tell whether the delegate may know of a record. ``known`` has the details that a holder checks."""
+    def sees_record(self, state: StateReader, record: bytes, facts: RecordFacts | None) -> bool:
+        """Tell whether the delegate may know of a record. ``facts`` has the details that a holder checks."""
         entry = RECORDS.get(state, record)
         # The exclusion says nothing about a linked DID's records, which may be about the same topic.
         if entry is None or entry.patient != self.patient or record in self.closed:
             return False
-        return decide_for_delegate(state, self.did, record, entry, "FAMRQT", self.time_s, known).is_permitted
+        return decide_for_delegate(state, self.did, record, entry, "FAMRQT", self.time_s, facts).is_permitted
 
     def sees_rule(self, state: StateReader, consent: bytes) -> bool:
         """Tell whether the delegate may know of a consent or an exclusion. A study can name a disease."""
@@ -63,7 +63,9 @@ class ExcludedDelegate:
         return bool(names_topic) or any(map(self._is_telling, provision.provisions))
 
 
-def excluded_delegate(state: StateReader, patient: bytes, did: bytes, time_s: int) -> ExcludedDelegate | None:
+def find_delegate_restrictions(
+    state: StateReader, patient: bytes, did: bytes, time_s: int
+) -> RestrictedDelegate | None:
     """Return a person as an excluded delegate of a patient; None if they are no delegate, or nothing is hidden."""
     if did not in DELEGATES.get(state, patient):
         return None
@@ -71,14 +73,14 @@ def excluded_delegate(state: StateReader, patient: bytes, did: bytes, time_s: in
     if not roots:
         return None
     categories = frozenset(category for root in roots for category in root.categories)
-    return ExcludedDelegate(did=did, patient=patient, time_s=time_s, categories=categories)
+    return RestrictedDelegate(did=did, patient=patient, time_s=time_s, categories=categories)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DelegateViewer(LedgerViewer):
     """An excluded delegate who views the patient's trail. ``records`` are those that they may know of."""
 
-    delegate: ExcludedDelegate
+    delegate: RestrictedDelegate
     records: frozenset[bytes]
 
     @override

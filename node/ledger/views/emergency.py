@@ -12,20 +12,20 @@ from node.ledger.contracts.emergency import (
     review_lifts_cosigner_need,
     reviewers_of,
 )
-from node.ledger.contracts.treatment import has_others_treating
+from node.ledger.contracts.treatment import has_other_treating_member
 from node.ledger.views.rendering import PAGE_LENGTH_MAX, EntryFilter, format_id, format_time_ms, numbered_page
 
 
-def show_emergency(state: StateReader, case: bytes, time_ms: int) -> Emergency | None:
+def show_emergency(state: StateReader, emergency_id: bytes, time_ms: int) -> Emergency | None:
     """Show an emergency at this time; None if there is none. Before its review, its status is ``open``."""
-    entry = CASES.get(state, case)
-    return None if entry is None else _shown(state, case, entry, time_ms)
+    entry = CASES.get(state, emergency_id)
+    return None if entry is None else _shown(state, emergency_id, entry, time_ms)
 
 
-def _shown(state: StateReader, case: bytes, entry: EmergencyEntry, time_ms: int) -> Emergency:
-    has_consequences = has_others_treating(state, entry.member)
+def _shown(state: StateReader, emergency_id: bytes, entry: EmergencyEntry, time_ms: int) -> Emergency:
+    has_consequences = has_other_treating_member(state, entry.member)
     return Emergency(
-        case=format_id("case", case),
+        case=format_id("case", emergency_id),
         status=entry.verdict or "open",
         patient=format_id("patient", entry.patient),
         practitioner=format_id("practitioner", entry.practitioner),
@@ -59,7 +59,7 @@ def list_emergencies(
     before: int | None = None,
     limit: int = PAGE_LENGTH_MAX,
     is_open: bool = False,
-    keep: EntryFilter = None,
+    entry_filter: EntryFilter = None,
 ) -> EmergencyPage:
     """List the emergencies about a person, or of a member by its organisation key, the newest first.
 
@@ -67,13 +67,13 @@ def list_emergencies(
     review.
     """
 
-    def show(case: bytes) -> Emergency | None:
-        entry = CASES.get(state, case)
+    def show(emergency_id: bytes) -> Emergency | None:
+        entry = CASES.get(state, emergency_id)
         assert entry is not None, "what is listed exists"
-        return None if is_open and entry.verdict else _shown(state, case, entry, time_ms)
+        return None if is_open and entry.verdict else _shown(state, emergency_id, entry, time_ms)
 
     tables = (CASE_COUNTS, CASE_PLACES)
     cases, following = numbered_page(
-        state, subject, tables, show, before=before, limit=limit, is_open=is_open, keep=keep
+        state, subject, tables, show, before=before, limit=limit, is_open=is_open, entry_filter=entry_filter
     )
     return EmergencyPage(cases=cases, next=following)

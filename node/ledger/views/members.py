@@ -40,7 +40,7 @@ from node.ledger.contracts.entries import (
 )
 from node.ledger.contracts.members import EVIDENCE, NEWEST_EVIDENCE, VALIDATOR_OFFERS
 from node.ledger.contracts.signers import load_officers
-from node.ledger.contracts.treatment import TREATING, has_others_treating
+from node.ledger.contracts.treatment import TREATING, has_other_treating_member
 from node.ledger.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX, format_id, format_time_ms, walk_linked_list
 
 
@@ -52,7 +52,9 @@ def show_member(state: StateReader, name: str) -> Member | None:
     member = MEMBERS.get(state, name)
     if member is None:
         return None
-    judged = load_unjustified_emergency(state, member.organisation_key) if has_others_treating(state, name) else None
+    judged = (
+        load_unjustified_emergency(state, member.organisation_key) if has_other_treating_member(state, name) else None
+    )
     successor = SUCCESSORS.get(state, name)
     entry, seat_ms = load_officers(member, state), VALIDATOR_OFFERS.get(state, name)
     appointed = None

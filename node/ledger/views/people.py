@@ -56,7 +56,7 @@ from node.ledger.contracts.signers import (
     KEPT_KEYS,
     RECOVERIES,
     RECOVERY_LIFETIME_MS,
-    RecoveryCase,
+    PendingKeyRecovery,
     enrolment_refusal_code,
     is_delegation_suspended,
     is_removed,
@@ -67,7 +67,7 @@ from node.ledger.contracts.signers import (
     pending_recoveries,
 )
 from node.ledger.views.access import PractitionerAccess
-from node.ledger.views.consent import list_consent_requests, paused_grantees
+from node.ledger.views.consent import grantees_paused_by_hospital_change, list_consent_requests
 from node.ledger.views.emergency import list_emergencies
 from node.ledger.views.index import LedgerIndex
 from node.ledger.views.rendering import (
@@ -148,16 +148,16 @@ def _recovery(state: StateReader, patient: bytes, time_s: int) -> Recovery | Non
     )
 
 
-def _recovery_case(state: StateReader, case: RecoveryCase) -> PendingRecovery:
-    finishes_ms = None if case.confirmed_ms is None else case.confirmed_ms + RECOVERY_WAIT_MS
+def _recovery_case(state: StateReader, recovery: PendingKeyRecovery) -> PendingRecovery:
+    finishes_ms = None if recovery.confirmed_ms is None else recovery.confirmed_ms + RECOVERY_WAIT_MS
     return PendingRecovery(
-        new_key=case.signing_key.hex(),
-        started_by=format_id("party", case.first),
-        confirmed_by=format_id("party", case.second),
+        new_key=recovery.signing_key.hex(),
+        started_by=format_id("party", recovery.first),
+        confirmed_by=format_id("party", recovery.second),
         finishes=None if finishes_ms is None else format_time_ms(finishes_ms),
-        ends=format_time_ms(case.started_ms + RECOVERY_LIFETIME_MS),
-        desk=member_of_desk(state, case.first) or UNSET,
-        confirming_desk=(member_of_desk(state, case.second) if case.second else None) or UNSET,
+        ends=format_time_ms(recovery.started_ms + RECOVERY_LIFETIME_MS),
+        desk=member_of_desk(state, recovery.first) or UNSET,
+        confirming_desk=(member_of_desk(state, recovery.second) if recovery.second else None) or UNSET,
     )
 
 
@@ -244,7 +244,7 @@ def list_moved_practitioners(state: StateReader, did: bytes, time_s: int) -> lis
     while consent is not None:
         entry = CONSENTS.get(state, consent)
         assert entry is not None, "a patient's list leads to consents that exist"
-        for practitioner in paused_grantees(state, entry, time_s):
+        for practitioner in grantees_paused_by_hospital_change(state, entry, time_s):
             waiting.setdefault(practitioner, []).append(entry.kind.id(consent))
         consent = entry.previous
     scopes = {
@@ -348,17 +348,17 @@ def page_of_patients(
 
 
 def show_consenting_patient(
-    state: StateReader, did: bytes, who: Practitioner, patient: bytes, time_ms: int
+    state: StateReader, did: bytes, practitioner: Practitioner, patient: bytes, time_ms: int
 ) -> PractitionersPatient | None:
     """Show until when a patient's consents let a practitioner read.
 
     Return None unless one of them names the practitioner.
     """
-    treatment = PractitionerAccess(state, did, who, patient, time_ms)
+    treatment = PractitionerAccess(state, did, practitioner, patient, time_ms)
     return _shown(state, patient, treatment) if treatment.is_by_name and treatment.purposes else None
 
 
-def list_recent_patients(ledger: Ledger, did: bytes, who: Practitioner) -> list[PractitionersPatient]:
+def list_recent_patients(ledger: Ledger, did: bytes, practitioner: Practitioner) -> list[PractitionersPatient]:
     """List the patients whose records a practitioner requested in the last 30 days, the newest first.
 
     The list has at most 20 patients, and only uses blocks that are stored here.
@@ -368,7 +368,7 @@ def list_recent_patients(ledger: Ledger, did: bytes, who: Practitioner) -> list[
     emergencies = {case.patient: case.until for case in cases if case.permits}
     recent = []
     for patient, last_ms in islice(_dealt_with(ledger, did, time_ms - RECENT_MS), RECENT_MAX):
-        shown = _shown(state, patient, PractitionerAccess(state, did, who, patient, time_ms))
+        shown = _shown(state, patient, PractitionerAccess(state, did, practitioner, patient, time_ms))
         shown.last, shown.emergency_until = format_time_ms(last_ms), emergencies.get(shown.patient)
         recent.append(shown)
     return recent

@@ -41,13 +41,13 @@ class UnitVerdict(NamedTuple):
     maker: str
 
 
-def show_unit_verdict(state: StateReader, series_id: bytes, number: int, time_s: int) -> UnitVerdict:
+def show_unit_verdict(state: StateReader, series_id: bytes, unit_index: int, time_s: int) -> UnitVerdict:
     """Show whether a commissioned unit may be used, and its lot."""
     series = SERIES.get(state, series_id)
     assert series is not None, "what is looked up was commissioned"
     lot = LOTS.get(state, series.lot)
     assert lot is not None, "every series is of a lot"
-    judged = judge(lot, series, number, UNITS.get(state, unit_id(series_id, number)), time_s)
+    judged = judge(lot, series, unit_index, UNITS.get(state, unit_id(series_id, unit_index)), time_s)
     return UnitVerdict(
         verdict=judged.verdict, reason=judged.reason, lot=lot.lot, expiry=format_time_s(lot.expiry_s), maker=lot.member
     )
@@ -108,7 +108,7 @@ def show_quarantine(state: StateReader, quarantine: bytes, time_ms: int) -> Quar
     )
 
 
-def show_product_rights(state: StateReader) -> ProductRights:
+def show_prefix_owners_and_regulators(state: StateReader) -> ProductRights:
     """Show which member makes products under which company prefix, and which members are regulators."""
     # Some prefixes stand for protocol upgrades, not for companies.
     companies = [each for each in COMPANY_PREFIXES.get(state) if upgrade_of(each.prefix) is None]

@@ -16,7 +16,7 @@ from node.ledger.contracts.record import (
     CORRECTION_COUNTS,
     CORRECTION_PLACES,
     CORRECTIONS,
-    CorrectionEntry,
+    CorrectionRequestEntry,
     next_record_version,
 )
 from node.ledger.contracts.record_state import (
@@ -134,7 +134,7 @@ def show_correction(state: StateReader, record: bytes) -> Correction | None:
     return None if entry is None else _shown_correction(state, record, entry)
 
 
-def _shown_correction(state: StateReader, record: bytes, entry: CorrectionEntry) -> Correction:
+def _shown_correction(state: StateReader, record: bytes, entry: CorrectionRequestEntry) -> Correction:
     about, correction = RECORDS.get(state, record), next_record_version(state, record)
     assert about is not None, "a request is about a record that exists"
     return Correction(

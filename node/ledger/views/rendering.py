@@ -173,7 +173,7 @@ def walk_linked_list(
     load: Callable[[bytes], T | None],
     limit: int,
     before: bytes | None = None,
-    keep: EntryFilter = None,
+    entry_filter: EntryFilter = None,
 ) -> Iterator[tuple[bytes, T]]:
     """Yield the entries of a list in the state, with their ids, the newest first and at most ``limit``.
 
@@ -186,7 +186,7 @@ def walk_linked_list(
     while limit > 0 and newest is not None:
         entry = load(newest)
         assert entry is not None, "a chain leads to entries that exist"
-        if keep is None or keep(newest):
+        if entry_filter is None or entry_filter(newest):
             limit -= 1
             yield newest, entry
         newest = entry.previous
@@ -208,7 +208,7 @@ def _with_inherited(
             if number < length and (found := places.get(state, each, number)):
                 return found
             number -= length
-        raise AssertionError("the lists have as many entries as their counts say")
+        raise AssertionError("a list in the state is shorter than its stored count")
 
     return sum(lengths.values()), load
 
@@ -222,7 +222,7 @@ def numbered_page(
     before: int | None,
     limit: int,
     is_open: bool,
-    keep: EntryFilter = None,
+    entry_filter: EntryFilter = None,
 ) -> tuple[list[S], int | None]:
     """Show a page of a subject's numbered list, and return the ``before`` of the next page; None after the last.
 
@@ -230,9 +230,9 @@ def numbered_page(
     ``show`` returns None are skipped.
     """
     count, load = _with_inherited(state, subject, *tables)
-    if keep is not None:
+    if entry_filter is not None:
         # Only the kept entries have numbers, so that the number of a page does not count hidden ones.
-        kept = list(filter(keep, map(load, range(count))))
+        kept = list(filter(entry_filter, map(load, range(count))))
         count, load = len(kept), kept.__getitem__
     number = count if before is None else min(before, count)
     last = max(0, number - PLACES_READ_MAX)

@@ -31,10 +31,10 @@ from node.ledger.contracts.study import (
     RESULTS,
     SEALED_RESULT_COUNTS,
     SEALED_RESULTS,
+    count_encrypted_rules_by_member,
     is_public_participant,
     is_study_open,
-    plan_of,
-    sealed_rules_by_member,
+    load_study_data_plan,
 )
 from node.ledger.contracts.study_export import EXPORTED_COUNTS
 from node.ledger.views.rendering import PAGE_LENGTH_MAX, format_id, format_time_ms, format_time_s
@@ -47,7 +47,7 @@ def show_study(state: StateReader, study: bytes, time_s: int, count_min: int) ->
 
 
 def _shown(state: StateReader, study: bytes, entry: StudyEntry, time_s: int, count_min: int) -> Study:
-    terms, plan = entry.terms, plan_of(state, study, entry)
+    terms, plan = entry.terms, load_study_data_plan(state, study, entry)
     sealed = sum(each.count for each in COUNTS.get(state, study) if each.version == entry.version)
     is_shown = entry.participants + sealed >= count_min
     left = next(((line.page, line.pages) for line in ENROLLING.get(state).work if line.study == study), None)
@@ -71,7 +71,7 @@ def _shown(state: StateReader, study: bytes, entry: StudyEntry, time_s: int, cou
         stopped=None if entry.stopped_ms is None else format_time_ms(entry.stopped_ms),
         participants=entry.participants + sealed if is_shown else None,
         participants_below=None if is_shown else count_min,
-        participants_estimated=bool(sealed_rules_by_member(state)),
+        participants_estimated=bool(count_encrypted_rules_by_member(state)),
         exported=EXPORTED_COUNTS.get(state, study, entry.version),
         enrolling=None if left is None else EnrolmentProgress(pages_done=left[0], pages=left[1]),
         height=entry.height,
@@ -168,7 +168,7 @@ def show_results(state: StateReader, study: bytes, patient: bytes) -> StudyResul
     return StudyResult(sha256=results.digest.hex(), pointer=results.pointer.hex(), time=format_time_ms(results.time_ms))
 
 
-def list_sealed_results(state: StateReader, study: bytes, before: int | None) -> StudyResultPage:
+def list_anonymous_participant_results(state: StateReader, study: bytes, before: int | None) -> StudyResultPage:
     """List a page of the results that a study returned without names, the newest first."""
     count = SEALED_RESULT_COUNTS.get(state, study)
     end = count if before is None else min(before, count)

@@ -154,12 +154,12 @@ def show_transaction(ledger: LedgerReader, tx_id: bytes) -> answers.Transaction 
     return shown
 
 
-def audit_trail(ledger: LedgerReader, subject: bytes, head_height: int, **part: Any) -> Iterator[TrailLine]:
+def audit_trail(ledger: LedgerReader, subject: bytes, head_height: int, **selection: Any) -> Iterator[TrailLine]:
     """Yield the audit trail of a person (by DID) or an object (by id), or the ``part`` that ``trail_outcomes`` finds.
 
     Fields as in docs/spec/contracts/audit.md.
     """
-    for found in trail_outcomes(ledger, subject, head_height, **part):
+    for found in trail_outcomes(ledger, subject, head_height, **selection):
         yield from show_outcome(ledger, *found, subject)
 
 
@@ -203,7 +203,7 @@ def show_member_removal(ledger: LedgerReader, member: str, head_height: int) -> 
         if any(isinstance(event, MemberChanged) and not event.roles for event in outcome.events):
             time = format_time_ms(ledger.header(height).time_ms)
             return MemberRemoval(height=height, time=time, transaction=outcome.id.hex())
-    raise AssertionError("its organisation's trail says so")
+    raise AssertionError("a removed member's trail has no removal event")
 
 
 def _first_height(ledger: LedgerReader, head_height: int, from_ms: int, after: int) -> int:
@@ -378,7 +378,7 @@ def _came_of_it(ledger: LedgerReader, access: bytes, from_height: int, kind: typ
         outcome = ledger.outcome(height, index)
         if outcome.code == "ok" and isinstance(single_outcomes(outcome)[0].events[0], kind):
             return outcome.id.hex(), format_time_ms(ledger.header(height).time_ms)
-    raise AssertionError("the trail of an access has what the state says was done")
+    raise AssertionError("the trail of an access lacks an event that the state records")
 
 
 def _add_emergency(line: TrailLine, state: StateReader, event: Event) -> None:
@@ -596,7 +596,7 @@ def visible_outcomes(
 
 
 def audit_trail_for_viewer(
-    viewer: LedgerViewer | None, ledger: LedgerReader, subject: bytes, head_height: int, **part: Any
+    viewer: LedgerViewer | None, ledger: LedgerReader, subject: bytes, head_height: int, **selection: Any
 ) -> Iterator[tuple[int, TrailLine | None]]:
     """Yield the entries of a trail with their heights, as ``audit_trail`` finds them. Without a viewer, yield all.
 
@@ -605,7 +605,7 @@ def audit_trail_for_viewer(
     """
     if viewer is not None and viewer.sees(ledger.state, "person", subject):
         viewer = None
-    for height, index, time_ms, outcome in trail_outcomes(ledger, subject, head_height, **part):
+    for height, index, time_ms, outcome in trail_outcomes(ledger, subject, head_height, **selection):
         seen = visible_outcomes(viewer, ledger, height, index, outcome)
         if not seen:
             yield HIDDEN

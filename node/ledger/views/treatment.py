@@ -7,7 +7,7 @@ from node.ledger.contracts.access_decisions import applicable_consents
 from node.ledger.contracts.entries import MEMBER_NAMES, member_and_predecessors
 from node.ledger.contracts.policy import (
     PolicyRequest,
-    first_mismatch,
+    first_unmatched_criterion,
 )
 from node.ledger.contracts.treatment import TREATMENT_PURPOSE, TreatmentEntry, load_treatment
 from node.ledger.views.rendering import format_id, format_time_s
@@ -49,6 +49,6 @@ def _is_excluded(state: StateReader, patient: bytes, member: str, moments: tuple
     return any(
         entry.is_exclusion
         and not entry.provision.provisions
-        and not (first_mismatch(entry.provision, first) or first_mismatch(entry.provision, last))
+        and not (first_unmatched_criterion(entry.provision, first) or first_unmatched_criterion(entry.provision, last))
         for _, entry in applicable_consents(state, patient, first)
     )

@@ -26,7 +26,7 @@ from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import explain
 from caretrace.protocol.transaction import decode_transaction
-from node.hospital.member.custodian import CiphertextChunk, WithheldError
+from node.hospital.member.custodian import CiphertextChunk, ReleaseRefusedError
 from node.hospital.records.fetcher import CustodianUnreachableError
 from node.hospital.records.read_messages import ReleasedKeys, ReleasedKeyWithContent
 from node.hospital.services import NodeServices, find_creating_transaction
@@ -38,8 +38,8 @@ from node.ledger.views.disclosure import StateWithDisclosures, find_disclosure_o
 from node.ledger.views.rendering import format_id, format_time_ms
 from node.ledger.views.trail import audit_trail_for_viewer
 from node.servers.api import authorization
-from node.servers.api.authorization import caller_did, not_yours_error
-from node.servers.api.delegates import is_object_hidden, viewer_if_trail_filtered, withheld_error
+from node.servers.api.authorization import caller_did, not_a_party_error
+from node.servers.api.delegates import hidden_from_delegate_error, is_object_hidden, viewer_if_trail_filtered
 from node.servers.api.ledger import TransactionRoutes, rejection_to_problem
 from node.servers.api.responses import (
     OCTETS,
@@ -64,7 +64,7 @@ from node.servers.api.routes import (
     OPTIONAL,
     PACKED,
     Reveals,
-    filtered_view,
+    filtered_view_policy,
     route,
 )
 from node.servers.api.trail import ActorNameCache, After, RequestedPeriod, add_actor_names, yield_periodically
@@ -85,7 +85,7 @@ LINES_MAX = 50_000
 Limit = Annotated[int, Query(ge=1, le=LINES_MAX, description="number of audit trail entries after which a page ends")]
 
 
-class AccessListRoutes:
+class ReadRequestListRoutes:
     """The routes about requests to read records. They only read."""
 
     def __init__(self, services: NodeServices) -> None:
@@ -96,9 +96,9 @@ class AccessListRoutes:
     @route(
         operations.ACCESSES.name,
         reveals=Reveals.TRAIL,
-        people=authorization.owner_of_trail,
+        people=authorization.allow_trail_subject,
         offices=[OFFICER],
-        view=filtered_view("patient", "practitioner"),
+        view=filtered_view_policy("patient", "practitioner"),
     )
     async def accesses(
         self,
@@ -119,20 +119,20 @@ class AccessListRoutes:
             raise ProblemError(400, "request.invalid", "give either a patient or a practitioner", field="patient")
         subject = parse_did_param(patient or practitioner, "patient" if patient else "practitioner")
         head, unreachable = self._ledger.head.header, self._unreachable()
-        lines = Lines(self._ledger.state, head.time_ms, unreachable, is_folded=fold)
+        entries = Lines(self._ledger.state, head.time_ms, unreachable, is_folded=fold)
         viewer = await viewer_if_trail_filtered(request, self._services, subject)
         part = {"from_ms": period.from_ms, "until_ms": period.until_ms, "after": after}
         count, last, following, others = 0, 0, None, also.split(",")
-        for number, (height, entry) in enumerate(
+        for index, (height, entry) in enumerate(
             audit_trail_for_viewer(viewer, self._ledger, subject, head.height, **part)
         ):
-            await yield_periodically(number)
+            await yield_periodically(index)
             if entry is None:
                 continue
             if count >= limit and height > last:
                 following = last
                 break
-            lines.add(entry, others)
+            entries.add(entry, others)
             count, last = count + 1, height
         state = self._ledger.state
         custodians = [
@@ -141,19 +141,19 @@ class AccessListRoutes:
             if viewer is None or name == viewer.member
         ]
         names, folded_by = ActorNameCache(self._services), list(SAME) if fold else []
-        for line in lines.lines:
+        for line in entries.lines:
             names.add(line)
         return AccessPage(
-            accesses=lines.lines, next=following, folded_by=folded_by, custodians=custodians, height=head.height
+            accesses=entries.lines, next=following, folded_by=folded_by, custodians=custodians, height=head.height
         )
 
-    @route(operations.PERMIT.name, reveals=Reveals.TRAIL, people=authorization.parties_of_access)
+    @route(operations.PERMIT.name, reveals=Reveals.TRAIL, people=authorization.allow_permit_parties)
     async def access(self, request: Request, access: AccessId) -> AccessPermit:
         """One permit and its result."""
         if await is_object_hidden(
             request, self._services, IdKind.ACCESS, parse_id_param(IdKind.ACCESS, access, "access")
         ):
-            raise withheld_error()
+            raise hidden_from_delegate_error()
         raw, time_ms = parse_id_param(IdKind.ACCESS, access, "access"), self._ledger.head.header.time_ms
         shown = show_access(StateWithDisclosures(self._ledger), raw, time_ms, self._unreachable())
         if shown is None:
@@ -207,7 +207,7 @@ class RecordReadRoutes:
     @route(
         operations.RECORD_KEY.name,
         reveals=Reveals.CONTENT,
-        people=authorization.reader_of_access,
+        people=authorization.allow_permit_holder,
         body=OPTIONAL.of(KeyQuestion),
     )
     async def key(self, access: AccessId, request: Request) -> RecordKey:
@@ -215,10 +215,10 @@ class RecordReadRoutes:
 
         A custodian of 0.5.0 also gives a study the key. The node passes that on only for `{"builds_view": true}`.
         """
-        raw, asked = parse_id_param(IdKind.ACCESS, access, "access"), await read_body(request, KeyQuestion)
+        raw, options = parse_id_param(IdKind.ACCESS, access, "access"), await read_body(request, KeyQuestion)
         try:
-            released = await self._services.reader.fetch_key(raw, builds_view=asked.builds_view)
-        except (WithheldError, CustodianUnreachableError) as error:
+            released = await self._services.reader.fetch_key(raw, builds_view=options.builds_view)
+        except (ReleaseRefusedError, CustodianUnreachableError) as error:
             raise read_error_to_problem(error) from None
         return RecordKey(
             sealed_key=released.sealed_key.hex(),
@@ -227,19 +227,19 @@ class RecordReadRoutes:
             size=released.size_bytes,
         )
 
-    @route(operations.STUDY_VIEW.name, reveals=Reveals.CONTENT, people=authorization.reader_of_access)
+    @route(operations.STUDY_VIEW.name, reveals=Reveals.CONTENT, people=authorization.allow_permit_holder)
     async def view(self, access: AccessId) -> StudyView:
         """Have the custodian serve a study's access and return the de-identified record, encrypted for the reader."""
         try:
             released = await self._services.study_data.views.fetch(parse_id_param(IdKind.ACCESS, access, "access"))
-        except (WithheldError, CustodianUnreachableError) as error:
+        except (ReleaseRefusedError, CustodianUnreachableError) as error:
             raise read_error_to_problem(error) from None
         return StudyView(sealed=released.sealed.hex(), served=released.served.hex(), height=released.height)
 
     @route(
         operations.CIPHERTEXT.name,
         reveals=Reveals.CONTENT,
-        people=authorization.reader_of_access,
+        people=authorization.allow_permit_holder,
         other_statuses=[206],
     )
     async def content(self, access: AccessId, rest: RangeHeader = "") -> Ciphertext | Refusal:
@@ -248,14 +248,14 @@ class RecordReadRoutes:
         A client can start at any byte, so it need not fetch anything twice.
         """
         raw, reader = parse_id_param(IdKind.ACCESS, access, "access"), self._services.reader
-        asked = _FROM.match(rest)
-        start = int(asked[1]) if asked else 0
+        range_match = _FROM.match(rest)
+        start = int(range_match[1]) if range_match else 0
         try:
             first = await reader.fetch_chunk(raw, start)
-        except (WithheldError, CustodianUnreachableError) as error:
+        except (ReleaseRefusedError, CustodianUnreachableError) as error:
             raise read_error_to_problem(error) from None
         size_bytes = first.size_bytes
-        if asked and start >= size_bytes:
+        if range_match and start >= size_bytes:
             problem = ProblemError(
                 416, "http.range", f"the range starts past the end: the ciphertext has {size_bytes} bytes"
             ).response()
@@ -277,15 +277,15 @@ class RecordReadRoutes:
             await write(chunk.data)
 
         headers = {"accept-ranges": "bytes", "content-length": str(size_bytes - start)}
-        if asked:
+        if range_match:
             headers["content-range"] = f"bytes {start}-{size_bytes - 1}/{size_bytes}"
-        return StreamedResponse(pull, OCTETS, headers, 206 if asked else 200)
+        return StreamedResponse(pull, OCTETS, headers, 206 if range_match else 200)
 
     async def _follow(self, access: bytes, offset: int, size_bytes: int, following: list[CiphertextChunk]) -> None:
         """Append the next chunk of a record's ciphertext to ``following``, unless fetching fails."""
         try:
             chunk = await self._services.reader.fetch_chunk(access, offset)
-        except (WithheldError, CustodianUnreachableError) as error:
+        except (ReleaseRefusedError, CustodianUnreachableError) as error:
             log.warning("the content for access %s ends at byte %d: %s", access.hex(), offset, error)
             return
         if chunk.size_bytes == size_bytes:
@@ -296,8 +296,8 @@ class RecordReadRoutes:
     @route(
         operations.READ_MANY.name,
         reveals=Reveals.CONTENT,
-        people=authorization.signer_of_body,
-        view=filtered_view("patient", "practitioner"),
+        people=authorization.allow_signed_body,
+        view=filtered_view_policy("patient", "practitioner"),
         body=PACKED,
     )
     async def read(self, request: Request, contents: Contents = False) -> ServedReads:
@@ -314,9 +314,9 @@ class RecordReadRoutes:
             raise ProblemError(400, "request.invalid", f"this route requires an {METHOD} transaction", field="method")
         ledger, tx_id = self._services.ledger, transaction.id
         if not ledger.contains(tx_id):
-            (answer,) = await self._services.submit((envelope,))
-            if not isinstance(answer, bytes):
-                raise rejection_to_problem(answer)
+            (response,) = await self._services.submit((envelope,))
+            if not isinstance(response, bytes):
+                raise rejection_to_problem(response)
             await self._transactions.wait_until_committed(request, tx_id, WAIT_S)
         place = ledger.locate(tx_id)
         assert place is not None, "the ledger holds it"
@@ -327,10 +327,10 @@ class RecordReadRoutes:
         decided = outcome.events[0]
         assert isinstance(decided, ReadsDecided), "a successful read request emits ReadsDecided"
         if caller_did(request) not in (None, decided.requester):
-            raise not_yours_error()
+            raise not_a_party_error()
         try:
             answers = await self._services.reader.fetch_keys(decided.accesses, with_contents=contents)
-        except (WithheldError, CustodianUnreachableError) as error:
+        except (ReleaseRefusedError, CustodianUnreachableError) as error:
             raise read_error_to_problem(error) from None
         return await self._shown(tx_id, decided, answers)
 
@@ -339,10 +339,10 @@ class RecordReadRoutes:
         refused = [_refused(each.record, each.code, message_for_code(each.code)) for each in decided.refused]
         reads: list[ServedRead] = []
         descriptions: list[str] = []
-        for answer in answers:
-            refused += [_refused(records[each.access], each.code, each.detail) for each in answer.withheld]
-            reads += [await self._read(records[each.access], each) for each in answer.reads]
-            descriptions += [answer.descriptions.hex()] if answer.descriptions else []
+        for response in answers:
+            refused += [_refused(records[each.access], each.code, each.detail) for each in response.withheld]
+            reads += [await self._read(records[each.access], each) for each in response.reads]
+            descriptions += [response.descriptions.hex()] if response.descriptions else []
         return ServedReads(transaction=tx_id.hex(), reads=reads, refused=refused, descriptions=descriptions)
 
     async def _read(self, record: bytes, read: ReleasedKeyWithContent) -> ServedRead:
@@ -359,7 +359,7 @@ class RecordReadRoutes:
         )
 
 
-def read_error_to_problem(error: WithheldError | CustodianUnreachableError) -> ProblemError:
+def read_error_to_problem(error: ReleaseRefusedError | CustodianUnreachableError) -> ProblemError:
     """Return the error for a reader whose record or key is not available."""
     if isinstance(error, CustodianUnreachableError):
         detail = f"{error}; unreachable since {format_time_ms(error.since_ms)}"

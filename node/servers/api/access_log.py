@@ -34,7 +34,7 @@ from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.ids import IdKind
 from node.config import LogSourceSettings
 from node.formats.analysis.identity_keys import EVERYWHERE, DeduplicationKeys, ResourceOrigin
-from node.hospital.access_log.days import hospital_zone_name
+from node.hospital.access_log.days import hospital_time_zone_name
 from node.hospital.access_log.entries import (
     ACTIONS_SEEN,
     AHEAD_MAX_MS,
@@ -56,8 +56,8 @@ from node.hospital.access_log.ingest import (
     UNPLACED,
     AuditEventIngester,
     Batch,
-    EventError,
     GapReport,
+    InvalidAuditEventError,
     LocatedEvent,
     Messages,
     OwnersQuestion,
@@ -75,25 +75,25 @@ from node.hospital.access_log.patient_queries import (
     DisclosedEntry,
     EntriesQuery,
     EntriesResponse,
-    LogUnavailableError,
+    PeerLogUnavailableError,
     ProofQuery,
 )
-from node.hospital.access_log.store import END_MS, AccessLogError
-from node.hospital.access_log.summary import summarize
-from node.hospital.ehr.discovery import hospital_of_chart
+from node.hospital.access_log.store import END_MS, AccessLogStorageError
+from node.hospital.access_log.summary import group_access_events
+from node.hospital.ehr.discovery import sponsor_of_chart
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, current_member_name, former_hospitals
 from node.ledger.contracts.signers import is_unclaimed
-from node.ledger.views.access import AccessHistory, with_export_action
+from node.ledger.views.access import AccessHistory, mark_if_study_export
 from node.ledger.views.delegates import DelegateViewer
 from node.ledger.views.rendering import format_time_ms
 from node.ledger.views.trail import LedgerViewer, show_outcome, trail_outcomes, visible_outcomes
 from node.servers.api import authorization
 from node.servers.api.authorization import caller_acts_for_patient, caller_did, viewer_of
 from node.servers.api.client_versions import may_omit_disclosures
-from node.servers.api.delegates import caller_if_records_hidden, refuse_limited_delegate, viewer_if_trail_filtered
+from node.servers.api.delegates import caller_if_records_hidden, refuse_if_records_hidden, viewer_if_trail_filtered
 from node.servers.api.people import list_patient_links
 from node.servers.api.responses import (
     FHIR_MEDIA_TYPE,
@@ -148,7 +148,7 @@ class AccessLogIngestRoutes:
     @route(
         "POST /v1/audit/events",
         reveals=Reveals.NOTHING,
-        programs=SmartScopes(named="system/AuditEvent.c"),
+        programs=SmartScopes(exact_scope="system/AuditEvent.c"),
         body=_EVENTS,
     )
     async def events(self, request: Request, source: Source = "") -> Receipt:
@@ -203,9 +203,9 @@ class AccessLogIngestRoutes:
         detail = f"no source in log_sources has the client {sanitise_text(' or '.join(client))}"
         raise ProblemError(403, "log.unknown_client", detail, hint="add it to config.toml, and restart the node")
 
-    def _opened(self, sealed: bytes) -> bytes | None:
+    def _opened(self, encrypted: bytes) -> bytes | None:
         try:
-            return open_at_rest(self._services.custodian.encryption_secrets, sealed, QUEUED)
+            return open_at_rest(self._services.custodian.encryption_secrets, encrypted, QUEUED)
         except SealError:
             return None
 
@@ -240,12 +240,12 @@ class AccessLogIngestRoutes:
     @route("POST /v1/audit/owners", reveals=Reveals.IDENTITY, body=JSON.of(OwnersQuestion).up_to(BODY_BYTES_MAX))
     async def owners(self, request: Request) -> KnownOwners:
         """Resolve ``names`` (MRNs, and a log source's record ids) to the patients that this node knows."""
-        asked = await read_body(request, OwnersQuestion)
-        return KnownOwners(owners=await in_thread(self._owners, asked.source, asked.names))
+        body = await read_body(request, OwnersQuestion)
+        return KnownOwners(owners=await in_thread(self._owners, body.source, body.names))
 
     def _owners(self, source: str, names: Sequence[str]) -> dict[str, str]:
-        numbers = self._services.patient_numbers
-        found = {name: numbers.owner(name) if "|" in name else self._owner_of_record(source, name) for name in names}
+        mrn_index = self._services.patient_numbers
+        found = {name: mrn_index.owner(name) if "|" in name else self._owner_of_record(source, name) for name in names}
         return {name: encode_did(did) for name, did in found.items() if did}
 
     def _owner_of_record(self, source: str, reference: str) -> bytes | None:
@@ -285,28 +285,30 @@ class AccessLogIngestRoutes:
     @route("GET /v1/audit/sources", reveals=Reveals.NETWORK)
     async def sources(self) -> Sources:
         """When each source of the access log last delivered, its refused events, and its newest ``gaps``."""
-        return Sources(await _storing(self._log.sources), hospital_zone_name(self._services.log_sources))
+        return Sources(await _storing(self._log.sources), hospital_time_zone_name(self._services.log_sources))
 
     @route("POST /v1/audit/forget", reveals=Reveals.IDENTITY, body=JSON.of(IdsToForget))
     async def forget(self, request: Request) -> ForgottenIds:
         """Make this member's access log forget a ``patient`` (a DID, with all their MRNs), or MRNs (``numbers``)."""
-        asked = await read_body(request, IdsToForget)
+        body = await read_body(request, IdsToForget)
         try:
             ids = [
                 parse_patient_id(f"Patient/{each[1:]}" if each[:1] == "|" else each, LogSourceSettings(), "")
-                for each in asked.numbers
+                for each in body.numbers
             ]
-        except EventError:
+        except InvalidAuditEventError:
             raise ProblemError(400, "request.invalid", "write SYSTEM|VALUE or Patient/ID", field="numbers") from None
-        did = parse_did_param(asked.patient, "patient") if asked.patient else b""
+        did = parse_did_param(body.patient, "patient") if body.patient else b""
         own = await in_thread(self._services.patient_numbers.mrns_of, did) if did else []
         try:
             done = await self._services.forgetting.forget("log", did, ids + own)
-        except AccessLogError as error:
+        except AccessLogStorageError as error:
             raise _unusable(error, "fix the cause; the node then finishes this request automatically") from None
         log.warning("the access log has forgotten %d ids of a patient, at the operator's request", done.found)
         ids += [encode_did(did), *own] if did else []
-        return ForgottenIds(ids=ids, forgotten=done.found, kept_by=done.kept_by, searches_done=done.are_notes_done)
+        return ForgottenIds(
+            ids=ids, forgotten=done.found, kept_by=done.kept_by, searches_done=done.is_search_log_redacted
+        )
 
 
 async def _storing(work: Callable[[], T]) -> T:
@@ -316,11 +318,11 @@ async def _storing(work: Callable[[], T]) -> T:
     except UnreadableInputError as error:
         detail = f"the body cannot be read: {error}. Nothing was stored"
         raise ProblemError(400, error.code, detail, hint=error.hint) from None
-    except AccessLogError as error:
+    except AccessLogStorageError as error:
         raise _unusable(error, "send the same events again later") from None
 
 
-def _unusable(error: AccessLogError, hint: str) -> ProblemError:
+def _unusable(error: AccessLogStorageError, hint: str) -> ProblemError:
     log.error("%s", error)
     detail = "this node cannot use its access log; its disk may be full"
     return ProblemError(503, error.code, detail, hint=hint, retry_after_s=DISK_AGAIN_S)
@@ -331,29 +333,34 @@ def _events_in(messages: Iterable[bytes | None], source: LogSourceSettings) -> I
         if message is None:
             yield (
                 "message",
-                EventError("AuditMessage", "the gateway encrypted it for a key that this node does not have"),
+                InvalidAuditEventError(
+                    "AuditMessage", "the gateway encrypted the message for a key that this node does not have"
+                ),
             )
             continue
         try:
             yield from AuditFileReader(BytesIO(message).read, msgspec.structs.replace(source, columns={}))
         except UnreadableInputError:
-            yield "message", EventError("AuditMessage", "the syslog message does not contain one")
+            yield (
+                "message",
+                InvalidAuditEventError("AuditMessage", "the syslog message contains no readable AuditMessage"),
+            )
 
 
 def _checked_name(source: str) -> str:
     if not source or source == OWN_SOURCE or source.endswith(OFFICES_SOURCE) or source != sanitise_text(source):
-        detail = f"the source needs a name other than {OWN_SOURCE} and {OFFICES_SOURCE}"
+        detail = f"the log source needs a name other than {OWN_SOURCE} and {OFFICES_SOURCE}"
         raise ProblemError(400, "request.invalid", detail, field="source")
     return source
 
 
 def _check_accesses(accesses: Sequence[Access], now_ms: int) -> None:
     texts = set[str]()
-    for patient, line, role, nth in accesses:
+    for patient, entry, role, nth in accesses:
         is_patient = ("|" in patient or is_did(patient)) and patient == sanitise_text(patient, NUMBER_CHARS_MAX)
-        if not (is_patient and line.who and nth > 0 and line.time_ms <= now_ms + AHEAD_MAX_MS):
+        if not (is_patient and entry.who and nth > 0 and entry.time_ms <= now_ms + AHEAD_MAX_MS):
             raise ProblemError(400, "request.invalid", "an access has no valid patient, user or time", field="accesses")
-        texts.update((line.who, line.name, line.act, line.what, line.purpose, line.outcome, role))
+        texts.update((entry.who, entry.name, entry.act, entry.what, entry.purpose, entry.outcome, role))
     if any(text != sanitise_text(text) for text in texts):
         raise ProblemError(400, "request.invalid", "a text is too long, or has control characters", field="accesses")
     for source in {each.line.source for each in accesses}:
@@ -372,17 +379,17 @@ class AccessLogEntryRoutes:
         """Use a node's components."""
         self._services = services
 
-    @route(REPEATED_OPENINGS.name, reveals=Reveals.TRAIL, people=authorization.patient_in_path, view=OWN_DATA)
+    @route(REPEATED_OPENINGS.name, reveals=Reveals.TRAIL, people=authorization.allow_patient_in_path, view=OWN_DATA)
     async def log(self, request: Request, did: PathDid, seal: CheckpointCursor = None) -> LogPage:
         """This member's repeated key releases for a patient's records, with proofs against its checkpoints."""
-        await refuse_limited_delegate(request, self._services, parse_did_param(did, "did"))
+        await refuse_if_records_hidden(request, self._services, parse_did_param(did, "did"))
         try:
             page = await in_thread(self._services.own_log.page, encode_did(parse_did_param(did, "did")), seal)
-        except AccessLogError as error:
+        except AccessLogStorageError as error:
             hint = "the node's operator can repair it: docs/operating/repair.md"
             raise ProblemError(500, error.code, "this node cannot read its access log", hint=hint) from None
-        lines = (*page.waiting, *(line for part in page.sealed for line in part.lines))
-        readers = {line.who for line in lines if line.source == OWN_SOURCE}
+        lines = (*page.waiting, *(entry for part in page.sealed for entry in part.lines))
+        readers = {entry.who for entry in lines if entry.source == OWN_SOURCE}
         return replace(page, people={reader: self._named(reader) for reader in readers})
 
     def _named(self, reader: str) -> ReaderNames:
@@ -418,7 +425,7 @@ Start = Annotated[int | None, Query(ge=0, le=END_MS, description="`next` from th
 @dataclass(frozen=True, slots=True)
 class _PatientSelector:
     patient: str
-    number: str
+    mrn: str
     passes: tuple[str, ...]
 
 
@@ -433,7 +440,7 @@ async def _select_patient(patient: PatientDid = "", number: MrnQuery = "", passe
 PatientSelector = Annotated[_PatientSelector, Depends(_select_patient)]
 
 
-class _Person(NamedTuple):
+class _PatientIdentifiers(NamedTuple):
     """A patient's DIDs, or their MRN if they have no key; and the valid passes by DID."""
 
     ids: list[str]
@@ -443,7 +450,7 @@ class _Person(NamedTuple):
     is_delegate: bool = False
 
 
-class _Part(NamedTuple):
+class _EntryPage(NamedTuple):
     """The newest entries of one trail or log, each with its time."""
 
     entries: Sequence[tuple[int, _AccessEvent]]
@@ -461,7 +468,7 @@ class AccessHistoryRoutes:
         self._ledger = services.ledger
         self._member = services.custodian.member
 
-    @route(LOOKS.name, reveals=Reveals.TRAIL, people=authorization.patient_or_read_delegates, view=OWN_DATA)
+    @route(LOOKS.name, reveals=Reveals.TRAIL, people=authorization.allow_patient_or_read_delegates, view=OWN_DATA)
     async def looks(
         self,
         request: Request,
@@ -476,9 +483,9 @@ class AccessHistoryRoutes:
         delegate = await viewer_if_trail_filtered(request, self._services, first)
         # A hospital's access log has free text, and does not say which record an entry is about.
         is_withheld = isinstance(delegate, DelegateViewer)
-        who = _Person([whose.patient], {}) if is_withheld else await self._person(request, whose)
+        who = _PatientIdentifiers([whose.patient], {}) if is_withheld else await self._person(request, whose)
         until_ms = before if period.until_ms is None else max(0, min(before, period.until_ms + 1))
-        query, parts = EntriesQuery(max(0, period.from_ms), until_ms, limit), list[_Part]()
+        query, parts = EntriesQuery(max(0, period.from_ms), until_ms, limit), list[_EntryPage]()
         dids, logs = [*filter(is_did, who.ids)], dict[tuple[str, str], LogCoverage]()
 
         async def ask(member: str, patient: str) -> None:
@@ -496,7 +503,7 @@ class AccessHistoryRoutes:
         matches = {each for part in parts for each in part.matches if is_unclaimed(self._ledger.state, each)}
         for did in sorted({*map(encode_did, matches)} - {*dids}):
             dids.append(did)
-            await ask(hospital_of_chart(self._ledger.state, parse_did(did)), did)
+            await ask(sponsor_of_chart(self._ledger.state, parse_did(did)), did)
             if trails != "none":
                 viewer = None if dids[0] in who.passes else self._viewer(request, who, did)
                 parts.append(await self._trail(viewer, parse_did(did), query))
@@ -515,7 +522,10 @@ class AccessHistoryRoutes:
         )
 
     @route(
-        "GET /v1/looks/summary", reveals=Reveals.TRAIL, people=authorization.patient_or_read_delegates, view=OWN_DATA
+        "GET /v1/looks/summary",
+        reveals=Reveals.TRAIL,
+        people=authorization.allow_patient_or_read_delegates,
+        view=OWN_DATA,
     )
     async def summary(self, request: Request, whose: PatientSelector, period: RequestedPeriod) -> LookSummary:
         """The access history grouped by person: one entry for each person and kind of access in a period."""
@@ -526,7 +536,9 @@ class AccessHistoryRoutes:
         logs = {(each.member, each.patient): each for each in first.logs}
         logs |= {(each.member, each.patient): each for page in pages for each in page.logs if each.state == "no-answer"}
         return LookSummary(
-            groups=await in_thread(summarize, [look for page in pages for look in page.looks], reads_only=True),
+            groups=await in_thread(
+                group_access_events, [access_event for page in pages for access_event in page.looks], reads_only=True
+            ),
             complete=pages[-1].next is None,
             patients=first.patients,
             logs=list(logs.values()),
@@ -535,7 +547,9 @@ class AccessHistoryRoutes:
             time=first.time,
         )
 
-    @route(SEALED_LOOKS.name, reveals=Reveals.TRAIL, people=authorization.patient_or_read_delegates, view=OWN_DATA)
+    @route(
+        SEALED_LOOKS.name, reveals=Reveals.TRAIL, people=authorization.allow_patient_or_read_delegates, view=OWN_DATA
+    )
     async def seals(
         self, request: Request, whose: PatientSelector, member: Member, log: Short, seal: Start = None
     ) -> LogPage:
@@ -545,7 +559,9 @@ class AccessHistoryRoutes:
             raise not_found_error("log", "log.not_found")
         return page
 
-    @route(PROOF_OF_LOOK.name, reveals=Reveals.TRAIL, people=authorization.patient_or_read_delegates, view=OWN_DATA)
+    @route(
+        PROOF_OF_LOOK.name, reveals=Reveals.TRAIL, people=authorization.allow_patient_or_read_delegates, view=OWN_DATA
+    )
     async def proof(self, request: Request, whose: PatientSelector, member: Member, line: Short) -> EntryProofResponse:
         """The inclusion proof of one access log entry in a checkpoint, as MessagePack (spec/access-log.md)."""
         proof = await self._first(request, whose, member, ProofQuery(line), bytes)
@@ -556,15 +572,15 @@ class AccessHistoryRoutes:
             )
         return Response(proof, media_type=MSGPACK)
 
-    async def _person(self, request: Request, whose: _PatientSelector) -> _Person:
+    async def _person(self, request: Request, selector: _PatientSelector) -> _PatientIdentifiers:
         services = self._services
-        if whose.patient:
-            first = parse_did_param(whose.patient, "patient")
-        elif owner := await in_thread(services.patient_numbers.owner, whose.number):
+        if selector.patient:
+            first = parse_did_param(selector.patient, "patient")
+        elif owner := await in_thread(services.patient_numbers.owner, selector.mrn):
             first = owner
         else:
-            return _Person([whose.number], {})
-        await refuse_limited_delegate(request, services, first)
+            return _PatientIdentifiers([selector.mrn], {})
+        await refuse_if_records_hidden(request, services, first)
         dids = [first]
         for did in dids:
             dids += {link.other for link in list_patient_links(services, did) if link.other and link.other not in dids}
@@ -572,13 +588,15 @@ class AccessHistoryRoutes:
         # What is hidden from a delegate is known only for the chart for which they were appointed.
         is_delegate = caller_did(request) != first and caller_acts_for_patient(request, first)
         merged = dids if is_delegate else await in_thread(self._add_merged_charts, dids, reads_only=True)
-        signed = ((services.patient_logs.patient_of(each, self._member), each) for each in whose.passes)
+        signed = ((services.patient_logs.patient_of(each, self._member), each) for each in selector.passes)
         passes = {encode_did(did): each for did, each in signed if did}
-        return _Person([*map(encode_did, merged or dids)], passes, is_partial=merged is None, is_delegate=is_delegate)
+        return _PatientIdentifiers(
+            [*map(encode_did, merged or dids)], passes, is_partial=merged is None, is_delegate=is_delegate
+        )
 
     def _add_merged_charts(self, dids: Sequence[bytes]) -> list[bytes] | None:
         """Return charts with the unclaimed ones that this hospital has merged with them; None if it cannot tell."""
-        relations, mrns_of = self._services.clearance.other_files.relations, self._services.patient_numbers.mrns_of
+        relations, mrns_of = self._services.clearance.relation_store.relations, self._services.patient_numbers.mrns_of
         charts = [*dids]
         try:
             for chart in charts:
@@ -590,7 +608,7 @@ class AccessHistoryRoutes:
             return None
         return charts
 
-    def _viewer(self, request: Request, who: _Person, patient: str) -> LedgerViewer | None:
+    def _viewer(self, request: Request, who: _PatientIdentifiers, patient: str) -> LedgerViewer | None:
         """Return the viewer if they may see only what concerns their member of this patient."""
         viewer = viewer_of(request)
         if viewer is None or patient in who.passes or not is_did(patient):
@@ -611,7 +629,7 @@ class AccessHistoryRoutes:
 
     async def _ask(
         self,
-        who: _Person,
+        who: _PatientIdentifiers,
         member: str,
         patient: str,
         query: EntriesQuery | CheckpointsQuery | ProofQuery,
@@ -621,12 +639,12 @@ class AccessHistoryRoutes:
         if member != self._member:
             return await logs.of_peer(member, who.passes[patient], query, form)
         try:
-            answer: T | None = await logs.own(patient, query)
+            response: T | None = await logs.own(patient, query)
         except VaultError as error:
-            raise LogUnavailableError(f"{member} cannot read its access log ({error.code})") from None
-        return answer
+            raise PeerLogUnavailableError(f"{member} cannot read its access log ({error.code})") from None
+        return response
 
-    def _may_ask(self, who: _Person, member: str, patient: str) -> bool:
+    def _may_ask(self, who: _PatientIdentifiers, member: str, patient: str) -> bool:
         if member == self._member:
             return patient in who.ids
         return patient in who.passes and member in self._members(patient)
@@ -634,22 +652,24 @@ class AccessHistoryRoutes:
     async def _first(
         self,
         request: Request,
-        whose: _PatientSelector,
+        selector: _PatientSelector,
         member: str,
         query: CheckpointsQuery | ProofQuery,
         form: type[T],
     ) -> T | None:
         """Return a member's response for the first of a person's ids that has one."""
-        who = await self._person(request, whose)
+        who = await self._person(request, selector)
         try:
             for patient in (each for each in who.ids if self._may_ask(who, member, each)):
-                if answer := await self._ask(who, member, patient, query, form):
-                    return answer
-        except LogUnavailableError as error:
+                if response := await self._ask(who, member, patient, query, form):
+                    return response
+        except PeerLogUnavailableError as error:
             raise ProblemError(502, error.code, str(error), hint="try again later") from None
         return None
 
-    async def _log(self, who: _Person, member: str, patient: str, query: EntriesQuery) -> tuple[LogCoverage, _Part]:
+    async def _log(
+        self, who: _PatientIdentifiers, member: str, patient: str, query: EntriesQuery
+    ) -> tuple[LogCoverage, _EntryPage]:
         """Return what the list covers of a member's log, and its entries."""
         staff = self._services.staff.of(member)
         about = LogCoverage(
@@ -660,14 +680,14 @@ class AccessHistoryRoutes:
             state="not-asked",
         )
         if not self._may_ask(who, member, patient):
-            return about, _Part([])
+            return about, _EntryPage([])
         try:
             found = await self._ask(who, member, patient, query, EntriesResponse)
-        except LogUnavailableError:
+        except PeerLogUnavailableError:
             found = None
         if found is None or (who.is_partial and member == self._member):
             about.state = "no-answer"
-            return about, _Part([])
+            return about, _EntryPage([])
         if found.period:
             about.since, about.until = map(format_time_ms, found.period)
         about.state = "no-log" if not found.period else "listed" if found.knows_number else "no-number"
@@ -676,7 +696,7 @@ class AccessHistoryRoutes:
         # Attack: a member returns entries outside the period, so that the pages never end.
         lines = [each for each in found.lines if query.from_ms <= each.line.time_ms < query.until_ms]
         entries = [(each.line.time_ms, self._entry(about, each)) for each in lines]
-        return about, _Part(entries, found.has_more and bool(lines), () if who.is_delegate else found.matches)
+        return about, _EntryPage(entries, found.has_more and bool(lines), () if who.is_delegate else found.matches)
 
     def _entry(self, about: LogCoverage, shown: DisclosedEntry) -> EhrLook | RepeatLook:
         # Commands derive the same fields from a proof.
@@ -686,7 +706,7 @@ class AccessHistoryRoutes:
             member=about.member, hospital=about.hospital, ask=about.ask, patient=about.patient, log=shown.log, **fields
         )
 
-    async def _trail(self, viewer: LedgerViewer | None, did: bytes, query: EntriesQuery) -> _Part:
+    async def _trail(self, viewer: LedgerViewer | None, did: bytes, query: EntriesQuery) -> _EntryPage:
         """Return the newest access entries in a DID's trail, as far as the viewer may see them."""
         ledger, head, text = self._ledger, self._ledger.head.header, encode_did(did)
         lines, times = AccessHistory(ledger.state, head.time_ms, {}, is_folded=False), list[int]()
@@ -701,12 +721,12 @@ class AccessHistoryRoutes:
                 break
             for seen in visible_outcomes(viewer, ledger, height, index, outcome):
                 # A patient's trail also has what they have read for somebody else.
-                for line in show_outcome(ledger, height, index, time_ms, seen, did):
-                    if with_export_action(line, text).patient == text:
-                        lines.add(with_export_action(line, text), ACTIONS_SEEN)
+                for entry in show_outcome(ledger, height, index, time_ms, seen, did):
+                    if mark_if_study_export(entry, text).patient == text:
+                        lines.add(mark_if_study_export(entry, text), ACTIONS_SEEN)
             times += [time_ms] * (len(lines.lines) - len(times))
-        return _Part(
-            [*zip(times, (LedgerLook(**asdict(line)) for line in lines.lines), strict=True)],
+        return _EntryPage(
+            [*zip(times, (LedgerLook(**asdict(entry)) for entry in lines.lines), strict=True)],
             has_more,
         )
 
@@ -739,13 +759,13 @@ class AccessHistoryRoutes:
         return found.category if found else None
 
 
-def _merged(parts: list[_Part], limit: int) -> tuple[list[_AccessEvent], int | None]:
+def _merged(pages: list[_EntryPage], limit: int) -> tuple[list[_AccessEvent], int | None]:
     """Return the newest entries of all parts, and the time before which the next page begins.
 
     The page ends where the first part ends that has more entries, so that it has no gap.
     """
-    entries = sorted((each for part in parts for each in part.entries), key=lambda each: each[0], reverse=True)
-    ends = [min(time_ms for time_ms, _ in part.entries) for part in parts if part.has_more]
+    entries = sorted((each for page in pages for each in page.entries), key=lambda each: each[0], reverse=True)
+    ends = [min(time_ms for time_ms, _ in page.entries) for page in pages if page.has_more]
     end_ms = max([*ends, *(time_ms for time_ms, _ in entries[limit - 1 : limit])], default=0)
     shown = [entry for time_ms, entry in entries if time_ms >= end_ms]
     return shown, end_ms if ends or len(shown) < len(entries) else None

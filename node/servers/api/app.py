@@ -24,34 +24,40 @@ from caretrace.answers.status import (
 from caretrace.operations.ledger import EPOCHS_FILE, GENESIS_FILE
 from caretrace.operations.node import STATUS
 from caretrace.protocol.people import DESK_RECOVERY_SINCE
-from node.hospital.access_log.days import hospital_zone_name
+from node.hospital.access_log.days import hospital_time_zone_name
 from node.hospital.records.ingest_planner import IngestError
 from node.hospital.services import NodeServices
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.ledger.contracts.entries import MEMBER_NAMES
 from node.ledger.contracts.protocol import version_in_force
 from node.servers.api import authorization
-from node.servers.api.access import AccessListRoutes, RecordReadRoutes
+from node.servers.api.access import ReadRequestListRoutes, RecordReadRoutes
 from node.servers.api.access_log import AccessHistoryRoutes, AccessLogEntryRoutes, AccessLogIngestRoutes
 from node.servers.api.authentication import OperatorAuthenticator, SignatureAuthenticator
 from node.servers.api.authorization import caller_did
 from node.servers.api.chart_holds import ChartHoldRoutes
 from node.servers.api.client_versions import record_client_version
-from node.servers.api.consent import ConsentRequestRoutes, ConsentRoutes, LabelRuleRoutes
+from node.servers.api.consent import ConsentRequestRoutes, ConsentRoutes, SensitivityTagRoutes
 from node.servers.api.ehr import EhrRoutes
 from node.servers.api.emergency import EmergencyRoutes
 from node.servers.api.epcis import EpcisRoutes
 from node.servers.api.fhir import FhirRoutes
 from node.servers.api.ledger import BlockStreamRoutes, LedgerLookupRoutes, TransactionRoutes, VerificationRoutes
 from node.servers.api.logins import LoginProofRoutes
-from node.servers.api.mail import MailRoutes
+from node.servers.api.mail import MailSubscriptionRoutes
 from node.servers.api.members import MemberRoutes
 from node.servers.api.messages import OfficerMessageRoutes, PatientMessageRoutes
 from node.servers.api.middleware import AccessControlMiddleware, Authenticator, ErrorHandlers, RejectBodyMiddleware
 from node.servers.api.network import NetworkMonitorRoutes
-from node.servers.api.officer import OfficerRoutes
+from node.servers.api.officer import PrivacyOfficerRoutes
 from node.servers.api.patient_index import MrnMoveRoutes, MrnRoutes, PatientNameRoutes
-from node.servers.api.people import AttestationRoutes, KeyBackupRoutes, KeyRecoveryRoutes, PeopleRoutes, StaffListRoutes
+from node.servers.api.people import (
+    GuardianAndClaimAttestRoutes,
+    KeyBackupRoutes,
+    KeyRecoveryRoutes,
+    PeopleRoutes,
+    StaffListRoutes,
+)
 from node.servers.api.pharmacy import DispensingRoutes, GoodsReceivingRoutes, PharmacyNoticeRoutes
 from node.servers.api.product import ACTS, ImplantRoutes, ProductRoutes
 from node.servers.api.record import RecordRoutes
@@ -90,9 +96,9 @@ from node.servers.api.study import StudyRoutes
 from node.servers.api.trail import AuditTrailRoutes
 from node.servers.api.treatment import TreatmentRoutes
 from node.servers.api.unclaimed import UnclaimedChartRoutes
-from node.servers.api.vault import RefusedRecordRoutes
+from node.servers.api.vault import RefusedRegistrationRoutes
 from node.servers.api.web_pages import ListCompressionMiddleware, WebPagesMiddleware
-from node.servers.api.worklist import WorklistRoutes
+from node.servers.api.worklist import IdentityWorklistRoutes
 from storage.database import DatabaseError, HistoryIncompleteError
 
 REQUESTS_MAX = 128
@@ -103,17 +109,24 @@ _OF_GOODS = (ProductRoutes, DispensingRoutes, GoodsReceivingRoutes, PharmacyNoti
 ROUTE_GROUPS = (
     *(TransactionRoutes, LedgerLookupRoutes, BlockStreamRoutes, VerificationRoutes),
     *(IngestRoutes, ClassificationReviewRoutes, RecordMixupRoutes),
-    RefusedRecordRoutes,
+    RefusedRegistrationRoutes,
     EhrRoutes,
     *(RecordRoutes, CopyAndErasureRoutes, CorrectionRoutes),
-    *(PeopleRoutes, KeyRecoveryRoutes, AttestationRoutes, KeyBackupRoutes, MailRoutes, StaffListRoutes),
+    *(
+        PeopleRoutes,
+        KeyRecoveryRoutes,
+        GuardianAndClaimAttestRoutes,
+        KeyBackupRoutes,
+        MailSubscriptionRoutes,
+        StaffListRoutes,
+    ),
     *(MrnRoutes, PatientNameRoutes, MrnMoveRoutes),
     UnclaimedChartRoutes,
-    WorklistRoutes,
+    IdentityWorklistRoutes,
     ChartHoldRoutes,
-    *(ConsentRoutes, LabelRuleRoutes, ConsentRequestRoutes),
+    *(ConsentRoutes, SensitivityTagRoutes, ConsentRequestRoutes),
     TreatmentRoutes,
-    *(AccessListRoutes, RecordReadRoutes),
+    *(ReadRequestListRoutes, RecordReadRoutes),
     EmergencyRoutes,
     MemberRoutes,
     NetworkMonitorRoutes,
@@ -121,14 +134,14 @@ ROUTE_GROUPS = (
     AuditTrailRoutes,
     *(AccessLogEntryRoutes, AccessLogIngestRoutes, AccessHistoryRoutes),
     LoginProofRoutes,
-    OfficerRoutes,
+    PrivacyOfficerRoutes,
     *(PatientMessageRoutes, OfficerMessageRoutes),
     *_OF_GOODS,
     EpcisRoutes,
 )
 """All routes except those of the node itself and of FHIR, with one line for each file."""
 DOCUMENTATION = [
-    Route(f"GET {path}", reveals=Reveals.NETWORK, people=authorization.anyone, view=OWN_DATA)
+    Route(f"GET {path}", reveals=Reveals.NETWORK, people=authorization.allow_any_person, view=OWN_DATA)
     for path in ("/openapi.json", "/docs", "/docs/oauth2-redirect", "/redoc")
 ]
 """The routes that FastAPI adds."""
@@ -155,11 +168,11 @@ class NodeRoutes:
         """Use a node's components."""
         self._services = services
 
-    @route(STATUS.name, reveals=Reveals.NETWORK, people=authorization.anyone, offices=[DESK, OFFICER])
+    @route(STATUS.name, reveals=Reveals.NETWORK, people=authorization.allow_any_person, offices=[DESK, OFFICER])
     async def status(self, request: Request) -> Status:
         """The node's status."""
         status = self._services.status()
-        status.zone = hospital_zone_name(self._services.log_sources) or UNSET
+        status.zone = hospital_time_zone_name(self._services.log_sources) or UNSET
         if caller_did(request) is not None:
             status.duties = status.older_programs = UNSET
         return status
@@ -169,7 +182,7 @@ class NodeRoutes:
         if request.method == "POST" and _PROVEN_WRITES.fullmatch(request.scope["path"]):
             record_client_version(self._services.older_programs, request, self._services.wall_ms())
 
-    @route("GET /v1/confirmed", reveals=Reveals.NETWORK, people=authorization.anyone)
+    @route("GET /v1/confirmed", reveals=Reveals.NETWORK, people=authorization.allow_any_person)
     async def confirmed(self) -> ConfirmedHeight:
         """Wait until this node has everything that was committed before the request.
 
@@ -223,14 +236,14 @@ def create_app(services: NodeServices, people_url: str = "", *, other_urls: Sequ
 
     People may also use the addresses ``other_urls``.
     """
-    app, table = create_routes(services, people_url)
-    entrance: Authenticator
+    app, table = create_unguarded_app(services, people_url)
+    authenticator: Authenticator
     if people_url:
-        entrance = SignatureAuthenticator(table, services, (people_url, *other_urls))
+        authenticator = SignatureAuthenticator(table, services, (people_url, *other_urls))
         app.add_middleware(ListCompressionMiddleware)
     else:
-        entrance = OperatorAuthenticator(table, services)
-    app.add_middleware(AccessControlMiddleware, entrance, error_handlers(services))
+        authenticator = OperatorAuthenticator(table, services)
+    app.add_middleware(AccessControlMiddleware, authenticator, error_handlers(services))
     app.add_middleware(WebPagesMiddleware)
     app.add_middleware(RequestLimitMiddleware, requests_max=PEOPLES_REQUESTS_MAX if people_url else REQUESTS_MAX)
     return app
@@ -249,7 +262,7 @@ def error_handlers(services: NodeServices) -> ErrorHandlers:
     }
 
 
-def create_routes(services: NodeServices, people_url: str) -> tuple[FastAPI, RouteTable]:
+def create_unguarded_app(services: NodeServices, people_url: str) -> tuple[FastAPI, RouteTable]:
     """Return a node's routes and their declarations. The caller adds the access control middleware.
 
     Raises:
@@ -265,15 +278,16 @@ def create_routes(services: NodeServices, people_url: str) -> tuple[FastAPI, Rou
     node = NodeRoutes(services)
     health = _Health(services.why_not_ready, services.is_live)
     routes = [*DOCUMENTATION, *add_routes(app, health), *add_routes(app, node)]
-    for part in ROUTE_GROUPS:
-        needs_trade = services.trade_problem and part in (*_OF_GOODS, EpcisRoutes)
-        guards = [Depends(partial(_refuse_trade, services.trade_problem))] if needs_trade else []
+    for route_group in ROUTE_GROUPS:
+        needs_supply_chain = services.trade_problem and route_group in (*_OF_GOODS, EpcisRoutes)
+        guards = [Depends(partial(_refuse_trade, services.trade_problem))] if needs_supply_chain else []
         guards += (
             [Depends(node.count_client_version)]
-            if part in (IngestRoutes, RecordReadRoutes, ProductRoutes, ClassificationReviewRoutes, RecordMixupRoutes)
+            if route_group
+            in (IngestRoutes, RecordReadRoutes, ProductRoutes, ClassificationReviewRoutes, RecordMixupRoutes)
             else []
         )
-        routes += add_routes(app, part(services), guards)
+        routes += add_routes(app, route_group(services), guards)
     table = RouteTable([*routes, *add_routes(app, FhirRoutes(services, people_url))])
     table.require_all_declared(app)
     return app, table
@@ -283,7 +297,11 @@ def declared_routes() -> list[Route]:
     """Return the declarations of a node's routes, without building them."""
     return [
         *DOCUMENTATION,
-        *(each for part in (_Health, NodeRoutes, *ROUTE_GROUPS, FhirRoutes) for each, _ in routes_of(part)),
+        *(
+            each
+            for route_group in (_Health, NodeRoutes, *ROUTE_GROUPS, FhirRoutes)
+            for each, _ in routes_of(route_group)
+        ),
     ]
 
 

@@ -16,8 +16,8 @@ from node.ledger.views.disclosure import StateWithDisclosures
 from node.servers.api.authorization import (
     AuthorizationContext,
     Caller,
-    limit_to_member,
-    not_yours_error,
+    enforce_view_policy,
+    not_a_party_error,
     viewer_in_header,
 )
 from node.servers.api.middleware import Authenticator, read_whole_body
@@ -36,14 +36,14 @@ class NodeAuthenticator(Authenticator):
         """Guard the routes in ``table``. ``name`` identifies this authenticator in the security log."""
         super().__init__(table, SecurityLog(name, services.wall_ms), services.record_bytes_max)
         self._services = services
-        self._looks = StaffAccessLogger(services)
+        self._staff_access_logger = StaffAccessLogger(services)
         self._places = CallerConcurrencyLimiter()
 
     @override
-    async def log_staff_access(self, route: Route, request: Request, answer: bytes) -> None:
+    async def log_staff_access(self, route: Route, request: Request, response_body: bytes) -> None:
         """Log which patients a user with a staff role is about to see."""
         parameters = {**request.query_params, **request.path_params}
-        await self._looks.log_access(request.scope["office"], route, parameters, answer)
+        await self._staff_access_logger.log_access(request.scope["office"], route, parameters, response_body)
 
     def _require_in_service(self, request: Request) -> None:
         require_in_service(self._services.why_out_of_service(), request.scope["path"])
@@ -52,7 +52,7 @@ class NodeAuthenticator(Authenticator):
         """Check the route's rule for a patient or practitioner, whose body was read."""
         scope, services = request.scope, self._services
         scope["caller"] = caller
-        scope["asked"] = asked = AuthorizationContext(
+        scope["asked"] = context = AuthorizationContext(
             caller=caller,
             path=request.path_params,
             query=request.query_params,
@@ -61,8 +61,8 @@ class NodeAuthenticator(Authenticator):
             time_ms=services.wall_ms(),
             member=services.custodian.member,
         )
-        if route.people is None or not route.people(asked):
-            raise not_yours_error()
+        if route.people is None or not route.people(context):
+            raise not_a_party_error()
 
 
 def operator_only_error() -> ProblemError:
@@ -84,13 +84,13 @@ class OperatorAuthenticator(NodeAuthenticator):
         """Limit a request to the member's data, and log it under a staff role, if its headers ask for that."""
         self._require_in_service(request)
         # The pages of ``caretrace web`` have no login. The officer's own routes take a name from their request.
-        office = request.headers.get(OFFICE_HEADER, "")
-        if route and office in route.offices and not route.path.startswith(OFFICERS_PATH):
+        staff_role = request.headers.get(OFFICE_HEADER, "")
+        if route and staff_role in route.offices and not route.path.startswith(OFFICERS_PATH):
             # The log keeps one role for each id.
-            operator = OfficerIdentity(f"operator as {office}", "operator", logged_in=False)
-            request.scope["who"], request.scope["office"] = {"user": operator.name}, StaffRoleUser(office, operator)
+            operator = OfficerIdentity(f"operator as {staff_role}", "operator", logged_in=False)
+            request.scope["who"], request.scope["office"] = {"user": operator.name}, StaffRoleUser(staff_role, operator)
         if route and not route.anybody and (viewer := viewer_in_header(request, self._services)):
-            limit_to_member(route.view, request, viewer, StateWithDisclosures(self._services.ledger))
+            enforce_view_policy(route.view, request, viewer, StateWithDisclosures(self._services.ledger))
         yield
 
 

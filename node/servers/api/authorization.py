@@ -2,7 +2,7 @@
 
 * The rules limit patients and practitioners to data that concerns them. The first line of a rule's docstring goes into
   docs/security/access.md. ``StaffNameLookupPolicy`` says whose names they may learn.
-* ``limit_to_member`` limits a member's service clients and staff to what concerns that member.
+* ``enforce_view_policy`` limits a member's service clients and staff to what concerns that member.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
@@ -45,7 +45,7 @@ from node.ledger.contracts.members import EVIDENCE
 from node.ledger.contracts.people import has_enrolled_practitioners
 from node.ledger.contracts.policy import RecordFacts
 from node.ledger.contracts.record_classes import AccessDecisionCache
-from node.ledger.contracts.record_state import legal_claim_ends_s, require_record
+from node.ledger.contracts.record_state import legal_hold_access_end_s, require_record
 from node.ledger.contracts.signers import DELEGATES, RECOVERIES, load_key_owner, may_act_for_patient
 from node.ledger.contracts.study import OPEN_STUDIES
 from node.ledger.views.access import PractitionerAccess
@@ -122,22 +122,22 @@ class AuthorizationContext:
 AuthorizationRule = Callable[[AuthorizationContext], bool]
 
 
-def anyone(_: AuthorizationContext) -> bool:
+def allow_any_person(_: AuthorizationContext) -> bool:
     """Any patient or practitioner."""
     return True
 
 
-def signer_of_body(_: AuthorizationContext) -> bool:
+def allow_signed_body(_: AuthorizationContext) -> bool:
     """Anyone who sends a signed transaction or statement; the route checks that signature."""
     return True
 
 
-def anyone_with_id(_: AuthorizationContext) -> bool:
+def allow_anyone_with_id(_: AuthorizationContext) -> bool:
     """Anyone who knows the id, which only the trails of the people concerned show."""
     return True
 
 
-def anyone_with_filtered_response(_: AuthorizationContext) -> bool:
+def allow_anyone_filtered(_: AuthorizationContext) -> bool:
     """Anyone, who can read only the part that concerns them."""
     return True
 
@@ -146,206 +146,219 @@ def _nobody(_: AuthorizationContext) -> bool:
     return False
 
 
-def own_pharmacists(asked: AuthorizationContext) -> bool:
+def allow_own_pharmacists(context: AuthorizationContext) -> bool:
     """The pharmacists of this node's member."""
-    who = asked.caller.person
-    return isinstance(who, Practitioner) and who.role == "pharmacist" and asked.is_own_staff
+    who = context.caller.person
+    return isinstance(who, Practitioner) and who.role == "pharmacist" and context.is_own_staff
 
 
-def _is_named(asked: AuthorizationContext, scope: str) -> bool:
-    return asked.acts_for_patient(parse_did_param(asked.query.get("patient", ""), "patient"), scope)
+def _is_named(context: AuthorizationContext, scope: str) -> bool:
+    return context.acts_for_patient(parse_did_param(context.query.get("patient", ""), "patient"), scope)
 
 
-def practitioners(asked: AuthorizationContext) -> bool:
+def allow_practitioners(context: AuthorizationContext) -> bool:
     """Any practitioner."""
-    return isinstance(asked.caller.person, Practitioner)
+    return isinstance(context.caller.person, Practitioner)
 
 
-def patient_or_read_delegates(asked: AuthorizationContext) -> bool:
+def allow_patient_or_read_delegates(context: AuthorizationContext) -> bool:
     """The patient in the query, and delegates who read for them."""
-    return _is_named(asked, "read")
+    return _is_named(context, "read")
 
 
-def patient_or_consent_delegates(asked: AuthorizationContext) -> bool:
+def allow_patient_or_consent_delegates(context: AuthorizationContext) -> bool:
     """The patient in the query, and delegates for their consents."""
-    return _is_named(asked, "consent")
+    return _is_named(context, "consent")
 
 
-def patient_or_delegates(asked: AuthorizationContext) -> bool:
+def allow_patient_or_delegates(context: AuthorizationContext) -> bool:
     """The patient in the query, and delegates who read for them or decide their consents."""
-    return _is_named(asked, "consent") or _is_named(asked, "read")
+    return _is_named(context, "consent") or _is_named(context, "read")
 
 
-def patient_or_care_team_delegates(asked: AuthorizationContext) -> bool:
+def allow_patient_or_team_delegates(context: AuthorizationContext) -> bool:
     """The patient in the query, and delegates for their care teams."""
-    return _is_named(asked, "care-team")
+    return _is_named(context, "care-team")
 
 
-def patient_in_path(asked: AuthorizationContext) -> bool:
+def allow_patient_in_path(context: AuthorizationContext) -> bool:
     """The patient in the path, and delegates who read for them."""
-    return asked.acts_for_patient(parse_did_param(asked.path["did"], "did"))
+    return context.acts_for_patient(parse_did_param(context.path["did"], "did"))
 
 
-def person_in_path(asked: AuthorizationContext) -> bool:
+def allow_person_in_path(context: AuthorizationContext) -> bool:
     """Only the person in the path."""
-    return asked.caller.did == parse_did_param(asked.path["did"], "did")
+    return context.caller.did == parse_did_param(context.path["did"], "did")
 
 
-def owner_of_trail(asked: AuthorizationContext) -> bool:
+def allow_trail_subject(context: AuthorizationContext) -> bool:
     """The practitioner in the query; or the patient, and delegates who read for them."""
-    if practitioner := asked.query.get("practitioner", ""):
-        return asked.caller.did == parse_did_param(practitioner, "practitioner")
-    return bool(asked.query.get("patient")) and patient_or_read_delegates(asked)
+    if practitioner := context.query.get("practitioner", ""):
+        return context.caller.did == parse_did_param(practitioner, "practitioner")
+    return bool(context.query.get("patient")) and allow_patient_or_read_delegates(context)
 
 
-def subject_of_audit_search(asked: AuthorizationContext) -> bool:
+def allow_audit_search_subject(context: AuthorizationContext) -> bool:
     """The patient in the search, and delegates who read for them; without a patient, the agent."""
-    patient = person_in_search(asked.query, "patient", asked.state)
+    patient = person_in_search(context.query, "patient", context.state)
     if patient is None:
-        return asked.caller.did == person_in_search(asked.query, "agent", asked.state)
-    return asked.acts_for_patient(patient)
+        return context.caller.did == person_in_search(context.query, "agent", context.state)
+    return context.acts_for_patient(patient)
 
 
-def owner_of_consents(asked: AuthorizationContext) -> bool:
+def allow_consent_search_patient(context: AuthorizationContext) -> bool:
     """The patient in the search, and delegates for their consents."""
-    patient = person_in_search(asked.query, "patient", asked.state)
-    return patient is not None and asked.acts_for_patient(patient, "consent")
+    patient = person_in_search(context.query, "patient", context.state)
+    return patient is not None and context.acts_for_patient(patient, "consent")
 
 
-def rule_for_post_search(right: AuthorizationRule) -> AuthorizationRule:
+def rule_for_post_search(get_rule: AuthorizationRule) -> AuthorizationRule:
     """Return the rule of a search by GET for the same search by POST."""
-    return wraps(right)(lambda asked: right(replace(asked, query=parse_post_search(asked.query, asked.body))))
+    return wraps(get_rule)(
+        lambda context: get_rule(replace(context, query=parse_post_search(context.query, context.body)))
+    )
 
 
-def may_look_up_person(asked: AuthorizationContext) -> bool:
+def may_look_up_person(context: AuthorizationContext) -> bool:
     """Anyone about a practitioner. About a patient: practitioners, and people close to the patient."""
     # A later key of the person also finds them.
-    speaker = load_key_owner(asked.state, parse_did_param(asked.path["did"], "did"))
-    if speaker is None or isinstance(speaker[1], Practitioner) or asked.is_trusted_by(speaker[0]):
+    speaker = load_key_owner(context.state, parse_did_param(context.path["did"], "did"))
+    if speaker is None or isinstance(speaker[1], Practitioner) or context.is_trusted_by(speaker[0]):
         return True
     # Practitioners encrypt a break-glass justification for the patient and the patient's hospitals. Patients encrypt
     # links for their delegates.
-    return isinstance(asked.caller.person, Practitioner) or speaker[0] in DELEGATES.get(asked.state, asked.caller.did)
+    return isinstance(context.caller.person, Practitioner) or speaker[0] in DELEGATES.get(
+        context.state, context.caller.did
+    )
 
 
-def readers_of_records(asked: AuthorizationContext) -> bool:
+def allow_chart_readers(context: AuthorizationContext) -> bool:
     """The patient, delegates who read for them, and practitioners with a consent or an emergency."""
-    patient = parse_did_param(asked.query.get("patient", ""), "patient")
+    patient = parse_did_param(context.query.get("patient", ""), "patient")
     # The patient has told the hospital which other DIDs are theirs, but not the people who work there.
-    is_linked = asked.query.get("linked", "false") not in ("false", "0", "")
-    return asked.acts_for_patient(patient) or (not is_linked and asked.treatment(patient) is not None)
+    is_linked = context.query.get("linked", "false") not in ("false", "0", "")
+    return context.acts_for_patient(patient) or (not is_linked and context.treatment(patient) is not None)
 
 
-def readers_of_record(asked: AuthorizationContext) -> bool:
+def allow_record_readers(context: AuthorizationContext) -> bool:
     """The record's patient, delegates who read for them, and practitioners who may read it."""
-    raw = parse_id_param(IdKind.RECORD, asked.path["record"], "record")
-    record = RECORDS.get(asked.state, raw)
-    if record is None or asked.acts_for_patient(record.patient):
+    raw = parse_id_param(IdKind.RECORD, context.path["record"], "record")
+    record = RECORDS.get(context.state, raw)
+    if record is None or context.acts_for_patient(record.patient):
         return True
-    if legal_claim_ends_s(asked.state, raw, asked.caller.person, CLAIM_PURPOSE, asked.time_ms // 1000) is not None:
+    if (
+        legal_hold_access_end_s(context.state, raw, context.caller.person, CLAIM_PURPOSE, context.time_ms // 1000)
+        is not None
+    ):
         return True
-    treatment = asked.treatment(record.patient)
+    treatment = context.treatment(record.patient)
     return treatment is not None and treatment.covers(raw)
 
 
-def patient_of_record(asked: AuthorizationContext) -> bool:
+def allow_patient_of_record(context: AuthorizationContext) -> bool:
     """The record's patient, and delegates who read for them."""
-    record = RECORDS.get(asked.state, parse_id_param(IdKind.RECORD, asked.path["record"], "record"))
-    return record is None or asked.acts_for_patient(record.patient)
+    record = RECORDS.get(context.state, parse_id_param(IdKind.RECORD, context.path["record"], "record"))
+    return record is None or context.acts_for_patient(record.patient)
 
 
-def _holders(asked: AuthorizationContext) -> bool:
+def _holders(context: AuthorizationContext) -> bool:
     """Allow the patient, who needs this list for the certificate of an erasure."""
-    before, _, record = asked.path["key"].partition(HOLDERS.key.word.hex())
-    found = None if before or not record else RECORDS.get(asked.state, parse_hex_id(record, "key"))
-    return found is not None and asked.acts_for_patient(found.patient)
+    before, _, record = context.path["key"].partition(HOLDERS.key.word.hex())
+    found = None if before or not record else RECORDS.get(context.state, parse_hex_id(record, "key"))
+    return found is not None and context.acts_for_patient(found.patient)
 
 
-def may_get_state_proof(asked: AuthorizationContext) -> bool:
+def may_get_state_proof(context: AuthorizationContext) -> bool:
     """Anyone for members and open studies; patients for their own entry, and the holders of their records."""
-    key = asked.path["key"]
+    key = context.path["key"]
     if key.startswith((MEMBERS.key.word.hex(), SUCCESSORS.key.word.hex(), OPEN_STUDIES.key.word.hex())):
         return True
     if not key.startswith(word := PEOPLE.key.word.hex()):
-        return _holders(asked)
-    return isinstance(asked.caller.person, Patient) and asked.caller.did.hex() == key.removeprefix(word)
+        return _holders(context)
+    return isinstance(context.caller.person, Patient) and context.caller.did.hex() == key.removeprefix(word)
 
 
-def patient_of_consent(asked: AuthorizationContext) -> bool:
+def allow_patient_of_consent(context: AuthorizationContext) -> bool:
     """The consent's patient, and delegates who read for them or decide their consents."""
-    text = asked.path["consent"]
-    consent = CONSENTS.get(asked.state, parse_id_param(consent_or_exclusion(text), text, "consent"))
+    text = context.path["consent"]
+    consent = CONSENTS.get(context.state, parse_id_param(consent_or_exclusion(text), text, "consent"))
     return (
-        consent is None or asked.acts_for_patient(consent.patient, "consent") or asked.acts_for_patient(consent.patient)
+        consent is None
+        or context.acts_for_patient(consent.patient, "consent")
+        or context.acts_for_patient(consent.patient)
     )
 
 
-def parties_of_requests(asked: AuthorizationContext) -> bool:
+def may_list_consent_requests(context: AuthorizationContext) -> bool:
     """The practitioner in the query; or the patient, and delegates for their consents."""
-    if practitioner := asked.query.get("practitioner", ""):
-        return asked.caller.did == parse_did_param(practitioner, "practitioner")
-    return bool(asked.query.get("patient")) and patient_or_consent_delegates(asked)
+    if practitioner := context.query.get("practitioner", ""):
+        return context.caller.did == parse_did_param(practitioner, "practitioner")
+    return bool(context.query.get("patient")) and allow_patient_or_consent_delegates(context)
 
 
-def parties_of_request(asked: AuthorizationContext) -> bool:
+def allow_consent_request_parties(context: AuthorizationContext) -> bool:
     """The practitioner who asks, the patient, and their delegates."""
-    request = REQUESTS.get(asked.state, parse_id_param(IdKind.REQUEST, asked.path["request"], "request"))
+    request = REQUESTS.get(context.state, parse_id_param(IdKind.REQUEST, context.path["request"], "request"))
     return (
         request is None
-        or asked.caller.did == request.practitioner
-        or asked.acts_for_patient(request.patient, "consent")
-        or asked.acts_for_patient(request.patient)
+        or context.caller.did == request.practitioner
+        or context.acts_for_patient(request.patient, "consent")
+        or context.acts_for_patient(request.patient)
     )
 
 
-def parties_of_team(asked: AuthorizationContext) -> bool:
+def allow_care_team_parties(context: AuthorizationContext) -> bool:
     """The team's practitioners, its patient, and delegates for care teams."""
-    team = CARE_TEAMS.get(asked.state, parse_id_param(IdKind.TEAM, asked.path["team"], "team"))
-    return team is None or asked.caller.did in team.practitioners or asked.acts_for_patient(team.patient, "care-team")
+    team = CARE_TEAMS.get(context.state, parse_id_param(IdKind.TEAM, context.path["team"], "team"))
+    return (
+        team is None or context.caller.did in team.practitioners or context.acts_for_patient(team.patient, "care-team")
+    )
 
 
-def reader_of_access(asked: AuthorizationContext) -> bool:
+def allow_permit_holder(context: AuthorizationContext) -> bool:
     """Only the reader who has this permit."""
     access = ACCESSES.get(
-        StateWithDisclosures(asked.ledger), parse_id_param(IdKind.ACCESS, asked.path["access"], "access")
+        StateWithDisclosures(context.ledger), parse_id_param(IdKind.ACCESS, context.path["access"], "access")
     )
-    return access is None or access.requester == asked.caller.did
+    return access is None or access.requester == context.caller.did
 
 
-def parties_of_access(asked: AuthorizationContext) -> bool:
+def allow_permit_parties(context: AuthorizationContext) -> bool:
     """The reader, the record's patient, and delegates who read for them."""
     access = ACCESSES.get(
-        StateWithDisclosures(asked.ledger), parse_id_param(IdKind.ACCESS, asked.path["access"], "access")
+        StateWithDisclosures(context.ledger), parse_id_param(IdKind.ACCESS, context.path["access"], "access")
     )
-    record = None if access is None else RECORDS.get(asked.state, access.record)
-    return reader_of_access(asked) or (record is not None and asked.acts_for_patient(record.patient))
+    record = None if access is None else RECORDS.get(context.state, access.record)
+    return allow_permit_holder(context) or (record is not None and context.acts_for_patient(record.patient))
 
 
-def researcher_of_study(asked: AuthorizationContext) -> bool:
+def allow_study_researcher(context: AuthorizationContext) -> bool:
     """Only the study's researcher."""
-    study = STUDIES.get(asked.state, parse_id_param(IdKind.STUDY, asked.path["study"], "study"))
-    return study is None or study.researcher == asked.caller.did
+    study = STUDIES.get(context.state, parse_id_param(IdKind.STUDY, context.path["study"], "study"))
+    return study is None or study.researcher == context.caller.did
 
 
-def practitioners_of_emergency(asked: AuthorizationContext) -> bool:
+def allow_emergency_practitioners(context: AuthorizationContext) -> bool:
     """The practitioner who opened the emergency, and the one who agreed to it."""
-    case = CASES.get(asked.state, parse_id_param(IdKind.CASE, asked.path["case"], "case"))
-    return case is None or asked.caller.did in (case.practitioner, case.second)
+    emergency = CASES.get(context.state, parse_id_param(IdKind.CASE, context.path["case"], "case"))
+    return emergency is None or context.caller.did in (emergency.practitioner, emergency.second)
 
 
-def parties_of_emergency(asked: AuthorizationContext) -> bool:
+def allow_emergency_parties(context: AuthorizationContext) -> bool:
     """The emergency's practitioners, its patient, and delegates who read for them."""
-    case = CASES.get(asked.state, parse_id_param(IdKind.CASE, asked.path["case"], "case"))
-    return practitioners_of_emergency(asked) or (case is not None and asked.acts_for_patient(case.patient))
+    emergency = CASES.get(context.state, parse_id_param(IdKind.CASE, context.path["case"], "case"))
+    return allow_emergency_practitioners(context) or (
+        emergency is not None and context.acts_for_patient(emergency.patient)
+    )
 
 
-def _transaction(asked: AuthorizationContext) -> bool:
+def _transaction(context: AuthorizationContext) -> bool:
     """Allow a transaction that is in the caller's own trail."""
-    place = asked.ledger.locate(bytes.fromhex(asked.path["tx_id"]))
+    place = context.ledger.locate(bytes.fromhex(context.path["tx_id"]))
     if place is None:
         return False
     height, index = place
-    return next(asked.ledger.trail(asked.caller.did, from_height=height, from_index=index, limit=1), None) == place
+    return next(context.ledger.trail(context.caller.did, from_height=height, from_index=index, limit=1), None) == place
 
 
 class _Check(msgspec.Struct):
@@ -355,17 +368,17 @@ class _Check(msgspec.Struct):
     asker: str = msgspec.field(default="", name="as")
 
 
-def may_check_consent(asked: AuthorizationContext) -> bool:
+def may_check_consent(context: AuthorizationContext) -> bool:
     """People about themselves; patients and their delegates about anybody, for their own records."""
-    about = decode_json(asked.body, _Check)
+    about = decode_json(context.body, _Check)
     # Only the patient and people who act for them may ask in the patient's name, which also returns the reasons.
-    if not about.asker and parse_did_param(about.requester, "requester") == asked.caller.did:
+    if not about.asker and parse_did_param(about.requester, "requester") == context.caller.did:
         return True
     if about.records:
         return False
-    record = RECORDS.get(asked.state, parse_id_param(IdKind.RECORD, about.record, "record"))
+    record = RECORDS.get(context.state, parse_id_param(IdKind.RECORD, about.record, "record"))
     return record is not None and (
-        asked.acts_for_patient(record.patient, "consent") or asked.acts_for_patient(record.patient)
+        context.acts_for_patient(record.patient, "consent") or context.acts_for_patient(record.patient)
     )
 
 
@@ -376,59 +389,59 @@ class GuardedTable(NamedTuple):
     """The state table that holds a kind of object, and the rule for who may see one."""
 
     table: Table[Any, None, bytes]
-    right: AuthorizationRule
+    rule: AuthorizationRule
 
 
 GUARDED_TABLES = {
-    IdKind.ACCESS: GuardedTable(ACCESSES, parties_of_access),
-    IdKind.CASE: GuardedTable(CASES, parties_of_emergency),
-    IdKind.CONSENT: GuardedTable(CONSENTS, patient_of_consent),
+    IdKind.ACCESS: GuardedTable(ACCESSES, allow_permit_parties),
+    IdKind.CASE: GuardedTable(CASES, allow_emergency_parties),
+    IdKind.CONSENT: GuardedTable(CONSENTS, allow_patient_of_consent),
     IdKind.EVIDENCE: GuardedTable(EVIDENCE, _nobody),
-    IdKind.EXCLUSION: GuardedTable(CONSENTS, patient_of_consent),
+    IdKind.EXCLUSION: GuardedTable(CONSENTS, allow_patient_of_consent),
     IdKind.HOLDING: GuardedTable(HOLDINGS, _nobody),
     IdKind.PROPOSAL: GuardedTable(PROPOSALS, _nobody),
     IdKind.QUARANTINE: GuardedTable(QUARANTINES, _nobody),
-    IdKind.RECORD: GuardedTable(RECORDS, readers_of_record),
-    IdKind.REQUEST: GuardedTable(REQUESTS, parties_of_request),
-    IdKind.STUDY: GuardedTable(STUDIES, anyone),
-    IdKind.TEAM: GuardedTable(CARE_TEAMS, parties_of_team),
+    IdKind.RECORD: GuardedTable(RECORDS, allow_record_readers),
+    IdKind.REQUEST: GuardedTable(REQUESTS, allow_consent_request_parties),
+    IdKind.STUDY: GuardedTable(STUDIES, allow_any_person),
+    IdKind.TEAM: GuardedTable(CARE_TEAMS, allow_care_team_parties),
 }
 """The objects that the node finds by id. Links are not among them: the state keeps them under their patient."""
 
 
-def id_exists(state: StateReader, thing: IdKind, raw: bytes) -> bool:
+def id_exists(state: StateReader, id_kind: IdKind, object_id: bytes) -> bool:
     """Tell whether the state has an object of this kind with this id."""
-    entry = GUARDED_TABLES[thing].table.get(state, raw)
-    return entry is not None and (not isinstance(entry, ConsentEntry) or entry.kind is thing)
+    entry = GUARDED_TABLES[id_kind].table.get(state, object_id)
+    return entry is not None and (not isinstance(entry, ConsentEntry) or entry.kind is id_kind)
 
 
-def caller_may_see_id(request: Request, text: str) -> bool:
+def caller_may_see_id(request: Request, typed_id: str) -> bool:
     """Tell whether the caller may know of a typed id or a transaction. The operator may know all."""
-    asked: AuthorizationContext | None = request.scope.get("asked")
-    if asked is None:
+    context: AuthorizationContext | None = request.scope.get("asked")
+    if context is None:
         return True
-    thing = kind_of_id(text)
+    thing = kind_of_id(typed_id)
     if thing is None:
-        return _transaction(replace(asked, path={"tx_id": text}))
-    return GUARDED_TABLES[thing].right(replace(asked, path={thing.parameter: text}))
+        return _transaction(replace(context, path={"tx_id": typed_id}))
+    return GUARDED_TABLES[thing].rule(replace(context, path={thing.parameter: typed_id}))
 
 
 def caller_may_see_delegates(request: Request, patient: bytes) -> bool:
     """Tell whether the caller may see who acts for a patient, and who can recover their key. The operator may."""
-    asked: AuthorizationContext | None = request.scope.get("asked")
-    return asked is None or asked.is_trusted_by(patient)
+    context: AuthorizationContext | None = request.scope.get("asked")
+    return context is None or context.is_trusted_by(patient)
 
 
 def caller_did(request: Request) -> bytes | None:
     """Return the DID of the caller over the network. None means the operator."""
-    asked: AuthorizationContext | None = request.scope.get("asked")
-    return None if asked is None else asked.caller.did
+    context: AuthorizationContext | None = request.scope.get("asked")
+    return None if context is None else context.caller.did
 
 
 def caller_acts_for_patient(request: Request, patient: bytes) -> bool:
     """Tell whether the caller is the patient, or somebody who may read for them."""
-    asked: AuthorizationContext | None = request.scope.get("asked")
-    return asked is not None and asked.acts_for_patient(patient)
+    context: AuthorizationContext | None = request.scope.get("asked")
+    return context is not None and context.acts_for_patient(patient)
 
 
 RecordFilter = Callable[[Sequence[bytes]], Awaitable[Sequence[bytes]]]
@@ -440,46 +453,51 @@ def record_visibility_filter(request: Request, patient: bytes, services: NodeSer
     Practitioners see the records that they may read, as far as this member knows what their holders would decide.
     A record that is denied only as a precaution is listed too, so that reading it reports the gap.
     """
-    asked: AuthorizationContext | None = request.scope.get("asked")
-    is_patients = asked is None or asked.acts_for_patient(patient)
+    context: AuthorizationContext | None = request.scope.get("asked")
+    is_patients = context is None or context.acts_for_patient(patient)
     is_fresh = False
 
     async def select_visible(records: Sequence[bytes]) -> Sequence[bytes]:
         nonlocal is_fresh
-        if asked is None or is_patients:
+        if context is None or is_patients:
             return records
         if not is_fresh:
-            if not await _select_covered(asked, patient, records, lambda _: None):
+            if not await _select_covered(context, patient, records, lambda _: None):
                 return ()
             await services.wholes.refresh(patient)
             is_fresh = True
-        return await _select_covered(asked, patient, records, services.held.knowledge().known)
+        return await _select_covered(context, patient, records, services.held.knowledge().known)
 
     return select_visible
 
 
 async def _select_covered(
-    asked: AuthorizationContext, patient: bytes, records: Sequence[bytes], known: Callable[[bytes], RecordFacts | None]
+    context: AuthorizationContext,
+    patient: bytes,
+    records: Sequence[bytes],
+    load_facts: Callable[[bytes], RecordFacts | None],
 ) -> list[bytes]:
-    """Return the records that a practitioner may read, both by the ledger's facts and by the ``known`` ones."""
-    if (access := asked.treatment(patient)) is None:
+    """Return the records that a practitioner may read, both by the ledger's facts and by the ``load_facts`` ones."""
+    if (access := context.treatment(patient)) is None:
         return []
     # No block may come between these two: they must know the same consents.
-    classes = AccessDecisionCache[bool](asked.state, asked.caller.did, patient, asked.time_ms // 1000, is_holder=True)
+    classes = AccessDecisionCache[bool](
+        context.state, context.caller.did, patient, context.time_ms // 1000, is_holder=True
+    )
 
     def is_covered(record: bytes) -> bool:
-        entry = require_record(asked.state, record)
+        entry = require_record(context.state, record)
         if not classes.decide(record, entry, partial(access.covers, record)):
             return False
-        if (facts := known(record)) is None:
+        if (facts := load_facts(record)) is None:
             return True
         facts = facts.without_uncertain_links()
-        return classes.decide(record, entry, partial(access.covers, record, facts), known=facts)
+        return classes.decide(record, entry, partial(access.covers, record, facts), facts=facts)
 
     return await in_thread(lambda: [*filter(is_covered, records)], reads_only=True)
 
 
-def not_yours_error() -> ProblemError:
+def not_a_party_error() -> ProblemError:
     """Return the error for data that concerns other people."""
     return ProblemError(403, "http.not_yours", "only the people concerned and the node's operator can request this")
 
@@ -529,27 +547,30 @@ class StaffNameLookupPolicy:
         self._day = 0
         self._choices: dict[bytes, set[bytes]] = {}
 
-    async def may_learn(self, asked: AuthorizationContext, did: bytes, member: str, *, is_choosing: bool) -> bool:
+    async def may_learn(
+        self, context: AuthorizationContext, did: bytes, member: str, *, is_picking_grantee: bool
+    ) -> bool:
         """Tell whether the caller may learn the name of a practitioner of ``member``.
 
         People know their colleagues, and those who are named in a trail or a consent that they may see. Patients and
-        delegates may also look up a few strangers a day, to choose a practitioner for a consent (``is_choosing``).
+        delegates may also look up a few strangers a day, to choose a practitioner for a consent
+        (``is_picking_grantee``).
         """
-        me, who = asked.caller.did, asked.caller.person
+        me, who = context.caller.did, context.caller.person
         is_patient = isinstance(who, Patient)
-        if not is_patient and are_same_member(who.member, member, asked.ledger.state):
+        if not is_patient and are_same_member(who.member, member, context.ledger.state):
             return True
-        if await in_thread(lambda: _has_met(asked.ledger, me, did), reads_only=True):
+        if await in_thread(lambda: _has_met(context.ledger, me, did), reads_only=True):
             return True
         naming_me = await self._named.patients_of(me)
-        represented = await in_thread(lambda: list(filter(asked.is_trusted_by, naming_me)), reads_only=True)
-        if await in_thread(lambda: _knows_through(asked, did, represented, naming_me), reads_only=True):
+        represented = await in_thread(lambda: list(filter(context.is_trusted_by, naming_me)), reads_only=True)
+        if await in_thread(lambda: _knows_through(context, did, represented, naming_me), reads_only=True):
             return True
-        return is_choosing and (is_patient or bool(represented)) and self._choose(me, did, asked.time_ms)
+        return is_picking_grantee and (is_patient or bool(represented)) and self._choose(me, did, context.time_ms)
 
-    def is_limit_reached(self, asked: AuthorizationContext) -> bool:
+    def is_limit_reached(self, context: AuthorizationContext) -> bool:
         """Tell whether the caller gets no more names of strangers today."""
-        return len(self._chosen_by(asked.caller.did, asked.time_ms)) >= CHOICES_PER_DAY
+        return len(self._chosen_by(context.caller.did, context.time_ms)) >= CHOICES_PER_DAY
 
     def _chosen_by(self, me: bytes, time_ms: int) -> set[bytes]:
         if self._day != time_ms // _DAY_MS:
@@ -565,17 +586,17 @@ class StaffNameLookupPolicy:
 
 
 def _knows_through(
-    asked: AuthorizationContext, did: bytes, represented: Iterable[bytes], naming_me: Iterable[bytes]
+    context: AuthorizationContext, did: bytes, represented: Iterable[bytes], naming_me: Iterable[bytes]
 ) -> bool:
     """Tell whether a patient for whom the caller acts has met a practitioner, or both are in one care team."""
-    both = {asked.caller.did, did}
-    return any(_has_met(asked.ledger, patient, did) for patient in represented) or any(
-        both <= set(team) for patient in naming_me for team in _teams(asked.state, patient)
+    both = {context.caller.did, did}
+    return any(_has_met(context.ledger, patient, did) for patient in represented) or any(
+        both <= set(team) for patient in naming_me for team in _teams(context.state, patient)
     )
 
 
 def _has_met(ledger: Ledger, somebody: bytes, practitioner: bytes) -> bool:
-    return practitioner in _named_by(ledger.state, somebody) or _share_a_line(ledger, somebody, practitioner)
+    return practitioner in _named_by(ledger.state, somebody) or _share_trail_entry(ledger, somebody, practitioner)
 
 
 def _named_by(state: StateReader, did: bytes) -> Iterator[bytes]:
@@ -604,7 +625,7 @@ def _named_in(provision: Provision) -> Iterator[bytes]:
         yield from _named_in(inner)
 
 
-def _share_a_line(ledger: Ledger, one: bytes, other: bytes) -> bool:
+def _share_trail_entry(ledger: Ledger, one: bytes, other: bytes) -> bool:
     """Tell whether two trails have an outcome in common. Searches skip ahead, so the shorter one sets the cost."""
     place = next(ledger.trail(one, limit=1), None)
     while place is not None:
@@ -649,15 +670,17 @@ def visibility_filter(request: Request, state: StateReader, kind: str) -> Callab
     return None if viewer is None else partial(viewer.sees, state, kind)
 
 
-def viewer_may_see_id(request: Request, ledger: Ledger, text: str) -> bool:
+def viewer_may_see_id(request: Request, ledger: Ledger, typed_id: str) -> bool:
     """Tell whether the viewer, if there is one, may know of a typed id or a transaction."""
     viewer = viewer_of(request)
     if viewer is None:
         return True
-    thing = kind_of_id(text)
+    thing = kind_of_id(typed_id)
     if thing is None:
-        return is_transaction_visible(request, ledger, bytes.fromhex(text))
-    return thing.parameter not in _PARAMETERS or _is_own(viewer, StateWithDisclosures(ledger), thing.parameter, text)
+        return is_transaction_visible(request, ledger, bytes.fromhex(typed_id))
+    return thing.parameter not in _PARAMETERS or _is_own(
+        viewer, StateWithDisclosures(ledger), thing.parameter, typed_id
+    )
 
 
 def is_transaction_visible(request: Request, ledger: Ledger, tx_id: bytes) -> bool:
@@ -680,7 +703,7 @@ def viewer_in_header(request: Request, services: NodeServices) -> LedgerViewer |
     if not words:
         return None
     if words[0] != "member" or len(words) > 1 + PEOPLE_MAX:
-        detail = f'write "member", and then at most {PEOPLE_MAX} DIDs'
+        detail = f'this header must be "member", followed by at most {PEOPLE_MAX} DIDs'
         raise ProblemError(400, "request.invalid", detail, field=VIEWER_HEADER)
     if _only_oversees(state, member):
         return None
@@ -688,7 +711,7 @@ def viewer_in_header(request: Request, services: NodeServices) -> LedgerViewer |
     return LedgerViewer(member, frozenset(each[0] for each in speakers if each), services.wall_ms() // 1000)
 
 
-def limit_to_member(view: ViewPolicy, request: Request, viewer: LedgerViewer, state: StateReader) -> None:
+def enforce_view_policy(view: ViewPolicy, request: Request, viewer: LedgerViewer, state: StateReader) -> None:
     """Check the parameters of a viewer's request, and tell the route if it must filter its response.
 
     Raises:

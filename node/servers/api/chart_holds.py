@@ -13,14 +13,14 @@ from caretrace.operations import patient_names as operations
 from caretrace.operations.patient_names import FreezeChange, Separation, WrongClaim
 from node.formats.fhir.patient_matching import sanitise_text
 from node.hospital.member.threads import in_thread
-from node.hospital.people.unclaimed import RegistrationError
+from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.chart_holds import StoredHold
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import PEOPLE, current_member_name
 from node.ledger.contracts.people import CLAIMS
 from node.ledger.contracts.signers import is_unclaimed
 from node.ledger.views.rendering import format_time_ms
-from node.servers.api.patient_index import change_author_and_reason, require_patient_did, translate_index_errors
+from node.servers.api.patient_index import build_change_cause, require_patient_did, translate_index_errors
 from node.servers.api.responses import PatientDid, ProblemError, read_body
 from node.servers.api.routes import JSON, Reveals, route
 
@@ -33,24 +33,24 @@ class ChartHoldRoutes:
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
-        self._closures, self._files = services.clearance.closures, services.clearance.other_files
+        self._chart_holds, self._charts = services.clearance.holds, services.clearance.relation_store
 
     @route(operations.CHANGE_FREEZE.name, reveals=Reveals.REGISTRATION, body=JSON.of(FreezeChange))
     async def freeze(self, request: Request) -> Freezes:
         """Block all access to a chart at once, or lift this member's freeze. Return the chart's freezes."""
-        wish = await read_body(request, FreezeChange)
+        body = await read_body(request, FreezeChange)
         did, cause = (
-            require_patient_did(self._services, wish.patient),
-            change_author_and_reason(self._services, request, wish.by, wish.reason),
+            require_patient_did(self._services, body.patient),
+            build_change_cause(self._services, request, body.by, body.reason),
         )
-        await self._closures.freeze(did, cause, is_frozen=wish.frozen)
-        log.warning("%s has %s the chart %s", cause.by, "frozen" if wish.frozen else "unfrozen", wish.patient)
-        return self._shown(await in_thread(self._closures.freezes, did, reads_only=True))
+        await self._chart_holds.freeze(did, cause, is_frozen=body.frozen)
+        log.warning("%s has %s the chart %s", cause.by, "frozen" if body.frozen else "unfrozen", body.patient)
+        return self._shown(await in_thread(self._chart_holds.freezes, did, reads_only=True))
 
     @route(operations.FREEZES.name, reveals=Reveals.REGISTRATION)
     async def freezes(self) -> Freezes:
         """The charts that any member has frozen, the newest first."""
-        return self._shown(await in_thread(self._closures.frozen_charts, reads_only=True))
+        return self._shown(await in_thread(self._chart_holds.frozen_charts, reads_only=True))
 
     def _shown(self, found: list[StoredHold]) -> Freezes:
         return Freezes(
@@ -73,26 +73,26 @@ class ChartHoldRoutes:
 
         Then give it the MRN and the records with ``POST /v1/patient-numbers/moves``. Both can be repeated.
         """
-        services, wish = self._services, await read_body(request, WrongClaim)
-        right = require_patient_did(services, wish.patient) if wish.patient else None
-        number = await in_thread(services.patient_search.names.qualify_mrn, sanitise_text(wish.number))
-        wrong, moved_to = await in_thread(self._wrongly_claimed, number, right)
-        await self._closures.freeze(wrong, change_author_and_reason(services, request, wish.by, wish.reason))
+        services, body = self._services, await read_body(request, WrongClaim)
+        right = require_patient_did(services, body.patient) if body.patient else None
+        mrn = await in_thread(services.patient_search.names.qualify_mrn, sanitise_text(body.number))
+        wrong, moved_to = await in_thread(self._wrongly_claimed, mrn, right)
+        await self._chart_holds.freeze(wrong, build_change_cause(services, request, body.by, body.reason))
         try:
             right = moved_to or right or await services.registrar.register_in_place_of(wrong)
-        except RegistrationError as error:
+        except PatientRegistrationError as error:
             detail, hint = f"the chart is frozen, but {error}", "run it again, or name the right patient with --to"
-            raise ProblemError(503 if error.is_passing else 409, error.code, detail, hint=hint) from None
-        return UndoneClaim(number=number, frozen=encode_did(wrong), patient=encode_did(right))
+            raise ProblemError(503 if error.is_transient else 409, error.code, detail, hint=hint) from None
+        return UndoneClaim(number=mrn, frozen=encode_did(wrong), patient=encode_did(right))
 
-    def _wrongly_claimed(self, number: str, right: bytes | None) -> tuple[bytes, bytes | None]:
+    def _wrongly_claimed(self, mrn: str, right: bytes | None) -> tuple[bytes, bytes | None]:
         """Return the claimed chart of an MRN, and the MRN's new chart if an earlier request has moved it."""
         state, numbers = self._services.ledger.state, self._services.patient_numbers
-        owner, moves = numbers.owner(number), numbers.moves(number)
+        owner, moves = numbers.owner(mrn), numbers.moves(mrn)
         if owner is None:
             raise ProblemError(404, "patient.unknown", "this hospital has no patient with this MRN", field="number")
         is_target = owner == right or (right is None and is_unclaimed(state, owner))
-        if is_target and moves and CLAIMS.get(state, moves[-1].source) and self._closures.freezes(moves[-1].source):
+        if is_target and moves and CLAIMS.get(state, moves[-1].source) and self._chart_holds.freezes(moves[-1].source):
             return moves[-1].source, owner
         if owner == right or CLAIMS.get(state, owner) is None:
             detail = "no claim to undo: the chart with this MRN is unclaimed, or already belongs to that patient"
@@ -104,7 +104,7 @@ class ChartHoldRoutes:
     async def other_files(self, patient: PatientDid) -> OtherFileList:
         """The charts that may belong to the same person as this one. Their exclusions apply to it."""
         state = self._services.ledger.state
-        known = await in_thread(self._files.relations, require_patient_did(self._services, patient), reads_only=True)
+        known = await in_thread(self._charts.relations, require_patient_did(self._services, patient), reads_only=True)
         charts = dict.fromkeys((*known.namesakes, *known.matched))
         links = filter(None, map(known.link_to, charts))
         separated = {each.chart: each.by or "the EHR or another hospital" for each in links if each.grade == "distinct"}
@@ -125,9 +125,9 @@ class ChartHoldRoutes:
     @route(operations.SEPARATE_FILES.name, reveals=Reveals.REGISTRATION, body=JSON.of(Separation))
     async def separate(self, request: Request) -> OtherFileList:
         """Mark a possible match as another person's chart. Its exclusions then stop applying, permanently."""
-        wish = await read_body(request, Separation)
-        did, other = (require_patient_did(self._services, each) for each in (wish.patient, wish.other))
-        known = await in_thread(self._files.relations, did, reads_only=True)
+        body = await read_body(request, Separation)
+        did, other = (require_patient_did(self._services, each) for each in (body.patient, body.other))
+        known = await in_thread(self._charts.relations, did, reads_only=True)
         if other not in (*known.namesakes, *known.matched):
             detail, hint = (
                 "this hospital does not list these two charts as a possible match",
@@ -135,10 +135,10 @@ class ChartHoldRoutes:
             )
             raise ProblemError(404, "file.not_found", detail, field="other", hint=hint)
         if other in (*known.possible_charts, *known.matched):
-            new = other, change_author_and_reason(self._services, request, wish.by, wish.reason)
-            await in_thread(self._files.change, did, lambda now: replace(now, separated=(*now.separated, new)))
+            new = other, build_change_cause(self._services, request, body.by, body.reason)
+            await in_thread(self._charts.change, did, lambda now: replace(now, separated=(*now.separated, new)))
             if known.link_to(other):
                 with translate_index_errors():
                     await self._services.source.index.link_charts(did, other, "distinct", new[1].by or "operator")
-            log.warning("%s says that %s and %s are different people", new[1].by, wish.patient, wish.other)
-        return await self.other_files(wish.patient)
+            log.warning("%s says that %s and %s are different people", new[1].by, body.patient, body.other)
+        return await self.other_files(body.patient)

@@ -41,7 +41,7 @@ from node.hospital.records.sensitive import current_records, find_sensitive_topi
 from node.hospital.services import NodeServices, decrypt_justification
 from node.ledger.contracts.entries import CONSENTS, RECORDS, current_member_name
 from node.ledger.contracts.rule import ContractError
-from node.ledger.views.access import check_consent, check_for_study, predict_refused_reads
+from node.ledger.views.access import check_consent, check_study_may_read, predict_refused_reads
 from node.ledger.views.consent import (
     apply_draft_consent,
     list_care_teams,
@@ -59,12 +59,12 @@ from node.servers.api.delegates import (
     caller_if_consent_redacted,
     caller_if_excluded_delegate,
     consent_visibility_filter,
+    hidden_from_delegate_error,
     is_record_hidden,
     refuse_excluded_delegate,
-    refuse_limited_delegate,
-    withheld_error,
+    refuse_if_records_hidden,
 )
-from node.servers.api.record_ingest import translate_custody_errors
+from node.servers.api.record_ingest import translate_ingest_errors
 from node.servers.api.responses import (
     Before,
     BeforeNumber,
@@ -89,10 +89,10 @@ from node.servers.api.routes import (
     PACKED,
     WHOLE_LEDGER,
     Reveals,
-    filtered_view,
+    filtered_view_policy,
     route,
 )
-from node.servers.api.study import check_with_sealed_rule
+from node.servers.api.study import check_read_with_encrypted_rule
 from node.servers.api.trail import add_actor_names
 
 # --- Consents and care teams ------------------------------------------------------------------------------------------
@@ -122,8 +122,8 @@ class ConsentRoutes:
     @route(
         operations.CONSENTS.name,
         reveals=Reveals.CONSENTS,
-        people=authorization.patient_or_consent_delegates,
-        view=filtered_view("patient"),
+        people=authorization.allow_patient_or_consent_delegates,
+        view=filtered_view_policy("patient"),
     )
     async def consents(
         self, request: Request, patient: PatientDid, before: Before = "", limit: Limit = LIST_LENGTH_MAX
@@ -142,7 +142,7 @@ class ConsentRoutes:
         await self._name_labels(did, listed)
         return ConsentPage(consents=listed[:limit], next=next_page_cursor(listed, limit, lambda each: each.consent))
 
-    @route(operations.CONSENT.name, reveals=Reveals.CONSENTS, people=authorization.patient_of_consent)
+    @route(operations.CONSENT.name, reveals=Reveals.CONSENTS, people=authorization.allow_patient_of_consent)
     async def consent(self, request: Request, consent: TypedId) -> Consent:
         """A consent (c-…) or an exclusion (x-…)."""
         state = self._ledger.state
@@ -165,9 +165,9 @@ class ConsentRoutes:
     @route(
         operations.CARE_TEAMS.name,
         reveals=Reveals.CONSENTS,
-        people=authorization.patient_or_care_team_delegates,
+        people=authorization.allow_patient_or_team_delegates,
         offices=[OFFICER],
-        view=filtered_view("patient"),
+        view=filtered_view_policy("patient"),
     )
     async def care_teams(self, request: Request, patient: PatientDid) -> CareTeams:
         """A patient's care teams that are not empty."""
@@ -175,7 +175,7 @@ class ConsentRoutes:
         teams = list_care_teams(state, parse_did_param(patient, "patient"), visibility_filter(request, state, "team"))
         return CareTeams(care_teams=teams)
 
-    @route(operations.CARE_TEAM.name, reveals=Reveals.CONSENTS, people=authorization.parties_of_team)
+    @route(operations.CARE_TEAM.name, reveals=Reveals.CONSENTS, people=authorization.allow_care_team_parties)
     async def care_team(self, team: TypedId) -> CareTeam:
         """The members of a care team (t-…)."""
         raw = parse_id_param(IdKind.TEAM, team, "team")
@@ -194,34 +194,36 @@ class ConsentRoutes:
 
         A holder of the record also checks its other categories, labels and days. It takes up to 512 ``records``.
         """
-        asked = decode_json(await request.body(), Check)
-        if asked.records or asked.case or not asked.record:
-            return await self._check_reads(asked)
-        raw = parse_id_param(IdKind.RECORD, asked.record, "record")
+        body = decode_json(await request.body(), Check)
+        if body.records or body.case or not body.record:
+            return await self._check_reads(body)
+        raw = parse_id_param(IdKind.RECORD, body.record, "record")
         entry = RECORDS.get(self._ledger.state, raw)
-        is_for_patient = bool(asked.asker) and entry is not None and parse_did_param(asked.asker, "as") == entry.patient
-        if bool(asked.purpose) is bool(asked.study) or (asked.study and asked.action != "read"):
+        is_for_patient = bool(body.asker) and entry is not None and parse_did_param(body.asker, "as") == entry.patient
+        if bool(body.purpose) is bool(body.study) or (body.study and body.action != "read"):
             raise ProblemError(400, "request.invalid", "name either a purpose or a study", field="purpose")
-        if entry is not None and asked.study:
+        if entry is not None and body.study:
             refuse_excluded_delegate(request, self._services, entry.patient)
         if await is_record_hidden(request, self._services, raw):
-            raise withheld_error()
+            raise hidden_from_delegate_error()
         # The explanation describes the provision that decides, and the conditions that others lack.
         is_for_patient &= entry is not None and not caller_if_excluded_delegate(request, self._services, entry.patient)
-        question = (self._ledger.state, parse_did_param(asked.requester, "requester"), raw)
+        question = (self._ledger.state, parse_did_param(body.requester, "requester"), raw)
         await self._wholes.refresh_for([raw])
         known = None if entry is None else await in_thread(self._held.known, raw, reads_only=True)
-        if asked.study:
-            study = parse_id_param(IdKind.STUDY, asked.study, "study")
+        if body.study:
+            study = parse_id_param(IdKind.STUDY, body.study, "study")
 
             def check(state: StateReader) -> ReadCheck:
                 about = (*question[1:], study, self._time_s)
-                return check_for_study(state, *about, known=known, is_for_patient=is_for_patient)
+                return check_study_may_read(state, *about, facts=known, is_for_patient=is_for_patient)
 
-            shown = check_with_sealed_rule(self._services, study, None if entry is None else entry.patient, check)
+            shown = check_read_with_encrypted_rule(
+                self._services, study, None if entry is None else entry.patient, check
+            )
         else:
-            about = (asked.purpose, self._time_s)
-            shown = check_consent(*question, *about, action=asked.action, known=known, is_for_patient=is_for_patient)
+            about = (body.purpose, self._time_s)
+            shown = check_consent(*question, *about, action=body.action, facts=known, is_for_patient=is_for_patient)
         if shown.decision == "permit" and await self._is_closed_to(question[1], raw):
             code = "consent.denied"
             shown = ReadCheck(decision="deny", code=code, message=message_for_code(code), hint=hint_for_code(code))
@@ -230,21 +232,15 @@ class ConsentRoutes:
         shown.height = self._ledger.head.header.height
         return shown
 
-    async def _check_reads(self, asked: Check) -> ReadsCheck:
-        if (
-            asked.record
-            or asked.study
-            or asked.asker
-            or asked.action != "read"
-            or not (asked.purpose and asked.records)
-        ):
-            detail = "give a record; or records with requester, purpose, and perhaps case"
+    async def _check_reads(self, body: Check) -> ReadsCheck:
+        if body.record or body.study or body.asker or body.action != "read" or not (body.purpose and body.records):
+            detail = "give either `record`, or `records` with `requester`, `purpose` and optionally `case`"
             raise ProblemError(400, "request.invalid", detail, field="records")
-        requester, head = parse_did_param(asked.requester, "requester"), self._ledger.head.header
-        records = [parse_id_param(IdKind.RECORD, text, "records") for text in dict.fromkeys(asked.records)]
-        case = parse_id_param(IdKind.CASE, asked.case, "case") if asked.case else None
+        requester, head = parse_did_param(body.requester, "requester"), self._ledger.head.header
+        records = [parse_id_param(IdKind.RECORD, text, "records") for text in dict.fromkeys(body.records)]
+        emergency_id = parse_id_param(IdKind.CASE, body.case, "case") if body.case else None
         await self._wholes.refresh_for(records)
-        about = (asked.purpose, max(head.time_ms, self._wall_ms()), self._held.known, case)
+        about = (body.purpose, max(head.time_ms, self._wall_ms()), self._held.known, emergency_id)
         refused = await in_thread(
             lambda: predict_refused_reads(self._ledger.state, requester, records, *about), reads_only=True
         )
@@ -274,7 +270,7 @@ class ConsentRoutes:
     @route(
         operations.TRY_DRAFT.name,
         reveals=Reveals.CONSENTS,
-        people=authorization.patient_or_consent_delegates,
+        people=authorization.allow_patient_or_consent_delegates,
         body=PACKED,
     )
     async def try_draft(
@@ -282,7 +278,7 @@ class ConsentRoutes:
     ) -> DraftTrial:
         """The results that a draft of ``consent.grant`` or ``consent.exclude`` would have had on past requests."""
         did, head = parse_did_param(patient, "patient"), self._ledger.head.header
-        await refuse_limited_delegate(request, self._services, did)
+        await refuse_if_records_hidden(request, self._services, did)
         try:
             arguments = _DRAFTED[kind].decode(await request.body())
             state = apply_draft_consent(self._ledger.state, head, self._genesis, did, arguments)
@@ -320,7 +316,7 @@ PREVIEWED_PER_TURN = 200
 Code = Annotated[str, Query(max_length=32)]
 
 
-class LabelRuleRoutes:
+class SensitivityTagRoutes:
     """The routes that turn a sensitivity into the tags by which a rule names it, and that show its records."""
 
     def __init__(self, services: NodeServices) -> None:
@@ -328,7 +324,7 @@ class LabelRuleRoutes:
         self._services = services
         self._labels = services.labels
 
-    @route(operations.LABEL_TAG.name, reveals=Reveals.CONSENTS, people=authorization.patient_or_consent_delegates)
+    @route(operations.LABEL_TAG.name, reveals=Reveals.CONSENTS, people=authorization.allow_patient_or_consent_delegates)
     async def label(self, request: Request, patient: PatientDid, sensitivity: Code) -> LabelTag:
         """The tag of a sensitivity under the patient's label key. ``/v1/label-rules`` covers all hospitals' keys.
 
@@ -338,23 +334,25 @@ class LabelRuleRoutes:
         """
         # Attack: a delegate asks for the tags of each label, and compares them with those of a hidden record.
         refuse_excluded_delegate(request, self._services, parse_did_param(patient, "patient"))
-        with translate_custody_errors():
+        with translate_ingest_errors():
             tagged = await self._labels.for_rule(parse_did_param(patient, "patient"), sensitivity)
         return LabelTag(
             patient=patient, sensitivity=sensitivity, tag=tagged.tag.hex(), not_covered=list(tagged.strange)
         )
 
-    @route(operations.LABEL_KEEPER.name, reveals=Reveals.CONSENTS, people=authorization.patient_or_consent_delegates)
+    @route(
+        operations.LABEL_KEEPER.name, reveals=Reveals.CONSENTS, people=authorization.allow_patient_or_consent_delegates
+    )
     async def label_keeper(self, patient: PatientDid) -> LabelKeeper:
         """The member that writes the tags of a patient's rules by label, and the key for encrypting requests to it."""
-        with translate_custody_errors():
+        with translate_ingest_errors():
             keeper = self._labels.key_owner(parse_did_param(patient, "patient"))
         return LabelKeeper(patient=patient, member=keeper.name, encryption_key=keeper.encryption_key.hex())
 
     @route(
         operations.SEAL_LABEL_RULE.name,
         reveals=Reveals.CONSENTS,
-        people=authorization.patient_or_consent_delegates,
+        people=authorization.allow_patient_or_consent_delegates,
         body=PACKED,
     )
     async def label_rule(self, request: Request, patient: PatientDid) -> SealedLabelRule:
@@ -364,22 +362,22 @@ class LabelRuleRoutes:
         """
         refuse_excluded_delegate(request, self._services, parse_did_param(patient, "patient"))
         try:
-            sealed = SEALED_RULE.decode(await request.body())
+            encrypted = SEALED_RULE.decode(await request.body())
         except DecodeError as error:
             raise ProblemError(400, error.code, str(error)) from None
-        with translate_custody_errors():
-            answer = await self._labels.write_rule(parse_did_param(patient, "patient"), sealed)
+        with translate_ingest_errors():
+            answer = await self._labels.write_rule(parse_did_param(patient, "patient"), encrypted)
         return SealedLabelRule(patient=patient, answer=answer.hex())
 
-    @route("GET /v1/sensitive-records", reveals=Reveals.RECORDS, people=authorization.patient_or_read_delegates)
+    @route("GET /v1/sensitive-records", reveals=Reveals.RECORDS, people=authorization.allow_patient_or_read_delegates)
     async def sensitive_records(self, request: Request, patient: PatientDid) -> SensitiveRecords:
         """A patient's sensitive records, the newest first, with the topics whose exclusion would hide each.
 
         Only the patient's own hospital can read the labels of all hospitals, so only its node answers.
         """
         services, did = self._services, parse_did_param(patient, "patient")
-        await refuse_limited_delegate(request, services, did)
-        with translate_custody_errors():
+        await refuse_if_records_hidden(request, services, did)
+        with translate_ingest_errors():
             if (keeper := services.labels.key_owner(did).name) != services.custodian.member:
                 detail, hint = "only the patient's own hospital can read all labels", f"ask the node of {keeper}"
                 raise ProblemError(409, "labels.other_hospital", detail, hint=hint)
@@ -433,8 +431,8 @@ class ConsentRequestRoutes:
     @route(
         operations.REQUESTS.name,
         reveals=Reveals.CONSENTS,
-        people=authorization.parties_of_requests,
-        view=filtered_view("patient", "practitioner"),
+        people=authorization.may_list_consent_requests,
+        view=filtered_view_policy("patient", "practitioner"),
     )
     async def requests(
         self,
@@ -452,13 +450,13 @@ class ConsentRequestRoutes:
         state, time_ms = self._ledger.state, self._ledger.head.header.time_ms
         keep = visibility_filter(request, state, "request")
         listing = partial(
-            list_consent_requests, state, did, time_ms, before=before, limit=limit, is_open=is_open, keep=keep
+            list_consent_requests, state, did, time_ms, before=before, limit=limit, is_open=is_open, entry_filter=keep
         )
         # A filter reads the whole list.
         listed, following = await in_thread(listing, reads_only=True) if keep else listing()
         return ConsentRequestPage(requests=[self._told(each) for each in listed], next=following)
 
-    @route(operations.REQUEST.name, reveals=Reveals.CONSENTS, people=authorization.parties_of_request)
+    @route(operations.REQUEST.name, reveals=Reveals.CONSENTS, people=authorization.allow_consent_request_parties)
     async def request(self, request: RequestId) -> ConsentRequest:
         """One request, and the practitioner's reason if it was encrypted for this node's member."""
         shown = show_consent_request(

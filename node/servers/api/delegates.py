@@ -13,7 +13,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.records.guardian_limits import NOTHING_CLOSED
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import ACCESSES, CONSENTS, PEOPLE, RECORDS, Patient
-from node.ledger.views.delegates import DelegateViewer, ExcludedDelegate, excluded_delegate
+from node.ledger.views.delegates import DelegateViewer, RestrictedDelegate, find_delegate_restrictions
 from node.ledger.views.disclosure import StateWithDisclosures
 from node.ledger.views.rendering import EntryFilter, walk_linked_list
 from node.ledger.views.trail import LedgerViewer
@@ -23,23 +23,29 @@ from node.servers.api.responses import ProblemError, hint_for_code, message_for_
 _ALL = 1 << 40
 
 
-def caller_if_excluded_delegate(request: Request, services: NodeServices, patient: bytes) -> ExcludedDelegate | None:
+def caller_if_excluded_delegate(request: Request, services: NodeServices, patient: bytes) -> RestrictedDelegate | None:
     """Return the caller if they are a delegate from whom this patient hides something."""
     did, ledger = caller_did(request), services.ledger
-    return None if did is None else excluded_delegate(ledger.state, patient, did, ledger.head.header.time_ms // 1000)
+    return (
+        None
+        if did is None
+        else find_delegate_restrictions(ledger.state, patient, did, ledger.head.header.time_ms // 1000)
+    )
 
 
-async def caller_if_records_hidden(request: Request, services: NodeServices, patient: bytes) -> ExcludedDelegate | None:
+async def caller_if_records_hidden(
+    request: Request, services: NodeServices, patient: bytes
+) -> RestrictedDelegate | None:
     """Return the caller if records of this patient are hidden from them: by an exclusion, or as a guardian."""
     did, delegate = caller_did(request), caller_if_excluded_delegate(request, services, patient)
     closed = NOTHING_CLOSED if did is None else await services.guardian_limits.hidden_from(did, patient)
     if did is None or closed == NOTHING_CLOSED:
         return delegate
-    delegate = delegate or ExcludedDelegate(did=did, patient=patient, time_s=services.context.now_s())
+    delegate = delegate or RestrictedDelegate(did=did, patient=patient, time_s=services.context.now_s())
     return replace(delegate, closed=closed.records)
 
 
-def withheld_error() -> ProblemError:
+def hidden_from_delegate_error() -> ProblemError:
     """Return the error for a response that would tell a delegate what is hidden from them."""
     return ProblemError(403, WITHHELD, message_for_code(WITHHELD), hint=hint_for_code(WITHHELD))
 
@@ -51,17 +57,17 @@ def refuse_excluded_delegate(request: Request, services: NodeServices, patient: 
         ProblemError: the caller is an excluded delegate.
     """
     if caller_if_excluded_delegate(request, services, patient):
-        raise withheld_error()
+        raise hidden_from_delegate_error()
 
 
-async def refuse_limited_delegate(request: Request, services: NodeServices, patient: bytes) -> None:
+async def refuse_if_records_hidden(request: Request, services: NodeServices, patient: bytes) -> None:
     """Refuse a response about records that cannot be filtered, such as a proof, if some are hidden from the caller.
 
     Raises:
         ProblemError: some records are hidden.
     """
     if await caller_if_records_hidden(request, services, patient):
-        raise withheld_error()
+        raise hidden_from_delegate_error()
 
 
 def consent_visibility_filter(request: Request, services: NodeServices, patient: bytes) -> EntryFilter:
@@ -70,7 +76,7 @@ def consent_visibility_filter(request: Request, services: NodeServices, patient:
     return visibility_filter(request, state, "consent") if delegate is None else partial(delegate.sees_rule, state)
 
 
-def caller_if_consent_redacted(request: Request, services: NodeServices, consent: bytes) -> ExcludedDelegate | None:
+def caller_if_consent_redacted(request: Request, services: NodeServices, consent: bytes) -> RestrictedDelegate | None:
     """Return the caller if they get only a part of an existing consent or exclusion.
 
     Raises:
@@ -80,7 +86,7 @@ def caller_if_consent_redacted(request: Request, services: NodeServices, consent
     assert entry is not None, "the caller has found it"
     delegate = caller_if_excluded_delegate(request, services, entry.patient)
     if delegate and not delegate.sees_rule(services.ledger.state, consent):
-        raise withheld_error()
+        raise hidden_from_delegate_error()
     return delegate
 
 
@@ -118,13 +124,13 @@ async def visible_outcome_parts(request: Request, services: NodeServices, outcom
     """
     seen = [each for each in single_outcomes(outcome) if not await _is_outcome_hidden(request, services, each)]
     if not seen:
-        raise withheld_error()
+        raise hidden_from_delegate_error()
     return seen
 
 
-async def _is_outcome_hidden(request: Request, services: NodeServices, line: Outcome) -> bool:
-    did, state, event = caller_did(request), services.ledger.state, next(iter(line.events), None)
-    if did is None or event is None or did in subjects_of(line.events):
+async def _is_outcome_hidden(request: Request, services: NodeServices, outcome: Outcome) -> bool:
+    did, state, event = caller_did(request), services.ledger.state, next(iter(outcome.events), None)
+    if did is None or event is None or did in subjects_of(outcome.events):
         return False
     record = getattr(event, "record", b"")
     about = RECORDS.get(state, record) if record else None
@@ -133,20 +139,24 @@ async def _is_outcome_hidden(request: Request, services: NodeServices, line: Out
     if delegate is None:
         return False
     seen = {record} if about and not await is_record_hidden(request, services, record) else set()
-    return not DelegateViewer("", delegate=delegate, records=frozenset(seen)).sees_entry(state, line)
+    return not DelegateViewer("", delegate=delegate, records=frozenset(seen)).sees_entry(state, outcome)
 
 
-async def is_object_hidden(request: Request, services: NodeServices, thing: IdKind, raw: bytes) -> bool:
+async def is_object_hidden(request: Request, services: NodeServices, id_kind: IdKind, object_id: bytes) -> bool:
     """Tell whether a record, a permit or a consent that exists is hidden from the caller."""
     state = StateWithDisclosures(services.ledger)
-    if thing is IdKind.ACCESS and (access := ACCESSES.get(state, raw)) and access.requester != caller_did(request):
+    if (
+        id_kind is IdKind.ACCESS
+        and (access := ACCESSES.get(state, object_id))
+        and access.requester != caller_did(request)
+    ):
         record = RECORDS.get(state, access.record)
         is_research = access.study and record and caller_if_excluded_delegate(request, services, record.patient)
         return bool(is_research) or await is_record_hidden(request, services, access.record)
-    if thing is IdKind.CONSENT and (consent := CONSENTS.get(state, raw)):
+    if id_kind is IdKind.CONSENT and (consent := CONSENTS.get(state, object_id)):
         delegate = caller_if_excluded_delegate(request, services, consent.patient)
-        return delegate is not None and not delegate.sees_rule(state, raw)
-    return thing is IdKind.RECORD and await is_record_hidden(request, services, raw)
+        return delegate is not None and not delegate.sees_rule(state, object_id)
+    return id_kind is IdKind.RECORD and await is_record_hidden(request, services, object_id)
 
 
 async def viewer_if_trail_filtered(

@@ -28,12 +28,12 @@ from node.hospital.ehr.merges import UNMERGED
 from node.hospital.ehr.progress import SyncProblem
 from node.hospital.member.threads import in_thread
 from node.hospital.people.mpi_store import find_chart_by_mrns
-from node.hospital.people.unclaimed import RegistrationError
+from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.services import NodeServices
 from node.ledger.views.rendering import format_time_ms
 from node.servers.api.ledger import rejection_to_problem
 from node.servers.api.patient_index import require_patient_did
-from node.servers.api.record_ingest import translate_custody_errors
+from node.servers.api.record_ingest import translate_ingest_errors
 from node.servers.api.responses import (
     RETRY_AFTER_S,
     ProblemError,
@@ -65,21 +65,21 @@ class EhrRoutes:
 
     def __init__(self, services: NodeServices) -> None:
         """Use a node's EHR connector."""
-        self._services, self._source = services, services.source
+        self._services, self._ehr = services, services.source
 
     @route(operations.SOURCE.name, reveals=Reveals.NOTHING)
     async def source(self) -> SourceStatus:
         """Whether the node can read the EHR, and how far behind it is."""
-        source = self._source
-        await source.progress.load()
-        figures, received_ms = source.metrics(), source.admissions.received_ms
+        ehr = self._ehr
+        await ehr.progress.load()
+        figures, received_ms = ehr.metrics(), ehr.admissions.received_ms
         return SourceStatus(
-            fhir=source.ehr.base or None,
-            outage=source.ehr.outage or None,
-            answered=format_time_ms(source.ehr.answered_ms) if source.ehr.answered_ms else None,
-            mllp=None if source.settings.mllp == "off" else source.settings.mllp,
+            fhir=ehr.ehr.base or None,
+            outage=ehr.ehr.outage or None,
+            answered=format_time_ms(ehr.ehr.answered_ms) if ehr.ehr.answered_ms else None,
+            mllp=None if ehr.settings.mllp == "off" else ehr.settings.mllp,
             last_message=None if received_ms is None else format_time_ms(received_ms),
-            messages=dict(source.messages.counts) or msgspec.UNSET,
+            messages=dict(ehr.messages.counts) or msgspec.UNSET,
             followed=figures.followed,
             waiting=figures.waiting,
             delay_seconds=round(figures.delay_s),
@@ -89,7 +89,7 @@ class EhrRoutes:
     @route(operations.PROBLEMS.name, reveals=Reveals.IDENTITY)
     async def source_problems(self, limit: Annotated[int, Query(ge=1, le=10_000)] = 200) -> SourceProblems:
         """The entries of the EHR that were not ingested, and the messages that were refused, the newest first."""
-        found = await self._source.problems()
+        found = await self._ehr.problems()
         return SourceProblems(problems=[await self._shown(*each) for each in found[:limit]], count=len(found))
 
     @route(operations.COPIED_FILE.name, reveals=Reveals.IDENTITY)
@@ -103,23 +103,23 @@ class EhrRoutes:
 
         ``other_person`` removes an MRN from the chart, and withdraws the records that came with that MRN.
         """
-        wish = await read_body(request, FileToPull)
-        patient = await self._patient(wish.patient)
-        if wish.other_person:
-            await self._separate(patient, sanitise_text(wish.other_person))
-        elif not wish.answers and not self._source.pulls.kinds:
+        body = await read_body(request, FileToPull)
+        patient = await self._patient(body.patient)
+        if body.other_person:
+            await self._separate(patient, sanitise_text(body.other_person))
+        elif not body.answers and not self._ehr.pulls.kinds:
             raise ProblemError(
                 409, "source.off", "source.fhir is not set in config.toml", hint=hint_for_code("source.off")
             )
-        if code := await self._source.pulls.why_blocked(patient):
+        if code := await self._ehr.pulls.why_blocked(patient):
             raise ProblemError(409, code, message_for_code(code), hint=hint_for_code(code))
-        asked = {each.entry for each in (await self._source.progress.of(patient)).problems if each.code == UNCLEAR}
-        for entry, answer in wish.answers.items():
-            if entry not in asked:
+        undecided = {each.entry for each in (await self._ehr.progress.of(patient)).problems if each.code == UNCLEAR}
+        for entry, answer in body.answers.items():
+            if entry not in undecided:
                 raise ProblemError(400, "request.invalid", f"{entry} is not waiting for a decision", field="answers")
             if answer != NEW:
                 parse_id_param(IdKind.RECORD, answer, "answers")
-        await self._source.request_sync(patient, wish.answers)
+        await self._ehr.request_sync(patient, body.answers)
         return await self._file(patient)
 
     @route(operations.FILE_EXPORT.name, reveals=Reveals.IDENTITY, body=BINARY.up_to(EXPORT_BYTES_MAX))
@@ -141,7 +141,7 @@ class EhrRoutes:
         if not all(map(NAME.fullmatch, resources)):
             raise ProblemError(400, "request.invalid", "each resource needs a type and an id", field="resources")
         with self._as_problems():
-            done = await self._source.exports.import_patient(
+            done = await self._ehr.exports.import_patient(
                 stated.name,
                 stated.patient,
                 resources,
@@ -151,9 +151,9 @@ class EhrRoutes:
             )
         return ExportedPatient(
             patient=encode_did(done.patient) if done.patient else None,
-            standing=done.standing,
-            results=dict(Counter(done.tally.answers.values())),
-            problems=len(done.tally.problems),
+            standing=done.status,
+            results=dict(Counter(done.sync_result.outcomes.values())),
+            problems=len(done.sync_result.problems),
         )
 
     @route(operations.REPORT_EXPORT.name, reveals=Reveals.NOTHING, body=JSON.of(ExportReport))
@@ -161,7 +161,7 @@ class EhrRoutes:
         """Log what an export covers, and its ``failures``. Readers see these as gaps until an export repeats them."""
         report = await read_body(request, ExportReport)
         with self._as_problems():
-            await self._source.exports.inventories.report(report)
+            await self._ehr.exports.inventories.report(report)
         return await self.source()
 
     @route(operations.WITHDRAW_DELETED.name, reveals=Reveals.NOTHING, body=JSON.of(DeletedResources))
@@ -169,16 +169,16 @@ class EhrRoutes:
         """Withdraw the records of the deleted resources in ``names``, also those that came from ``system``."""
         stated = await read_body(request, DeletedResources)
         with self._as_problems():
-            return Withdrawals(withdrawn=await self._source.exports.delete(stated.names, stated.system))
+            return Withdrawals(withdrawn=await self._ehr.exports.delete(stated.names, stated.system))
 
     async def _separate(self, patient: bytes, typed_text: str) -> None:
-        system = self._source.system
-        number = f"|{typed_text}" if NAME.fullmatch(typed_text) else f"{system}|{typed_text.removeprefix(f'{system}|')}"
-        if await self._source.pulls.numbers_of(patient) == (number,):
+        system = self._ehr.system
+        mrn = f"|{typed_text}" if NAME.fullmatch(typed_text) else f"{system}|{typed_text.removeprefix(f'{system}|')}"
+        if await self._ehr.pulls.mrns_of(patient) == (mrn,):
             detail, hint = f"{typed_text} is the chart's only MRN", "use: caretrace patient move-number"
             raise ProblemError(400, "request.invalid", detail, field="other_person", hint=hint)
         with self._as_problems():
-            if not await self._source.merges.separate(patient, [number], is_checked=True):
+            if not await self._ehr.merges.separate(patient, [mrn], is_checked=True):
                 detail = f"the chart has no data from the EHR patient {typed_text}"
                 raise ProblemError(400, "request.invalid", detail, field="other_person")
 
@@ -186,46 +186,46 @@ class EhrRoutes:
     def _as_problems(self) -> Iterator[None]:
         self._require_system()
         try:
-            with translate_custody_errors():
+            with translate_ingest_errors():
                 yield
-        except (EhrError, RegistrationError) as error:
+        except (EhrError, PatientRegistrationError) as error:
             raise ProblemError(503, error.code, str(error), retry_after_s=RETRY_AFTER_S) from None
 
     def _require_system(self) -> None:
-        if not self._source.system:
+        if not self._ehr.system:
             detail = "patient_number_system is not set in config.toml"
             raise ProblemError(409, "source.off", detail, hint=hint_for_code("source.off"))
 
     async def _patient(self, text: str) -> bytes:
         self._require_system()
-        system, typed_text = self._source.system, sanitise_text(text)
+        system, typed_text = self._ehr.system, sanitise_text(text)
         if typed_text.startswith("did:"):
             patient: bytes | None = require_patient_did(self._services, typed_text)
         else:
-            number = f"{system}|{typed_text.removeprefix(f'{system}|')}"
-            patient = await in_thread(find_chart_by_mrns, self._services.patient_numbers, [number])
-        if patient is None or not await self._source.pulls.numbers_of(patient):
+            mrn = f"{system}|{typed_text.removeprefix(f'{system}|')}"
+            patient = await in_thread(find_chart_by_mrns, self._services.patient_numbers, [mrn])
+        if patient is None or not await self._ehr.pulls.mrns_of(patient):
             detail = f"{typed_text} matches no patient here with an MRN of the system {system}"
             hint = "link the MRN to the patient: caretrace patient name NUMBER --patient PATIENT"
             raise ProblemError(404, "patient.unknown", detail, field="patient", hint=hint)
         return patient
 
     async def _file(self, patient: bytes) -> SourceFile:
-        source = self._source
-        left, copies = await source.pulls.due_types(patient), await source.progress.copies(patient)
+        ehr = self._ehr
+        left, copies = await ehr.pulls.due_types(patient), await ehr.progress.copies(patient)
         return SourceFile(
             patient=encode_did(patient),
             number=await self._number(patient) or "",
             copied=sum(not each.is_withdrawn for each in copies.entries.values()),
             left=left or [],
-            failure=source.pulls.failures.get(patient),
-            problems=[await self._shown(patient, each) for each in (await source.progress.of(patient)).problems],
+            failure=ehr.pulls.failures.get(patient),
+            problems=[await self._shown(patient, each) for each in (await ehr.progress.of(patient)).problems],
         )
 
     async def _number(self, patient: bytes | None) -> str | None:
-        numbers = await self._source.pulls.numbers_of(patient) if patient else ()
+        numbers = await self._ehr.pulls.mrns_of(patient) if patient else ()
         if patient and len(numbers) > 1:
-            numbers = (*numbers, *{(await self._source.progress.copies(patient)).number} & {*numbers})
+            numbers = (*numbers, *{(await self._ehr.progress.copies(patient)).number} & {*numbers})
         return numbers[-1].partition("|")[2] if numbers else None
 
     async def _shown(self, patient: bytes | None, problem: SyncProblem) -> SourceProblem:

@@ -19,7 +19,7 @@ from node.ledger.contracts.emergency import (
     CASES,
     EmergencyEntry,
     emergency_permits_reads,
-    load_emergency_id_at,
+    load_nth_emergency_id,
 )
 from node.ledger.contracts.entries import MEMBERS, PEOPLE
 from node.ledger.contracts.signers import load_key_owner
@@ -41,7 +41,7 @@ from node.servers.api.responses import (
 from node.servers.api.routes import (
     OFFICER,
     Reveals,
-    filtered_view,
+    filtered_view_policy,
     route,
 )
 from node.servers.api.trail import add_actor_names
@@ -69,9 +69,9 @@ class EmergencyRoutes:
     @route(
         operations.EMERGENCIES.name,
         reveals=Reveals.TRAIL,
-        people=authorization.owner_of_trail,
+        people=authorization.allow_trail_subject,
         offices=[OFFICER],
-        view=filtered_view("patient", "practitioner", "member", is_own_by_default=True),
+        view=filtered_view_policy("patient", "practitioner", "member", is_own_by_default=True),
     )
     async def cases(
         self,
@@ -96,7 +96,7 @@ class EmergencyRoutes:
         state, time_ms = self._ledger.state, self._ledger.head.header.time_ms
         keep = visibility_filter(request, state, "case")
         listing = partial(
-            list_emergencies, state, subject, time_ms, before=before, limit=limit, is_open=is_open, keep=keep
+            list_emergencies, state, subject, time_ms, before=before, limit=limit, is_open=is_open, entry_filter=keep
         )
         # A filter reads the whole list.
         found = await in_thread(listing, reads_only=True) if keep else listing()
@@ -104,7 +104,10 @@ class EmergencyRoutes:
         return found
 
     @route(
-        operations.EMERGENCY.name, reveals=Reveals.TRAIL, people=authorization.parties_of_emergency, offices=[OFFICER]
+        operations.EMERGENCY.name,
+        reveals=Reveals.TRAIL,
+        people=authorization.allow_emergency_parties,
+        offices=[OFFICER],
     )
     async def case(self, case: TypedId) -> Emergency:
         """One emergency, and its justification (``words``) if that was encrypted for this node's member."""
@@ -122,7 +125,7 @@ class EmergencyRoutes:
         shown.actor = shown.practitioner
         return add_actor_names(self._services, shown, shown.practitioner, shown.member)
 
-    @route(operations.LINKED_FILES.name, reveals=Reveals.TRAIL, people=authorization.practitioners_of_emergency)
+    @route(operations.LINKED_FILES.name, reveals=Reveals.TRAIL, people=authorization.allow_emergency_practitioners)
     async def linked(self, case: TypedId) -> LinkedFiles:
         """Other charts of the patient in an open emergency that this member or the patient's hospital knows.
 
@@ -133,12 +136,12 @@ class EmergencyRoutes:
             raise ProblemError(403, "case.over", "this emergency has ended", hint=hint_for_code("case.over"))
         others, unanswered = await self._linked.find(raw, entry)
         people = {did: PEOPLE.get(self._ledger.state, did) for did in others}
-        files = [
+        charts = [
             LinkedFile(patient=format_id("patient", did), member=each.member) for did, each in people.items() if each
         ]
-        return LinkedFiles(linked=files, unanswered=unanswered)
+        return LinkedFiles(linked=charts, unanswered=unanswered)
 
-    @route(operations.REFUSED_EMERGENCY.name, reveals=Reveals.TRAIL, people=authorization.practitioners)
+    @route(operations.REFUSED_EMERGENCY.name, reveals=Reveals.TRAIL, people=authorization.allow_practitioners)
     async def refused(self, number: Number) -> RefusedEmergency:
         """An emergency of the last hour that was refused without a second hospital: physician, patient and reason.
 
@@ -186,16 +189,16 @@ class EmergencyRoutes:
     def _has_opened(self, practitioner: bytes, patient: bytes, after_height: int) -> bool:
         """Tell whether a practitioner has opened an emergency about a patient in a later block."""
         state = self._ledger.state
-        for number in reversed(range(CASE_COUNTS.get(state, practitioner))):
-            entry = CASES.get(state, load_emergency_id_at(state, practitioner, number))
+        for index in reversed(range(CASE_COUNTS.get(state, practitioner))):
+            entry = CASES.get(state, load_nth_emergency_id(state, practitioner, index))
             if entry is None or entry.height <= after_height:
                 return False
             if entry.patient == patient:
                 return True
         return False
 
-    def _found(self, case: str) -> tuple[bytes, EmergencyEntry]:
-        raw = parse_id_param(IdKind.CASE, case, "case")
+    def _found(self, emergency_id: str) -> tuple[bytes, EmergencyEntry]:
+        raw = parse_id_param(IdKind.CASE, emergency_id, "case")
         entry = CASES.get(self._ledger.state, raw)
         if entry is None:
             raise not_found_error("emergency", "case.not_found")

@@ -32,8 +32,8 @@ from node.formats.fhir.search import (
     capability_statement,
     check_filters,
     format_search_parameter,
+    parse_date_filters_ms,
     parse_sort_order,
-    read_period_ms,
 )
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, Patient
@@ -56,7 +56,7 @@ from node.servers.api.routes import (
     BodySpec,
     Reveals,
     SmartScopes,
-    filtered_view,
+    filtered_view_policy,
     route,
 )
 from node.servers.api.trail import add_actor_names, yield_periodically
@@ -107,7 +107,7 @@ class FhirRoutes:
         self._labels = services.labels
         self._url = people_url.rstrip("/")
 
-    @route("GET /fhir/metadata", reveals=Reveals.NETWORK, people=authorization.anyone)
+    @route("GET /fhir/metadata", reveals=Reveals.NETWORK, people=authorization.allow_any_person)
     async def metadata(self) -> FhirCapabilities:
         """The CapabilityStatement of this server."""
         time = format_time_ms(self._ledger.head.header.time_ms)
@@ -116,9 +116,9 @@ class FhirRoutes:
     @route(
         "GET /fhir/AuditEvent",
         reveals=Reveals.TRAIL,
-        people=authorization.subject_of_audit_search,
+        people=authorization.allow_audit_search_subject,
         programs=SmartScopes("rs", "AuditEvent"),
-        view=filtered_view(),
+        view=filtered_view_policy(),
         openapi=_search_parameters("AuditEvent"),
     )
     async def events(self, request: Request, count: Count = 100, page: Page = "") -> FhirBundle:
@@ -131,10 +131,10 @@ class FhirRoutes:
     @route(
         "POST /fhir/AuditEvent/_search",
         reveals=Reveals.TRAIL,
-        people=authorization.rule_for_post_search(authorization.subject_of_audit_search),
+        people=authorization.rule_for_post_search(authorization.allow_audit_search_subject),
         with_login="any app",
         programs=SmartScopes("rs", "AuditEvent"),
-        view=filtered_view(),
+        view=filtered_view_policy(),
         body=_search_form("AuditEvent"),
     )
     async def search_events(self, request: Request) -> FhirBundle:
@@ -146,8 +146,8 @@ class FhirRoutes:
         begin_ms, end_ms, order = self._read(search, "AuditEvent")
         end_ms = now_ms if end_ms is None else min(now_ms, end_ms)
         patient, agent = (
-            person_in_search(search.asked, "patient", state),
-            person_in_search(search.asked, "agent", state),
+            person_in_search(search.parameters, "patient", state),
+            person_in_search(search.parameters, "agent", state),
         )
         viewer = await viewer_if_trail_filtered(search.request, self._services, patient)
         recorded = partial(
@@ -157,17 +157,17 @@ class FhirRoutes:
             end=format_time_ms(max(0, end_ms)),
         )
         permit_ms = self._genesis.parameters.permit_s * 1000
-        if event := search.asked.get("_id"):
+        if event := search.parameters.get("_id"):
             found = await self._one(viewer, event, patient or agent, recorded)
             if search.length == 0:
                 return self._counted(search, "AuditEvent", len(found))
             return self._searchset(search, "AuditEvent", self._written(found), "")
         # A read is in the block of its permit, and may have been served later.
-        lines = partial(self._lines, viewer, patient or agent, from_ms=max(0, begin_ms - permit_ms))
+        entries = partial(self._lines, viewer, patient or agent, from_ms=max(0, begin_ms - permit_ms))
         # Later pages contain no newer blocks than the first, so a search from the newest event on misses nothing.
         bounds = [("date", f"le{format_time_ms(max(0, end_ms))}")]
         if search.length == 0:
-            return self._counted(search, "AuditEvent", await _count(lines(until_ms=end_ms), recorded))
+            return self._counted(search, "AuditEvent", await _count(entries(until_ms=end_ms), recorded))
         count = min(search.length, ENTRIES_MAX)
         if order:
             is_newest_first, after = order == "-date", _parse_cursor(search.page)
@@ -175,8 +175,8 @@ class FhirRoutes:
                 end_ms = min(end_ms, after.recorded_ms)
             elif after:
                 begin_ms = max(begin_ms, after.recorded_ms)
-            found, following = await _page_by_time(
-                lines(until_ms=end_ms, from_ms=max(0, begin_ms - permit_ms), is_newest_first=is_newest_first),
+            found, next_page = await _page_by_time(
+                entries(until_ms=end_ms, from_ms=max(0, begin_ms - permit_ms), is_newest_first=is_newest_first),
                 recorded,
                 after,
                 count,
@@ -185,10 +185,10 @@ class FhirRoutes:
             )
         else:
             height, index = _read_place(search.page)
-            found, following = await _page_by_block(
-                lines(until_ms=end_ms, after=height - 1), recorded, (height, index), count
+            found, next_page = await _page_by_block(
+                entries(until_ms=end_ms, after=height - 1), recorded, (height, index), count
             )
-        return self._searchset(search, "AuditEvent", self._written(found), following, bounds)
+        return self._searchset(search, "AuditEvent", self._written(found), next_page, bounds)
 
     async def _one(
         self, viewer: LedgerViewer | None, event: str, subject: bytes | None, recorded: "_Recorded"
@@ -198,12 +198,12 @@ class FhirRoutes:
             return []
         # Usually the id is that of the transaction. If the transaction is about several records, search all entries.
         place = self._ledger.locate(bytes.fromhex(event))
-        for number, (at, line) in enumerate(self._lines(viewer, subject, after=place[0] - 1 if place else 0)):
-            await yield_periodically(number)
+        for index, (at, entry) in enumerate(self._lines(viewer, subject, after=place[0] - 1 if place else 0)):
+            await yield_periodically(index)
             if place and at > place[0]:
                 break
-            if line is not None and _event_id(line) == event:
-                return [told for told in (recorded(line),) if told is not None]
+            if entry is not None and _event_id(entry) == event:
+                return [told for told in (recorded(entry),) if told is not None]
         return []
 
     @property
@@ -213,9 +213,9 @@ class FhirRoutes:
     @route(
         "GET /fhir/Consent",
         reveals=Reveals.CONSENTS,
-        people=authorization.owner_of_consents,
+        people=authorization.allow_consent_search_patient,
         programs=SmartScopes("rs", "Consent"),
-        view=filtered_view(),
+        view=filtered_view_policy(),
         openapi=_search_parameters("Consent"),
     )
     async def consents(self, request: Request, count: Count = 100, page: Page = "") -> FhirBundle:
@@ -225,10 +225,10 @@ class FhirRoutes:
     @route(
         "POST /fhir/Consent/_search",
         reveals=Reveals.CONSENTS,
-        people=authorization.rule_for_post_search(authorization.owner_of_consents),
+        people=authorization.rule_for_post_search(authorization.allow_consent_search_patient),
         with_login="any app",
         programs=SmartScopes("rs", "Consent"),
-        view=filtered_view(),
+        view=filtered_view_policy(),
         body=_search_form("Consent"),
     )
     async def search_consents(self, request: Request) -> FhirBundle:
@@ -237,11 +237,11 @@ class FhirRoutes:
 
     async def _consents(self, search: "_Search") -> Response:
         self._read(search, "Consent")
-        state, wanted = self._ledger.state, search.asked.get("status", "active,inactive")
+        state, wanted = self._ledger.state, search.parameters.get("status", "active,inactive")
         statuses = {status.rpartition("|")[2] for status in wanted.split(",")}
         if not statuses <= {"active", "inactive"}:
             raise ProblemError(400, "request.invalid", "status must be active or inactive", field="status")
-        patient = person_in_search(search.asked, "patient", state)
+        patient = person_in_search(search.parameters, "patient", state)
         entry = None if patient is None else PEOPLE.get(state, patient)
         if patient is None or not isinstance(entry, Patient):
             raise ProblemError(400, "request.invalid", "name a patient", field=format_search_parameter("patient"))
@@ -252,29 +252,29 @@ class FhirRoutes:
         first = CONSENTS.get(state, newest) if newest and search.page and (not keep or keep(newest)) else None
         if search.page and (first is None or first.patient != patient):
             raise ProblemError(400, "request.invalid", "this search has no such page", field=PAGE)
-        names, found, following = await self._names(patient), [], ""
+        names, found, next_page = await self._names(patient), [], ""
         length_max = ENTRIES_MAX + 1 if search.length else CONSENTS_MAX
-        for number, (raw, _) in enumerate(
-            walk_linked_list(newest, partial(CONSENTS.get, state), length_max, keep=keep)
+        for index, (raw, _) in enumerate(
+            walk_linked_list(newest, partial(CONSENTS.get, state), length_max, entry_filter=keep)
         ):
-            await yield_periodically(number)
-            if search.length and number == min(search.length, ENTRIES_MAX):
-                following = IdKind.CONSENT.id(raw)
+            await yield_periodically(index)
+            if search.length and index == min(search.length, ENTRIES_MAX):
+                next_page = IdKind.CONSENT.id(raw)
                 break
             resource = show_as_fhir(state, raw, names, self._time_s, viewer)
             if resource and resource["status"] in statuses:
                 found.append({"fullUrl": f"{search.base}/Consent/{resource['id']}", "resource": resource})
         if search.length == 0:
             return self._counted(search, "Consent", len(found))
-        return self._searchset(search, "Consent", found, following)
+        return self._searchset(search, "Consent", found, next_page)
 
     @route(
         "GET /fhir/Consent/{consent}",
         reveals=Reveals.CONSENTS,
-        people=authorization.patient_of_consent,
+        people=authorization.allow_patient_of_consent,
         programs=SmartScopes("rs", "Consent"),
     )
-    @route(CONSENT_AS_FHIR.name, reveals=Reveals.CONSENTS, people=authorization.patient_of_consent)
+    @route(CONSENT_AS_FHIR.name, reveals=Reveals.CONSENTS, people=authorization.allow_patient_of_consent)
     async def consent(
         self, request: Request, consent: Annotated[str, Path(max_length=64, description="c-… or x-…")]
     ) -> FhirConsent:
@@ -290,17 +290,19 @@ class FhirRoutes:
         """Read the parameters of a search from the body, the URL, or both."""
         if request.headers.get("content-type", "").partition(";")[0].strip().lower() != _FORM:
             raise ProblemError(415, "http.media_type", f"a search by POST requires the content type {_FORM}")
-        asked = parse_post_search(request.query_params, await request.body())
-        count = asked.get("_count", "100")
+        parameters = parse_post_search(request.query_params, await request.body())
+        count = parameters.get("_count", "100")
         if not _COUNT.fullmatch(count):
             raise ProblemError(400, "request.invalid", "this must be a whole number", field="_count")
-        return _Search(request, self._base(request), asked, int(count), asked.get(PAGE, "")[:_PAGE_LENGTH_MAX])
+        return _Search(
+            request, self._base(request), parameters, int(count), parameters.get(PAGE, "")[:_PAGE_LENGTH_MAX]
+        )
 
     def _read(self, search: "_Search", kind: str) -> tuple[int, int | None, str]:
         """Check the filters of a search. Return its period, and the order of the results."""
         try:
-            check_filters(kind, [name for name, _ in search.asked.multi_items()])
-            return *read_period_ms(search.asked.getlist("date")), parse_sort_order(kind, search.asked)
+            check_filters(kind, [name for name, _ in search.parameters.multi_items()])
+            return *parse_date_filters_ms(search.parameters.getlist("date")), parse_sort_order(kind, search.parameters)
         except FhirError as error:
             raise ProblemError(400, "request.invalid", str(error), field=error.field) from None
 
@@ -312,10 +314,12 @@ class FhirRoutes:
             return network_audit_trail(self._ledger, head, viewer=viewer, **part)
         return audit_trail_for_viewer(viewer, self._ledger, subject, head, **part)
 
-    def _written(self, lines: Sequence[TrailLine]) -> list[Any]:
-        members = {name for line in lines for name in (line.member, line.custodian) if name}
+    def _written(self, entries: Sequence[TrailLine]) -> list[Any]:
+        members = {name for entry in entries for name in (entry.member, entry.custodian) if name}
         shown = [show_member(self._ledger.state, name) for name in members]
-        told = [msgspec.to_builtins(add_actor_names(self._services, line, line.actor, line.member)) for line in lines]
+        told = [
+            msgspec.to_builtins(add_actor_names(self._services, entry, entry.actor, entry.member)) for entry in entries
+        ]
         return list(
             audit_event_bundle(told, self._genesis, [msgspec.to_builtins(each) for each in shown if each])["entry"]
         )
@@ -328,14 +332,14 @@ class FhirRoutes:
         return f"{self._url or str(request.base_url).rstrip('/')}{FHIR_PATH}"
 
     def _searchset(
-        self, search: "_Search", kind: str, found: list[Any], following: str, bounds: Sequence[tuple[str, str]] = ()
+        self, search: "_Search", kind: str, found: list[Any], next_page: str, bounds: Sequence[tuple[str, str]] = ()
     ) -> Response:
         """Answer a search with a Bundle and the link to the next page, within ``bounds``."""
-        asked = [each for each in search.asked.multi_items() if each[0] != PAGE]
+        parameters = [each for each in search.parameters.multi_items() if each[0] != PAGE]
         url = f"{search.base}/{kind}?"
-        links = [{"relation": "self", "url": url + urlencode(asked)}]
-        if following:
-            more = [*asked, *(bound for bound in bounds if bound not in asked), (PAGE, following)]
+        links = [{"relation": "self", "url": url + urlencode(parameters)}]
+        if next_page:
+            more = [*parameters, *(bound for bound in bounds if bound not in parameters), (PAGE, next_page)]
             links.append({"relation": "next", "url": url + urlencode(more)})
         answer: dict[str, Any] = {**self._bundle(search), "link": links}
         if found:  # FHIR does not allow empty lists.
@@ -344,13 +348,13 @@ class FhirRoutes:
 
     def _counted(self, search: "_Search", kind: str, total: int) -> Response:
         """Answer a search with ``_count=0``: return the number of results, without the results."""
-        link = {"relation": "self", "url": f"{search.base}/{kind}?{urlencode(search.asked.multi_items())}"}
+        link = {"relation": "self", "url": f"{search.base}/{kind}?{urlencode(search.parameters.multi_items())}"}
         return _reply({**self._bundle(search), "total": total, "link": [link]})
 
     def _bundle(self, search: "_Search") -> dict[str, Any]:
         """Begin the Bundle of a search. It has a tag if the viewer may get only a part of the results."""
         viewer, state = viewer_of(search.request), self._ledger.state
-        people = (person_in_search(search.asked, name, state) for name in ("patient", "agent"))
+        people = (person_in_search(search.parameters, name, state) for name in ("patient", "agent"))
         if viewer is None or any(did and viewer.sees(state, "person", did) for did in people):
             return {"resourceType": "Bundle", "type": "searchset"}
         tag = {"system": ONLY_FOR, "code": viewer.member, "display": f"only what concerns {viewer.member}"}
@@ -362,44 +366,44 @@ class _Search(NamedTuple):
 
     request: Request
     base: str
-    asked: QueryParams
+    parameters: QueryParams
     length: int
     page: str
 
 
-def _recorded(line: TrailLine, *, actor: str | None, begin: str, end: str) -> TrailLine | None:
+def _recorded(entry: TrailLine, *, actor: str | None, begin: str, end: str) -> TrailLine | None:
     """Return a trail entry with its recorded time, or None if the search does not include it."""
-    if actor not in (None, line.actor):
+    if actor not in (None, entry.actor):
         return None
-    time = line.served_time or (line.until if line.until and line.served is False else line.time)
+    time = entry.served_time or (entry.until if entry.until and entry.served is False else entry.time)
     # Leave out the reader's confirmation, because it comes later and published events must not change.
-    return msgspec.structs.replace(line, time=time, received_transaction=UNSET) if begin <= time <= end else None
+    return msgspec.structs.replace(entry, time=time, received_transaction=UNSET) if begin <= time <= end else None
 
 
-def _event_id(line: TrailLine) -> str:
-    return event_id(msgspec.to_builtins(line))
+def _event_id(entry: TrailLine) -> str:
+    return event_id(msgspec.to_builtins(entry))
 
 
 _Recorded = Callable[[TrailLine], TrailLine | None]
 
 
-async def _count(lines: Iterable[tuple[int, TrailLine | None]], recorded: _Recorded) -> int:
+async def _count(entries: Iterable[tuple[int, TrailLine | None]], recorded: _Recorded) -> int:
     total = 0
-    for number, (_, line) in enumerate(lines):
-        await yield_periodically(number)
-        total += line is not None and recorded(line) is not None
+    for index, (_, entry) in enumerate(entries):
+        await yield_periodically(index)
+        total += entry is not None and recorded(entry) is not None
     return total
 
 
 async def _page_by_block(
-    lines: Iterable[tuple[int, TrailLine | None]], recorded: _Recorded, start: tuple[int, int], count: int
+    entries: Iterable[tuple[int, TrailLine | None]], recorded: _Recorded, start: tuple[int, int], count: int
 ) -> tuple[list[TrailLine], str]:
     """Return a page in the order of the blocks, and the start of the next page."""
     found: list[TrailLine] = []
     place, looked_at = (0, 0), 0
-    for number, (at, line) in enumerate(lines):
-        await yield_periodically(number)
-        if (at, line) == HIDDEN:
+    for index, (at, entry) in enumerate(entries):
+        await yield_periodically(index)
+        if (at, entry) == HIDDEN:
             continue
         place = (at, place[1] + 1 if at == place[0] else 0)
         if place < start:
@@ -407,7 +411,7 @@ async def _page_by_block(
         if len(found) == count or looked_at == LINES_MAX:
             return found, f"{place[0]}.{place[1]}"
         looked_at += 1
-        if line is not None and (told := recorded(line)) is not None:
+        if entry is not None and (told := recorded(entry)) is not None:
             found.append(told)
     return found, ""
 
@@ -460,7 +464,7 @@ def _parse_cursor(page: str) -> _Cursor | None:
 
 
 async def _page_by_time(
-    lines: Iterable[tuple[int, TrailLine | None]],
+    entries: Iterable[tuple[int, TrailLine | None]],
     recorded: _Recorded,
     after: _Cursor | None,
     count: int,
@@ -470,7 +474,7 @@ async def _page_by_time(
 ) -> tuple[list[TrailLine], str]:
     """Return up to ``count`` entries after a cursor, and the next page's cursor, which is empty at the end.
 
-    ``lines`` are in block order, or reversed. ``recorded`` returns an entry with its recorded time, or None if the
+    ``entries`` are in block order, or reversed. ``recorded`` returns an entry with its recorded time, or None if the
     search does not include it.
     """
     sign = -1 if is_newest_first else 1
@@ -481,17 +485,17 @@ async def _page_by_time(
     start = None if after is None else (sign * after.recorded_ms, sign * int(after.event, 16))
     waiting: list[tuple[tuple[int, int], TrailLine]] = []
     found: list[TrailLine] = []
-    for number, (_, line) in enumerate(lines):
-        await yield_periodically(number)
-        if line is None:
+    for index, (_, entry) in enumerate(entries):
+        await yield_periodically(index)
+        if entry is None:
             continue
         # All following entries are recorded at this time or beyond it.
-        settled = sign * (_ms(line.time) + (permit_ms if is_newest_first else 0))
+        settled = sign * (_ms(entry.time) + (permit_ms if is_newest_first else 0))
         while waiting and waiting[0][0][0] < settled and len(found) <= count:
             found.append(heappop(waiting)[1])
         if len(found) > count:
             break
-        if (told := recorded(line)) is not None:
+        if (told := recorded(entry)) is not None:
             key = place(told.time, _event_id(told))
             if start is None or key > start:
                 heappush(waiting, (key, told))

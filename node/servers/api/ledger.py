@@ -38,7 +38,7 @@ from caretrace.protocol.transaction import (
 )
 from caretrace.protocol.versions import FIRST_PROGRAMS, FORM, PROTOCOL_HEADER
 from node.hospital.access_log.entries import Seal, verify_checkpoint
-from node.hospital.access_log.store import AccessLogError
+from node.hospital.access_log.store import AccessLogStorageError
 from node.hospital.access_log.verification import LogVerificationReport
 from node.hospital.member.threads import in_thread
 from node.hospital.people.unclaimed import NOT_CHECKED
@@ -63,8 +63,13 @@ from node.servers.api.authorization import (
     viewer_may_see_id,
     viewer_of,
 )
-from node.servers.api.client_versions import record_client_version, refuse_misleading_certificate
-from node.servers.api.delegates import is_object_hidden, is_record_hidden, visible_outcome_parts, withheld_error
+from node.servers.api.client_versions import record_client_version, refuse_old_client_erasure_proof
+from node.servers.api.delegates import (
+    hidden_from_delegate_error,
+    is_object_hidden,
+    is_record_hidden,
+    visible_outcome_parts,
+)
 from node.servers.api.life_events import life_event_refusal_code
 from node.servers.api.responses import (
     MSGPACK,
@@ -86,7 +91,7 @@ from node.servers.api.routes import (
     WHOLE_LEDGER,
     Reveals,
     SmartScopes,
-    filtered_view,
+    filtered_view_policy,
     route,
 )
 from node.servers.api.security_log import CHANGING_METHODS
@@ -129,7 +134,7 @@ class TransactionRoutes:
     @route(
         operations.SUBMIT.name,
         reveals=Reveals.NOTHING,
-        people=authorization.signer_of_body,
+        people=authorization.allow_signed_body,
         offices=[DESK, OFFICER],
         body=PACKED.up_to(BATCH_BYTES_MAX),
         status=202,
@@ -156,29 +161,29 @@ class TransactionRoutes:
         Attack: a parent erases a note about abuse, or an impostor erases the records of a frozen chart.
         """
         try:
-            call = decode_transaction(envelope)
+            transaction = decode_transaction(envelope)
         except DecodeError:
             return  # The intake refuses it.
-        state, said = self._ledger.state, call.arguments
-        record = RECORDS.get(state, said.record) if isinstance(said, RequestErasure) else None
+        state, arguments = self._ledger.state, transaction.arguments
+        record = RECORDS.get(state, arguments.record) if isinstance(arguments, RequestErasure) else None
         if record is None:
             return
-        if await in_thread(self._services.clearance.is_frozen, said.record, record, reads_only=True):
+        if await in_thread(self._services.clearance.is_frozen, arguments.record, record, reads_only=True):
             raise ProblemError(
                 403, FROZEN, "records cannot be erased while the chart is frozen", hint=hint_for_code(FROZEN)
             )
-        if signer := load_key_owner(state, call.body.signers[0]):
+        if signer := load_key_owner(state, transaction.body.signers[0]):
             closed, code = (
                 await self._services.guardian_limits.hidden_from(signer[0], record.patient),
                 "tx.closed_record",
             )
-            if said.record in closed.records:
+            if arguments.record in closed.records:
                 raise ProblemError(403, code, message_for_code(code), hint=hint_for_code(code))
 
     @route(
         operations.TRANSACTION.name,
         reveals=Reveals.TRANSACTIONS,
-        people=authorization.anyone_with_id,
+        people=authorization.allow_anyone_with_id,
         programs=SmartScopes("cu"),
         offices=[DESK, OFFICER],
     )
@@ -198,7 +203,7 @@ class TransactionRoutes:
     @route(
         operations.RECEIPT_FILE.name,
         reveals=Reveals.TRANSACTIONS,
-        people=authorization.anyone_with_id,
+        people=authorization.allow_anyone_with_id,
         offices=[DESK, OFFICER],
     )
     async def receipt(self, request: Request, tx_id: HexId, wait: Wait = 0) -> ReceiptFile:
@@ -321,8 +326,8 @@ def _explain_to_old_client(request: Request, data: bytes) -> None:
     receipt = RECEIPT.decode(data)
     if receipt.header.version >= FORM:
         outcome = receipt.outcome
-        said = "IS IN FORCE, do not repeat it" if outcome.code == "ok" else f"was refused: {explain(outcome)[1]}"
-        detail = f"the transaction {said}. This program is too old to verify that, and to decrypt records"
+        result_text = "IS IN FORCE, do not repeat it" if outcome.code == "ok" else f"was refused: {explain(outcome)[1]}"
+        detail = f"the transaction {result_text}. This program is too old to verify that, and to decrypt records"
         hint = f"sign in on the hospital's web pages with your key file, or install CareTrace {FIRST_PROGRAMS[FORM]}"
         raise ProblemError(400, "receipt.invalid", detail, hint=hint)
 
@@ -348,15 +353,15 @@ def _show_refusal(index: int, rejection: TransactionRejection) -> answers.Refuse
     )
 
 
-def rejection_to_problem(first: TransactionRejection) -> ProblemError:
+def rejection_to_problem(rejection: TransactionRejection) -> ProblemError:
     """Return the error for a request whose envelopes were all refused, with the first reason."""
-    is_full = first.code == "mempool.full"
+    is_full = rejection.code == "mempool.full"
     return ProblemError(
         429 if is_full else 400,
-        first.code,
-        first.detail,
-        field=first.field,
-        hint=hint_for_code(first.code),
+        rejection.code,
+        rejection.detail,
+        field=rejection.field,
+        hint=hint_for_code(rejection.code),
         retry_after_s=RETRY_AFTER_S if is_full else None,
     )
 
@@ -376,7 +381,7 @@ class LedgerLookupRoutes:
         self._services = services
         self._ledger = services.ledger
 
-    @route(operations.RESOLVE.name, reveals=Reveals.TRANSACTIONS, people=authorization.anyone_with_filtered_response)
+    @route(operations.RESOLVE.name, reveals=Reveals.TRANSACTIONS, people=authorization.allow_anyone_filtered)
     async def resolve(self, request: Request, text: Annotated[str, Path(max_length=128)]) -> answers.Matches:
         """Complete ids that begin with a prefix, at most 20. People only get ids that concern them."""
         if (thing := kind_of_id(text)) in GUARDED_TABLES:
@@ -453,9 +458,9 @@ class LedgerLookupRoutes:
             raise ProblemError(400, "id.malformed", "the key is not hexadecimal", field="key") from None
         record = raw.removeprefix(HOLDERS.key.word)
         if record != raw and await is_record_hidden(request, self._services, record):
-            raise withheld_error()
+            raise hidden_from_delegate_error()
         if record != raw and proof and self._ledger.state.get(raw):
-            await refuse_misleading_certificate(request, self._ledger, record)
+            await refuse_old_client_erasure_proof(request, self._ledger, record)
         value, found, head = self._ledger.prove(raw)
         shown = answers.StateValue(
             key=key,
@@ -486,9 +491,9 @@ class BlockStreamRoutes:
         """Use a node's components."""
         self._ledger = services.ledger
         self._commits = services.commits
-        self._followers = 0
+        self._subscribers = 0
 
-    @route(operations.EVENT_STREAM.name, reveals=Reveals.TRANSACTIONS, view=filtered_view())
+    @route(operations.EVENT_STREAM.name, reveals=Reveals.TRANSACTIONS, view=filtered_view_policy())
     async def follow(self, request: Request) -> BlockStream:
         """One message for each block, with its height as id; ``Last-Event-ID`` resumes above a height.
 
@@ -498,8 +503,8 @@ class BlockStreamRoutes:
         if seen and not (seen.isdecimal() and len(seen) <= DIGITS_MAX and int(seen) <= self._commits.height):
             detail = f"the newest block has height {self._commits.height}"
             raise ProblemError(400, "block.not_found", detail, field="Last-Event-ID")
-        if self._followers >= FOLLOWERS_MAX:
-            detail = f"{FOLLOWERS_MAX} clients already follow the chain"
+        if self._subscribers >= FOLLOWERS_MAX:
+            detail = f"the block stream already has its maximum of {FOLLOWERS_MAX} subscribers"
             raise ProblemError(429, "http.busy", detail, retry_after_s=RETRY_AFTER_S)
         height = int(seen) if seen else self._commits.height
         self._ledger.check_history(height + 1 if seen else 0)
@@ -508,7 +513,7 @@ class BlockStreamRoutes:
 
     async def _tell(self, viewer: LedgerViewer | None, height: int, write: Write) -> None:
         """Write the blocks above a height, as they are committed, until the node stops."""
-        self._followers += 1
+        self._subscribers += 1
         try:
             await write(b": blocks above %d\n\n" % height)
             while not self._commits.closed:
@@ -523,7 +528,7 @@ class BlockStreamRoutes:
                     await write(b": still here\n\n")
             await write(b"event: bye\ndata: {}\n\n")
         finally:
-            self._followers -= 1
+            self._subscribers -= 1
 
 
 def encode_block_event(ledger: Ledger, height: int, viewer: LedgerViewer | None = None) -> bytes:
@@ -610,7 +615,7 @@ class VerificationRoutes:
                 report = _log_report(
                     await _Run(partial(services.own_log.inspect, count, verify)).run_with_progress(write)
                 )
-            except* AccessLogError as errors:
+            except* AccessLogStorageError as errors:
                 report = answers.StoppedJob(stopped=str(errors.exceptions[0]))
         await write(_line(report))
 
@@ -705,7 +710,7 @@ def _vault_report(found: IntegrityReport) -> answers.VaultReport:
 
 
 def _log_report(found: LogVerificationReport) -> answers.AccessLogReport:
-    changed = [answers.ChangedSeal(seal=seal, why=why) for seal, why in found.changed.items()]
+    changed = [answers.ChangedSeal(seal=checkpoint, why=why) for checkpoint, why in found.changed.items()]
     return answers.AccessLogReport(
         ok=not changed,
         seals=found.seals,

@@ -23,21 +23,25 @@ _LEGAL_GROUNDS = ("court-order", "other")
 
 
 def life_event_refusal_code(
-    transaction: Transaction, state: StateReader, names: DemographicsStore, checks: IdentityCheckStore, now_s: int
+    transaction: Transaction,
+    state: StateReader,
+    demographics: DemographicsStore,
+    checks: IdentityCheckStore,
+    now_s: int,
 ) -> str:
     """Return the code of the reason why the member must not sign a transaction; empty if it may. This blocks."""
     payload = transaction.arguments
     if isinstance(payload, AppointGuardian) and len(transaction.body.signers) == 1:
-        known = names.by_did(payload.patient)
+        known = demographics.by_did(payload.patient)
         if known and _outlasts_childhood(known.person.birth_date, now_s, payload.until_s):
             seen = [each.evidence for each in checks.of(payload.patient) if each.key == payload.delegate]
             return "" if any(each in _LEGAL_GROUNDS for each in seen) else "guardian.of_age"
     elif isinstance(payload, StartRecovery | ConfirmRecovery):
         # The waiting period protects only a patient who can object.
-        known = names.by_did(payload.patient)
+        known = demographics.by_did(payload.patient)
         return "recovery.patient_died" if known and known.person.has_died else ""
     elif patient := _find_overruled_patient(transaction, state):
-        known = names.by_did(patient)
+        known = demographics.by_did(patient)
         return "" if known and known.person.has_died else "delegation.patient_alive"
     return ""
 

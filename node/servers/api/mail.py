@@ -8,7 +8,7 @@ from fastapi import Path, Request
 from caretrace.answers.people import MailAddress, MailAddresses
 from caretrace.operations import mail as operations
 from caretrace.operations.mail import MailChoice, MailCode
-from node.hospital.mail.mailer import Mailbox, Subscriber
+from node.hospital.mail.mailer import NotificationAddress, Subscriber
 from node.hospital.mail.messages import MailError, format_email_address
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import PEOPLE, current_member_name
@@ -27,7 +27,7 @@ from node.servers.api.routes import (
 Addressee = Annotated[str, Path(max_length=64, description="the DID of the person who gets the messages")]
 
 
-class MailRoutes:
+class MailSubscriptionRoutes:
     """The routes with which people turn their messages on and off. Each returns their addresses."""
 
     def __init__(self, services: NodeServices) -> None:
@@ -35,7 +35,7 @@ class MailRoutes:
         self._mail = services.mailer.subscriptions
         self._ledger = services.ledger
 
-    @route(operations.MAIL.name, reveals=Reveals.REGISTRATION, people=authorization.person_in_path)
+    @route(operations.MAIL.name, reveals=Reveals.REGISTRATION, people=authorization.allow_person_in_path)
     async def mail(self, did: Addressee) -> MailAddresses:
         """A person's ``confirmed`` address, and a ``pending`` one that waits for its code."""
         who = parse_did_param(did, "did")
@@ -44,7 +44,7 @@ class MailRoutes:
     @route(
         operations.CHOOSE_MAIL.name,
         reveals=Reveals.REGISTRATION,
-        people=authorization.person_in_path,
+        people=authorization.allow_person_in_path,
         body=JSON.of(MailChoice),
     )
     async def choose_mail(self, did: Addressee, request: Request) -> MailAddresses:
@@ -55,7 +55,7 @@ class MailRoutes:
     @route(
         operations.CONFIRM_MAIL.name,
         reveals=Reveals.REGISTRATION,
-        people=authorization.person_in_path,
+        people=authorization.allow_person_in_path,
         body=JSON.of(MailCode),
     )
     async def confirm_mail(self, did: Addressee, request: Request) -> MailAddresses:
@@ -63,7 +63,7 @@ class MailRoutes:
         who, typed = parse_did_param(did, "did"), await read_body(request, MailCode)
         return await self._answer(who, self._mail.confirm(who, typed.code))
 
-    @route(operations.END_MAIL.name, reveals=Reveals.REGISTRATION, people=authorization.person_in_path)
+    @route(operations.END_MAIL.name, reveals=Reveals.REGISTRATION, people=authorization.allow_person_in_path)
     async def end_mail(self, did: Addressee) -> MailAddresses:
         """Remove the addresses. The confirmed one is notified."""
         who = parse_did_param(did, "did")
@@ -84,7 +84,7 @@ class MailRoutes:
         return MailAddresses(hospital=hospital, available=is_available, confirmed=confirmed, pending=pending)
 
 
-def _show_mailbox(mailbox: Mailbox | None, key: bytes) -> MailAddress | None:
+def _show_mailbox(mailbox: NotificationAddress | None, key: bytes) -> MailAddress | None:
     if mailbox is None:
         return None
     return MailAddress(

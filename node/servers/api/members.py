@@ -62,7 +62,9 @@ class MemberRoutes:
     def _time_ms(self) -> int:
         return self._ledger.head.header.time_ms
 
-    @route(operations.MEMBERS.name, reveals=Reveals.NETWORK, people=authorization.anyone, offices=[DESK, OFFICER])
+    @route(
+        operations.MEMBERS.name, reveals=Reveals.NETWORK, people=authorization.allow_any_person, offices=[DESK, OFFICER]
+    )
     async def members(
         self,
         after: Annotated[str, Query(max_length=32, description="list the members after this name")] = "",
@@ -73,7 +75,7 @@ class MemberRoutes:
         page.members, page.height = list(map(self._located, page.members)), self._ledger.head.header.height
         return page
 
-    @route(operations.MEMBER.name, reveals=Reveals.NETWORK, people=authorization.anyone)
+    @route(operations.MEMBER.name, reveals=Reveals.NETWORK, people=authorization.allow_any_person)
     async def member(self, name: Name) -> Member:
         """One member, also a removed one."""
         shown = show_member(self._ledger.state, name)

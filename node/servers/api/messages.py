@@ -25,9 +25,14 @@ from caretrace.protocol.codec import Bytes64
 from caretrace.protocol.emergency import SealedWords
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RefuseCorrection
-from node.hospital.access_log.days import hospital_zone_name, zone_of
+from node.hospital.access_log.days import hospital_time_zone_name, time_zone_by_name
 from node.hospital.access_log.ingest import sanitise_text
-from node.hospital.access_log.officer import AccessReviewLog, OfficerActivity, OfficerIdentity, PrivacyOfficerQueries
+from node.hospital.access_log.officer import (
+    AccessReviewLog,
+    OfficerIdentity,
+    OfficerQueryDetails,
+    PrivacyOfficerQueries,
+)
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import run_jobs_concurrently
 from node.hospital.messages.announcements import MessageAnnouncement
@@ -107,25 +112,27 @@ class PatientMessageRoutes:
         self._services = services
         self._messages = services.messages
 
-    @route("POST /v1/messages", reveals=Reveals.NOTHING, people=authorization.signer_of_body, body=JSON.of(NewRequest))
+    @route(
+        "POST /v1/messages", reveals=Reveals.NOTHING, people=authorization.allow_signed_body, body=JSON.of(NewRequest)
+    )
     async def send(self, request: Request) -> SentRequest:
         """Send a request to a hospital, or withdraw one and erase its text. Sending it again is safe."""
-        wish, author, ledger = await read_body(request, NewRequest), _caller(request), self._services.ledger
+        body, author, ledger = await read_body(request, NewRequest), _caller(request), self._services.ledger
         member = (
-            active_member_name(wish.hospital, ledger.state) if wish.hospital in MEMBER_NAMES.get(ledger.state) else None
+            active_member_name(body.hospital, ledger.state) if body.hospital in MEMBER_NAMES.get(ledger.state) else None
         )
         if member is None:
             raise ProblemError(404, "member.unknown", "the network has no such hospital now", field="hospital")
         signed = SignedPatientRequest(
-            hospital=wish.hospital,
-            patient=parse_did_param(wish.patient, "patient"),
+            hospital=body.hospital,
+            patient=parse_did_param(body.patient, "patient"),
             author=author,
-            id=bytes.fromhex(wish.id),
-            kind=wish.kind,
-            record=parse_id_param(IdKind.RECORD, wish.record, "record") if wish.record else b"",
-            sealed=wish.sealed,
-            until_s=wish.until_s,
-            signature=wish.signature,
+            id=bytes.fromhex(body.id),
+            kind=body.kind,
+            record=parse_id_param(IdKind.RECORD, body.record, "record") if body.record else b"",
+            sealed=body.sealed,
+            until_s=body.until_s,
+            signature=body.signature,
             height=ledger.head.height,
         )
         if code := await self._messages.exchange.send(member, signed):
@@ -134,12 +141,12 @@ class PatientMessageRoutes:
         await self._messages.announcements.record_announcement(
             member, MessageAnnouncement(author, signed.patient, 0, signed.height)
         )
-        return SentRequest(id=wish.id, hospital=member)
+        return SentRequest(id=body.id, hospital=member)
 
     @route(
         "POST /v1/messages/list",
         reveals=Reveals.RECORDS,
-        people=authorization.anyone_with_filtered_response,
+        people=authorization.allow_anyone_filtered,
         body=JSON.of(MessagesQuestion),
     )
     async def messages(self, request: Request) -> PatientMessages:
@@ -170,7 +177,7 @@ class PatientMessageRoutes:
             and bool(await caller_if_records_hidden(request, services, patient)),
         )
 
-    @route("GET /v1/patient-recalls", reveals=Reveals.RECORDS, people=authorization.readers_of_records)
+    @route("GET /v1/patient-recalls", reveals=Reveals.RECORDS, people=authorization.allow_chart_readers)
     async def recalled_products(self, request: Request, patient: PatientDid) -> RecalledProducts:
         """The recalled products that a patient got, for a clinician who may read all their medicines and devices.
 
@@ -249,7 +256,7 @@ class NewNotice(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
     by: ShortText = ""
 
 
-async def count_open_requests(services: NodeServices, request: Request) -> int:
+async def count_open_patient_requests(services: NodeServices, request: Request) -> int:
     """Return how many requests wait for this member's answer, or for the correction that it has promised."""
     promised = await _add_ledgers_corrections(services, request)
     return len(promised) + sum((await services.messages.store.open_counts()).values())
@@ -291,7 +298,7 @@ class OfficerMessageRoutes:
         """Use a node's components."""
         self._services = services
         self._store, log = services.messages.store, services.own_log
-        names, zone = services.patient_search.names, zone_of(hospital_zone_name(services.log_sources))
+        names, zone = services.patient_search.names, time_zone_by_name(hospital_time_zone_name(services.log_sources))
         self._inquiry = PrivacyOfficerQueries(
             services.custodian.member, log, names, services.staff, services.ledger, zone
         )
@@ -299,7 +306,7 @@ class OfficerMessageRoutes:
 
     def _note(self, act: str, officer: OfficerIdentity, patients: Iterable[bytes]) -> None:
         numbers = self._services.own_log.ensure_row_ids([*dict.fromkeys(map(encode_did, patients))])
-        self._reviews.record_activity(act, OfficerActivity(officer, patients=tuple(numbers)))
+        self._reviews.record_activity(act, OfficerQueryDetails(officer, patients=tuple(numbers)))
 
     @route(
         "POST /v1/officer/requests",
@@ -310,16 +317,16 @@ class OfficerMessageRoutes:
     )
     async def requests(self, request: Request) -> ReceivedRequests:
         """The requests that wait for this hospital's answer or correction, or all requests about one ``patient``."""
-        asked = await read_body(request, RequestsQuestion)
-        officer = calling_officer(request, asked.by)
+        query = await read_body(request, RequestsQuestion)
+        officer = calling_officer(request, query.by)
         promised = await _add_ledgers_corrections(self._services, request)
-        if asked.patient:
-            patient = parse_did_param(asked.patient, "patient")
+        if query.patient:
+            patient = parse_did_param(query.patient, "patient")
             found = [(patient, each) for each in await self._store.of(patient) if each.author]
         else:
             waiting = [did for did, count in (await self._store.open_counts()).items() if count]
             found = [(did, each) for did in waiting for each in await self._store.of(did) if each.is_open] + promised
-        first = sorted(found, key=lambda each: each[1].time_ms)[: asked.limit]
+        first = sorted(found, key=lambda each: each[1].time_ms)[: query.limit]
         if first:
             await in_thread(self._note, "requests", officer, [did for did, _ in first])
         shown = await in_thread(lambda: [self._shown(*each) for each in first], reads_only=True)
@@ -356,29 +363,29 @@ class OfficerMessageRoutes:
     )
     async def answer(self, request: Request) -> ReceivedRequest:
         """Answer a request, once. A declined correction is also refused on the ledger."""
-        wish = await read_body(request, NewAnswer)
-        officer, patient, words = (
-            calling_officer(request, wish.by),
-            parse_did_param(wish.patient, "patient"),
-            wish.words.strip(),
+        body = await read_body(request, NewAnswer)
+        officer, patient, text = (
+            calling_officer(request, body.by),
+            parse_did_param(body.patient, "patient"),
+            body.words.strip(),
         )
-        if not words:
+        if not text:
             raise ProblemError(400, "request.invalid", "the answer is empty", field="words")
 
         def answered(old: StoredMessage) -> StoredMessage:
-            if old.id.hex() != wish.id or (old.outcome, old.details.answer) == (wish.outcome, words):
+            if old.id.hex() != body.id or (old.outcome, old.details.answer) == (body.outcome, text):
                 return old
             if not old.is_open:
                 raise _problem("message.ended", 409)
-            details, now_ms = replace(old.details, answer=words), self._services.wall_ms()
-            return replace(old, details=details, outcome=wish.outcome, ended_ms=now_ms, ended_by=officer.name)
+            details, now_ms = replace(old.details, answer=text), self._services.wall_ms()
+            return replace(old, details=details, outcome=body.outcome, ended_ms=now_ms, ended_by=officer.name)
 
-        found = next((each for each in await self._store.of(patient) if each.id.hex() == wish.id and each.author), None)
+        found = next((each for each in await self._store.of(patient) if each.id.hex() == body.id and each.author), None)
         if found is None:
             raise _problem("message.not_found", 404)
         new = answered(found)
         await in_thread(self._note, "answer", officer, [patient])
-        if (found.kind, wish.outcome) == ("correction", "declined") and found.is_open and found.record:
+        if (found.kind, body.outcome) == ("correction", "declined") and found.is_open and found.record:
             await self._refuse_on_ledger(patient, new)
         await self._store.change(patient, lambda old: [*map(answered, old)])
         return await in_thread(self._shown, patient, new, reads_only=True)
@@ -405,8 +412,8 @@ class OfficerMessageRoutes:
         readers = (custodian.encryption_key, *(each.sealing_key for each in people if each))
         subject = SealedAbout(custodian.chain_id, patient, member.organisation_key)
         cut = text.encode()[:WORDS_BYTES_MAX].decode(errors="ignore")
-        call = RefuseCorrection(record, tuple(SealedWords(key, seal_words(key, cut, subject)) for key in readers))
-        if not isinstance(result := await context.send(call, context.now_s() + _REFUSAL_LIFETIME_S), bytes):
+        payload = RefuseCorrection(record, tuple(SealedWords(key, seal_words(key, cut, subject)) for key in readers))
+        if not isinstance(result := await context.send(payload, context.now_s() + _REFUSAL_LIFETIME_S), bytes):
             raise ProblemError(
                 503, result.code, f"the transaction that declines the correction was rejected: {result.detail}"
             )
@@ -416,11 +423,11 @@ class OfficerMessageRoutes:
     )
     async def tell(self, request: Request) -> SentNotice:
         """Tell a patient that an access was not justified. The same notice is stored once."""
-        wish, state = await read_body(request, NewNotice), self._services.ledger.state
-        officer, patient = calling_officer(request, wish.by), parse_did_param(wish.patient, "patient")
+        body, state = await read_body(request, NewNotice), self._services.ledger.state
+        officer, patient = calling_officer(request, body.by), parse_did_param(body.patient, "patient")
         if PEOPLE.get(state, patient) is None:
             raise ProblemError(404, "patient.unknown", "this hospital knows no such patient", field="patient")
-        details = MessageDetails(words=wish.words.strip(), time=sanitise_text(wish.look_time))
+        details = MessageDetails(words=body.words.strip(), time=sanitise_text(body.look_time))
         message = build_notice("unjustified", details, self._services.wall_ms(), details.time, details.words)
         await in_thread(self._note, "notice", officer, [patient])
         await self._store.add(patient, message)

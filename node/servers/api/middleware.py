@@ -52,7 +52,7 @@ class Authenticator(ABC):
         leaves that in ``scope["body"]``.
         """
 
-    async def log_staff_access(self, route: Route, request: Request, answer: bytes) -> None:
+    async def log_staff_access(self, route: Route, request: Request, response_body: bytes) -> None:
         """Log which patients a user with a staff role is about to see. Only a node implements this."""
         raise NotImplementedError
 
@@ -60,10 +60,10 @@ class Authenticator(ABC):
 class AccessControlMiddleware:
     """ASGI middleware that lets a request through only as its route declares."""
 
-    def __init__(self, app: ASGIApp, entrance: Authenticator, errors: ErrorHandlers | None = None) -> None:
+    def __init__(self, app: ASGIApp, authenticator: Authenticator, errors: ErrorHandlers | None = None) -> None:
         """Guard ``app``. ``errors`` handle what the authenticator raises, besides ``ProblemError``."""
         self._app = app
-        self._entrance = entrance
+        self._authenticator = authenticator
         handlers = {ProblemError: handle_problem, HTTPException: handle_http_error, **(errors or {})}
         self._guarded = ExceptionMiddleware(self._pass, handlers)
 
@@ -84,13 +84,13 @@ class AccessControlMiddleware:
         await self._guarded(scope, receive, logging)
 
     async def _pass(self, scope: Scope, receive: Receive, send: Send) -> None:
-        entrance = self._entrance
-        scope["declared"] = route = await entrance.find_route(Request(scope))
+        authenticator = self._authenticator
+        scope["declared"] = route = await authenticator.find_route(Request(scope))
         bytes_max = (route.body if route else OPTIONAL).bytes_max
-        receive = _limited(scope, receive, entrance.record_bytes_max if bytes_max is ONE_RECORD else bytes_max)
+        receive = _limited(scope, receive, authenticator.record_bytes_max if bytes_max is ONE_RECORD else bytes_max)
         request = Request(scope, receive)
         scope["at_entrance"] = True
-        async with entrance.admit(route, request):
+        async with authenticator.admit(route, request):
             scope["at_entrance"] = False
             if route is None:
                 await self._unknown(scope)(scope, receive, send)
@@ -100,15 +100,15 @@ class AccessControlMiddleware:
             held = list[Message]()
 
             async def holding(message: Message) -> None:
-                is_look = "office" in scope and bool(route.reveals.noted_as)
-                if held or (is_look and 200 <= message.get("status", 0) < 300):
+                is_access_event = "office" in scope and bool(route.reveals.noted_as)
+                if held or (is_access_event and 200 <= message.get("status", 0) < 300):
                     held.append(message)
                 else:
                     await send(message)
 
             await self._app(scope, receive, holding)
             if held:
-                await entrance.log_staff_access(route, request, b"".join(each.get("body", b"") for each in held))
+                await authenticator.log_staff_access(route, request, b"".join(each.get("body", b"") for each in held))
             for message in held:
                 await send(message)
 
@@ -118,7 +118,7 @@ class AccessControlMiddleware:
         Raises:
             HTTPException: there is no such path, or it has other methods.
         """
-        table, path = self._entrance.table, scope["path"]
+        table, path = self._authenticator.table, scope["path"]
         if methods := table.methods(path):
             raise HTTPException(405, headers={"Allow": ", ".join(methods)})
         if not table.methods(path.rstrip("/")):
@@ -127,7 +127,7 @@ class AccessControlMiddleware:
 
     def _log(self, scope: Scope, status: int) -> None:
         route: Route | None = scope.get("declared")
-        events, code = self._entrance.events, scope.get("problem", "")
+        events, code = self._authenticator.events, scope.get("problem", "")
         facts = {"route": route.name if route else "", "status": status, "code": code}
         if route and status < 300 and (change := scope.get("change") or CHANGING_ROUTES.get(route.name)):
             events.write("file.change", scope, change=change, **facts)

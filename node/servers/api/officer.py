@@ -82,8 +82,8 @@ from node.hospital.access_log.anomaly_rules import (
     normalise_user_id,
 )
 from node.hospital.access_log.case_lists import PrivacyCaseCache
-from node.hospital.access_log.days import hospital_zone_name, local_date, zone_of
-from node.hospital.access_log.deliveries import MarkMistakenRequest, StoredImport
+from node.hospital.access_log.days import hospital_time_zone_name, local_date, time_zone_by_name
+from node.hospital.access_log.deliveries import ImportedLogFileSummary, MarkMistakenRequest
 from node.hospital.access_log.entries import Line, LogPage
 from node.hospital.access_log.ingest import sanitise_text
 from node.hospital.access_log.login_journal import staff_signing_entries_since
@@ -94,17 +94,17 @@ from node.hospital.access_log.officer import (
     AnomalySearchCounts,
     AssessedAccess,
     LoggedReview,
-    OfficerActivity,
     OfficerIdentity,
+    OfficerQueryDetails,
     OpenPrivacyCase,
     PatientIdentity,
     PrivacyOfficerQueries,
-    StoredVerdict,
+    StoredAccessVerdict,
     accessed_resource_type,
     anomaly_score,
 )
-from node.hospital.access_log.patient_queries import StaffNamePolicy
-from node.hospital.access_log.store import END_MS, Complaint, DailyAccess
+from node.hospital.access_log.patient_queries import StaffNameDisclosurePolicy
+from node.hospital.access_log.store import END_MS, Complaint, DailyChartAccess
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import MEMBERS
@@ -120,7 +120,7 @@ from node.servers.api.access_log import (
     Short,
     Start,
 )
-from node.servers.api.messages import count_open_requests
+from node.servers.api.messages import count_open_patient_requests
 from node.servers.api.responses import ProblemError, read_body
 from node.servers.api.routes import (
     JSON,
@@ -151,7 +151,7 @@ ForPatient = Annotated[bool, Query(description="withhold the names of staff as t
 
 A = TypeVar("A", bound=OfficerQuestion)
 R = TypeVar("R")
-_Work = Callable[["OfficerRoutes", A, OfficerIdentity], R]
+_Work = Callable[["PrivacyOfficerRoutes", A, OfficerIdentity], R]
 
 
 def _for_officers(operation: Operation[A, R], reveals: Reveals, fresh: str = "") -> Callable[[_Work[A, R]], object]:
@@ -161,9 +161,9 @@ def _for_officers(operation: Operation[A, R], reveals: Reveals, fresh: str = "")
     is_list = issubclass(operation.question, PeriodQuestion)
 
     def declare(work: _Work[A, R]) -> object:
-        async def answer(self: "OfficerRoutes", request: Request) -> R:
-            asked = await read_body(request, operation.question)
-            return await in_thread(work, self, asked, calling_officer(request, asked.by), reads_only=is_list)
+        async def answer(self: "PrivacyOfficerRoutes", request: Request) -> R:
+            query = await read_body(request, operation.question)
+            return await in_thread(work, self, query, calling_officer(request, query.by), reads_only=is_list)
 
         answer.__name__, answer.__doc__ = work.__name__, work.__doc__
         answer.__annotations__["return"] = operation.answer
@@ -172,15 +172,15 @@ def _for_officers(operation: Operation[A, R], reveals: Reveals, fresh: str = "")
     return declare
 
 
-class OfficerRoutes:
+class PrivacyOfficerRoutes:
     """The routes with which a privacy officer investigates this hospital's accesses."""
 
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._log, self._names = services.own_log, services.patient_search.names
-        self._zone_name = hospital_zone_name(services.log_sources)
-        member, self._zone = services.custodian.member, zone_of(self._zone_name)
+        self._zone_name = hospital_time_zone_name(services.log_sources)
+        member, self._zone = services.custodian.member, time_zone_by_name(self._zone_name)
         self._inquiry = PrivacyOfficerQueries(
             member, self._log, self._names, services.staff, services.ledger, self._zone
         )
@@ -191,14 +191,16 @@ class OfficerRoutes:
     def _looks(self) -> dict[bool, AccessHistoryRoutes]:
         """The access history as patients see it (true), and with the names of all staff."""
         services, with_names = self._services, copy.copy(self._services.patient_logs)
-        with_names.policy = StaffNamePolicy()
+        with_names.policy = StaffNameDisclosurePolicy()
         return {
             True: AccessHistoryRoutes(services),
             False: AccessHistoryRoutes(dataclasses.replace(services, patient_logs=with_names)),
         }
 
     def _note_patients(self, act: str, officer: OfficerIdentity, patients: Sequence[str]) -> None:
-        self._reviews.record_activity(act, OfficerActivity(officer, patients=tuple(self._log.ensure_row_ids(patients))))
+        self._reviews.record_activity(
+            act, OfficerQueryDetails(officer, patients=tuple(self._log.ensure_row_ids(patients)))
+        )
 
     @_for_officers(operations.PATIENTS, Reveals.IDENTITY)
     def patients(self, search: OfficerSearch, officer: OfficerIdentity) -> FoundPatients:
@@ -229,18 +231,18 @@ class OfficerRoutes:
         by: By = "",
     ) -> LookPage:
         """A patient's access history, like ``/v1/looks``, with the names of this hospital's staff."""
-        answer = await self._looks[for_patient].looks(request, whose, period, before, limit)
-        await in_thread(self._note_patients, "patient", calling_officer(request, by), [whose.patient or whose.number])
-        return answer
+        response = await self._looks[for_patient].looks(request, whose, period, before, limit)
+        await in_thread(self._note_patients, "patient", calling_officer(request, by), [whose.patient or whose.mrn])
+        return response
 
     @route("GET /v1/officer/seals", reveals=Reveals.TRAIL, offices=[OFFICER], view=OWN_DATA)
     async def seals(
         self, request: Request, whose: PatientSelector, member: Member, log: Short, seal: Start = None, by: By = ""
     ) -> LogPage:
         """The proofs for one log of a patient's access history, like ``/v1/looks/seals``. This lookup is logged too."""
-        answer = await self._looks[False].seals(request, whose, member, log, seal)
-        await in_thread(self._note_patients, "patient", calling_officer(request, by), [whose.patient or whose.number])
-        return answer
+        response = await self._looks[False].seals(request, whose, member, log, seal)
+        await in_thread(self._note_patients, "patient", calling_officer(request, by), [whose.patient or whose.mrn])
+        return response
 
     @_for_officers(operations.COMPLAINT, Reveals.IDENTITY)
     def complaint(self, asked: NewComplaint, officer: OfficerIdentity) -> KnownPatient:
@@ -285,16 +287,16 @@ class OfficerRoutes:
         found = self._inquiry.find_accounts(_required(search.text, "text"))
         return FoundAccounts(accounts=[*map(_account, found[:FOUND_MAX])], more=len(found) > FOUND_MAX)
 
-    def _scope(self, asked: PeriodQuestion) -> ReviewScope:
-        end_ms = self._services.wall_ms() if asked.until_ms is None else asked.until_ms
-        from_ms = max(0, end_ms - _PERIOD_MS) if asked.from_ms is None else asked.from_ms
-        if asked.until_ms is not None and asked.until_ms <= from_ms:
+    def _scope(self, query: PeriodQuestion) -> ReviewScope:
+        end_ms = self._services.wall_ms() if query.until_ms is None else query.until_ms
+        from_ms = max(0, end_ms - _PERIOD_MS) if query.from_ms is None else query.from_ms
+        if query.until_ms is not None and query.until_ms <= from_ms:
             raise ProblemError(400, "period.reversed", "the period ends before it begins", field="until_ms")
-        return ReviewScope(from_ms, asked.until_ms)
+        return ReviewScope(from_ms, query.until_ms)
 
-    def _chosen(self, asked: AccountsQuestion) -> list[UserAccount]:
+    def _chosen(self, query: AccountsQuestion) -> list[UserAccount]:
         known = self._inquiry.accounts()
-        found = {key: self._inquiry.account(key, known) for key in asked.accounts}
+        found = {key: self._inquiry.account(key, known) for key in query.accounts}
         if unknown := [key for key, account in found.items() if account is None]:
             raise ProblemError(
                 404, "account.not_found", f"there is no account {sanitise_text(unknown[0])}", field="accounts"
@@ -306,10 +308,10 @@ class OfficerRoutes:
         """What some ``accounts`` have accessed in a period, and whom they have searched for; newest first."""
         accounts, scope, counts = self._chosen(asked), self._scope(asked), Counter[str]()
         self._reviews.record_activity(
-            "person", OfficerActivity(officer, accounts=tuple(each.key for each in accounts), scope=scope)
+            "person", OfficerQueryDetails(officer, accounts=tuple(each.key for each in accounts), scope=scope)
         )
 
-        def every() -> Iterator[tuple[str, DailyAccess]]:
+        def every() -> Iterator[tuple[str, DailyChartAccess]]:
             for patient, visits in self._inquiry.visits(accounts, scope):
                 counts.update(visits=len(visits), accesses=sum(each.count for each in visits))
                 yield from ((patient, each) for each in visits)
@@ -335,7 +337,7 @@ class OfficerRoutes:
             {normalise_user_id(each.id) for each in accounts},
             scope.until_ms or self._services.wall_ms() + 1,
         )
-        notes = list(self._services.patient_search.notes.read(_day(scope.from_ms), _day(until_ms)))
+        notes = list(self._services.patient_search.search_log.read(_day(scope.from_ms), _day(until_ms)))
         # The entry of a staff role names its person as "SUBJECT at CLIENT".
         own = [
             n
@@ -360,12 +362,16 @@ class OfficerRoutes:
         first = heapq.nlargest(
             asked.limit,
             self._inquiry.unusual(scope, tally),
-            key=lambda look: (look.id not in judged, anomaly_score(look), look.visit.last_ms),
+            key=lambda access_event: (
+                access_event.id not in judged,
+                anomaly_score(access_event),
+                access_event.daily_access.last_ms,
+            ),
         )
         list_id = self._reviews.record_activity(
-            "unusual", OfficerActivity(officer, scope=scope, listed=tally.unusual, gaps=tally.gaps)
+            "unusual", OfficerQueryDetails(officer, scope=scope, listed=tally.unusual, gaps=tally.gaps)
         )
-        looks = [self._look(look, judged.get(look.id)) for look in first]
+        access_events = [self._look(access_event, judged.get(access_event.id)) for access_event in first]
         return UnusualLooks(
             list_id=list_id,
             scope=_show_scope(scope),
@@ -374,13 +380,15 @@ class OfficerRoutes:
             unusual=tally.unusual,
             reasons=tally.reasons,
             gaps=tally.gaps,
-            looks=looks,
+            looks=access_events,
         )
 
     @route("GET /v1/officer/inbox", reveals=Reveals.NETWORK, offices=[OFFICER])
     async def inbox(self, request: Request) -> InboxCounts:
         """Counts of the officer's pending work. They name nobody, so a page can poll them and no access is logged."""
-        return await in_thread(self._counts, await count_open_requests(self._services, request), reads_only=True)
+        return await in_thread(
+            self._counts, await count_open_patient_requests(self._services, request), reads_only=True
+        )
 
     def _counts(self, requests: int) -> InboxCounts:
         ledger, member = self._services.ledger, self._services.custodian.member
@@ -408,16 +416,16 @@ class OfficerRoutes:
             closed = sum(bool(each.review and each.review.scope.is_pending) for each in self._reviews.all())
             made = self._case_lists.current((asked.from_ms, asked.until_ms, scope.seal, closed), scope)
         scope, cases, services, tally = made.scope, made.cases, made.services, made.tally
-        still_open = [each for each in cases if any(look.id not in judged for look in each.looks)]
+        still_open = [each for each in cases if any(access_event.id not in judged for access_event in each.accesses)]
         shown = [*{each.id: each for each in (*still_open, *cases)}.values()]
         if asked.case and not (shown := [each for each in shown if each.id == asked.case.strip().lower()]):
             raise ProblemError(
                 404, "review.look_unknown", f"the list has no case {sanitise_text(asked.case)}", hint=_AGAIN
             )
-        listed = sum(len(each.looks) for each in cases)
+        listed = sum(len(each.accesses) for each in cases)
         return OfficerCases(
             list_id=self._reviews.record_activity(
-                "cases", OfficerActivity(officer, scope=scope, listed=listed, gaps=tally.gaps)
+                "cases", OfficerQueryDetails(officer, scope=scope, listed=listed, gaps=tally.gaps)
             ),
             changes=made.additions + made.removals,
             scope=msgspec.structs.replace(_show_scope(scope), listed=format_time_ms(made.time_ms)),
@@ -435,35 +443,35 @@ class OfficerRoutes:
         )
 
     def _case(self, found: OpenPrivacyCase, judged: Mapping[str, str], most: int) -> OfficerCase:
-        case, looks = found
-        without_verdict = [each for each in looks if each.id not in judged]
+        case, access_events = found
+        without_verdict = [each for each in access_events if each.id not in judged]
         return OfficerCase(
             case=found.id,
             kind=case.kind,
-            reasons=[*dict.fromkeys(reason for each in looks for reason in each.reasons)],
-            people=len({each.contact.staffer.id for each in looks}),
-            patients=len({each.contact.patient for each in looks}),
+            reasons=[*dict.fromkeys(reason for each in access_events for reason in each.reasons)],
+            people=len({each.features.staff_member.id for each in access_events}),
+            patients=len({each.features.patient for each in access_events}),
             count=case.size or None,
             usual=case.usual if case.size else None,
-            first=format_time_ms(looks[0].visit.first_ms),
-            last=format_time_ms(max(each.visit.last_ms for each in looks)),
-            due=format_time_ms((without_verdict or looks)[0].visit.first_ms + CASE_DUE_MS),
-            total=len(looks),
+            first=format_time_ms(access_events[0].daily_access.first_ms),
+            last=format_time_ms(max(each.daily_access.last_ms for each in access_events)),
+            due=format_time_ms((without_verdict or access_events)[0].daily_access.first_ms + CASE_DUE_MS),
+            total=len(access_events),
             open=len(without_verdict),
             looks=[
                 CaseLook(
-                    **asdict(self._look(each, judged.get(each.id))), department=each.contact.group, stays=_stays(each)
+                    **asdict(self._look(each, judged.get(each.id))), department=each.features.group, stays=_stays(each)
                 )
-                for each in looks[:most]
+                for each in access_events[:most]
             ],
         )
 
-    def _to_review(self, asked: PeriodQuestion) -> tuple[ReviewScope, dict[str, str]]:
+    def _to_review(self, query: PeriodQuestion) -> tuple[ReviewScope, dict[str, str]]:
         """Return the scope of a list, and the digest of each access event's newest verdict."""
         reviews = [each.review for each in self._reviews.all() if each.review]
-        is_pending = asked.from_ms is None and asked.until_ms is None
-        scope, settled = self._pending(reviews) if is_pending else self._scope(asked), self._log.settled()
-        judged = {look: digest for review in reviews for look, _, digest in review.findings}
+        is_pending = query.from_ms is None and query.until_ms is None
+        scope, settled = self._pending(reviews) if is_pending else self._scope(query), self._log.settled()
+        judged = {access_event: digest for review in reviews for access_event, _, digest in review.findings}
         return msgspec.structs.replace(scope, seal=None if settled < 0 else settled), judged
 
     def _pending(self, reviews: Sequence[AccessReview]) -> ReviewScope:
@@ -474,20 +482,20 @@ class OfficerRoutes:
             return ReviewScope(max(0, last.newest_ms - LATE_MS), is_pending=True)
         return ReviewScope(after_seal=last.scope.seal, is_pending=True)
 
-    def _look(self, look: AssessedAccess, digest: str | None) -> UnusualLook:
+    def _look(self, access_event: AssessedAccess, digest: str | None) -> UnusualLook:
         finding = self._reviews.finding(digest) if digest else None
         return UnusualLook(
-            **asdict(_visit(look.visit, look.patient)),
-            look=look.id,
-            reasons=list(look.reasons),
+            **asdict(_visit(access_event.daily_access, access_event.patient)),
+            look=access_event.id,
+            reasons=list(access_event.reasons),
             verdict=finding.judged.verdict if finding else None,
             reason=finding.judged.reason if finding else None,
         )
 
-    def _seen_list(self, officer: OfficerIdentity, list_id: str) -> tuple[Line, OfficerActivity, ReviewScope]:
+    def _seen_list(self, officer: OfficerIdentity, list_id: str) -> tuple[Line, OfficerQueryDetails, ReviewScope]:
         seen = self._reviews.find_list(officer, list_id)
         if seen is None or seen[1].scope is None:
-            detail = f"{officer.name} has not seen such a list"
+            detail = f"no such list of accesses to review was shown to {officer.name}"
             hint = "list the unusual accesses first, under the same name (--by), or give the list's id (--list)"
             raise ProblemError(404, "review.no_list", detail, field="list_id", hint=hint)
         return *seen, seen[1].scope
@@ -500,24 +508,30 @@ class OfficerRoutes:
         line, note, scope = self._seen_list(officer, asked.list_id)
         judged = {each.look.strip().lower(): each for each in asked.findings}
         if len(judged) < len(asked.findings):
-            raise ProblemError(400, "review.twice", "one access has two verdicts", field="findings")
+            raise ProblemError(400, "review.twice", "the review gives one access two verdicts", field="findings")
         if not all(sanitise_text(each.reason) for each in asked.findings):
             raise ProblemError(400, "review.no_reason", "each verdict needs a reason", field="findings")
-        looks, cases = self._listed(
-            line.act, scope, lambda look: look.id in judged or officer.has(look.visit.account), judged
+        access_events, cases = self._listed(
+            line.act,
+            scope,
+            lambda access_event: access_event.id in judged or officer.has(access_event.daily_access.account),
+            judged,
         )
         # A verdict on one access overrides the verdict on its privacy case.
-        verdicts = {look.id: judged[name] for name, case in cases.items() for look in case.looks}
+        verdicts = {access_event.id: judged[name] for name, case in cases.items() for access_event in case.accesses}
         verdicts |= {name: each for name, each in judged.items() if name not in cases}
         self._require_not_own(
-            officer, {k: v for k, v in looks.items() if k in verdicts or not asked.keep_open}, verdicts
+            officer, {k: v for k, v in access_events.items() if k in verdicts or not asked.keep_open}, verdicts
         )
-        if missing := verdicts.keys() - looks.keys():
+        if missing := verdicts.keys() - access_events.keys():
             detail = f"the list has no access or case {sanitise_text(min(missing))}"
             raise ProblemError(409, "review.look_unknown", detail, field="findings", hint=_AGAIN)
         if asked.keep_open:
             note = msgspec.structs.replace(note, scope=msgspec.structs.replace(scope, is_pending=False))
-        found = [(looks[look].number, _finding(looks[look], each)) for look, each in verdicts.items()]
+        found = [
+            (access_events[access_event].patient_row_id, _finding(access_events[access_event], each))
+            for access_event, each in verdicts.items()
+        ]
         return self._signed(self._reviews.sign(officer, sanitise_text(asked.note, 512), (line, note), found), [])
 
     def _listed(
@@ -529,18 +543,25 @@ class OfficerRoutes:
                 each.id: each for each in self._inquiry.unusual(scope, AnomalySearchCounts()) if is_wanted(each)
             }, {}
         cases = {each.id: each for each in self._case_lists.seen(scope).cases}
-        looks = (look for name, case in cases.items() for look in case.looks if name in names or is_wanted(look))
-        return {each.id: each for each in looks}, {name: each for name, each in cases.items() if name in names}
+        access_events = (
+            access_event
+            for name, case in cases.items()
+            for access_event in case.accesses
+            if name in names or is_wanted(access_event)
+        )
+        return {each.id: each for each in access_events}, {name: each for name, each in cases.items() if name in names}
 
     def _require_not_own(
-        self, officer: OfficerIdentity, looks: Mapping[str, AssessedAccess], judged: Collection[str]
+        self, officer: OfficerIdentity, access_events: Mapping[str, AssessedAccess], judged: Collection[str]
     ) -> None:
         """Refuse a verdict on one's own access, and the review of a list with one that nobody else has judged."""
-        if own := {name for name, look in looks.items() if officer.has(look.visit.account)}:
+        if own := {
+            name for name, access_event in access_events.items() if officer.has(access_event.daily_access.account)
+        }:
             reviews = (each.review for each in self._reviews.all() if each.review)
-            settled = {look for review in reviews for look, _, _ in review.findings}
-            if open_looks := (own - settled) | own.intersection(judged):
-                detail = f"you cannot review your own access; the list has one by {officer.name}: {min(open_looks)}"
+            settled = {access_event for review in reviews for access_event, _, _ in review.findings}
+            if open_events := (own - settled) | own.intersection(judged):
+                detail = f"you cannot review your own access; the list has one by {officer.name}: {min(open_events)}"
                 hint = "ask a deputy to sign a review with a verdict on it"
                 raise ProblemError(403, "review.own", detail, field="findings", hint=hint)
 
@@ -548,7 +569,7 @@ class OfficerRoutes:
     def reviews(self, asked: PeriodQuestion, officer: OfficerIdentity) -> ReviewHistory:
         """Check all reviews, and show the newest. ``is_intact`` is false if one was changed, added or removed."""
         services, every = self._services, self._reviews.all()
-        self._reviews.record_activity("reviews", OfficerActivity(officer))
+        self._reviews.record_activity("reviews", OfficerQueryDetails(officer))
         why, has_lost = self._reviews.verify_checkpoints(
             lambda each: verify_receipt(each, services.genesis, services.ledger.epochs)
         )
@@ -587,9 +608,9 @@ class OfficerRoutes:
         """Whose data some ``accounts`` have reached in a period, and when the notice is due after ``noticed_ms``."""
         accounts, scope, now_ms = self._chosen(asked), self._scope(asked), self._services.wall_ms()
         if asked.noticed_ms > now_ms + 300_000:
-            raise ProblemError(400, "breach.future", "the breach cannot be noticed in the future", field="noticed_ms")
+            raise ProblemError(400, "breach.future", "the breach's discovery time is in the future", field="noticed_ms")
         self._reviews.record_activity(
-            "breach", OfficerActivity(officer, accounts=tuple(each.key for each in accounts), scope=scope)
+            "breach", OfficerQueryDetails(officer, accounts=tuple(each.key for each in accounts), scope=scope)
         )
         affected, failed = self._inquiry.affected(accounts, scope, AFFECTED_MAX)
         if len(affected) > AFFECTED_MAX:
@@ -661,17 +682,23 @@ class OfficerRoutes:
             is_own,
         )
         if asked.delivery:
-            known = {_show_delivery(each).delivery: each.number for each in self._log.deliveries()}
+            known = {_show_delivery(each).delivery: each.import_id for each in self._log.deliveries()}
             if (number := known.get(asked.delivery.strip().lower())) is None:
                 raise ProblemError(
                     404, "log.not_found", f"there is no delivery {sanitise_text(asked.delivery)}", field="delivery"
                 )
-            self._reviews.record_activity("mistake", OfficerActivity(officer))
+            self._reviews.record_activity("mistake", OfficerQueryDetails(officer))
             return MarkedLines(**self._log.mark_delivery(number, mistake)._asdict())
         self._note_patients("mistake", officer, [asked.patient])
         count = self._log.mark_entry(self._inquiry.patient(asked.patient).ids, line_id, mistake)
         if count.own:
-            raise ProblemError(403, "review.own", "you cannot mark your own access", field="line", hint="ask a deputy")
+            raise ProblemError(
+                403,
+                "review.own",
+                "you cannot mark your own access as logged in error",
+                field="line",
+                hint="ask a deputy",
+            )
         if not count.marked:
             detail = f"this patient has no unmarked log entry {sanitise_text(asked.line)} from the hospital's systems"
             raise ProblemError(404, "log.not_found", detail, field="line")
@@ -681,7 +708,7 @@ class OfficerRoutes:
     def notes(self, asked: PeriodQuestion, officer: OfficerIdentity) -> OfficerNotes:
         """What the officers have accessed in a period, the newest first."""
         scope = self._scope(asked)
-        self._reviews.record_activity("notes", OfficerActivity(officer, scope=scope))
+        self._reviews.record_activity("notes", OfficerQueryDetails(officer, scope=scope))
         notes = self._reviews.activities(scope.from_ms, scope.until_ms or END_MS, asked.limit + 1)
         shown = [
             OfficerNote(
@@ -701,7 +728,7 @@ class OfficerRoutes:
     def signatures(self, asked: PeriodQuestion, officer: OfficerIdentity) -> OfficeSignatures:
         """Which desk staff and officers had the hospital's key sign transactions in a period, the newest first."""
         scope = self._scope(asked)
-        self._reviews.record_activity("signatures", OfficerActivity(officer, scope=scope))
+        self._reviews.record_activity("signatures", OfficerQueryDetails(officer, scope=scope))
         since_s = min(scope.from_ms, self._services.wall_ms()) // 1000 - 1
         secrets = self._services.custodian.encryption_secrets
         found = [
@@ -726,12 +753,12 @@ class OfficerRoutes:
     async def tables(self, request: Request) -> StoredTables:
         """Store rows of ``staff``, ``patients`` and ``encounters``. ``refused`` lists MRNs of other people."""
         tables = await read_body(request, Tables)
-        numbers = [each.patient for each in tables.encounters] + [each.number for each in tables.patients]
-        if not all(map(_is_id, numbers)) or any(is_did(each.number) for each in tables.patients):
+        mrns = [each.patient for each in tables.encounters] + [each.number for each in tables.patients]
+        if not all(map(_is_id, mrns)) or any(is_did(each.number) for each in tables.patients):
             raise ProblemError(400, "request.invalid", "write a patient's MRN as SYSTEM|VALUE")
         await in_thread(self._log.keep_tables, tables, self._services.wall_ms())
         refused = await in_thread(self._names.import_all, [(each.number, each.person) for each in tables.patients])
-        return StoredTables(refused=refused, shortened=await in_thread(self._log.find_mangled_mrns, numbers))
+        return StoredTables(refused=refused, shortened=await in_thread(self._log.find_mangled_mrns, mrns))
 
 
 def _required(text: str, field: str) -> str:
@@ -767,7 +794,7 @@ def _account(account: UserAccount) -> StaffAccount:
     return StaffAccount(id=account.id, source=account.source, name=account.name, role=account.role, key=account.key)
 
 
-def _visit(visit: DailyAccess, patient: PatientIdentity) -> PatientVisit:
+def _visit(visit: DailyChartAccess, patient: PatientIdentity) -> PatientVisit:
     return PatientVisit(
         account=_account(visit.account),
         first=format_time_ms(visit.first_ms),
@@ -780,11 +807,11 @@ def _visit(visit: DailyAccess, patient: PatientIdentity) -> PatientVisit:
     )
 
 
-def _stays(look: AssessedAccess) -> list[PatientStay]:
+def _stays(access_event: AssessedAccess) -> list[PatientStay]:
     """Return the patient's stays that are nearest to an access event, the oldest first."""
-    time_ms = look.visit.first_ms
+    time_ms = access_event.daily_access.first_ms
     near = heapq.nsmallest(
-        _STAYS_SHOWN, look.stays, key=lambda s: max(s.start_ms - time_ms, time_ms - (s.end_ms or END_MS))
+        _STAYS_SHOWN, access_event.stays, key=lambda s: max(s.start_ms - time_ms, time_ms - (s.end_ms or END_MS))
     )
     return [
         PatientStay(
@@ -797,14 +824,14 @@ def _stays(look: AssessedAccess) -> list[PatientStay]:
     ]
 
 
-def _show_delivery(delivery: StoredImport) -> LogDelivery:
+def _show_delivery(delivery: ImportedLogFileSummary) -> LogDelivery:
     first, last = map(format_time_ms, delivery.period) if delivery.period else (None, None)
     return LogDelivery(
-        delivery=f"{delivery.number:012x}",
+        delivery=f"{delivery.import_id:012x}",
         source=delivery.source,
         file=delivery.name,
         time=format_time_ms(delivery.time_ms),
-        lines=delivery.lines,
+        lines=delivery.new_entry_count,
         first=first,
         last=last,
         is_mistaken=delivery.is_mistaken,
@@ -816,7 +843,7 @@ def _show_complaint(complaint: Complaint) -> ComplaintNote:
     return ComplaintNote(number=number, note=note, by=by, time=format_time_ms(time_ms), is_answered=is_answered)
 
 
-def _show_finding(finding: StoredVerdict, patient: PatientIdentity) -> ReviewFinding:
+def _show_finding(finding: StoredAccessVerdict, patient: PatientIdentity) -> ReviewFinding:
     return ReviewFinding(
         look=finding.judged.look,
         verdict=finding.judged.verdict,
@@ -830,13 +857,16 @@ def _show_finding(finding: StoredVerdict, patient: PatientIdentity) -> ReviewFin
     )
 
 
-def _finding(look: AssessedAccess, judged: Judgement) -> StoredVerdict:
-    visit, said = look.visit, Judgement(look.id, judged.verdict, sanitise_text(judged.reason, 512))
-    return StoredVerdict(
-        judged=said,
+def _finding(access_event: AssessedAccess, judged: Judgement) -> StoredAccessVerdict:
+    visit, judgement = (
+        access_event.daily_access,
+        Judgement(access_event.id, judged.verdict, sanitise_text(judged.reason, 512)),
+    )
+    return StoredAccessVerdict(
+        judged=judgement,
         account=visit.account,
         first_ms=visit.first_ms,
         last_ms=visit.last_ms,
         count=visit.count,
-        reasons=look.reasons,
+        reasons=access_event.reasons,
     )

@@ -105,7 +105,7 @@ def _drop_closed_items(value: Any) -> None:
 def _responses(route: Route, handler: Callable[..., Any], schemas: _Schemas) -> Json:
     declared = list(_contents(get_type_hints(handler, include_extras=True)["return"]))
     contents, errors = ([each for each in declared if each.is_error == is_error] for is_error in (False, True))
-    words = " ".join(each.words for each in contents if each.words)
+    words = " ".join(each.description for each in contents if each.description)
     responses = {
         str(status): {"description": words or HTTPStatus(status).phrase, "content": _media(contents, schemas)}
         for status in (route.status, *route.other_statuses)

@@ -38,16 +38,16 @@ from node.formats.fhir.patient_matching import (
     sanitise_text,
     traits_of,
 )
-from node.hospital.access_log.days import hospital_zone_name, local_date, zone_of
+from node.hospital.access_log.days import hospital_time_zone_name, local_date, time_zone_by_name
 from node.hospital.ehr.sync_triggers import may_add_records
 from node.hospital.member.threads import in_thread
 from node.hospital.people import patient_search
-from node.hospital.people.demographics_store import NamedPatient, normalise_mrn
-from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.people.demographics_store import PatientWithDemographics, normalise_mrn
+from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.patient_search import PATIENTS_MAX, MatchedPatient, PatientSearchError, is_clinician
 from node.hospital.people.search_log import SearchLogEntry
-from node.hospital.people.unclaimed import RegistrationError
-from node.hospital.records.ingest import unconfirmed_person_error
+from node.hospital.people.unclaimed import PatientRegistrationError
+from node.hospital.records.ingest import demographics_mismatch_error
 from node.hospital.records.misfiled import MrnMover, MrnMoveRequest
 from node.hospital.services import NodeServices
 from node.ledger.contracts.emergency import emergency_opener_refusal_code
@@ -57,7 +57,7 @@ from node.ledger.views.rendering import format_time_ms, walk_linked_list
 from node.servers.api import authorization
 from node.servers.api.authorization import AuthorizationContext
 from node.servers.api.record import RECORDS_MAX
-from node.servers.api.record_ingest import translate_custody_errors
+from node.servers.api.record_ingest import translate_ingest_errors
 from node.servers.api.responses import FhirPatient, PatientDid, ProblemError, hint_for_code, parse_did_param, read_body
 from node.servers.api.routes import (
     DESK,
@@ -121,7 +121,7 @@ class MrnRoutes:
         The response lists as ``ignored`` the placeholders, and the identifiers of systems that identify nobody here.
         Its ``standing`` is ``known``, ``first`` or ``unfamiliar``.
         """
-        did, numbers = parse_did_param(patient, "patient"), self._services.patient_numbers
+        did, mrn_index = parse_did_param(patient, "patient"), self._services.patient_numbers
         stated = await read_body(request, PeopleOfFile)
         index = self._services.source.index
         if keep and confirmed:
@@ -131,20 +131,20 @@ class MrnRoutes:
                     await self._require_fit(chart, number, stated)
                 await _match_shown_code(self._services, request, stated.by, chart, did)
                 did = chart
-        standing = await numbers.compare(did, number, is_confirmed=confirmed)
+        standing = await mrn_index.compare(did, number, is_confirmed=confirmed)
         if standing == "another":
             detail = "an MRN in the file belongs to another patient at this member"
             raise ProblemError(409, "patient.another", detail, field="number")
         if not stated.same_person:
             await self._require_fit(did, number, stated)
         if keep:
-            cause = change_author_and_reason(
+            cause = build_change_cause(
                 self._services, request, stated.by, "confirmed in place of a link that nobody had confirmed"
             )
-            await numbers.remember(did, number, cause if confirmed else None)
+            await mrn_index.remember(did, number, cause if confirmed else None)
             with translate_index_errors():
                 await index.store_delivery(did, number, stated.people, is_confirmed=stated.same_person)
-        ignored = [each for each in number if not numbers.may_identify(each)]
+        ignored = [each for each in number if not mrn_index.may_identify(each)]
         return NumberComparison(patient=encode_did(did), standing=standing, ignored=ignored or UNSET)
 
     @route(
@@ -163,10 +163,10 @@ class MrnRoutes:
             await self._services.source.index.store_delivery(did, number, stated.people, is_confirmed=False)
         return MatchingPatient(patient=patient)
 
-    async def _require_fit(self, did: bytes, numbers: Sequence[str], stated: PeopleOfFile) -> None:
+    async def _require_fit(self, did: bytes, mrns: Sequence[str], stated: PeopleOfFile) -> None:
         index = self._services.source.index
-        if conflicts := await index.check_delivery(did, numbers, stated.people, is_update=stated.update):
-            raise unconfirmed_person_error(conflicts)
+        if conflicts := await index.check_delivery(did, mrns, stated.people, is_update=stated.update):
+            raise demographics_mismatch_error(conflicts)
 
     @route(
         "GET /v1/patient-numbers",
@@ -191,39 +191,39 @@ class MrnRoutes:
         if sum(map(bool, (number, patient_id, patient))) != 1:
             raise ProblemError(400, "request.invalid", "give an MRN, an id or a patient", field="number")
         did = parse_did_param(patient, "patient") if patient else b""
-        numbers = self._services.patient_numbers
+        mrn_index = self._services.patient_numbers
         if number:
             self._services.patient_search.names.require_current()
-        known = await numbers.find_patient(number=number, patient_id=patient_id, did=did)
-        if known is None or (number and number not in numbers.identifying([number, *beside])):
+        known = await mrn_index.find_patient(mrn=number, patient_id=patient_id, did=did)
+        if known is None or (number and number not in mrn_index.identifying_mrns([number, *beside])):
             detail, hint = "this member knows no such patient", "store their MRNs: POST /v1/patient-numbers"
             raise ProblemError(404, "patient.unknown", detail, hint=hint)
         index = self._services.source.index
         if not patient and await in_thread(index.store.is_held, known.did):
             detail, hint = "the EHR has reported another person under this MRN", "ask the registration desk"
             raise ProblemError(409, "patient.unconfirmed", detail, field="number", hint=hint)
-        found = PatientIdentifiers(patient=encode_did(known.did), id=known.id, numbers=list(known.numbers))
+        found = PatientIdentifiers(patient=encode_did(known.did), id=known.id, numbers=list(known.mrns))
         if not await in_thread(self._services.source.matches.known_matches, known.did, reads_only=True):
             return found
         shown = await in_thread(index.find_shown_did, known.did, reads_only=True)
-        is_program = not getattr(request.scope.get("login"), "subject", "")
-        return replace(found, shown_did=encode_did(shown) if shown else UNSET, is_matched=is_program or UNSET)
+        is_service_client = not getattr(request.scope.get("login"), "subject", "")
+        return replace(found, shown_did=encode_did(shown) if shown else UNSET, is_matched=is_service_client or UNSET)
 
 
 @contextmanager
 def translate_index_errors() -> Iterator[None]:
     """Turn the errors of the master patient index into responses. The request can be repeated."""
     try:
-        with translate_custody_errors():
+        with translate_ingest_errors():
             yield
-    except RegistrationError as error:
-        status = 503 if error.is_passing else 409
+    except PatientRegistrationError as error:
+        status = 503 if error.is_transient else 409
         raise ProblemError(status, error.code, str(error), hint=hint_for_code(error.code)) from None
 
 
 async def _match_shown_code(services: NodeServices, request: Request, by: str, chart: bytes, shown: bytes) -> None:
     """Match an unclaimed chart with the DID that its patient has shown."""
-    who = change_author_and_reason(services, request, by, "").by or "operator"
+    who = build_change_cause(services, request, by, "").by or "operator"
     with translate_index_errors():
         await services.source.index.link_charts(chart, shown, "match", who)
 
@@ -236,13 +236,13 @@ def require_patient_did(services: NodeServices, text: str) -> bytes:
     return did
 
 
-def change_author_and_reason(services: NodeServices, request: Request, by: str, reason: str) -> ChangeCause:
+def build_change_cause(services: NodeServices, request: Request, author: str, reason: str) -> ChangeAttribution:
     """Say who changes a link, and why. A token proves who it is; on the operator's socket, the sender states it."""
     if login := request.scope.get("login"):
-        by = " at ".join(filter(None, (getattr(login, "subject", ""), login.client)))
+        author = " at ".join(filter(None, (getattr(login, "subject", ""), login.client)))
     else:
-        request.scope.setdefault("who", {"user": by})
-    return ChangeCause(services.wall_ms(), by, reason)
+        request.scope.setdefault("who", {"user": author})
+    return ChangeAttribution(services.wall_ms(), author, reason)
 
 
 # --- MRNs linked to the wrong patient ---------------------------------------------------------------------------------
@@ -256,7 +256,7 @@ class MrnMoveRoutes:
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
-        self._numbers = services.patient_numbers
+        self._mrn_index = services.patient_numbers
         self._mover = MrnMover(services.filing)
         self._moving = trio.Lock()
 
@@ -264,7 +264,7 @@ class MrnMoveRoutes:
     async def trace(self, number: Number) -> NumberHistory:
         """Whose MRN this is, and how it was moved between patients."""
         number = await in_thread(self._whole_number, number)
-        owner, moves = await self._mover.owner(number), await in_thread(self._numbers.moves, number)
+        owner, moves = await self._mover.owner(number), await in_thread(self._mrn_index.moves, number)
         shown = [
             NumberMove(
                 from_=encode_did(each.source),
@@ -286,32 +286,32 @@ class MrnMoveRoutes:
     )
     async def move(self, request: Request) -> MoveProgress:
         """Move MRNs to the right patient, with the records that came with them. Repeat it while any are ``left``."""
-        wish = await read_body(request, NumbersToMove)
-        target = require_patient_did(self._services, wish.patient)
+        body = await read_body(request, NumbersToMove)
+        target = require_patient_did(self._services, body.patient)
         async with self._moving:
             with translate_index_errors():
-                cause = change_author_and_reason(self._services, request, wish.by, wish.reason)
-                numbers = await in_thread(lambda: tuple(map(self._whole_number, wish.numbers)))
-                asked = MrnMoveRequest(
-                    numbers=numbers, only=wish.only, records=wish.records, all=wish.all, dry_run=wish.dry_run
+                cause = build_change_cause(self._services, request, body.by, body.reason)
+                mrns = await in_thread(lambda: tuple(map(self._whole_number, body.numbers)))
+                move_request = MrnMoveRequest(
+                    numbers=mrns, only=body.only, records=body.records, all=body.all, dry_run=body.dry_run
                 )
-                sources = {each: await self._mover.owner(each) for each in numbers}
-                await self._require_writable(asked, target, cause)
-                await self._services.registrar.keep_objections(() if wish.dry_run else numbers)
+                sources = {each: await self._mover.owner(each) for each in mrns}
+                await self._require_writable(move_request, target, cause)
+                await self._services.registrar.keep_objections(() if body.dry_run else mrns)
                 try:
-                    return await self._mover.move(asked, target, cause)
+                    return await self._mover.move(move_request, target, cause)
                 finally:
                     self._services.patient_search.on_move(target)
-                    for number, source in sources.items():
-                        if source != await self._mover.owner(number):
-                            await self._services.source.index.follow_move([number], source, target)
+                    for mrn, source in sources.items():
+                        if source != await self._mover.owner(mrn):
+                            await self._services.source.index.follow_move([mrn], source, target)
 
-    async def _require_writable(self, asked: MrnMoveRequest, target: bytes, cause: ChangeCause) -> None:
+    async def _require_writable(self, move_request: MrnMoveRequest, target: bytes, cause: ChangeAttribution) -> None:
         """Refuse a move before it begins, if the ledger would refuse its records."""
         services = self._services
         if may_add_records(services.ledger.state, target, services.custodian.member, services.wall_ms()):
             return
-        plan, owner = await self._mover.move(replace(asked, dry_run=True), target, cause), self._mover.owner
+        plan, owner = await self._mover.move(replace(move_request, dry_run=True), target, cause), self._mover.owner
         detail = "nothing was moved: this hospital may not add records to that patient's chart"
         if plan.numbers and await services.source.index.may_match_shown_code(await owner(plan.numbers[-1]), target):
             hint = "match both charts instead: caretrace patient name MRN --patient DID"
@@ -326,17 +326,17 @@ class MrnMoveRoutes:
         Raises:
             ProblemError: it matches several MRNs.
         """
-        if "|" in typed or self._numbers.owner(typed):
+        if "|" in typed or self._mrn_index.owner(typed):
             return typed
         names, value = self._services.patient_search.names, sanitise_text(typed)
-        known = {each for patient in names.by_typed_mrn(value) for each in patient.numbers}
+        known = {each for patient in names.by_typed_mrn(value) for each in patient.mrns}
         # The id of a Patient resource has no system, and often repeats the MRN.
         fitting = [each for each in known if not each.startswith("|") and normalise_mrn(each) == normalise_mrn(value)]
         if len(fitting) > 1:
             detail, hint = f"{value} matches {len(fitting)} MRNs", "write the MRN as SYSTEM|VALUE"
             raise ProblemError(400, "request.invalid", detail, field="number", hint=hint)
         whole = names.qualify_mrn(value)
-        return whole if self._numbers.owner(whole) else typed
+        return whole if self._mrn_index.owner(whole) else typed
 
 
 # --- Names ------------------------------------------------------------------------------------------------------------
@@ -366,7 +366,7 @@ class PatientNameRoutes:
         self._services = services
         self._search = services.patient_search
         self._forgetting = services.forgetting
-        self._numbers = services.patient_numbers
+        self._mrn_index = services.patient_numbers
         self._stating = trio.Lock()
 
     @route(operations.NAME_PATIENT.name, reveals=Reveals.IDENTITY, offices=[DESK], body=JSON.of(TypedName))
@@ -377,32 +377,30 @@ class PatientNameRoutes:
         if not sanitise_text(stated.number).rpartition("|")[2]:
             raise ProblemError(400, "request.invalid", "give the patient's MRN", field="number")
         async with self._stating:
-            number = await in_thread(names.qualify_mrn, sanitise_text(stated.number))
-            known = await in_thread(names.by_mrn, number)
+            mrn = await in_thread(names.qualify_mrn, sanitise_text(stated.number))
+            known = await in_thread(names.by_mrn, mrn)
             did, shown = await self._chart_to_name(known.did if known else None, did)
             own = await in_thread(names.by_did, did) if did else None
             if found := tuple({each.number: None for each in (known, own) if each and each.person.name}):
                 await self._note_found(request, stated, found)
             typed = self._typed(stated, [each.person for each in (known, own) if each and each.person.name])
-            if not (known and known.did) and (lost := await self._services.registrar.recover(number, typed)):
+            if not (known and known.did) and (lost := await self._services.registrar.recover(mrn, typed)):
                 self._require_free(lost, did)
                 did = lost
             traits = traits_of([typed.resource()])
             if did and not stated.same_person:
-                _require_same(await self._numbers.differences(did, [number], traits))
-            mistyped = await in_thread(self._mistyped, stated.replaces, number, did) if stated.replaces else []
+                _require_same(await self._mrn_index.differences(did, [mrn], traits))
+            mistyped = await in_thread(self._mistyped, stated.replaces, mrn, did) if stated.replaces else []
             if did:
-                await self._numbers.link(
-                    did, [number], change_author_and_reason(self._services, request, stated.by, "typed")
-                )
-                await self._numbers.learn(did, [number], traits)
-            await in_thread(partial(names.store_typed, number, typed, is_new_link=known is None))
+                await self._mrn_index.link(did, [mrn], build_change_cause(self._services, request, stated.by, "typed"))
+                await self._mrn_index.learn(did, [mrn], traits)
+            await in_thread(partial(names.store_manually_entered, mrn, typed, is_new_link=known is None))
             for each in mistyped:
-                await in_thread(self._numbers.unlink, each)
+                await in_thread(self._mrn_index.unlink, each)
             await in_thread(names.forget, mistyped)
             with translate_index_errors():
                 if stated.same_person:
-                    await self._services.source.index.confirm_person(number, typed)
+                    await self._services.source.index.confirm_person(mrn, typed)
                 if did:
                     await self._services.source.index.rematch_chart(did)
             if did and shown:
@@ -416,7 +414,7 @@ class PatientNameRoutes:
                 name=typed.name,
                 birth_date=typed.birth_date,
                 is_exact=True,
-                number=number,
+                number=mrn,
                 address=typed.address,
             )
         )
@@ -441,10 +439,10 @@ class PatientNameRoutes:
 
     async def _note_found(self, request: Request, stated: TypedName, found: tuple[str, ...]) -> None:
         """Log the request as a search, because its response reveals what the hospital knew about these MRNs."""
-        cause = change_author_and_reason(self._services, request, stated.by or "operator", "")
-        member, number = self._services.custodian.member, sanitise_text(stated.number)
-        note = SearchLogEntry(time_ms=cause.time_ms, who=cause.by, member=member, number=number, found=found)
-        await in_thread(self._search.notes.add, note)
+        cause = build_change_cause(self._services, request, stated.by or "operator", "")
+        member, mrn = self._services.custodian.member, sanitise_text(stated.number)
+        note = SearchLogEntry(time_ms=cause.time_ms, who=cause.by, member=member, number=mrn, found=found)
+        await in_thread(self._search.search_log.add, note)
 
     def _typed(self, stated: TypedName, known: list[Demographics]) -> Demographics:
         """Return what was typed, with the known parts that were left out."""
@@ -467,30 +465,34 @@ class PatientNameRoutes:
     def _mistyped(self, typed: str, right: str, did: bytes | None) -> list[str]:
         """Return the mistyped MRN that the correct one replaces; nothing if it is unknown."""
         names = self._search.names
-        number = names.qualify_mrn(sanitise_text(typed))
-        known = names.by_mrn(number)
-        if known is None or number == right:
+        mrn = names.qualify_mrn(sanitise_text(typed))
+        known = names.by_mrn(mrn)
+        if known is None or mrn == right:
             return []
         if known.did not in (None, did):
             raise ProblemError(409, "patient.another", f"{typed} is another patient's MRN", field="replaces")
-        if known.did and (not names.is_typed(number) or self._has_records(known.did, number)):
+        if known.did and (not names.is_manually_entered(mrn) or self._has_records(known.did, mrn)):
             hint = "if it is another patient's MRN, use caretrace patient move-number"
             raise ProblemError(
-                409, "patient.number_in_use", f"data was ingested under {typed}", field="replaces", hint=hint
+                409,
+                "patient.number_in_use",
+                f"cannot replace MRN {typed}: data was ingested under it",
+                field="replaces",
+                hint=hint,
             )
-        return [number]
+        return [mrn]
 
-    def _has_records(self, did: bytes, number: str) -> bool:
+    def _has_records(self, did: bytes, mrn: str) -> bool:
         state = self._services.ledger.state
         found = PEOPLE.get(state, did)
         newest = found.newest_record if isinstance(found, Patient) else None
         records = [record for record, _ in walk_linked_list(newest, partial(RECORDS.get, state), RECORDS_MAX)]
-        return any(self._numbers.digests([number]) & each for each in self._numbers.deliveries(records).values())
+        return any(self._mrn_index.digests([mrn]) & each for each in self._mrn_index.deliveries(records).values())
 
     @route(
         operations.FIND_PATIENTS.name,
         reveals=Reveals.IDENTITY,
-        people=authorization.practitioners,
+        people=authorization.allow_practitioners,
         with_login="any app",
         offices=[DESK, OFFICER],
         body=JSON.of(NameSearch),
@@ -501,17 +503,17 @@ class PatientNameRoutes:
         In an emergency, a clinician asks all hospitals with ``everywhere``. ``unanswered`` lists those that did not
         respond. With ``for_consent``, other hospitals confirm only exact matches who can answer a consent request.
         """
-        search, asked = await read_body(request, NameSearch), request.scope.get("asked")
+        search, context = await read_body(request, NameSearch), request.scope.get("asked")
         who = (
-            self._clinician(asked)
-            if asked
-            else change_author_and_reason(self._services, request, search.by or "operator", "").by
+            self._clinician(context)
+            if context
+            else build_change_cause(self._services, request, search.by or "operator", "").by
         )
         if search.everywhere:
             state, now_s = self._services.ledger.state, self._services.wall_ms() // 1000
             if (
-                code := emergency_opener_refusal_code(asked.caller.person, now_s, state)
-                if asked
+                code := emergency_opener_refusal_code(context.caller.person, now_s, state)
+                if context
                 else "identity.not_practitioner"
             ):
                 detail = "only somebody who may open an emergency can ask other hospitals"
@@ -529,7 +531,7 @@ class PatientNameRoutes:
     @route(
         "POST /v1/patient-names/show",
         reveals=Reveals.IDENTITY,
-        people=authorization.anyone_with_filtered_response,
+        people=authorization.allow_anyone_filtered,
         with_login="any app",
         offices=[OFFICER],
         body=JSON.of(PatientsToName),
@@ -538,59 +540,59 @@ class PatientNameRoutes:
         """The names and birth dates of ``patients``, as far as they are known and the caller may learn them."""
         wanted = await read_body(request, PatientsToName)
         dids = [parse_did_param(each, "patients") for each in wanted.patients]
-        asked: AuthorizationContext | None = request.scope.get("asked")
-        own = [each for each in dids if asked is None or asked.is_trusted_by(each)]
+        context: AuthorizationContext | None = request.scope.get("asked")
+        own = [each for each in dids if context is None or context.is_trusted_by(each)]
         found, silent = await self._search.names_of(own, None)
         deaths, contacts = [], []
-        if asked and self._is_own_clinician(asked):
-            others, silent = await self._search.names_of([each for each in dids if each not in own], asked.caller.did)
-            found += await self._search.with_details(others, asked.caller.did) if wanted.details else others
-            deaths = await self._search.deaths(dids, asked.caller.did) if wanted.details else []
+        if context and self._is_own_clinician(context):
+            others, silent = await self._search.names_of([each for each in dids if each not in own], context.caller.did)
+            found += await self._search.with_details(others, context.caller.did) if wanted.details else others
+            deaths = await self._search.deaths(dids, context.caller.did) if wanted.details else []
             if wanted.details and len(dids) == 1:
-                contacts = [PatientContact(*each) for each in await self._search.contacts(dids[0], asked.caller.did)]
+                contacts = [PatientContact(*each) for each in await self._search.contacts(dids[0], context.caller.did)]
             if contacts:
-                await self._services.listings.log_listing(dids[0], asked.caller.did)
+                await self._services.listings.log_listing(dids[0], context.caller.did)
         shown = [replace(_show_match(each), address=None, sex=(wanted.details and each.sex) or UNSET) for each in found]
         died = [PatientDeath(patient=encode_did(did), member=member, day=day or None) for did, member, day in deaths]
         return PatientMatches(patients=shown, unanswered=silent, deaths=died or UNSET, contacts=contacts or UNSET)
 
-    def _is_own_clinician(self, asked: AuthorizationContext) -> bool:
-        who = asked.caller.person
-        return isinstance(who, Practitioner) and is_clinician(who) and asked.is_own_staff
+    def _is_own_clinician(self, context: AuthorizationContext) -> bool:
+        who = context.caller.person
+        return isinstance(who, Practitioner) and is_clinician(who) and context.is_own_staff
 
-    def _clinician(self, asked: AuthorizationContext) -> bytes:
-        if not self._is_own_clinician(asked):
+    def _clinician(self, context: AuthorizationContext) -> bytes:
+        if not self._is_own_clinician(context):
             raise ProblemError(403, "search.not_clinician", "only this hospital's clinicians can search for patients")
-        return asked.caller.did
+        return context.caller.did
 
     @route(operations.FORGET_NAME.name, reveals=Reveals.IDENTITY, body=JSON.of(NameToForget))
     async def forget(self, request: Request) -> ForgottenName:
         """Remove name, birth date, address and e-mail address of a ``patient``, or of the person with a ``number``."""
-        wish, names = await read_body(request, NameToForget), self._search.names
-        if bool(wish.number) == bool(wish.patient):
+        body, names = await read_body(request, NameToForget), self._search.names
+        if bool(body.number) == bool(body.patient):
             raise ProblemError(400, "request.invalid", "give either an MRN or a patient", field="number")
-        found: NamedPatient | None = await in_thread(
+        found: PatientWithDemographics | None = await in_thread(
             lambda: (
-                names.by_mrn(names.qualify_mrn(sanitise_text(wish.number)))
-                if wish.number
-                else names.by_did(parse_did_param(wish.patient, "patient"))
+                names.by_mrn(names.qualify_mrn(sanitise_text(body.number)))
+                if body.number
+                else names.by_did(parse_did_param(body.patient, "patient"))
             )
         )
-        did = parse_did_param(wish.patient, "patient") if wish.patient else found and found.did
-        numbers = found.numbers if found else ()
+        did = parse_did_param(body.patient, "patient") if body.patient else found and found.did
+        mrns = found.mrns if found else ()
         for chart in (await in_thread(self._services.source.index.relations.relations, did)).matched if did else ():
-            if merged := await in_thread(self._numbers.mrns_of, chart):
+            if merged := await in_thread(self._mrn_index.mrns_of, chart):
                 await self._forgetting.forget("names", chart, merged)
                 found = found or await in_thread(names.by_did, chart)
-        done = await self._forgetting.forget("names", did or b"", numbers) if did or found else None
+        done = await self._forgetting.forget("names", did or b"", mrns) if did or found else None
         if done is None or not (found or done.found):
             raise ProblemError(404, "patient.unknown", "this hospital knows no such patient")
         return ForgottenName(
             patient=encode_did(did) if did else None,
-            numbers=list(numbers),
+            numbers=list(mrns),
             mail=bool(done.found),
             kept_by=done.kept_by,
-            searches_done=done.are_notes_done,
+            searches_done=done.is_search_log_redacted,
         )
 
     @route(operations.SEARCHES.name, reveals=Reveals.TRAIL, offices=[OFFICER])
@@ -604,15 +606,15 @@ class PatientNameRoutes:
         """Who has searched for which patients, the newest first. ``damaged`` counts unreadable log entries."""
 
         def read() -> list[SearchLogEntry | None]:
-            zone = zone_of(hospital_zone_name(self._services.log_sources))
+            zone = time_zone_by_name(hospital_time_zone_name(self._services.log_sources))
             until = last or local_date(self._services.wall_ms(), zone)
             since = first or _days_later(until, -_DAYS_SHOWN)
             # The log files are split by UTC day.
-            near = self._search.notes.read(_days_later(since, -1), _days_later(until, 1))
+            near = self._search.search_log.read(_days_later(since, -1), _days_later(until, 1))
             notes = (each for each in near if not each or since <= local_date(each.time_ms, zone) <= (last or date.max))
             patients = self._search.names.by_typed_mrn(number) if number else []
-            numbers = {number, *(each for patient in patients for each in patient.numbers)}
-            return list(islice((n for n in notes if not number or not n or numbers & {*n.found}), limit + 1))
+            mrns = {number, *(each for patient in patients for each in patient.mrns)}
+            return list(islice((n for n in notes if not number or not n or mrns & {*n.found}), limit + 1))
 
         notes = await in_thread(read, reads_only=True)
         shown = [self._note(each) for each in notes[:limit] if each]

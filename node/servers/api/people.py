@@ -1,8 +1,8 @@
 """The routes about patients and practitioners as people: who they are, who acts for them, and their keys.
 
-``PeopleRoutes`` shows a person, and the patients of a practitioner or a delegate. ``AttestationRoutes`` attests a
-guardian. ``KeyRecoveryRoutes`` and ``KeyBackupRoutes`` help patients to get their key back. ``StaffListRoutes`` gives
-practitioners their names. Patients' names and MRNs are in ``patient_index``.
+``PeopleRoutes`` shows a person, and the patients of a practitioner or a delegate. ``GuardianAndClaimAttestRoutes``
+attests a guardian. ``KeyRecoveryRoutes`` and ``KeyBackupRoutes`` help patients to get their key back.
+``StaffListRoutes`` gives practitioners their names. Patients' names and MRNs are in ``patient_index``.
 """
 
 from collections.abc import Iterator
@@ -28,7 +28,7 @@ from caretrace.protocol.transaction import BODY, decode_transaction, encode_enve
 from node.hospital.member.threads import in_thread
 from node.hospital.people import emergency_links
 from node.hospital.people.devices import device_name_from_user_agent
-from node.hospital.people.emergency_links import DecryptedLink
+from node.hospital.people.emergency_links import DecryptedChartLink
 from node.hospital.people.key_backups import KeyBackupError, KeyBackupStatus, WrappedKeyBackupUsage
 from node.hospital.people.staff import StaffList, StaffListError, find_staff_by_name, name_matches
 from node.hospital.people.unclaimed import NOT_CHECKED
@@ -80,7 +80,7 @@ from node.servers.api.routes import (
     PACKED,
     Reveals,
     SmartScopes,
-    filtered_view,
+    filtered_view_policy,
     route,
 )
 from node.servers.api.security_log import CHANGING_METHODS
@@ -116,7 +116,7 @@ class PeopleRoutes:
         people=authorization.may_look_up_person,
         programs=SmartScopes("cu"),
         offices=[DESK, OFFICER],
-        view=filtered_view("did"),
+        view=filtered_view_policy("did"),
     )
     async def person(
         self, request: Request, did: PathDid, keys: bool = False, choosing: bool = False
@@ -144,22 +144,24 @@ class PeopleRoutes:
 
     async def _moved(self, request: Request, patient: bytes) -> list[answers.MovedPractitioner]:
         """List the practitioners who wait for a patient's answer, but only for a caller who may give it."""
-        if (asked := request.scope.get("asked")) and not asked.acts_for_patient(patient, "consent"):
+        if (context := request.scope.get("asked")) and not context.acts_for_patient(patient, "consent"):
             return []
         return await in_thread(list_moved_practitioners, self._ledger.state, patient, self._time_s, reads_only=True)
 
-    async def _add_name(self, shown: answers.Person, request: Request, did: bytes, is_choosing: bool) -> None:
-        shown.name, asked = self._services.staff.name_of(did, shown.member), request.scope.get("asked")
+    async def _add_name(self, shown: answers.Person, request: Request, did: bytes, is_picking_grantee: bool) -> None:
+        shown.name, context = self._services.staff.name_of(did, shown.member), request.scope.get("asked")
         if shown.name is None:
             return
-        if asked is None:
-            is_told = viewer_of(request) is None
+        if context is None:
+            may_see_name = viewer_of(request) is None
         else:
-            is_told = await self._names.may_learn(asked, did, shown.member, is_choosing=is_choosing)
-        if not is_told:
+            may_see_name = await self._names.may_learn(
+                context, did, shown.member, is_picking_grantee=is_picking_grantee
+            )
+        if not may_see_name:
             shown.name, shown.name_withheld = None, True
 
-    @route(operations.PRACTITIONERS.name, reveals=Reveals.STAFF, people=authorization.anyone)
+    @route(operations.PRACTITIONERS.name, reveals=Reveals.STAFF, people=authorization.allow_any_person)
     async def practitioners(
         self, member: Annotated[str, Query(max_length=32)] = "", before: Before = "", limit: Limit = LIST_LENGTH_MAX
     ) -> answers.PractitionerPage:
@@ -179,7 +181,7 @@ class PeopleRoutes:
     @route(
         "POST /v1/practitioners/find",
         reveals=Reveals.STAFF,
-        people=authorization.anyone_with_filtered_response,
+        people=authorization.allow_anyone_filtered,
         body=JSON.of(PhysicianSearch),
     )
     async def find(self, request: Request) -> answers.Physicians:
@@ -187,7 +189,7 @@ class PeopleRoutes:
 
         A caller gets only the names that ``GET /v1/people/{did}?choosing=true`` would tell, within the same limit.
         """
-        typed, asked = decode_json(await request.body(), PhysicianSearch).name, request.scope.get("asked")
+        typed, context = decode_json(await request.body(), PhysicianSearch).name, request.scope.get("asked")
         state, staff = self._ledger.state, self._services.staff
         lists = [staff.of(member) for member in MEMBER_NAMES.get(state)]
         found = list[answers.Physician]()
@@ -203,14 +205,14 @@ class PeopleRoutes:
             name = staff.name_of(did, who.member)
             if not name or not name_matches(name, typed):
                 continue
-            if asked is None or await self._names.may_learn(asked, did, who.member, is_choosing=True):
+            if context is None or await self._names.may_learn(context, did, who.member, is_picking_grantee=True):
                 found.append(
                     answers.Physician(did=encode_did(did), name=name, member=current_member_name(who.member, state))
                 )
-        is_limit_reached = asked is not None and self._names.is_limit_reached(asked)
+        is_limit_reached = context is not None and self._names.is_limit_reached(context)
         return answers.Physicians(physicians=found, limit_reached=is_limit_reached)
 
-    @route(operations.PATIENTS.name, reveals=Reveals.CONSENTS, people=authorization.person_in_path)
+    @route(operations.PATIENTS.name, reveals=Reveals.CONSENTS, people=authorization.allow_person_in_path)
     async def patients(self, did: PathDid, after: After = "", limit: Limit = LIST_LENGTH_MAX) -> answers.PatientPage:
         """The patients whose consents name a practitioner, a page at a time.
 
@@ -230,7 +232,7 @@ class PeopleRoutes:
             page.recent = await trio.to_thread.run_sync(list_recent_patients, self._ledger, raw, who)
         return page
 
-    @route(operations.REPRESENTED.name, reveals=Reveals.REGISTRATION, people=authorization.person_in_path)
+    @route(operations.REPRESENTED.name, reveals=Reveals.REGISTRATION, people=authorization.allow_person_in_path)
     async def represented(
         self, did: PathDid, after: After = "", limit: Limit = LIST_LENGTH_MAX
     ) -> answers.RepresentedPage:
@@ -252,7 +254,7 @@ class PeopleRoutes:
             raise not_found_error("person", "identity.unknown")
         return speaker
 
-    @route(operations.LINKS.name, reveals=Reveals.REGISTRATION, people=authorization.patient_or_read_delegates)
+    @route(operations.LINKS.name, reveals=Reveals.REGISTRATION, people=authorization.allow_patient_or_read_delegates)
     async def links(self, patient: PatientDid) -> answers.PatientLinks:
         """A patient's encrypted links; ``other`` is the other DID, if the patient has told this member."""
         found = [
@@ -260,7 +262,7 @@ class PeopleRoutes:
                 link=format_id("link", each.entry.link),
                 time=format_time_ms(each.entry.time_ms),
                 other=format_id("patient", each.other),
-                sealed=[sealed.hex() for sealed in each.entry.sealed],
+                sealed=[encrypted.hex() for encrypted in each.entry.sealed],
             )
             for each in list_patient_links(self._services, parse_did_param(patient, "patient"))
         ]
@@ -280,7 +282,7 @@ def _only_keys(shown: answers.Person) -> answers.Person:
     )
 
 
-def list_patient_links(services: NodeServices, patient: bytes) -> Iterator[DecryptedLink]:
+def list_patient_links(services: NodeServices, patient: bytes) -> Iterator[DecryptedChartLink]:
     """Yield a patient's links, with the data that this member may know."""
     return emergency_links.decrypt_chart_links(services.custodian, services.ledger.state, patient)
 
@@ -290,7 +292,7 @@ def list_patient_links(services: NodeServices, patient: bytes) -> Iterator[Decry
 _decode_appointment = msgspec.msgpack.Decoder(bytes).decode
 
 
-class AttestationRoutes:
+class GuardianAndClaimAttestRoutes:
     """The route by which a member attests a guardian, or the claim of a chart, as the first of two."""
 
     def __init__(self, services: NodeServices) -> None:
@@ -393,8 +395,8 @@ class KeyRecoveryRoutes:
         if len(place) != PLACE_BYTES:
             raise ProblemError(400, "request.invalid", f"the body must be a key box's lookup id of {PLACE_BYTES} bytes")
         with _key_box_problems():
-            sealed = await self._boxes.find(place, _device(request))
-        return Response(sealed, media_type=OCTETS, headers={"cache-control": "no-store"})
+            encrypted = await self._boxes.find(place, _device(request))
+        return Response(encrypted, media_type=OCTETS, headers={"cache-control": "no-store"})
 
 
 class KeyBackupRoutes:
@@ -404,7 +406,7 @@ class KeyBackupRoutes:
         """Use a node's key boxes."""
         self._boxes = services.key_boxes
 
-    @route("GET /v1/people/{did}/key-boxes", reveals=Reveals.REGISTRATION, people=authorization.person_in_path)
+    @route("GET /v1/people/{did}/key-boxes", reveals=Reveals.REGISTRATION, people=authorization.allow_person_in_path)
     async def key_boxes(self, did: PatientInPath) -> answers.KeyBackups:
         """A patient's key boxes, and whether the other hospital has the same."""
         with _key_box_problems():
@@ -413,7 +415,7 @@ class KeyBackupRoutes:
     @route(
         "POST /v1/people/{did}/key-boxes",
         reveals=Reveals.REGISTRATION,
-        people=authorization.person_in_path,
+        people=authorization.allow_person_in_path,
         body=PACKED,
     )
     async def change_key_boxes(self, did: PatientInPath, request: Request) -> answers.KeyBackups:
@@ -477,7 +479,7 @@ class StaffListRoutes:
         self._ledger = services.ledger
         self._member = services.custodian.member
 
-    @route(operations.STAFF.name, reveals=Reveals.STAFF, view=filtered_view("member", is_own_by_default=True))
+    @route(operations.STAFF.name, reveals=Reveals.STAFF, view=filtered_view_policy("member", is_own_by_default=True))
     async def staff(
         self, request: Request, member: Annotated[str, Query(max_length=32, description="whose list")] = ""
     ) -> answers.StaffNames:
@@ -495,15 +497,15 @@ class StaffListRoutes:
     @route(
         operations.CHANGE_STAFF.name,
         reveals=Reveals.STAFF,
-        view=filtered_view("member", is_own_by_default=True),
+        view=filtered_view_policy("member", is_own_by_default=True),
         body=JSON.of(StaffChange),
     )
     async def change(self, request: Request) -> answers.StaffNames:
         """Change this member's staff list: ``hospital``, ``contact``, ``names`` by DID; an empty name removes one."""
-        wish = decode_json(await request.body(), StaffChange)
-        names = {parse_did_param(did, "names"): name.strip() for did, name in wish.names.items()}
+        body = decode_json(await request.body(), StaffChange)
+        names = {parse_did_param(did, "names"): name.strip() for did, name in body.names.items()}
         try:
-            return _show_staff(self._ledger.state, await self._staff.change(wish.hospital, wish.contact, names))
+            return _show_staff(self._ledger.state, await self._staff.change(body.hospital, body.contact, names))
         except StaffListError as error:
             raise ProblemError(403, error.code, str(error), field="names", hint=hint_for_code(error.code)) from None
 

@@ -27,16 +27,16 @@ from caretrace.protocol.product_state import LOTS, SERIES
 from node.hospital.access_log.notices import ChartNoticeLogger
 from node.hospital.services import NodeServices
 from node.hospital.supply_chain.sending import Submission
-from node.hospital.supply_chain.serials import Unit, is_placeholder
-from node.hospital.supply_chain.stock import Pack, PharmacistDispensingAction, TradeError
+from node.hospital.supply_chain.serials import Unit, is_placeholder_serial
+from node.hospital.supply_chain.stock import Pack, PharmacistDispensingAction, SupplyChainError
 from node.hospital.supply_chain.verification import (
-    PackFacts,
+    PackVerificationFacts,
     Reading,
     chain_of_custody,
     decide_verdict,
     may_dispense_offline,
 )
-from node.hospital.supply_chain.wiring import SupplyChain
+from node.hospital.supply_chain.wiring import SupplyChainComponents
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import Patient
 from node.ledger.contracts.product import UNDO_DAYS
@@ -46,7 +46,7 @@ from node.servers.api import authorization
 from node.servers.api.product_operations import submit_operation
 from node.servers.api.responses import ProblemError, decode_json, hint_for_code, message_for_code, parse_did_param
 from node.servers.api.routes import JSON, Reveals, route
-from node.servers.api.scanning import BarcodeReader, InQuery, PackFactCollector, Scanned, translate_trade_errors
+from node.servers.api.scanning import BarcodeReader, InQuery, PackFactCollector, Scanned, translate_supply_chain_errors
 
 log = logging.getLogger("caretrace.trade")
 
@@ -75,7 +75,7 @@ class CounterPack(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_on
     def normalised(self) -> "CounterPack":
         """Return the pack with its GTIN, lot and serial number validated and normalised."""
         if self.serial is None and self.lot is None:
-            raise TradeError("request.invalid", "name the serial number, or at least the lot", "serial")
+            raise SupplyChainError("request.invalid", "name the serial number, or at least the lot", "serial")
         serial, lot = None if self.serial is None else gs1.serial(self.serial), self.lot
         return msgspec.structs.replace(self, gtin=gs1.gtin(self.gtin), serial=serial, lot=lot and gs1.lot(lot))
 
@@ -90,7 +90,7 @@ class DispensingRoutes:
         self._barcodes = BarcodeReader(services.ledger, services.trade)
         self._verdicts = PackFactCollector(services)
 
-    @route("GET /v1/counter/scan", reveals=Reveals.GOODS, people=authorization.own_pharmacists)
+    @route("GET /v1/counter/scan", reveals=Reveals.GOODS, people=authorization.allow_own_pharmacists)
     async def scan(
         self, text: Scanned, sure: bool = True, handover: Annotated[str | None, Query(max_length=128)] = None
     ) -> CounterVerdict:
@@ -99,14 +99,14 @@ class DispensingRoutes:
         For a code without a serial number, ``handover`` identifies a pack that was dispensed.
         """
         try:
-            read, fault = await translate_trade_errors(self._barcodes.read(text))
+            read, fault = await translate_supply_chain_errors(self._barcodes.read(text))
             is_guessed = fault not in (None, "scan.separators") or not (sure or text.upper() == text.lower())
             named = CounterPack(
                 gtin=read["01"], serial=read.get("21"), lot=read.get("10"), expiry=read.get("17"), handover=handover
             )
-            shown = await translate_trade_errors(self._verdict(named, self._pack(named), is_guessed=is_guessed))
+            shown = await translate_supply_chain_errors(self._verdict(named, self._pack(named), is_guessed=is_guessed))
         except ProblemError as error:
-            return _show_verdict(PackFacts(reading=_reading_after(error.code)), error.code)
+            return _show_verdict(PackVerificationFacts(reading=_reading_after(error.code)), error.code)
         shown.fault = fault or (None if sure else "scan.caps_lock")
         return shown
 
@@ -123,17 +123,17 @@ class DispensingRoutes:
         is_same = given is not None and given.gtin == named.gtin and _name_of(given) == named.handover
         return Pack(named.gtin, given.serial, named.lot, named.expiry) if given and is_same else None
 
-    async def _facts(self, named: CounterPack, pack: Pack | None, *, is_guessed: bool = False) -> PackFacts:
+    async def _facts(self, named: CounterPack, pack: Pack | None, *, is_guessed: bool = False) -> PackVerificationFacts:
         if pack is not None:
             return await self._verdicts.facts(pack, is_guessed=is_guessed)
-        asked = self._verdicts.request_facts(is_guessed=is_guessed)
-        return await self._trade.verification.lot_facts(named.gtin, named.lot or "", named.expiry, asked)
+        request_facts = self._verdicts.request_facts(is_guessed=is_guessed)
+        return await self._trade.verification.lot_facts(named.gtin, named.lot or "", named.expiry, request_facts)
 
     async def _verdict(self, named: CounterPack, pack: Pack | None, *, is_guessed: bool = False) -> CounterVerdict:
         facts = await self._facts(named, pack, is_guessed=is_guessed)
         shown = _show_verdict(facts)
         shown.gtin, shown.serial, shown.lot, shown.expiry = named.gtin, named.serial or UNSET, named.lot, named.expiry
-        shown.product = self._trade.book.product(named.gtin)
+        shown.product = self._trade.stock_store.product(named.gtin)
         if not (facts.is_known and facts.is_lot):
             return shown
         shown.expires = format_time_s(facts.expiry_s)
@@ -142,7 +142,7 @@ class DispensingRoutes:
             given = self._trade.handovers.current(unit)
             shown.given = format_time_s(facts.given_here_s)
             shown.given_by = encode_did(given.pharmacist) if given and given.pharmacist else None
-            shown.reported, shown.may_undo = not self._trade.book.unreported(unit), facts.is_undoable
+            shown.reported, shown.may_undo = not self._trade.stock_store.unreported(unit), facts.is_undoable
             if given is not None and named.serial is None:
                 shown.handover = _name_of(given)
             if self._trade.implants.is_unconfirmed(unit):
@@ -150,7 +150,7 @@ class DispensingRoutes:
                 shown.unconfirmed, shown.may_undo = True, False
         return shown
 
-    @route("GET /v1/counter/custody", reveals=Reveals.GOODS, people=authorization.own_pharmacists)
+    @route("GET /v1/counter/custody", reveals=Reveals.GOODS, people=authorization.allow_own_pharmacists)
     async def custody(self, gtin: InQuery, serial: InQuery | None = None, lot: InQuery | None = None) -> Custody:
         """The members that had a pack, or the packs of a lot without serial numbers, as far as this member knows."""
 
@@ -159,7 +159,7 @@ class DispensingRoutes:
             await self._facts(named, self._pack(named))  # Fetches missing lists.
             return await trio.to_thread.run_sync(find, named, self._trade)
 
-        def find(named: CounterPack, trade: SupplyChain) -> Custody:
+        def find(named: CounterPack, trade: SupplyChainComponents) -> Custody:
             if pack := self._pack(named):
                 packs, entry = [pack], trade.stock.series_and_lot(trade.stock.unit(pack).series)[1]
             else:
@@ -169,18 +169,18 @@ class DispensingRoutes:
             ways = [way for each in packs[:WAYS_MAX] if (way := self._way(each))]
             return Custody(manufacturer=entry.member, ways=ways, more_ways=len(packs[WAYS_MAX:]))
 
-        return await translate_trade_errors(work())
+        return await translate_supply_chain_errors(work())
 
     def _way(self, pack: Pack) -> list[CustodyStep]:
         try:
             return chain_of_custody(self._trade.trace.of(self._trade.stock.unit(pack)))
-        except TradeError:
+        except SupplyChainError:
             return []  # Another member has the pack.
 
     @route(
         "POST /v1/counter/give",
         reveals=Reveals.GOODS,
-        people=authorization.own_pharmacists,
+        people=authorization.allow_own_pharmacists,
         with_login="pages",
         body=JSON.of(CounterPack),
     )
@@ -190,23 +190,23 @@ class DispensingRoutes:
         With ``unchecked``, a disconnected node stores the handover, and reports it later. Without a serial number, each
         request takes one more pack of the lot. A token must be for the pages' client.
         """
-        wish, pharmacist = decode_json(await request.body(), CounterPack), _pharmacist(request)
-        patient = None if wish.patient is None else self._patient(wish.patient)
+        body, pharmacist = decode_json(await request.body(), CounterPack), _pharmacist(request)
+        patient = None if body.patient is None else self._patient(body.patient)
 
         async def work() -> CounterVerdict:
-            named = wish.normalised()
+            named = body.normalised()
             pack = self._pack(named)
             facts = await self._facts(named, pack)
-            answer, later = decide_verdict(facts), named.unchecked and may_dispense_offline(facts)
-            if answer.code != "genuine" and not later:
-                raise TradeError(
-                    "product.not_usable", f"this pack cannot be dispensed: its verdict is {answer.code}", "serial"
+            verdict, later = decide_verdict(facts), named.unchecked and may_dispense_offline(facts)
+            if verdict.code != "genuine" and not later:
+                raise SupplyChainError(
+                    "product.not_usable", f"this pack cannot be dispensed: its verdict is {verdict.code}", "serial"
                 )
             pack = pack or self._trade.lot_stock.choose_for_dispensing(named.gtin, named.lot or "", 1)[0]
             await self._trade.handovers.give(pack, pharmacist, patient, facts.latest_s, later=later)
             return await self._verdict(named, pack)
 
-        return await translate_trade_errors(work())
+        return await translate_supply_chain_errors(work())
 
     def _patient(self, did: str) -> bytes:
         found = load_key_owner(self._services.ledger.state, parse_did_param(did, "patient"))
@@ -217,27 +217,29 @@ class DispensingRoutes:
     @route(
         "POST /v1/counter/undo",
         reveals=Reveals.GOODS,
-        people=authorization.own_pharmacists,
+        people=authorization.allow_own_pharmacists,
         with_login="pages",
         body=JSON.of(CounterPack),
     )
     async def undo(self, request: Request) -> CounterVerdict:
         """Return a pack that was dispensed by mistake to stock, within 10 days. The response is that of a new scan."""
-        wish, pharmacist = decode_json(await request.body(), CounterPack), _pharmacist(request)
+        body, pharmacist = decode_json(await request.body(), CounterPack), _pharmacist(request)
 
         async def work() -> CounterVerdict:
-            named = wish.normalised()
+            named = body.normalised()
             pack = self._pack(named)
             facts = await self._facts(named, pack)
             if pack is None or not facts.is_undoable:
-                raise TradeError("product.not_dispensed", "this member has not dispensed this pack in the last 10 days")
-            if not facts.is_fresh and not self._trade.book.unreported(self._trade.stock.unit(pack)):
+                raise SupplyChainError(
+                    "product.not_dispensed", "this member has not dispensed this pack in the last 10 days"
+                )
+            if not facts.is_fresh and not self._trade.stock_store.unreported(self._trade.stock.unit(pack)):
                 code = "product.cannot_say"
                 raise ProblemError(409, code, message_for_code(code), hint=hint_for_code(code))
             await self._trade.handovers.undo(pack, pharmacist, facts.latest_s)
             return await self._verdict(named, self._pack(named))
 
-        return await translate_trade_errors(work())
+        return await translate_supply_chain_errors(work())
 
 
 def _name_of(handover: PharmacistDispensingAction) -> str:
@@ -245,12 +247,12 @@ def _name_of(handover: PharmacistDispensingAction) -> str:
     return f"{handover.series.hex()}.{handover.number}.{handover.time_s}"
 
 
-def _show_verdict(facts: PackFacts, fault: Omittable[str] = UNSET) -> CounterVerdict:
-    answer = decide_verdict(facts)
+def _show_verdict(facts: PackVerificationFacts, fault: Omittable[str] = UNSET) -> CounterVerdict:
+    verdict = decide_verdict(facts)
     return CounterVerdict(
-        answer=answer.code,
-        colour=answer.colour,
-        may_give=answer.code == "genuine",
+        answer=verdict.code,
+        colour=verdict.colour,
+        may_give=verdict.code == "genuine",
         may_give_unchecked=may_dispense_offline(facts),
         may_undo=False,
         fault=fault,
@@ -280,7 +282,7 @@ class GoodsReceivingRoutes:
         """Use a node's components."""
         self._trade = services.trade
 
-    @route("GET /v1/counter/arrivals", reveals=Reveals.GOODS, people=authorization.own_pharmacists)
+    @route("GET /v1/counter/arrivals", reveals=Reveals.GOODS, people=authorization.allow_own_pharmacists)
     async def arrivals(self) -> Arrivals:
         """The shipments that are on their way to this member, and its closed containers."""
         return await trio.to_thread.run_sync(self._trade.arrivals.listed)
@@ -288,22 +290,22 @@ class GoodsReceivingRoutes:
     @route(
         "POST /v1/counter/receive",
         reveals=Reveals.GOODS,
-        people=authorization.own_pharmacists,
+        people=authorization.allow_own_pharmacists,
         with_login="pages",
         body=JSON.of(Receive),
     )
     async def receive(self, request: Request) -> Arrivals:
         """Accept a shipment or a part of it, or send it back. This waits for the commit."""
-        wish = decode_json(await request.body(), Receive)
-        left = await self._after(submit_operation(wish, self._trade))
+        body = decode_json(await request.body(), Receive)
+        left = await self._after(submit_operation(body, self._trade))
         who = encode_did(pharmacist) if (pharmacist := _pharmacist(request)) else "the operator"
-        log.info("%s %s goods of shipment %s", who, "received" if wish.accept else "sent back", wish.shipment)
+        log.info("%s %s goods of shipment %s", who, "received" if body.accept else "sent back", body.shipment)
         return left
 
     @route(
         "POST /v1/counter/unpack",
         reveals=Reveals.GOODS,
-        people=authorization.own_pharmacists,
+        people=authorization.allow_own_pharmacists,
         with_login="pages",
         body=JSON.of(Unpack),
     )
@@ -312,8 +314,8 @@ class GoodsReceivingRoutes:
         return await self._after(submit_operation(decode_json(await request.body(), Unpack), self._trade))
 
     async def _after(self, act: Awaitable[list[Submission]]) -> Arrivals:
-        for done in await translate_trade_errors(act):
-            await translate_trade_errors(self._trade.settlement.wait_for(done.transaction))
+        for done in await translate_supply_chain_errors(act):
+            await translate_supply_chain_errors(self._trade.commit_waiter.wait_for(done.transaction))
         return await self.arrivals()
 
 
@@ -336,11 +338,11 @@ class PharmacyNoticeRoutes:
         self._trade = services.trade
         self._access_log = ChartNoticeLogger(services.context, services.own_log, services.staff)
 
-    @route("GET /v1/counter/notices", reveals=Reveals.GOODS, people=authorization.own_pharmacists)
+    @route("GET /v1/counter/notices", reveals=Reveals.GOODS, people=authorization.allow_own_pharmacists)
     async def notices(self, request: Request) -> CounterNotices:
         """Recalls that concern this member's stock or patients, and packs that were dispensed but are not reported."""
         since_s = self._services.wall_ms() // 1000 - UNDO_DAYS * 86_400
-        gone = (each for each in self._trade.book.unreported() if each.refusal is None or each.time_s >= since_s)
+        gone = (each for each in self._trade.stock_store.unreported() if each.refusal is None or each.time_s >= since_s)
         unreported = list(map(self._unreported, gone))
         recalls = await trio.to_thread.run_sync(self._recalls_with_contacts, _pharmacist(request))
         return CounterNotices(connected=self._services.is_connected(), recalls=recalls, unreported=unreported)
@@ -366,7 +368,7 @@ class PharmacyNoticeRoutes:
         lot = series and LOTS.get(state, series.lot)
         return UnreportedPack(
             gtin=handover.gtin,
-            serial=None if is_placeholder(handover.serial) else handover.serial,
+            serial=None if is_placeholder_serial(handover.serial) else handover.serial,
             lot=lot.lot if lot else None,
             given=format_time_s(handover.time_s),
             refusal=handover.refusal,
@@ -375,20 +377,20 @@ class PharmacyNoticeRoutes:
     @route(
         "POST /v1/counter/tasks",
         reveals=Reveals.GOODS,
-        people=authorization.own_pharmacists,
+        people=authorization.allow_own_pharmacists,
         with_login="pages",
         body=JSON.of(TaskState),
     )
     async def mark_task(self, request: Request) -> CounterNotices:
         """Mark a recall task as done, or reopen it. Only this node stores that."""
-        wish = decode_json(await request.body(), TaskState)
+        body = decode_json(await request.body(), TaskState)
         recalls = await trio.to_thread.run_sync(self._trade.recall_work.listed)
-        if not any(task.task == wish.task for recall in recalls for task in recall.tasks):
+        if not any(task.task == body.task for recall in recalls for task in recall.tasks):
             raise ProblemError(409, "request.invalid", "no recall has this task; it may have changed", field="task")
-        if wish.done:
-            self._trade.book.mark_task_done(
-                bytes.fromhex(wish.task), _pharmacist(request), self._services.wall_ms() // 1000
+        if body.done:
+            self._trade.stock_store.mark_task_done(
+                bytes.fromhex(body.task), _pharmacist(request), self._services.wall_ms() // 1000
             )
         else:
-            self._trade.book.reopen_task(bytes.fromhex(wish.task))
+            self._trade.stock_store.reopen_task(bytes.fromhex(body.task))
         return await self.notices(request)

@@ -46,7 +46,7 @@ from caretrace.protocol.product import lot_id
 from node.hospital.services import NodeServices
 from node.hospital.supply_chain.stock import Pack
 from node.hospital.supply_chain.verification import ScanVerdict, decide_verdict, is_made_by_a_member
-from node.ledger.views.product import show_lot, show_product_rights
+from node.ledger.views.product import show_lot, show_prefix_owners_and_regulators
 from node.ledger.views.rendering import format_id, format_time_ms
 from node.servers.api import authorization
 from node.servers.api.people import list_patient_links
@@ -72,7 +72,7 @@ from node.servers.api.scanning import (
     InQuery,
     PackFactCollector,
     Scanned,
-    translate_trade_errors,
+    translate_supply_chain_errors,
 )
 
 # --- Operations, verification, history and stock ----------------------------------------------------------------------
@@ -112,8 +112,8 @@ class ProductRoutes:
             raise ProblemError(
                 404, "http.no_such_path", f"unknown operation; use one of {', '.join(FORMS)}", field="act"
             )
-        wish = decode_json(await request.body(), form)
-        done = await translate_trade_errors(submit_operation(wish, self._trade))
+        body = decode_json(await request.body(), form)
+        done = await translate_supply_chain_errors(submit_operation(body, self._trade))
         calls = [
             SubmittedAct(
                 transaction=each.transaction.hex(),
@@ -125,7 +125,9 @@ class ProductRoutes:
         return SubmittedActs(calls=calls)
 
     @route(
-        "GET /verify/gtin/{gtin}/lot/{lot:path}/ser/{serial:path}", reveals=Reveals.GOODS, people=authorization.anyone
+        "GET /verify/gtin/{gtin}/lot/{lot:path}/ser/{serial:path}",
+        reveals=Reveals.GOODS,
+        people=authorization.allow_any_person,
     )
     async def verify(
         self, request: Request, gtin: InPath, lot: InPath, serial: InPath, proof: bool = True
@@ -142,7 +144,7 @@ class ProductRoutes:
             lot, serial = unquote(steps[5]), unquote(steps[7])
         return await self._verify(self._pack(gtin, serial, lot), request, proof=proof)
 
-    @route("GET /verify/gtin/{gtin}/ser/{serial:path}", reveals=Reveals.GOODS, people=authorization.anyone)
+    @route("GET /verify/gtin/{gtin}/ser/{serial:path}", reveals=Reveals.GOODS, people=authorization.allow_any_person)
     async def verify_without_lot(
         self, request: Request, gtin: InPath, serial: InPath, proof: bool = True
     ) -> PackVerdict:
@@ -150,31 +152,31 @@ class ProductRoutes:
         return await self._verify(self._pack(gtin, serial, None), request, proof=proof)
 
     async def _verify(self, pack: Pack, request: Request, *, proof: bool) -> PackVerdict:
-        asked = request.query_params
-        pack = pack._replace(expiry=asked.get("exp"))
-        is_guessed = asked.get("guessed") == "true"
-        facts = await translate_trade_errors(
+        query = request.query_params
+        pack = pack._replace(expiry=query.get("exp"))
+        is_guessed = query.get("guessed") == "true"
+        facts = await translate_supply_chain_errors(
             self._verdicts.facts(pack, is_guessed=is_guessed, in_hand=self._is_in_hand(request))
         )
-        answer = decide_verdict(facts)
-        if "corrUUID" in asked:
-            _refuse_message(answer)
+        verdict = decide_verdict(facts)
+        if "corrUUID" in query:
+            _refuse_message(verdict)
         shown = _with_answer(
-            await translate_trade_errors(self._trade.verification.judge(pack, with_proof=proof)), answer
+            await translate_supply_chain_errors(self._trade.verification.judge(pack, with_proof=proof)), verdict
         )
         unit = next(iter(self._trade.serials.find(pack.gtin, pack.serial)), None)
         # Only the member that has the pack gets its holder and history. For other packs, neither the ledger nor this
         # node knows them. Attack: a patient or a competitor's staff asks every node, to learn who trades with whom.
         if _is_insider(request) and unit is not None and self._trade.stock.find(unit) is not None:
             shown.holder = self._member
-            if asked.get("history") == "true":
+            if query.get("history") == "true":
                 shown.history = await trio.to_thread.run_sync(self._trade.trace.of, unit)
-        shown.height, shown.data = self._ledger.head.header.height, _gs1_data(answer)
+        shown.height, shown.data = self._ledger.head.header.height, _gs1_data(verdict)
         shown.verification_timestamp = format_time_ms(self._wall_ms())
-        self._add_responder(shown, asked)
+        self._add_responder(shown, query)
         return shown
 
-    @route(operations.LOT_VERDICT.name, reveals=Reveals.GOODS, people=authorization.anyone)
+    @route(operations.LOT_VERDICT.name, reveals=Reveals.GOODS, people=authorization.allow_any_person)
     async def verify_lot(
         self, request: Request, gtin: InQuery, lot: InQuery, exp: InQuery | None = None, guessed: bool = False
     ) -> LotVerdict:
@@ -184,9 +186,11 @@ class ProductRoutes:
         """
         pack = self._pack(gtin, "0", lot)
         assert pack.lot is not None, "it was asked for"
-        asked = self._verdicts.request_facts(is_guessed=guessed, in_hand=self._is_in_hand(request))
-        answer = decide_verdict(
-            await translate_trade_errors(self._trade.verification.lot_facts(pack.gtin, pack.lot, exp, asked))
+        request_facts = self._verdicts.request_facts(is_guessed=guessed, in_hand=self._is_in_hand(request))
+        verdict = decide_verdict(
+            await translate_supply_chain_errors(
+                self._trade.verification.lot_facts(pack.gtin, pack.lot, exp, request_facts)
+            )
         )
         shown = show_lot(self._ledger.state, lot_id(pack.gtin, pack.lot))
         return LotVerdict(
@@ -194,8 +198,8 @@ class ProductRoutes:
             lot=pack.lot,
             expiry=shown.expiry if shown else None,
             maker=shown.maker if shown else None,
-            verdict="genuine" if answer.colour == "green" else answer.code,
-            answer=answer.code,
+            verdict="genuine" if verdict.colour == "green" else verdict.code,
+            answer=verdict.code,
             proof=self._trade.verification.lot_proof(pack.gtin, pack.lot).hex(),
         )
 
@@ -206,10 +210,10 @@ class ProductRoutes:
         asked = request.query_params
         return "corrUUID" not in asked and asked.get("in_hand", "").lower() not in ("false", "0")
 
-    def _add_responder(self, shown: Gs1Responder, asked: QueryParams) -> None:
-        shown.responder_gln, shown.corr_uuid = self._gln or UNSET, asked.get("corrUUID", "")[:64] or UNSET
+    def _add_responder(self, shown: Gs1Responder, query: QueryParams) -> None:
+        shown.responder_gln, shown.corr_uuid = self._gln or UNSET, query.get("corrUUID", "")[:64] or UNSET
 
-    @route("GET /checkConnectivity", reveals=Reveals.GOODS, people=authorization.anyone)
+    @route("GET /checkConnectivity", reveals=Reveals.GOODS, people=authorization.allow_any_person)
     async def check_connectivity(self, request: Request, gtin: InQuery) -> Gs1Responder:
         """Whether packs of this product can be verified here (GS1 Lightweight Messaging Standard)."""
         if not is_made_by_a_member(self._ledger.state, self._pack(gtin, "0", None).gtin):
@@ -218,7 +222,7 @@ class ProductRoutes:
         self._add_responder(shown, request.query_params)
         return shown
 
-    @route(operations.BARCODE.name, reveals=Reveals.GOODS, people=authorization.anyone)
+    @route(operations.BARCODE.name, reveals=Reveals.GOODS, people=authorization.allow_any_person)
     async def barcode(self, text: Scanned) -> Barcode:
         """The content of a pack's barcode.
 
@@ -227,7 +231,7 @@ class ProductRoutes:
         If the scanner has changed it, the ledger helps to read it, and ``fault`` names the wrong scanner setting.
         Unless that is ``scan.separators``, verify the pack with ``guessed=true``.
         """
-        elements, fault = await translate_trade_errors(self._barcodes.read(text))
+        elements, fault = await translate_supply_chain_errors(self._barcodes.read(text))
         shown = Barcode(
             gtin=elements.get("01"), serial=elements.get("21"), lot=elements.get("10"), expiry=elements.get("17")
         )
@@ -249,7 +253,7 @@ class ProductRoutes:
             unit = self._trade.stock.unit(self._pack(gtin, serial, None))
             return await trio.to_thread.run_sync(self._trade.trace.of, unit)
 
-        return PackHistory(gtin=gtin, serial=serial, history=await translate_trade_errors(found()))
+        return PackHistory(gtin=gtin, serial=serial, history=await translate_supply_chain_errors(found()))
 
     @route(operations.STOCK.name, reveals=Reveals.GOODS)
     async def stock(self) -> StockList:
@@ -259,25 +263,25 @@ class ProductRoutes:
     @route(operations.CATALOG.name, reveals=Reveals.GOODS)
     async def catalog(self) -> Catalog:
         """The names and strengths that this member has given to products."""
-        return Catalog(products=await trio.to_thread.run_sync(self._trade.book.products))
+        return Catalog(products=await trio.to_thread.run_sync(self._trade.stock_store.products))
 
     @route(operations.NAME_PRODUCTS.name, reveals=Reveals.GOODS, body=JSON.of(ProductTable).up_to(CATALOG_BYTES_MAX))
     async def name_products(self, request: Request) -> CatalogChanges:
         """Store names and strengths of products, for the pharmacy's pages. Each replaces the one with its GTIN."""
-        wish, book = decode_json(await request.body(), ProductTable), self._trade.book
+        body, book = decode_json(await request.body(), ProductTable), self._trade.stock_store
 
         def store() -> CatalogChanges:
-            named = [Product(gtin=gs1.gtin(row.gtin), name=row.name, strength=row.strength) for row in wish.products]
+            named = [Product(gtin=gs1.gtin(row.gtin), name=row.name, strength=row.strength) for row in body.products]
             old, new = ({each.gtin: each for each in products} for products in (book.products(), named))
             changed = [each for each in new.values() if old.get(each.gtin) != each]
-            added, removed = len(new.keys() - old.keys()), old.keys() - new.keys() if wish.replace else set()
-            if not wish.dry_run:
+            added, removed = len(new.keys() - old.keys()), old.keys() - new.keys() if body.replace else set()
+            if not body.dry_run:
                 book.change_products(put=changed, remove=removed)
             return CatalogChanges(
                 added=added, corrected=len(changed) - added, unchanged=len(new) - len(changed), removed=len(removed)
             )
 
-        return await translate_trade_errors(trio.to_thread.run_sync(store))
+        return await translate_supply_chain_errors(trio.to_thread.run_sync(store))
 
     @route(operations.SHIPMENTS.name, reveals=Reveals.GOODS)
     async def shipments(self) -> Shipments:
@@ -291,7 +295,7 @@ class ProductRoutes:
     )
     async def trade_rights(self) -> ProductRights:
         """The members that make products, with their company prefixes, and the regulators."""
-        return show_product_rights(self._ledger.state)
+        return show_prefix_owners_and_regulators(self._ledger.state)
 
     @route(operations.LOT.name, reveals=Reveals.GOODS)
     async def lot(self, gtin: InPath, lot: InPath) -> LotStatus:
@@ -313,14 +317,14 @@ class ProductRoutes:
 
         The list only includes quarantines in blocks that are stored here; ``from`` is the lowest height.
         """
-        found = await trio.to_thread.run_sync(partial(self._trade.cases.waiting, overdue=overdue))
+        found = await trio.to_thread.run_sync(partial(self._trade.quarantines.waiting, overdue=overdue))
         return QuarantineList(quarantines=found, from_=self._ledger.history_from)
 
     @route(operations.QUARANTINE.name, reveals=Reveals.GOODS)
     async def quarantine(self, quarantine: InPath) -> QuarantinedPacks:
         """Packs in quarantine: the reason, the time, and the decision."""
         raw = parse_id_param(IdKind.QUARANTINE, quarantine, "quarantine")
-        shown = await trio.to_thread.run_sync(self._trade.cases.show, raw)
+        shown = await trio.to_thread.run_sync(self._trade.quarantines.show, raw)
         if shown is None:
             raise not_found_error("quarantine", "product.no_quarantine")
         return shown
@@ -356,9 +360,9 @@ class ImplantRoutes:
 
         ``complete`` is false if that hospital did not say which devices it knows only by lot.
         """
-        wish = decode_json(await request.body(), ImplantSource)
-        patient = parse_did_param(wish.patient, "patient")
-        is_complete = await translate_trade_errors(self._implants.import_from_hospital(patient, wish.hospital))
+        body = decode_json(await request.body(), ImplantSource)
+        patient = parse_did_param(body.patient, "patient")
+        is_complete = await translate_supply_chain_errors(self._implants.import_from_hospital(patient, body.hospital))
         return ImplantList(implants=await self._lines(patient), complete=is_complete)
 
     async def _lines(self, patient: bytes | None, *, recalled: bool = False) -> list[ImplantedDevice]:
@@ -379,31 +383,31 @@ class ImplantRoutes:
 _VERDICTS = {"sent": "not-here", "given-here": "dispensed"}
 
 
-def _with_answer(shown: PackVerdict, answer: ScanVerdict) -> PackVerdict:
+def _with_answer(shown: PackVerdict, verdict: ScanVerdict) -> PackVerdict:
     """Add the verification result to the ledger's verdict, which changes only if ``genuine`` would be wrong."""
-    if shown.verdict == "genuine" and answer.colour != "green":
-        shown.verdict, shown.reason = _VERDICTS.get(answer.code, answer.code), answer.code
-    shown.answer = answer.code
+    if shown.verdict == "genuine" and verdict.colour != "green":
+        shown.verdict, shown.reason = _VERDICTS.get(verdict.code, verdict.code), verdict.code
+    shown.answer = verdict.code
     return shown
 
 
-def _gs1_data(answer: ScanVerdict) -> Gs1Verification:
+def _gs1_data(verdict: ScanVerdict) -> Gs1Verification:
     """Return the field ``data`` of a verification message."""
     return Gs1Verification(
-        verified=answer.failure is None,
-        verification_failure_reason=answer.failure or UNSET,
-        additional_info=answer.information or UNSET,
+        verified=verdict.failure is None,
+        verification_failure_reason=verdict.failure or UNSET,
+        additional_info=verdict.information or UNSET,
     )
 
 
-def _refuse_message(answer: ScanVerdict) -> None:
+def _refuse_message(verdict: ScanVerdict) -> None:
     """Refuse a verification message that this node cannot answer, since a partner takes "not verified" for a fake.
 
     Raises:
         ProblemError: no member makes the product (404), or this node may be out of date (503).
     """
-    if answer.code == "not-covered":
+    if verdict.code == "not-covered":
         raise not_found_error("manufacturer of this product", "product.not_maker")
-    if answer.code == "cannot-say":
+    if verdict.code == "cannot-say":
         code = "product.cannot_say"
         raise ProblemError(503, code, message_for_code(code), hint=hint_for_code(code))

@@ -11,9 +11,9 @@ from caretrace.protocol.ids import IdKind
 from node.hospital.supply_chain.lot_stock import Preference
 from node.hospital.supply_chain.operations import ShippingAgreement
 from node.hospital.supply_chain.sending import Submission
-from node.hospital.supply_chain.serials import is_placeholder, placeholder_serials
-from node.hospital.supply_chain.stock import Pack, TradeError
-from node.hospital.supply_chain.wiring import SupplyChain
+from node.hospital.supply_chain.serials import is_placeholder_serial, placeholder_serials
+from node.hospital.supply_chain.stock import Pack, SupplyChainError
+from node.hospital.supply_chain.wiring import SupplyChainComponents
 from node.servers.api.responses import parse_did_param, parse_id_param
 
 ISSUED_MAX = 500
@@ -21,266 +21,288 @@ MISPRINTS_SHOWN_MAX = 10
 
 
 @singledispatch
-async def submit_operation(wish: goods.Form, _trade: SupplyChain) -> list[Submission]:
+async def submit_operation(operation: goods.Form, _trade: SupplyChainComponents) -> list[Submission]:
     """Submit the transactions of a supply chain operation."""
-    raise TypeError(f"{type(wish).__name__} is only a part of an operation")
+    raise TypeError(f"{type(operation).__name__} is not a complete supply chain operation")
 
 
 @submit_operation.register
-async def _commission(wish: goods.Commission, trade: SupplyChain) -> list[Submission]:
-    if wish.lot is None:
-        raise TradeError("request.invalid", "name the lot of the packs", "lot")
-    if wish.quantity is not None:
-        return [await trade.desk.commission(*_counted_lot(wish), wish.expiry_s, placeholder_serials(wish.quantity))]
-    serials = [pack.serial for pack in _numbered(wish)]
-    if any(map(is_placeholder, serials)):
-        raise TradeError(
+async def _commission(operation: goods.Commission, trade: SupplyChainComponents) -> list[Submission]:
+    if operation.lot is None:
+        raise SupplyChainError("request.invalid", "name the lot of the packs", "lot")
+    if operation.quantity is not None:
+        return [
+            await trade.shipping.commission(
+                *_counted_lot(operation), operation.expiry_s, placeholder_serials(operation.quantity)
+            )
+        ]
+    serials = [pack.serial for pack in _numbered(operation)]
+    if any(map(is_placeholder_serial, serials)):
+        raise SupplyChainError(
             "product.serials", "this serial number format is reserved for packs without serial numbers", "serials"
         )
-    return [await trade.desk.commission(gs1.gtin(wish.gtin), gs1.lot(wish.lot), wish.expiry_s, serials)]
+    return [
+        await trade.shipping.commission(gs1.gtin(operation.gtin), gs1.lot(operation.lot), operation.expiry_s, serials)
+    ]
 
 
 @submit_operation.register
-async def _packing(wish: goods.Packing, trade: SupplyChain) -> list[Submission]:
-    return await trade.contents.put_in(_all_packs(wish, trade), _labels(wish), gs1.sscc(wish.sscc))
+async def _packing(operation: goods.Packing, trade: SupplyChainComponents) -> list[Submission]:
+    return await trade.contents.put_in(_all_packs(operation, trade), _labels(operation), gs1.sscc(operation.sscc))
 
 
 @submit_operation.register
-async def _unpack(wish: goods.Unpack, trade: SupplyChain) -> list[Submission]:
-    labels, sscc = _labels(wish), gs1.sscc(wish.sscc)
-    if wish.packs or labels:
-        packs = _all_packs(wish, trade, trade.stock.container(sscc).holding)
+async def _unpack(operation: goods.Unpack, trade: SupplyChainComponents) -> list[Submission]:
+    labels, sscc = _labels(operation), gs1.sscc(operation.sscc)
+    if operation.packs or labels:
+        packs = _all_packs(operation, trade, trade.stock.container(sscc).holding)
         return await trade.contents.take_out(packs, labels, sscc)
-    return [await trade.desk.unpack(sscc)]
+    return [await trade.shipping.unpack(sscc)]
 
 
 @submit_operation.register
-async def _ship(wish: goods.Ship, trade: SupplyChain) -> list[Submission]:
-    agreed = ShippingAgreement(tuple(wish.documents), wish.price, wish.until_s)
-    return [await trade.desk.ship(_all_packs(wish, trade), _labels(wish), wish.to, agreed)]
+async def _ship(operation: goods.Ship, trade: SupplyChainComponents) -> list[Submission]:
+    agreed = ShippingAgreement(tuple(operation.documents), operation.price, operation.until_s)
+    return [await trade.shipping.ship(_all_packs(operation, trade), _labels(operation), operation.to, agreed)]
 
 
 @submit_operation.register
-async def _receive(wish: goods.Receive, trade: SupplyChain) -> list[Submission]:
-    shipment = parse_id_param(IdKind.HOLDING, wish.shipment, "shipment")
-    packs, labels = _all_packs(wish, trade, shipment), _labels(wish)
+async def _receive(operation: goods.Receive, trade: SupplyChainComponents) -> list[Submission]:
+    shipment = parse_id_param(IdKind.HOLDING, operation.shipment, "shipment")
+    packs, labels = _all_packs(operation, trade, shipment), _labels(operation)
     if not packs and not labels:
-        return [await trade.desk.receive(shipment, accept=wish.accept)]
-    if not wish.accept:
-        raise TradeError(
+        return [await trade.shipping.receive(shipment, accept=operation.accept)]
+    if not operation.accept:
+        raise SupplyChainError(
             "request.invalid", "a shipment, or what is left of it, can only be sent back as a whole", "accept"
         )
-    return await trade.answers.receive(shipment, trade.answers.inside(shipment, packs, labels))
+    return await trade.partial_shipments.receive(shipment, trade.partial_shipments.inside(shipment, packs, labels))
 
 
 @submit_operation.register
-async def _cancel(wish: goods.Cancel, trade: SupplyChain) -> list[Submission]:
-    shipment = parse_id_param(IdKind.HOLDING, wish.shipment, "shipment")
-    goods = trade.answers.inside(shipment, _all_packs(wish, trade, shipment), _labels(wish))
-    return await trade.answers.cancel(shipment, goods)
+async def _cancel(operation: goods.Cancel, trade: SupplyChainComponents) -> list[Submission]:
+    shipment = parse_id_param(IdKind.HOLDING, operation.shipment, "shipment")
+    goods = trade.partial_shipments.inside(shipment, _all_packs(operation, trade, shipment), _labels(operation))
+    return await trade.partial_shipments.cancel(shipment, goods)
 
 
 @submit_operation.register
-async def _loss(wish: goods.Loss, trade: SupplyChain) -> list[Submission]:
-    return await trade.answers.report_loss(parse_id_param(IdKind.HOLDING, wish.shipment, "shipment"))
+async def _loss(operation: goods.Loss, trade: SupplyChainComponents) -> list[Submission]:
+    return await trade.partial_shipments.report_loss(parse_id_param(IdKind.HOLDING, operation.shipment, "shipment"))
 
 
 @submit_operation.register
-async def _dispense(wish: goods.Dispense, trade: SupplyChain) -> list[Submission]:
-    return [await trade.counter.dispense(_from_stock(wish, trade), parse_did_param(wish.patient, "patient"))]
+async def _dispense(operation: goods.Dispense, trade: SupplyChainComponents) -> list[Submission]:
+    return [
+        await trade.dispensing.dispense(_from_stock(operation, trade), parse_did_param(operation.patient, "patient"))
+    ]
 
 
 @submit_operation.register
-async def _issue(wish: goods.Issue, trade: SupplyChain) -> list[Submission]:
-    if (wish.quantity or len(wish.serials)) > ISSUED_MAX:
-        raise TradeError("request.invalid", f"a ward gets at most {ISSUED_MAX} packs at once", "serials")
+async def _issue(operation: goods.Issue, trade: SupplyChainComponents) -> list[Submission]:
+    if (operation.quantity or len(operation.serials)) > ISSUED_MAX:
+        raise SupplyChainError("request.invalid", f"a ward gets at most {ISSUED_MAX} packs at once", "serials")
     packs = (
-        trade.lot_stock.choose_for_dispensing(*_counted_lot(wish), wish.quantity) if wish.quantity else _numbered(wish)
+        trade.lot_stock.choose_for_dispensing(*_counted_lot(operation), operation.quantity)
+        if operation.quantity
+        else _numbered(operation)
     )
-    return await trade.counter.issue(packs, wish.ward)
+    return await trade.dispensing.issue(packs, operation.ward)
 
 
 @submit_operation.register
-async def _implant(wish: goods.Implant, trade: SupplyChain) -> list[Submission]:
-    patient = parse_did_param(wish.patient, "patient")
-    if wish.serial is None and wish.serial_unknown and trade.lot_stock.has_serials(*_lot_of_pack(wish)):
-        trade.implants.record_by_lot(*_lot_of_pack(wish), wish.expiry, patient)
+async def _implant(operation: goods.Implant, trade: SupplyChainComponents) -> list[Submission]:
+    patient = parse_did_param(operation.patient, "patient")
+    if operation.serial is None and operation.serial_unknown and trade.lot_stock.has_serials(*_lot_of_pack(operation)):
+        trade.implants.record_by_lot(*_lot_of_pack(operation), operation.expiry, patient)
         return []
-    return [await trade.implants.implant(_from_stock(wish, trade), patient)]
+    return [await trade.implants.implant(_from_stock(operation, trade), patient)]
 
 
 @submit_operation.register
-async def _take_back(wish: goods.TakeBack, trade: SupplyChain) -> list[Submission]:
-    if wish.serial is not None or wish.patient is None:
-        return [await trade.counter.take_back(_one_pack(wish))]
-    patient = parse_did_param(wish.patient, "patient")
-    if trade.implants.remove_by_lot(*_lot_of_pack(wish), patient):
+async def _take_back(operation: goods.TakeBack, trade: SupplyChainComponents) -> list[Submission]:
+    if operation.serial is not None or operation.patient is None:
+        return [await trade.dispensing.take_back(_one_pack(operation))]
+    patient = parse_did_param(operation.patient, "patient")
+    if trade.implants.remove_by_lot(*_lot_of_pack(operation), patient):
         return []
-    pack = _one_pack(wish, lambda gtin, lot: trade.lot_stock.given_to(gtin, lot, patient)[0])
-    return [await trade.counter.take_back(pack)]
+    pack = _one_pack(operation, lambda gtin, lot: trade.lot_stock.given_to(gtin, lot, patient)[0])
+    return [await trade.dispensing.take_back(pack)]
 
 
 @submit_operation.register
-async def _undo(wish: goods.Undo, trade: SupplyChain) -> list[Submission]:
-    if len({wish.patient, wish.ward} - {None}) > (wish.quantity is not None):
-        raise TradeError("request.invalid", "name a patient or a ward, and only with a quantity", "quantity")
-    if wish.quantity is None:
-        return await trade.mistakes.undo(_numbered(wish))
-    lot = _counted_lot(wish)
-    if wish.patient is not None:
-        recipient = parse_did_param(wish.patient, "patient")
-        if wish.quantity == 1 and trade.implants.remove_by_lot(*lot, recipient):
+async def _undo(operation: goods.Undo, trade: SupplyChainComponents) -> list[Submission]:
+    if len({operation.patient, operation.ward} - {None}) > (operation.quantity is not None):
+        raise SupplyChainError(
+            "request.invalid", "give a patient or a ward only with a quantity, and never both", "quantity"
+        )
+    if operation.quantity is None:
+        return await trade.undo_service.undo(_numbered(operation))
+    lot = _counted_lot(operation)
+    if operation.patient is not None:
+        recipient = parse_did_param(operation.patient, "patient")
+        if operation.quantity == 1 and trade.implants.remove_by_lot(*lot, recipient):
             return []
-    elif wish.ward is not None:
-        recipient = trade.book.ward(wish.ward)
+    elif operation.ward is not None:
+        recipient = trade.stock_store.ward(operation.ward)
     else:
-        return await trade.mistakes.undo(trade.lot_stock.ended_last(*lot, wish.quantity))
-    return await trade.mistakes.undo(trade.lot_stock.given_to(*lot, recipient, wish.quantity))
+        return await trade.undo_service.undo(trade.lot_stock.ended_last(*lot, operation.quantity))
+    return await trade.undo_service.undo(trade.lot_stock.given_to(*lot, recipient, operation.quantity))
 
 
 @submit_operation.register
-async def _uncommission(wish: goods.Uncommission, trade: SupplyChain) -> list[Submission]:
-    return [await trade.mistakes.uncommission(_one_pack(wish, trade.lot_stock.commissioned_last))]
+async def _uncommission(operation: goods.Uncommission, trade: SupplyChainComponents) -> list[Submission]:
+    return [await trade.undo_service.uncommission(_one_pack(operation, trade.lot_stock.commissioned_last))]
 
 
 @submit_operation.register
-async def _correct_lot(wish: goods.CorrectLot, trade: SupplyChain) -> list[Submission]:
-    pack = _one_pack(wish, trade.lot_stock.commissioned_last)
-    return [await trade.lots.correct(pack, gs1.lot(wish.new_lot), wish.new_expiry_s)]
+async def _correct_lot(operation: goods.CorrectLot, trade: SupplyChainComponents) -> list[Submission]:
+    pack = _one_pack(operation, trade.lot_stock.commissioned_last)
+    return [await trade.lots.correct(pack, gs1.lot(operation.new_lot), operation.new_expiry_s)]
 
 
 @submit_operation.register
-async def _derive(wish: goods.Derive, trade: SupplyChain) -> list[Submission]:
-    return await trade.lots.derive(_lot_name(wish), [_lot_name(source) for source in wish.sources])
+async def _derive(operation: goods.Derive, trade: SupplyChainComponents) -> list[Submission]:
+    return await trade.lots.derive(_lot_name(operation), [_lot_name(source) for source in operation.sources])
 
 
 @submit_operation.register
-async def _scan(wish: goods.Scan, trade: SupplyChain) -> list[Submission]:
-    return [await trade.counter.scan(_one_pack(wish))]
+async def _scan(operation: goods.Scan, trade: SupplyChainComponents) -> list[Submission]:
+    return [await trade.dispensing.scan(_one_pack(operation))]
 
 
 @submit_operation.register
-async def _decommission(wish: goods.Decommission, trade: SupplyChain) -> list[Submission]:
-    return await trade.counter.decommission(_each_pack(wish, trade, "quarantined first"), wish.ending)
+async def _decommission(operation: goods.Decommission, trade: SupplyChainComponents) -> list[Submission]:
+    return await trade.dispensing.decommission(_each_pack(operation, trade, "quarantined first"), operation.ending)
 
 
 @submit_operation.register
-async def _quarantine(wish: goods.Quarantine, trade: SupplyChain) -> list[Submission]:
+async def _quarantine(operation: goods.Quarantine, trade: SupplyChainComponents) -> list[Submission]:
     return await _without_misprints(
         trade,
-        _each_pack(wish, trade, "usable only"),
-        lambda packs: trade.counter.quarantine(packs, wish.reason),
+        _each_pack(operation, trade, "usable only"),
+        lambda packs: trade.dispensing.quarantine(packs, operation.reason),
         "in quarantine",
     )
 
 
 @submit_operation.register
-async def _resolve(wish: goods.Resolve, trade: SupplyChain) -> list[Submission]:
-    return [await trade.counter.resolve(parse_id_param(IdKind.QUARANTINE, wish.quarantine, "quarantine"), wish.finding)]
+async def _resolve(operation: goods.Resolve, trade: SupplyChainComponents) -> list[Submission]:
+    return [
+        await trade.dispensing.resolve(
+            parse_id_param(IdKind.QUARANTINE, operation.quarantine, "quarantine"), operation.finding
+        )
+    ]
 
 
 @submit_operation.register
-async def _recall(wish: goods.Recall, trade: SupplyChain) -> list[Submission]:
-    gtin, lot = gs1.gtin(wish.gtin), gs1.lot(wish.lot)
-    packs = [Pack(gtin, gs1.serial(serial), lot) for serial in wish.serials]
+async def _recall(operation: goods.Recall, trade: SupplyChainComponents) -> list[Submission]:
+    gtin, lot = gs1.gtin(operation.gtin), gs1.lot(operation.lot)
+    packs = [Pack(gtin, gs1.serial(serial), lot) for serial in operation.serials]
     return await _without_misprints(
-        trade, packs, lambda packs: trade.counter.recall(gtin, lot, packs, wish.level, wish.reason), "recalled"
+        trade,
+        packs,
+        lambda packs: trade.dispensing.recall(gtin, lot, packs, operation.level, operation.reason),
+        "recalled",
     )
 
 
 # --- The packs that an operation names --------------------------------------------------------------------------------
 
 
-def _numbered(wish: goods.NumberedPacks) -> list[Pack]:
+def _numbered(operation: goods.NumberedPacks) -> list[Pack]:
     """Return the individual packs, normalised."""
-    if not wish.serials:
-        raise TradeError("request.invalid", "name the packs' serial numbers", "serials")
-    gtin, lot = gs1.gtin(wish.gtin), None if wish.lot is None else gs1.lot(wish.lot)
-    return [Pack(gtin, gs1.serial(serial), lot) for serial in wish.serials]
+    if not operation.serials:
+        raise SupplyChainError("request.invalid", "name the packs' serial numbers", "serials")
+    gtin, lot = gs1.gtin(operation.gtin), None if operation.lot is None else gs1.lot(operation.lot)
+    return [Pack(gtin, gs1.serial(serial), lot) for serial in operation.serials]
 
 
-def _counted_lot(wish: goods.Packs) -> tuple[str, str]:
+def _counted_lot(operation: goods.Packs) -> tuple[str, str]:
     """Return GTIN and lot of a quantity, normalised."""
-    if wish.serials or wish.lot is None:
-        raise TradeError("request.invalid", "a quantity requires a lot, and no serial numbers", "quantity")
-    return gs1.gtin(wish.gtin), gs1.lot(wish.lot)
+    if operation.serials or operation.lot is None:
+        raise SupplyChainError("request.invalid", "a quantity requires a lot, and no serial numbers", "quantity")
+    return gs1.gtin(operation.gtin), gs1.lot(operation.lot)
 
 
 def _each_pack(
-    wish: goods.Packs, trade: SupplyChain, preference: Preference, inside: bytes | None = None
+    operation: goods.Packs, trade: SupplyChainComponents, preference: Preference, inside: bytes | None = None
 ) -> list[Pack]:
     """Return the packs one by one. A quantity is taken from the unpacked stock, or from ``inside`` a holding."""
-    if wish.quantity is None:
-        return _numbered(wish)
-    return trade.lot_stock.choose(*_counted_lot(wish), wish.quantity, preference, inside)
+    if operation.quantity is None:
+        return _numbered(operation)
+    return trade.lot_stock.choose(*_counted_lot(operation), operation.quantity, preference, inside)
 
 
-def _all_packs(wish: goods.Goods, trade: SupplyChain, inside: bytes | None = None) -> list[Pack]:
+def _all_packs(operation: goods.Goods, trade: SupplyChainComponents, inside: bytes | None = None) -> list[Pack]:
     """Return the packs of all products."""
-    counted = [_counted_lot(packs) for packs in wish.packs if packs.quantity is not None]
+    counted = [_counted_lot(packs) for packs in operation.packs if packs.quantity is not None]
     if len(set(counted)) < len(counted):
-        raise TradeError("request.invalid", "give one quantity for each lot", "packs")
-    return [pack for packs in wish.packs for pack in _each_pack(packs, trade, "usable first", inside)]
+        raise SupplyChainError("request.invalid", "give one quantity for each lot", "packs")
+    return [pack for packs in operation.packs for pack in _each_pack(packs, trade, "usable first", inside)]
 
 
-def _labels(wish: goods.Goods) -> list[str]:
+def _labels(operation: goods.Goods) -> list[str]:
     """Return the containers' SSCCs."""
-    return [gs1.sscc(label) for label in wish.containers]
+    return [gs1.sscc(label) for label in operation.containers]
 
 
-def _lot_of_pack(wish: goods.Single) -> tuple[str, str]:
+def _lot_of_pack(operation: goods.Single) -> tuple[str, str]:
     """Return GTIN and lot of a pack without a serial number, normalised."""
-    if wish.lot is None:
-        raise TradeError("request.invalid", "name the serial number, or at least the lot", "serial")
-    return gs1.gtin(wish.gtin), gs1.lot(wish.lot)
+    if operation.lot is None:
+        raise SupplyChainError("request.invalid", "name the serial number, or at least the lot", "serial")
+    return gs1.gtin(operation.gtin), gs1.lot(operation.lot)
 
 
-def _one_pack(wish: goods.Single, of_lot: Callable[[str, str], Pack] | None = None) -> Pack:
+def _one_pack(operation: goods.Single, of_lot: Callable[[str, str], Pack] | None = None) -> Pack:
     """Return the normalised pack. ``of_lot`` finds one that has no serial number."""
-    if wish.serial is not None:
-        lot = None if wish.lot is None else gs1.lot(wish.lot)
-        return Pack(gs1.gtin(wish.gtin), gs1.serial(wish.serial), lot, wish.expiry)
+    if operation.serial is not None:
+        lot = None if operation.lot is None else gs1.lot(operation.lot)
+        return Pack(gs1.gtin(operation.gtin), gs1.serial(operation.serial), lot, operation.expiry)
     if of_lot is None:
-        raise TradeError("request.invalid", "name the serial number", "serial")
-    return of_lot(*_lot_of_pack(wish))._replace(expiry=wish.expiry)
+        raise SupplyChainError("request.invalid", "name the serial number", "serial")
+    return of_lot(*_lot_of_pack(operation))._replace(expiry=operation.expiry)
 
 
-def _from_stock(wish: goods.Single, trade: SupplyChain) -> Pack:
+def _from_stock(operation: goods.Single, trade: SupplyChainComponents) -> Pack:
     """Return the pack, or any usable one of its lot if these have no serial numbers."""
-    return _one_pack(wish, lambda gtin, lot: trade.lot_stock.choose_for_dispensing(gtin, lot, 1)[0])
+    return _one_pack(operation, lambda gtin, lot: trade.lot_stock.choose_for_dispensing(gtin, lot, 1)[0])
 
 
-def _lot_name(wish: goods.Lot) -> tuple[str, str]:
+def _lot_name(operation: goods.Lot) -> tuple[str, str]:
     """Return the normalised GTIN and lot number."""
-    return gs1.gtin(wish.gtin), gs1.lot(wish.lot)
+    return gs1.gtin(operation.gtin), gs1.lot(operation.lot)
 
 
 async def _without_misprints(
-    trade: SupplyChain, packs: list[Pack], stop: Callable[[list[Pack]], Awaitable[list[Submission]]], done_to: str
+    trade: SupplyChainComponents,
+    packs: list[Pack],
+    stop: Callable[[list[Pack]], Awaitable[list[Submission]]],
+    done_to: str,
 ) -> list[Submission]:
     """Stop packs from being used, even if some of the named packs do not exist.
 
     Raises:
-        TradeError: some packs are unknown; the others were stopped. Or nothing could be done.
+        SupplyChainError: some packs are unknown; the others were stopped. Or nothing could be done.
     """
     refused = await trio.to_thread.run_sync(_misprints, trade, packs)
     known = [pack for pack in packs if pack not in refused]
     if not refused or not known:
         return await stop(packs)
     for done in await stop(known):
-        await trade.settlement.wait_for(done.transaction)
+        await trade.commit_waiter.wait_for(done.transaction)
     first, serials = next(iter(refused.values())), [pack.serial for pack in refused]
     named = ", ".join(serials[:MISPRINTS_SHOWN_MAX]) + (", …" if len(serials) > MISPRINTS_SHOWN_MAX else "")
     detail = f"{len(refused)} of {len(packs)} packs are not on the ledger as named: {named}. The others are {done_to}"
-    raise TradeError(first.code, detail, first.field)
+    raise SupplyChainError(first.code, detail, first.field)
 
 
-def _misprints(trade: SupplyChain, packs: list[Pack]) -> dict[Pack, TradeError]:
+def _misprints(trade: SupplyChainComponents, packs: list[Pack]) -> dict[Pack, SupplyChainError]:
     """Return the packs that are not on the ledger as named, each with the reason."""
-    refused: dict[Pack, TradeError] = {}
+    refused: dict[Pack, SupplyChainError] = {}
     for pack in packs:
         try:
             trade.stock.unit(pack)
-        except TradeError as error:
+        except SupplyChainError as error:
             refused[pack] = error
     return refused

@@ -28,7 +28,7 @@ from node.hospital.ehr.unserved import gaps_of_departed_members
 from node.hospital.member.batching import run_both, run_concurrently
 from node.hospital.records.conversion_status import ConversionStatus
 from node.hospital.records.delayed_release import DelayedReleaseError
-from node.hospital.records.record_search import FOUND_MAX, RelevanceRequest, SearchRequest
+from node.hospital.records.record_search import FOUND_MAX, RecordSearchRequest, RelevanceRequest
 from node.hospital.services import NodeServices, add_custodian_fields, find_creating_transaction
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
 from node.ledger.contracts.people import LINKS_MAX
@@ -41,10 +41,10 @@ from node.servers.api.authorization import (
     RecordFilter,
     caller_acts_for_patient,
     caller_did,
-    not_yours_error,
+    not_a_party_error,
     record_visibility_filter,
 )
-from node.servers.api.delegates import caller_if_records_hidden, is_record_hidden, withheld_error
+from node.servers.api.delegates import caller_if_records_hidden, hidden_from_delegate_error, is_record_hidden
 from node.servers.api.people import list_patient_links
 from node.servers.api.responses import (
     Limit,
@@ -86,7 +86,7 @@ class RecordRoutes:
         self._services = services
         self._ledger = services.ledger
 
-    @route(operations.LIST_RECORDS.name, reveals=Reveals.RECORDS, people=authorization.readers_of_records)
+    @route(operations.LIST_RECORDS.name, reveals=Reveals.RECORDS, people=authorization.allow_chart_readers)
     async def records(
         self,
         request: Request,
@@ -112,18 +112,18 @@ class RecordRoutes:
         is_for_patient = is_own or self._has_pass(request, did, signed_pass)
         others = [link.other for link in list_patient_links(self._services, did) if link.other] if linked else []
         patients = list(dict.fromkeys([did, *others]))
-        question = SyncCoverageQuery(fresh=FRESH_KINDS, is_own=is_for_patient, is_export=is_for_patient and export)
+        query = SyncCoverageQuery(fresh=FRESH_KINDS, is_own=is_for_patient, is_export=is_for_patient and export)
         if not is_for_patient:
             # Attack: simultaneous entries in two trails show that both belong to one person. So only one is logged.
             await self._services.listings.log_listing(did, caller_did(request))
         reader, unlisted = None if is_own else caller_did(request), () if before else patients
-        files, conversions = await self._find_gaps_and_conversions(unlisted, question, did, reader, overview)
-        gaps, select = [gap for each in files for gap in each.gaps], _seen_by(request, self._services, did)
+        charts, conversions = await self._find_gaps_and_conversions(unlisted, query, did, reader, overview)
+        gaps, select = [gap for each in charts for gap in each.gaps], _seen_by(request, self._services, did)
         for each in unlisted:
             gaps += await gaps_of_departed_members(self._ledger.state, each, partial(_is_selected, select))
         found = await _page_of_records(self._services, patients, select, before, RECORDS_MAX if overview else limit)
         found.incomplete = gaps or UNSET
-        found.ehr_copies = [copy for each in files for copy in each.ehr_copies] or UNSET
+        found.ehr_copies = [copy for each in charts for copy in each.ehr_copies] or UNSET
         await add_custodian_fields(self._services, found.records)
         if not overview:
             found.withheld = bool(await caller_if_records_hidden(request, self._services, did)) or UNSET
@@ -131,8 +131,8 @@ class RecordRoutes:
         shown = await _show_overview(self._services, did, reader, found.records, overview, conversions)
         shown.newest = found.records[0].record if found.records else UNSET
         shown.incomplete, shown.ehr_copies = found.incomplete, found.ehr_copies
-        asked: authorization.AuthorizationContext | None = request.scope.get("asked")
-        if asked and not is_own and (access := asked.treatment(did)):
+        context: authorization.AuthorizationContext | None = request.scope.get("asked")
+        if context and not is_own and (access := context.treatment(did)):
             shown.scope = UNSET if access.scope is None else sorted(access.scope)
             if overview == "early" and any(
                 access.is_counted(IdKind.RECORD.parse(each.record)) for each in shown.records
@@ -141,13 +141,13 @@ class RecordRoutes:
         return shown
 
     async def _find_gaps_and_conversions(
-        self, charts: Sequence[bytes], question: SyncCoverageQuery, patient: bytes, reader: bytes | None, overview: str
+        self, charts: Sequence[bytes], query: SyncCoverageQuery, patient: bytes, reader: bytes | None, overview: str
     ) -> tuple[list[ChartCompleteness], ConversionStatus]:
         """Ask for the gaps of some charts, and for an overview's converted originals, in one round trip."""
         catalogue, before = self._services.catalogue, PEOPLE.get(self._ledger.state, patient)
 
         async def find_gaps() -> list[ChartCompleteness]:
-            return [await self._services.gaps.find(each, question) for each in charts]
+            return [await self._services.gaps.find(each, query) for each in charts]
 
         if not overview or (overview == "counts" and not reader):
             return await find_gaps(), ConversionStatus()
@@ -163,7 +163,7 @@ class RecordRoutes:
         logs, member = self._services.patient_logs, self._services.custodian.member
         return bool(signed_pass) and caller_did(request) is None and logs.patient_of(signed_pass, member) == patient
 
-    @route(operations.RECORD.name, reveals=Reveals.RECORDS, people=authorization.readers_of_record)
+    @route(operations.RECORD.name, reveals=Reveals.RECORDS, people=authorization.allow_record_readers)
     async def record(self, request: Request, record: TypedId) -> Record | Refusal:
         """The ledger's data about a record; practitioners only get it if this member would let them read the record."""
         raw = parse_id_param(IdKind.RECORD, record, "record")
@@ -174,14 +174,14 @@ class RecordRoutes:
             return _redirect_to_new_id(IdKind.RECORD.id(current))
         select_visible = record_visibility_filter(request, parse_did_param(shown.patient, "patient"), self._services)
         if not await select_visible([raw]):
-            raise not_yours_error()
+            raise not_a_party_error()
         if await is_record_hidden(request, self._services, raw):
-            raise withheld_error()
+            raise hidden_from_delegate_error()
         await add_custodian_fields(self._services, [shown])
         shown.transaction = await find_creating_transaction(self._services, raw, shown.height)
         return shown
 
-    @route(operations.RELEASE_RECORD.name, reveals=Reveals.NOTHING, people=authorization.signer_of_body, body=PACKED)
+    @route(operations.RELEASE_RECORD.name, reveals=Reveals.NOTHING, people=authorization.allow_signed_body, body=PACKED)
     async def release(self, record: RecordId, request: Request) -> RecordRelease:
         """Let a patient read a delayed record. The body is a MessagePack array with a clinician's key and signature."""
         try:
@@ -368,8 +368,8 @@ async def _relevances(
 
     async def ask(records: tuple[bytes, ...]) -> None:
         request = RelevanceRequest(patient, reader, services.ledger.head.header.height, records)
-        told = await services.catalogue.relevances(request)
-        found.update({IdKind.RECORD.id(raw): each for raw, each in told.items()})
+        relevances = await services.catalogue.relevances(request)
+        found.update({IdKind.RECORD.id(raw): each for raw, each in relevances.items()})
 
     records = tuple(map(IdKind.RECORD.parse, checked))
     async with trio.open_nursery() as nursery:
@@ -403,7 +403,7 @@ async def _sort_by_date(
     """Sort a category's records, which are in order by year, so that a summary gets the newest."""
     kind, most = _SORTED_TYPES[category], SUMMARY_COUNTS[category]
     since = _year(same[most - 1])
-    request = SearchRequest(
+    request = RecordSearchRequest(
         patient=patient,
         reader=reader,
         height=services.ledger.head.header.height,

@@ -15,7 +15,7 @@ from node.ledger.contracts.entries import MEMBERS
 from node.ledger.views.record import list_corrections, show_correction
 from node.ledger.views.rendering import PAGE_LENGTH_MAX
 from node.servers.api import authorization
-from node.servers.api.delegates import is_record_hidden, withheld_error
+from node.servers.api.delegates import hidden_from_delegate_error, is_record_hidden
 from node.servers.api.responses import (
     BeforeNumber,
     QueryDid,
@@ -40,7 +40,7 @@ class CorrectionRoutes:
         self._ledger = services.ledger
         self._custodian = services.custodian
 
-    @route(operations.CORRECTIONS.name, reveals=Reveals.RECORDS, people=authorization.patient_or_read_delegates)
+    @route(operations.CORRECTIONS.name, reveals=Reveals.RECORDS, people=authorization.allow_patient_or_read_delegates)
     async def corrections(
         self,
         request: Request,
@@ -63,12 +63,12 @@ class CorrectionRoutes:
         ]
         return CorrectionPage(corrections=[self._with_reasons(each) for each in listed], next=following)
 
-    @route(operations.CORRECTION.name, reveals=Reveals.RECORDS, people=authorization.patient_of_record)
+    @route(operations.CORRECTION.name, reveals=Reveals.RECORDS, people=authorization.allow_patient_of_record)
     async def correction(self, request: Request, record: RecordId) -> Correction:
         """What a patient wants corrected in a record, and what the hospital has answered."""
         raw = parse_id_param(IdKind.RECORD, record, "record")
         if await is_record_hidden(request, self._services, raw):
-            raise withheld_error()
+            raise hidden_from_delegate_error()
         shown = show_correction(self._ledger.state, raw)
         if shown is None:
             raise not_found_error("request for a correction", "correction.not_found")
@@ -95,5 +95,7 @@ class CorrectionRoutes:
             return None  # Its block is not stored here. The request is still in the state.
         assert place is not None, "every state entry comes from a transaction"
         height, index = place
-        sealed = decode_transaction(self._ledger.block(height).envelopes[index]).arguments.words
-        return find_words(self._custodian.encryption_secrets, sealed, Words(self._custodian.chain_id, patient, speaker))
+        encrypted = decode_transaction(self._ledger.block(height).envelopes[index]).arguments.words
+        return find_words(
+            self._custodian.encryption_secrets, encrypted, Words(self._custodian.chain_id, patient, speaker)
+        )

@@ -15,13 +15,13 @@ from caretrace.protocol.record import forget_preimage
 from caretrace.protocol.signatures import SignatureError, verify_signature
 from node.hospital.member.threads import in_thread
 from node.hospital.records.conversion import RecordConverter
-from node.hospital.records.copies import CopyError
+from node.hospital.records.copies import RecordCopyError
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import PEOPLE, RECORDS, current_member_name
 from node.ledger.views.record import list_erasures, show_erasure
 from node.ledger.views.trail import audit_trail, show_member_removal
 from node.servers.api import authorization
-from node.servers.api.delegates import caller_if_excluded_delegate, is_record_hidden, withheld_error
+from node.servers.api.delegates import caller_if_excluded_delegate, hidden_from_delegate_error, is_record_hidden
 from node.servers.api.responses import (
     ProblemError,
     RecordId,
@@ -53,7 +53,7 @@ class CopyAndErasureRoutes:
         self._member = services.custodian.member
         self._copies = services.copies
 
-    @route(operations.FORGET_RECORD.name, reveals=Reveals.NOTHING, people=authorization.signer_of_body, body=PACKED)
+    @route(operations.FORGET_RECORD.name, reveals=Reveals.NOTHING, people=authorization.allow_signed_body, body=PACKED)
     async def forget(self, record: RecordId, request: Request) -> ForgottenRecord:
         """Remove the digests by which this member recognises an erased version. An import can then add it again.
 
@@ -91,7 +91,7 @@ class CopyAndErasureRoutes:
             size_bytes, come_bytes = await self._copies.fetch(
                 parse_id_param(IdKind.RECORD, record, "record"), anew=anew
             )
-        except CopyError as error:
+        except RecordCopyError as error:
             status = 503 if error.code == "custodian.unreachable" else 403
             raise ProblemError(status, error.code, str(error), hint=hint_for_code(error.code)) from None
         return CopyProgress(record=record, member=self._member, bytes=size_bytes, fetched=come_bytes)
@@ -106,7 +106,7 @@ class CopyAndErasureRoutes:
         following = first + ERASURES_PER_PAGE_MAX if len(found) == ERASURES_PER_PAGE_MAX else None
         return ErasurePage(erasures=found, next=following, height=self._ledger.head.header.height)
 
-    @route(operations.ERASURE.name, reveals=Reveals.RECORDS, people=authorization.patient_of_record)
+    @route(operations.ERASURE.name, reveals=Reveals.RECORDS, people=authorization.allow_patient_of_record)
     async def erasure(self, request: Request, record: RecordId) -> Erasure:
         """Each holder's answer to an erasure, the missing answers, and the people who had read the record."""
         raw = parse_id_param(IdKind.RECORD, record, "record")
@@ -114,31 +114,33 @@ class CopyAndErasureRoutes:
         if shown is None:
             raise not_found_error("record", "record.not_found")
         if await is_record_hidden(request, self._services, raw):
-            raise withheld_error()
+            raise hidden_from_delegate_error()
         is_excluded = caller_if_excluded_delegate(request, self._services, parse_did_param(shown.patient, "patient"))
         height, readers = self._ledger.head.header.height, []
         for holder in shown.holders:
             is_gone = holder.member in shown.never_answered
             holder.removed = show_member_removal(self._ledger, holder.member, height) if is_gone else None
-        for number, line in enumerate(audit_trail(self._ledger, raw, height)):
-            await yield_periodically(number)
-            if line.action == "read" and line.served and not (is_excluded and line.study):
-                readers.append(_show_reader(add_actor_names(self._services, line, line.actor, line.member)))
+        for index, trail_entry in enumerate(audit_trail(self._ledger, raw, height)):
+            await yield_periodically(index)
+            if trail_entry.action == "read" and trail_entry.served and not (is_excluded and trail_entry.study):
+                readers.append(
+                    _show_reader(add_actor_names(self._services, trail_entry, trail_entry.actor, trail_entry.member))
+                )
         shown.readers, shown.height = readers, height
         return shown
 
 
-def _show_reader(line: TrailLine) -> RecordReader:
-    assert line.served_time, "the record was served"
-    assert line.served_transaction, "the record was served"
+def _show_reader(trail_entry: TrailLine) -> RecordReader:
+    assert trail_entry.served_time, "the record was served"
+    assert trail_entry.served_transaction, "the record was served"
     return RecordReader(
-        time=line.served_time,
-        reader=line.actor,
-        member=line.member,
-        purpose=line.purpose,
-        transaction=line.served_transaction,
-        reader_name=line.actor_name,
-        reader_role=line.actor_role,
-        hospital=line.hospital,
-        ask=line.ask,
+        time=trail_entry.served_time,
+        reader=trail_entry.actor,
+        member=trail_entry.member,
+        purpose=trail_entry.purpose,
+        transaction=trail_entry.served_transaction,
+        reader_name=trail_entry.actor_name,
+        reader_role=trail_entry.actor_role,
+        hospital=trail_entry.hospital,
+        ask=trail_entry.ask,
     )

@@ -32,7 +32,7 @@ from node.hospital.records.ingest_planner import (
     pair_resources_with_records,
 )
 from node.hospital.records.ingest_request import IMPORT, IngestEntry, IngestOptions, IngestResult
-from node.hospital.records.labels import LabelError, LabelKeyError
+from node.hospital.records.labels import InvalidLabelError, LabelKeyUnavailableError
 from node.hospital.records.record_identity import DeliveryOptions, Pairing
 from node.hospital.records.uploads import RecordMetadata, UploadError
 from node.hospital.services import NodeServices
@@ -116,8 +116,8 @@ class IngestRoutes:
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
-        self._deposits = trio.CapacityLimiter(DEPOSITS_MAX)
-        self._filing = IngestService(services.filing)
+        self._uploads = trio.CapacityLimiter(DEPOSITS_MAX)
+        self._ingest_components = IngestService(services.filing)
 
     @route(
         operations.FILE_RECORDS.name,
@@ -171,51 +171,53 @@ class IngestRoutes:
         and ``category``, and may have ``sensitivity``, ``guessed``, ``date``, ``source``, ``unless_named``, and a
         ``name`` for later entries. Corrections, and transactions above 12 KiB, take more transactions.
         """
-        system, wishes = (
-            _system(request, system),
-            self._wishes(request, IngestOptions(go_on, dry_run, again, basis, by, number)),
-        )
+        system = _system(request, system)
+        options = self._ingest_options(request, IngestOptions(go_on, dry_run, again, basis, by, number))
         patient = await self._stamped(stamp, number) if stamp else patient
         if several:
-            return await self._add_several(request, patient, system, wishes, wait)
+            return await self._add_several(request, patient, system, options, wait)
         if dry_run or go_on:
-            raise ProblemError(400, "request.invalid", "dry_run and go_on require several", field="several")
+            raise ProblemError(400, "request.invalid", "`dry_run` and `go_on` require `several`", field="several")
         about = replace(self._about(patient, category, sensitivity, _read_days(day), amends), guessed=guessed)
         about = _loosened(request, about, not_about) if amends else about
-        said = RecordUpload(content=b"", category=category, source=source, unless_named=unless_named, url=url, put=put)
-        said = msgspec.structs.replace(said, target=target, record=record, new=new, if_version=if_version)
+        upload = RecordUpload(
+            content=b"", category=category, source=source, unless_named=unless_named, url=url, put=put
+        )
+        upload = msgspec.structs.replace(upload, target=target, record=record, new=new, if_version=if_version)
         once = once or unless_named or category == BY_CONTENT or bool(put or record or if_version)
-        filed = await self._take(request, _entry(request, said, about, system), wishes, once=once)
+        result = await self._take(request, _entry(request, upload, about, system), options, once=once)
         log_reclassification(by, amends, about.not_about, about.overrides)
-        return ingest_response(filed, await self._status(filed, wait))
+        return ingest_response(result, await self._status(result, wait))
 
     async def _stamped(self, stamp: str, named_by: Sequence[str]) -> str:
         """Return the DID in a ``patient_cache_stamp`` that is still right."""
         did, numbers = stamp.partition("/")[0], self._services.patient_numbers
         known = await numbers.find_patient(did=parse_did_param(did, "patient"))
-        is_same = known is not None and stamp == patient_cache_stamp(did, known.id, known.numbers)
+        is_same = known is not None and stamp == patient_cache_stamp(did, known.id, known.mrns)
         if not is_same or not all(map(numbers.may_identify, named_by)):
             detail, hint = "the patient's MRNs have changed", "look the patient up again"
             raise ProblemError(412, "patient.unknown", detail, field="patient", hint=hint)
         return did
 
     async def _add_several(
-        self, request: Request, patient: str, system: str, wishes: IngestOptions, wait_s: float
+        self, request: Request, patient: str, system: str, options: IngestOptions, wait_s: float
     ) -> JsonResponse[FiledRecords]:
         if wait_s:
-            raise ProblemError(400, "request.invalid", "wait cannot be combined with several", field="wait")
+            raise ProblemError(
+                400, "request.invalid", "`wait` is not supported in a batch upload (`several`)", field="wait"
+            )
         stated: list[RecordUpload] = await _read_msgpack(request, RecordUploads, STATED_BYTES_MAX)
-        if len(stated) >= BULK_MIN and not wishes.is_dry and (busy := self._services.refusal_of_bulk(())):
+        if len(stated) >= BULK_MIN and not options.is_dry_run and (busy := self._services.refusal_of_bulk(())):
             raise rejection_to_problem(busy)
         entries = [_entry(request, each, self._stated(patient, each), system) for each in stated]
-        with translate_custody_errors():
-            async with self._deposits:
-                made = await self._filing.ingest(entries, wishes)
+        with translate_ingest_errors():
+            async with self._uploads:
+                made = await self._ingest_components.ingest(entries, options)
         return _batch_ingest_response(made)
 
-    async def _status(self, filed: IngestResult, wait_s: float) -> str:
+    async def _status(self, result: IngestResult, wait_s: float) -> str:
         """Wait for the transaction of a record, and return its outcome; empty if there is none by then."""
-        transaction = filed.deposited.transaction if filed.deposited and wait_s else None
+        transaction = result.deposited.transaction if result.deposited and wait_s else None
         outcome = transaction and await wait_for_outcome(
             self._services.ledger, self._services.commits, transaction, wait_s
         )
@@ -233,39 +235,41 @@ class IngestRoutes:
         The body is a MessagePack array with the facts of each resource (``node.formats.analysis.identity_keys``). The
         response has the ``pairing`` for each of them.
         """
-        file, system = (
+        resources, system = (
             await _read_msgpack(request, list[DeduplicationKeys], PAIRINGS_BYTES_MAX),
             _system(request, system),
         )
-        file = [
-            msgspec.structs.replace(each, address=msgspec.structs.replace(each.address, system=system)) for each in file
+        resources = [
+            msgspec.structs.replace(each, address=msgspec.structs.replace(each.address, system=system))
+            for each in resources
         ]
         return Pairings(
             pairings=await in_thread(
-                pair_resources_with_records, self._services.known, parse_did_param(patient, "patient"), file
+                pair_resources_with_records, self._services.known, parse_did_param(patient, "patient"), resources
             )
         )
 
-    async def _take(self, request: Request, entry: IngestEntry, wishes: IngestOptions, *, once: bool) -> IngestResult:
+    async def _take(self, request: Request, entry: IngestEntry, options: IngestOptions, *, once: bool) -> IngestResult:
         try:
-            with translate_custody_errors():
-                async with self._deposits, aclosing(request.stream()) as stream:
-                    return await self._filing.ingest_stream(stream, entry, wishes, once=once)
+            with translate_ingest_errors():
+                async with self._uploads, aclosing(request.stream()) as stream:
+                    return await self._ingest_components.ingest_stream(stream, entry, options, once=once)
         except ClientDisconnect:
             raise ProblemError(
                 400, "http.body_cut_short", "the client disconnected before it had sent the whole body"
             ) from None
 
-    def _wishes(self, request: Request, wishes: IngestOptions) -> IngestOptions:
-        if not wishes.again:
-            return wishes
+    def _ingest_options(self, request: Request, options: IngestOptions) -> IngestOptions:
+        if not options.reimported_ids:
+            return options
         _require_person(request, "again")
-        if not wishes.by or wishes.basis not in RETENTION_BASES:
+        if not options.by or options.legal_basis not in RETENTION_BASES:
             detail = f"the parameter `again` requires `by`, and one of these as `basis`: {', '.join(RETENTION_BASES)}"
-            raise ProblemError(400, "request.invalid", detail, field="basis" if wishes.by else "by")
-        return wishes._replace(
-            again=tuple(
-                self._services.known.first_of(parse_id_param(IdKind.RECORD, each, "again")) for each in wishes.again
+            raise ProblemError(400, "request.invalid", detail, field="basis" if options.by else "by")
+        return options._replace(
+            reimported_ids=tuple(
+                self._services.known.first_of(parse_id_param(IdKind.RECORD, each, "again"))
+                for each in options.reimported_ids
             )
         )
 
@@ -331,7 +335,7 @@ def _system(request: Request, stated: str) -> str:
 
 def _loosened(request: Request, about: RecordMetadata, not_about: tuple[str, ...]) -> RecordMetadata:
     """Let a person's correction remove labels, and replace categories and days. A service client can only add."""
-    require_detectable_topics(not_about)
+    require_detectable_sensitivities(not_about)
     if not_about:
         _require_person(request, "not_about")
     stated = {"category": about.categories, "date": about.days != UNDATED}
@@ -353,8 +357,8 @@ def _require_person(request: Request, field: str) -> None:
 async def _read_msgpack(request: Request, kind: type[T], bytes_max: int) -> T:
     body = bytearray()
     async with aclosing(request.stream()) as stream:
-        async for part in stream:
-            body += part
+        async for chunk in stream:
+            body += chunk
             if len(body) > bytes_max:
                 raise ProblemError(
                     413, "http.body_too_large", f"the body is too large: this path accepts at most {bytes_max} bytes"
@@ -365,7 +369,7 @@ async def _read_msgpack(request: Request, kind: type[T], bytes_max: int) -> T:
         raise ProblemError(400, "bytes.malformed", str(error), hint=hint_for_code("bytes.malformed")) from None
 
 
-def require_detectable_topics(names: Sequence[str]) -> None:
+def require_detectable_sensitivities(names: Sequence[str]) -> None:
     """Check that a record's text can suggest these topics.
 
     Raises:
@@ -405,32 +409,32 @@ _OBSTACLES = {
 """The status of each obstacle, and after how many seconds the client may try again."""
 
 
-def ingest_response(filed: IngestResult, status: str = "") -> JsonResponse[FiledRecord]:
+def ingest_response(result: IngestResult, status: str = "") -> JsonResponse[FiledRecord]:
     """Return the record's id, the record that it corrects, and its transaction, unless it existed before."""
-    shown = _show_ingest_result(filed)
+    shown = _show_ingest_result(result)
     shown.status = status or UNSET
     return json_response(shown, 202 if shown.transaction else 200)
 
 
-def _batch_ingest_response(filed: Sequence[IngestResult]) -> JsonResponse[FiledRecords]:
+def _batch_ingest_response(results: Sequence[IngestResult]) -> JsonResponse[FiledRecords]:
     """Return the results for several contents, in their order."""
-    shown = [_show_ingest_result(each) for each in filed]
+    shown = [_show_ingest_result(each) for each in results]
     return json_response(FiledRecords(records=shown), 202 if any(each.transaction for each in shown) else 200)
 
 
-def _show_ingest_result(filed: IngestResult) -> FiledRecord:
+def _show_ingest_result(result: IngestResult) -> FiledRecord:
     shown = FiledRecord(
-        answer=filed.answer,
-        why=filed.why,
-        guesses=list(filed.guesses),
-        amends=format_id("record", filed.amends) or UNSET,
-        moved_from=filed.moved_from or UNSET,
-        candidates=list(filed.candidates) or UNSET,
-        converts=filed.converts or UNSET,
+        answer=result.answer,
+        why=result.why,
+        guesses=list(result.guesses),
+        amends=format_id("record", result.amends) or UNSET,
+        moved_from=result.moved_from or UNSET,
+        candidates=list(result.candidates) or UNSET,
+        converts=result.converts or UNSET,
     )
-    if made := filed.deposited:
+    if made := result.deposited:
         shown.record, shown.bytes = format_id("record", made.record), made.size_bytes
-        shown.first, shown.version, shown.inherited = filed.first, filed.version, list(filed.inherited)
+        shown.first, shown.version, shown.inherited = result.first, result.version, list(result.inherited)
         shown.transaction = made.transaction.hex() if made.transaction else UNSET
     return shown
 
@@ -438,7 +442,7 @@ def _show_ingest_result(filed: IngestResult) -> FiledRecord:
 async def handle_ingest_error(request: Request, error: Exception) -> Response:
     """Return the error response for records that could not be ingested."""
     assert isinstance(error, IngestError)
-    status, again_s = _OBSTACLES[error.obstacle]
+    status, again_s = _OBSTACLES[error.kind]
     problem = ProblemError(
         status, error.code, str(error), field=error.field, hint=error.hint, retry_after_s=again_s, facts=error.facts
     )
@@ -446,7 +450,7 @@ async def handle_ingest_error(request: Request, error: Exception) -> Response:
 
 
 @contextmanager
-def translate_custody_errors() -> Iterator[None]:
+def translate_ingest_errors() -> Iterator[None]:
     """Convert the errors of ingest, upload and labelling into HTTP problems.
 
     Raises:
@@ -466,13 +470,13 @@ def translate_custody_errors() -> Iterator[None]:
         if error.code == "mempool.full":
             raise rejection_to_problem(TransactionRejection(error.code, str(error))) from None
         raise ProblemError(400, error.code, str(error), hint=hint_for_code(error.code)) from None
-    except LabelError as error:
+    except InvalidLabelError as error:
         raise ProblemError(400, error.code, str(error), field="sensitivity") from None
-    except LabelKeyError as error:
+    except LabelKeyUnavailableError as error:
         raise _label_problem(error) from None
 
 
-def _label_problem(error: LabelKeyError) -> ProblemError:
+def _label_problem(error: LabelKeyUnavailableError) -> ProblemError:
     status = {"labels.not_permitted": 403, "labels.unreachable": 503}.get(error.code, 409)
     retry_after_s = RETRY_AFTER_S if status == 503 else None
     return ProblemError(status, error.code, str(error), hint=hint_for_code(error.code), retry_after_s=retry_after_s)

@@ -25,14 +25,14 @@ from caretrace.keys.encryption import BlobError, SealError
 from caretrace.operations import record as operations
 from caretrace.protocol.codes import CATEGORIES
 from caretrace.protocol.ids import IdKind
-from node.formats.conversion.originals import find_attached_original, is_cda_or_hl7v2
+from node.formats.conversion.originals import find_cda_or_hl7v2_attachment, is_cda_or_hl7v2
 from node.formats.fhir.elements import FhirError
 from node.hospital.member.threads import in_thread
-from node.hospital.records.classification import ReviewedRecord
+from node.hospital.records.classification import RecordClassificationReview
 from node.hospital.records.conversion import RecordConverter
-from node.hospital.records.derivation_table import type_of_fact
+from node.hospital.records.derivation_table import resource_type_of_fact
 from node.hospital.records.ingest import IngestService
-from node.hospital.records.misfiled import MixupReviewer, RecordMixup
+from node.hospital.records.misfiled import IngestMistake, IngestMistakeReviewer
 from node.hospital.records.patient_check import is_about_other_patient
 from node.hospital.services import NodeServices
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
@@ -44,8 +44,8 @@ from node.servers.api.record_ingest import (
     By,
     NotAbout,
     ingest_response,
-    require_detectable_topics,
-    translate_custody_errors,
+    require_detectable_sensitivities,
+    translate_ingest_errors,
 )
 from node.servers.api.responses import (
     JsonResponse,
@@ -78,7 +78,7 @@ class ClassificationReviewRoutes:
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
-        self._filing = IngestService(services.filing)
+        self._ingest_components = IngestService(services.filing)
 
     @route(operations.MISFILED_RECORDS.name, reveals=Reveals.RECORDS)
     async def list_records(self, after: After = "", unstated: Unstated = ()) -> MisfiledPage:
@@ -96,7 +96,7 @@ class ClassificationReviewRoutes:
             try:
                 if reviewed := await in_thread(self._services.misfiled.review, record, unstated):
                     found += await self._found(record, reviewed)
-                    if is_cda_or_hl7v2(reviewed.resource) or find_attached_original(reviewed.resource):
+                    if is_cda_or_hl7v2(reviewed.resource) or find_cda_or_hl7v2_attachment(reviewed.resource):
                         originals.append(format_id("record", record))
             except VaultUnreachableError:
                 raise
@@ -123,12 +123,12 @@ class ClassificationReviewRoutes:
     ) -> JsonResponse[FiledRecord]:
         """Replace a record by one with the same content and the right classification, unless it is already right."""
         _require_categories(unstated)
-        require_detectable_topics(not_about)
+        require_detectable_sensitivities(not_about)
         raw = parse_id_param(IdKind.RECORD, record, "record")
         if RECORDS.get(self._services.ledger.state, raw) is None:
             raise not_found_error("record", "record.not_found")
-        with translate_custody_errors():
-            return ingest_response(await self._filing.reclassify(raw, unstated, not_about, by))
+        with translate_ingest_errors():
+            return ingest_response(await self._ingest_components.reclassify(raw, unstated, not_about, by))
 
     @route(operations.CONVERT.name, reveals=Reveals.RECORDS)
     async def convert(self, record: RecordId, again: Again = False) -> RecordConversion:
@@ -139,19 +139,19 @@ class ClassificationReviewRoutes:
         raw = parse_id_param(IdKind.RECORD, record, "record")
         if RECORDS.get(self._services.ledger.state, raw) is None:
             raise not_found_error("record", "record.not_found")
-        with translate_custody_errors():
+        with translate_ingest_errors():
             done = await RecordConverter(self._services.filing).convert(raw, again=again)
         records, gaps = (done.records, done.all_gaps()) if done else ({}, [])
         return RecordConversion(
             record=format_id("record", raw),
             derived=[
-                DerivedRecord(record=format_id("record", each), type=type_of_fact(name))
+                DerivedRecord(record=format_id("record", each), type=resource_type_of_fact(name))
                 for name, each in records.items()
             ],
             gaps=[UnconvertedFacts(type=each.type, why=each.why) for each in gaps],
         )
 
-    async def _found(self, record: bytes, reviewed: ReviewedRecord) -> list[MisfiledRecord]:
+    async def _found(self, record: bytes, reviewed: RecordClassificationReview) -> list[MisfiledRecord]:
         """Return what is wrong with a record; empty if nothing is."""
         # The review of mixups, which comes next, passes a stay's labels on.
         await in_thread(self._services.known.add_missing_names, record, reviewed.resource)
@@ -167,7 +167,7 @@ class ClassificationReviewRoutes:
         return [_show_misfiled(record, reviewed, is_anothers=is_anothers)]
 
 
-def _show_misfiled(record: bytes, reviewed: ReviewedRecord, *, is_anothers: bool) -> MisfiledRecord:
+def _show_misfiled(record: bytes, reviewed: RecordClassificationReview, *, is_anothers: bool) -> MisfiledRecord:
     stored, right = reviewed.stored, reviewed.right
     return MisfiledRecord(
         record=format_id("record", record),
@@ -212,7 +212,7 @@ class RecordMixupRoutes:
 
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
-        self._review = MixupReviewer(services.filing)
+        self._review = IngestMistakeReviewer(services.filing)
 
     @route(operations.MIXED_UP_RECORDS.name, reveals=Reveals.RECORDS)
     async def list_records(self, patient: PatientDid) -> MixedUpRecords:
@@ -226,12 +226,12 @@ class RecordMixupRoutes:
         did = parse_did_param(patient, "patient")
         doubles = [parse_id_param(IdKind.RECORD, each, "join") for each in join]
         merged = [parse_id_param(IdKind.RECORD, each, "split") for each in split]
-        with translate_custody_errors():
+        with translate_ingest_errors():
             found = await self._review.correct(did, doubles, merged, by)
         return MixedUpRecords(records=[_show_mixup(each, is_corrected=is_corrected) for each, is_corrected in found])
 
 
-def _show_mixup(mixup: RecordMixup, *, is_corrected: bool) -> MixedUpRecord:
+def _show_mixup(mixup: IngestMistake, *, is_corrected: bool) -> MixedUpRecord:
     return MixedUpRecord(
         record=mixup.record,
         kind=mixup.kind,

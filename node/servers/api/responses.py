@@ -92,8 +92,8 @@ class ProblemError(Exception):
         """Return the response for a path: under ``/fhir``, clients expect an OperationOutcome."""
         headers = {} if self.retry_after_s is None else {"retry-after": str(self.retry_after_s)}
         if f"{FHIR_PATH}/" in f"{path}/":
-            said = "; ".join(filter(None, (self.detail, self._hint)))
-            outcome = operation_outcome(self.status, self.code, message_for_code(self.code), said, self._field)
+            message = "; ".join(filter(None, (self.detail, self._hint)))
+            outcome = operation_outcome(self.status, self.code, message_for_code(self.code), message, self._field)
             return Response(msgspec.json.encode(outcome), self.status, headers, FHIR_MEDIA_TYPE)
         problem = Problem(
             type=f"urn:caretrace:problem:{self.code}",
@@ -210,10 +210,10 @@ def parse_hex_id(text: str, field: str) -> bytes:
     return raw
 
 
-def parse_id_param(thing: IdKind, text: str, field: str) -> bytes:
+def parse_id_param(id_kind: IdKind, text: str, field: str) -> bytes:
     """Parse a complete typed identifier, such as ``r-…``."""
     try:
-        return thing.parse(text)
+        return id_kind.parse(text)
     except DecodeError as error:
         raise ProblemError(400, error.code, str(error), field=field) from None
 
@@ -226,21 +226,21 @@ def parse_did_param(text: str, field: str) -> bytes:
         raise ProblemError(400, error.code, str(error), field=field) from None
 
 
-def decode_json(body: bytes, form: type[T]) -> T:
-    """Decode JSON as the type ``form``.
+def decode_json(body: bytes, body_type: type[T]) -> T:
+    """Decode JSON as the type ``body_type``.
 
     Raises:
         ProblemError: it does not match the type.
     """
     try:
-        return msgspec.json.decode(body, type=form)
+        return msgspec.json.decode(body, type=body_type)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise ProblemError(400, "request.invalid", str(error)) from None
 
 
-async def read_body(request: Request, form: type[T]) -> T:
-    """Read a request's JSON object as the type ``form``; a missing body is an empty object."""
-    return decode_json(await request.body() or b"{}", form)
+async def read_body(request: Request, body_type: type[T]) -> T:
+    """Read a request's JSON object as the type ``body_type``; a missing body is an empty object."""
+    return decode_json(await request.body() or b"{}", body_type)
 
 
 # --- The body that the gateway writes and the node reads --------------------------------------------------------------
@@ -251,9 +251,9 @@ STATED_BYTES_MAX = 16 << 20
 _Labels = Annotated[tuple[str, ...], msgspec.Meta(max_length=64)]
 
 
-def patient_cache_stamp(did: str, patient_id: str, numbers: Iterable[str]) -> str:
+def patient_cache_stamp(did: str, patient_id: str, mrns: Iterable[str]) -> str:
     """Return a patient's DID with a digest of what a sender has cached: the Patient's id, and all MRNs."""
-    return f"{did}/{sha256(msgspec.json.encode([patient_id, *sorted(numbers)])).hexdigest()}"
+    return f"{did}/{sha256(msgspec.json.encode([patient_id, *sorted(mrns)])).hexdigest()}"
 
 
 BY_CONTENT = "auto"
@@ -318,7 +318,7 @@ class ResponseSpec:
     """
 
     media_type: str
-    words: str = ""
+    description: str = ""
     form: Any = None
     item: Any = None
     is_error: bool = False
@@ -340,11 +340,11 @@ Refusal = Annotated[Response, "a problem with headers of its own"]
 """In a return annotation: the route returns an error instead of raising it."""
 
 
-def require_found(shown: T | None, what: str, code: str) -> T:
-    """Return ``shown``, or refuse with 404 if there is none."""
-    if shown is None:
+def require_found(value: T | None, what: str, code: str) -> T:
+    """Return ``value``, or refuse with 404 if there is none."""
+    if value is None:
         raise not_found_error(what, code)
-    return shown
+    return value
 
 
 # --- Pages ------------------------------------------------------------------------------------------------------------
@@ -356,9 +356,9 @@ BeforeNumber = Annotated[int, Query(ge=1, le=1 << 63, description="`next` from t
 ShortLimit = Annotated[int, Query(ge=1, le=PAGE_LENGTH_MAX, description="how many at most")]
 
 
-def next_page_cursor(found: Sequence[T], limit: int, name: Callable[[T], str]) -> str | None:
+def next_page_cursor(found: Sequence[T], limit: int, cursor_of: Callable[[T], str]) -> str | None:
     """Return ``next`` of a page. ``found`` has one entry more than ``limit`` if there is another page."""
-    return name(found[limit - 1]) if len(found) > limit else None
+    return cursor_of(found[limit - 1]) if len(found) > limit else None
 
 
 # --- Streamed responses -----------------------------------------------------------------------------------------------

@@ -98,15 +98,15 @@ FORM = BodySpec("application/x-www-form-urlencoded")
 
 @dataclass(frozen=True, slots=True)
 class SmartScopes:
-    """The SMART scopes that open a route: one of ``acts`` on a resource type, or exactly the scope ``named``.
+    """The SMART scopes that open a route: one of ``interactions`` on a resource type, or ``exact_scope``.
 
     The type ``*`` means any type, and ``record`` any but Consent and AuditEvent. ``SmartScopes()`` opens it to any
     token.
     """
 
-    acts: str = ""
+    interactions: str = ""
     type: str = "*"
-    named: str = ""
+    exact_scope: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +126,7 @@ WHOLE_LEDGER = ViewPolicy("whole ledger")
 """The response can be about anybody, so the middleware refuses staff and service clients."""
 
 
-def filtered_view(*subject: str, is_own_by_default: bool = False) -> ViewPolicy:
+def filtered_view_policy(*subject: str, is_own_by_default: bool = False) -> ViewPolicy:
     """The route omits what ``authorization.viewer_of`` may not see, unless the ``subject`` parameters are its own."""
     return ViewPolicy("filtered", subject, is_own_by_default)
 
@@ -192,22 +192,22 @@ class Route:
 route = Route
 
 
-def routes_of(part: object) -> Iterator[tuple[Route, Callable[..., Any]]]:
+def routes_of(route_group: object) -> Iterator[tuple[Route, Callable[..., Any]]]:
     """Yield the routes that the methods of an object, or of a class, declare; each with its method."""
-    for name, method in vars(part if isinstance(part, type) else type(part)).items():
+    for name, method in vars(route_group if isinstance(route_group, type) else type(route_group)).items():
         for each in getattr(method, "routes", ()):
-            yield each, getattr(part, name)
+            yield each, getattr(route_group, name)
 
 
-def add_routes(app: FastAPI, part: object, dependencies: Sequence[Depends] = ()) -> list[Route]:
+def add_routes(app: FastAPI, route_group: object, dependencies: Sequence[Depends] = ()) -> list[Route]:
     """Add an object's routes to an app, and return them.
 
     Raises:
         RouteDeclarationError: the object declares none, or has a router of its own.
     """
-    declared = list(routes_of(part))
-    if not declared or hasattr(part, "router"):
-        raise RouteDeclarationError(f"{type(part).__name__} must declare its routes with @route")
+    declared = list(routes_of(route_group))
+    if not declared or hasattr(route_group, "router"):
+        raise RouteDeclarationError(f"{type(route_group).__name__} must declare its routes with @route")
     app.routes.extend(_LazyRoute(each, handler, dependencies) for each, handler in declared)
     return [each for each, _ in declared]
 

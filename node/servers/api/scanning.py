@@ -23,9 +23,9 @@ from caretrace.protocol.barcodes import (
 from caretrace.protocol.product import lot_id
 from caretrace.protocol.product_state import LOTS
 from node.hospital.services import NodeServices
-from node.hospital.supply_chain.stock import Pack, TradeError
-from node.hospital.supply_chain.verification import PackFacts, is_made_by_a_member
-from node.hospital.supply_chain.wiring import SupplyChain
+from node.hospital.supply_chain.stock import Pack, SupplyChainError
+from node.hospital.supply_chain.verification import PackVerificationFacts, is_made_by_a_member
+from node.hospital.supply_chain.wiring import SupplyChainComponents
 from node.servers.api.responses import ProblemError, hint_for_code, message_for_code
 from storage.ledger import Ledger
 
@@ -42,13 +42,13 @@ InQuery = Annotated[str, Query(max_length=64)]
 Scanned = Annotated[str, Query(max_length=CARRIER_LENGTH_MAX)]
 
 
-async def translate_trade_errors(work: Awaitable[T]) -> T:
+async def translate_supply_chain_errors(work: Awaitable[T]) -> T:
     """Wait for a product operation, and turn this node's own refusals into HTTP errors."""
     try:
         return await work
     except gs1.Gs1Error as error:
         raise ProblemError(400, error.code, str(error), field=error.field, hint=READ_AGAIN) from None
-    except TradeError as error:
+    except SupplyChainError as error:
         status = next((status for status, codes in _STATUSES.items() if error.code in codes), 409)
         raise ProblemError(status, error.code, str(error), field=error.field, hint=hint_for_code(error.code)) from None
 
@@ -60,19 +60,19 @@ class PackFactCollector:
         """Use a node's components."""
         self._services = services
 
-    async def facts(self, pack: Pack, *, is_guessed: bool = False, in_hand: bool = True) -> PackFacts:
+    async def facts(self, pack: Pack, *, is_guessed: bool = False, in_hand: bool = True) -> PackVerificationFacts:
         """Return the facts for ``node.hospital.supply_chain.verification``.
 
         Raises:
-            TradeError: some lists of this product's serial numbers are missing here.
+            SupplyChainError: some lists of this product's serial numbers are missing here.
             Gs1Error: the expiry date on the pack is not a date.
         """
-        asked = self.request_facts(is_guessed=is_guessed, in_hand=in_hand)
-        return await self._services.trade.verification.facts(pack, asked)
+        request_facts = self.request_facts(is_guessed=is_guessed, in_hand=in_hand)
+        return await self._services.trade.verification.facts(pack, request_facts)
 
-    def request_facts(self, *, is_guessed: bool = False, in_hand: bool = True) -> PackFacts:
+    def request_facts(self, *, is_guessed: bool = False, in_hand: bool = True) -> PackVerificationFacts:
         """Return the facts about the request and this node, without any about the pack."""
-        return PackFacts(
+        return PackVerificationFacts(
             reading="guessed" if is_guessed else "exact",
             in_hand=in_hand,
             now_s=self._services.wall_ms() // 1000,
@@ -92,7 +92,7 @@ _NO_SUCH_PACK = frozenset(("unknown", "wrong-lot", "wrong-expiry"))
 class BarcodeReader:
     """Reads what scanners send. If they have damaged a barcode, it guesses by what the ledger knows of packs."""
 
-    def __init__(self, ledger: Ledger, trade: SupplyChain) -> None:
+    def __init__(self, ledger: Ledger, trade: SupplyChainComponents) -> None:
         """Compare readings with the ledger, and with the lists of serial numbers that this node has."""
         self._ledger = ledger
         self._trade = trade
@@ -102,7 +102,7 @@ class BarcodeReader:
 
         Raises:
             ProblemError: no reading is certain, or it is not the barcode of a pack.
-            TradeError: the serial numbers of this product are not all here yet.
+            SupplyChainError: the serial numbers of this product are not all here yet.
         """
         exact = exact_readings(text)
         for elements in exact:

@@ -48,9 +48,9 @@ _MINUTE_MS = 60_000
 class SecurityLog:
     """Logs one listener's security events. A flood of one kind, or of one caller, does not hide the others."""
 
-    def __init__(self, entrance: str, wall_ms: Callable[[], int]) -> None:
-        """Name the listener in each event, in the field ``entrance``."""
-        self._entrance = entrance
+    def __init__(self, listener_name: str, wall_ms: Callable[[], int]) -> None:
+        """Name the listener in each event, in the field ``listener_name``."""
+        self._listener_name = listener_name
         self._wall_ms = wall_ms
         self._minute = 0
         self._by_event = Counter[str]()
@@ -81,6 +81,6 @@ class SecurityLog:
 
     def _write(self, event: str, **facts: str | int) -> None:
         time = datetime.fromtimestamp(self._wall_ms() / 1000, UTC).isoformat(timespec="milliseconds")
-        fields = {"time": time.replace("+00:00", "Z"), "event": event, "entrance": self._entrance, **facts}
+        fields = {"time": time.replace("+00:00", "Z"), "event": event, "entrance": self._listener_name, **facts}
         short = {name: each[:TEXT_CHARS_MAX] if isinstance(each, str) else each for name, each in fields.items()}
         log.info("%s", json.dumps({name: each for name, each in short.items() if each != ""}))

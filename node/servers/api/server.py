@@ -99,8 +99,8 @@ def listen_tcp(host: str, port: int) -> socket.socket:
     try:
         listener = socket.create_server((host, port), family=_family(host), backlog=BACKLOG)
     except OSError as error:
-        words = "the port is in use" if error.errno == errno.EADDRINUSE else error.strerror or "no such address"
-        raise ListenError(f"cannot listen on {host}:{port}: {words}") from None
+        reason = "the port is in use" if error.errno == errno.EADDRINUSE else error.strerror or "no such address"
+        raise ListenError(f"cannot listen on {host}:{port}: {reason}") from None
     return listener
 
 
@@ -202,7 +202,7 @@ async def serve(
         # Attack: a client opens connections without using them, so that others cannot connect.
         idle = _longest_idle(connections) if len(connections) >= connections_max else None
         if len(connections) >= connections_max and idle is None:
-            await _turn_away(stream)
+            await _reject_connection(stream)
             return
         if idle:
             connections.remove(idle)
@@ -243,13 +243,13 @@ def _longest_idle(connections: Iterable[_Connection]) -> _Connection | None:
     return min(idle, key=itemgetter(0))[1] if idle else None
 
 
-async def _turn_away(stream: trio.abc.Stream) -> None:
+async def _reject_connection(stream: trio.abc.Stream) -> None:
     """Send 429 and give the client time to read it: closing with unread data would reset the connection."""
-    answer = ProblemError(429, "http.busy", "all connections are in use", retry_after_s=RETRY_AFTER_S).response()
-    lines = [name + b": " + value for name, value in answer.raw_headers]
+    response = ProblemError(429, "http.busy", "all connections are in use", retry_after_s=RETRY_AFTER_S).response()
+    lines = [name + b": " + value for name, value in response.raw_headers]
     head = [b"HTTP/1.1 429 Too Many Requests", b"connection: close", *lines]
     with trio.move_on_after(TURN_AWAY_S), suppress(trio.BrokenResourceError):
-        await stream.send_all(b"\r\n".join([*head, b"", bytes(answer.body)]))
+        await stream.send_all(b"\r\n".join([*head, b"", bytes(response.body)]))
         if isinstance(stream, trio.SocketStream):
             await stream.send_eof()
         while await stream.receive_some():
@@ -377,11 +377,17 @@ _ABOUT_THE_NETWORK = (
 _ANSWERED = {CATCHING_UP: _ABOUT_THE_NETWORK, KEYS_REPLACED: (*_ABOUT_THE_NETWORK, "/v1/transactions/")}
 
 
-def require_in_service(code: str, path: str) -> None:
-    """Ask the client to come back if ``code`` is one of those above, except for paths about the node and the network.
+def require_in_service(outage_code: str, path: str) -> None:
+    """Ask the client to come back if ``outage_code`` is listed above, except for paths about the node or network.
 
     Raises:
         ProblemError: the node is out of service.
     """
-    if code and not path.startswith(_ANSWERED[code]):
-        raise ProblemError(503, code, message_for_code(code), hint=hint_for_code(code), retry_after_s=BACK_IN_SERVICE_S)
+    if outage_code and not path.startswith(_ANSWERED[outage_code]):
+        raise ProblemError(
+            503,
+            outage_code,
+            message_for_code(outage_code),
+            hint=hint_for_code(outage_code),
+            retry_after_s=BACK_IN_SERVICE_S,
+        )

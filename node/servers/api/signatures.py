@@ -137,21 +137,23 @@ class RequestSignatureVerifier:
         query = scope["query_string"].decode("latin-1")
         target = scope["raw_path"].decode("latin-1") + (f"?{query}" if query else "")
         headers = Headers(scope=scope)
-        asked = _SignedParts(
+        signed_parts = _SignedParts(
             scope["method"], self._other_urls.get(headers.get("host", ""), self._url) + target, headers
         )
-        if "signature" not in asked.headers:
+        if "signature" not in signed_parts.headers:
             raise SignatureProblemError("signature.missing", "requests over the network must be signed", hint=_HOW)
         # Attack: unsigned requests with header fields of 16 KiB. Parsing each takes 40 ms, and delays consensus, which
         # runs in the same loop.
-        if sum(len(value) for name, value in asked.headers.items() if name in _FIELDS) > FIELDS_LENGTH_MAX:
+        if sum(len(value) for name, value in signed_parts.headers.items() if name in _FIELDS) > FIELDS_LENGTH_MAX:
             detail = f"{' and '.join(_FIELDS)} have more than {FIELDS_LENGTH_MAX} bytes"
             raise SignatureProblemError("signature.invalid", detail, hint=_HOW)
         try:
-            (result,) = self._verifier.verify(asked, max_age=timedelta(seconds=AGE_S_MAX), require_components=_COVERED)
+            (result,) = self._verifier.verify(
+                signed_parts, max_age=timedelta(seconds=AGE_S_MAX), require_components=_COVERED
+            )
         except HTTPMessageSignaturesException as error:
             raise self._invalid(error) from None
-        return SignedRequest(asked, result)
+        return SignedRequest(signed_parts, result)
 
     def require_valid(self, signed: SignedRequest, caller: Caller) -> None:
         """Check that the caller's enrolment is valid, and that the request is not a replay.

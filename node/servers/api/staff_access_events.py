@@ -15,7 +15,7 @@ from caretrace.keys.did import DidError, encode_did, parse_did
 from node.hospital.access_log.anomaly_rules import OFFICER as OFFICERS_PATH
 from node.hospital.access_log.entries import LIST, OFFICES_SOURCE, Access, Line
 from node.hospital.access_log.ingest import sanitise_text
-from node.hospital.access_log.officer import AccessReviewLog, OfficerActivity, OfficerIdentity
+from node.hospital.access_log.officer import AccessReviewLog, OfficerIdentity, OfficerQueryDetails
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import Patient
@@ -31,17 +31,17 @@ _NUMBER_FIELDS = ("number", "numbers", "found")
 class StaffRoleUser(NamedTuple):
     """A user with a staff role. On the operator's socket, they only state their name."""
 
-    office: str
+    staff_role: str
     person: OfficerIdentity
 
 
-def calling_officer(request: Request, by: str) -> OfficerIdentity:
-    """Return the calling officer. On the operator's socket that is ``by``, whose accesses are then logged too."""
-    name = sanitise_text(by) or "operator"
+def calling_officer(request: Request, stated_name: str) -> OfficerIdentity:
+    """Return the calling officer. On the operator's socket that is ``stated_name``, whose accesses are logged too."""
+    name = sanitise_text(stated_name) or "operator"
     stated = StaffRoleUser(OFFICER, OfficerIdentity(name, name, logged_in=False))
     request.scope.setdefault("who", {"user": name})
-    holder: StaffRoleUser = request.scope.setdefault("office", stated)
-    return holder.person
+    user: StaffRoleUser = request.scope.setdefault("office", stated)
+    return user.person
 
 
 class StaffAccessLogger:
@@ -55,7 +55,7 @@ class StaffAccessLogger:
         self._noted = set[tuple[object, ...]]()
 
     async def log_access(
-        self, holder: StaffRoleUser, route: Route, parameters: Mapping[str, str], answer: bytes
+        self, user: StaffRoleUser, route: Route, parameters: Mapping[str, str], response_body: bytes
     ) -> None:
         """Store the entries. They are on disk when this returns.
 
@@ -65,26 +65,26 @@ class StaffAccessLogger:
         now_ms = self._services.wall_ms()
         if self._period != now_ms // SAME_ACCESS_MS:
             self._period, self._noted = now_ms // SAME_ACCESS_MS, set()
-        await in_thread(self._note, holder, route, parameters, answer, now_ms)
+        await in_thread(self._note, user, route, parameters, response_body, now_ms)
 
     def _note(
-        self, holder: StaffRoleUser, route: Route, parameters: Mapping[str, str], answer: bytes, now_ms: int
+        self, user: StaffRoleUser, route: Route, parameters: Mapping[str, str], response_body: bytes, now_ms: int
     ) -> None:
-        log, person, noted = self._services.own_log, holder.person, self._noted
+        log, person, noted = self._services.own_log, user.person, self._noted
         chosen = self._patients(dict(parameters))
-        shown = chosen | self._patients(_decoded(answer))
+        shown = chosen | self._patients(_decoded(response_body))
         if len(shown) == 1 and route.reveals is Reveals.IDENTITY:
             chosen = shown
         whats = {each: route.reveals.noted_as if each in chosen else LIST for each in shown}
-        new = {each: what for each, what in whats.items() if (holder, each, what) not in noted}
+        new = {each: what for each, what in whats.items() if (user, each, what) not in noted}
         # The officer's own routes log more detail. For other routes, this entry shows the access to other officers.
-        look = holder, route, frozenset(chosen)
-        if holder.office == OFFICER and not route.path.startswith(OFFICERS_PATH) and look not in noted:
-            note = OfficerActivity(person, patients=tuple(log.ensure_row_ids(sorted(chosen))))
+        access_event = user, route, frozenset(chosen)
+        if user.staff_role == OFFICER and not route.path.startswith(OFFICERS_PATH) and access_event not in noted:
+            note = OfficerQueryDetails(person, patients=tuple(log.ensure_row_ids(sorted(chosen))))
             self._reviews.record_activity("patient" if chosen else "list", note)
-        lines = [Access(each, _line(person, what, now_ms), holder.office) for each, what in new.items()]
-        log.ingest(lines, now_ms, is_delivery=False)
-        noted.update((look, *((holder, *each) for each in new.items())))
+        entries = [Access(each, _line(person, what, now_ms), user.staff_role) for each, what in new.items()]
+        log.ingest(entries, now_ms, is_delivery=False)
+        noted.update((access_event, *((user, *each) for each in new.items())))
 
     def _patients(self, value: object) -> set[str]:
         """Return the patients whom some JSON names: by their DID if they have one, else by their MRN."""
@@ -102,9 +102,9 @@ class StaffAccessLogger:
         return found
 
 
-def _decoded(answer: bytes) -> object:
+def _decoded(response_body: bytes) -> object:
     """Return the JSON of a response. A receipt is not JSON: its caller has seen the transaction's id before."""
-    return msgspec.json.decode(answer) if answer[:1] in (b"{", b"[") else None
+    return msgspec.json.decode(response_body) if response_body[:1] in (b"{", b"[") else None
 
 
 def _ids_in(value: object, field: str = "") -> Iterator[str]:

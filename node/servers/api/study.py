@@ -28,28 +28,28 @@ from caretrace.protocol.codec import MemberName, Uint, encode
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import REFUSALS, refusal_of
-from node.hospital.member.custodian import WithheldError
+from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.member.threads import in_thread
 from node.hospital.people.staff import StaffListError
 from node.hospital.research.encrypted_extracts import Pseudonym
-from node.hospital.research.encrypted_rules import ResearchProfile, ResearchProfileView
+from node.hospital.research.encrypted_rules import PatientResearchProfile, ResearchProfileView
 from node.hospital.research.export_participants import participating_hospitals
 from node.hospital.research.exports import ExportRequest
 from node.hospital.research.study import EncryptedParticipantLists, load_research_profile
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import PEOPLE, STUDIES, Patient, StudyEntry, current_member_name
 from node.ledger.contracts.study import (
+    count_encrypted_rules_by_member,
     hospital_of,
     is_known_participant,
     is_study_open,
-    needs_ticket,
-    sealed_rules_by_member,
+    needs_participation_ticket,
     state_with_accepted_ticket,
 )
 from node.ledger.views.rendering import PAGE_LENGTH_MAX, format_id, format_time_ms
 from node.ledger.views.study import (
+    list_anonymous_participant_results,
     list_ethics_boards,
-    list_sealed_results,
     list_studies,
     show_participation,
     show_research_of,
@@ -108,7 +108,7 @@ class StudyRoutes:
     def _time_s(self) -> int:
         return self._ledger.head.header.time_ms // 1000
 
-    @route(operations.STUDIES.name, reveals=Reveals.NETWORK, people=authorization.anyone)
+    @route(operations.STUDIES.name, reveals=Reveals.NETWORK, people=authorization.allow_any_person)
     async def studies(
         self,
         before: Annotated[str, Query(max_length=64, description="list the studies older than this one")] = "",
@@ -145,44 +145,47 @@ class StudyRoutes:
             raise not_found_error("study", "study.not_found")
         return raw
 
-    @route(operations.STUDY.name, reveals=Reveals.NETWORK, people=authorization.anyone)
+    @route(operations.STUDY.name, reveals=Reveals.NETWORK, people=authorization.allow_any_person)
     async def study(self, study: TypedId) -> Study:
         """The newest version of a study, its description, and the progress of its enrolment."""
         shown = show_study(self._ledger.state, self._known(study), self._time_s, self._count_min)
         assert shown is not None, "it is known"
         return self._described(shown)
 
-    @route(operations.PARTICIPATION.name, reveals=Reveals.RESEARCH, people=authorization.patient_in_path)
+    @route(operations.PARTICIPATION.name, reveals=Reveals.RESEARCH, people=authorization.allow_patient_in_path)
     async def participant(self, request: Request, study: TypedId, did: PathDid) -> Participation:
         """A patient's current or past part in a study, and the reasons."""
         state, raw, patient = self._ledger.state, self._known(study), parse_did_param(did, "did")
         refuse_excluded_delegate(request, self._services, patient)
-        shown, file = show_participation(state, raw, patient), load_research_profile(state, patient, self._time_s, raw)
-        if file is not None and not (shown and shown.takes_part):
-            filed = next(each for each in file.studies if each.study == raw)
-            if file.rule is not None and (sealed := self._view(file).show_participation(filed)):
-                shown, sealed.results = sealed, show_results(state, raw, patient)
+        shown, profile = (
+            show_participation(state, raw, patient),
+            load_research_profile(state, patient, self._time_s, raw),
+        )
+        if profile is not None and not (shown and shown.takes_part):
+            filed = next(each for each in profile.studies if each.study == raw)
+            if profile.rule is not None and (encrypted := self._view(profile).show_participation(filed)):
+                shown, encrypted.results = encrypted, show_results(state, raw, patient)
         if shown is None:
             raise not_found_error("participant", "study.not_participant")
         return shown
 
-    @route(operations.RESEARCH.name, reveals=Reveals.RESEARCH, people=authorization.patient_in_path)
+    @route(operations.RESEARCH.name, reveals=Reveals.RESEARCH, people=authorization.allow_patient_in_path)
     async def research(self, request: Request, did: PathDid) -> PatientResearch:
         """A patient's research rule, and their open studies. Only the patient's hospital decrypts an encrypted rule."""
         state, patient = self._ledger.state, parse_did_param(did, "did")
         refuse_excluded_delegate(request, self._services, patient)
-        file = load_research_profile(state, patient, self._time_s)
-        if file is None or file.rule is None:
+        profile = load_research_profile(state, patient, self._time_s)
+        if profile is None or profile.rule is None:
             return show_research_of(state, patient, self._time_s)
-        shown = self._view(file).show()
+        shown = self._view(profile).show()
         for part in shown.studies:
             part.results = show_results(state, parse_id_param(IdKind.STUDY, part.study, "study"), patient)
         return shown
 
-    def _view(self, file: ResearchProfile) -> ResearchProfileView:
-        return ResearchProfileView(file, self._matching.choices(self._ledger.state, file.patient), format_time_ms)
+    def _view(self, profile: PatientResearchProfile) -> ResearchProfileView:
+        return ResearchProfileView(profile, self._matching.choices(self._ledger.state, profile.patient), format_time_ms)
 
-    @route(operations.SEALED_CHOICES.name, reveals=Reveals.RESEARCH, people=authorization.patient_in_path)
+    @route(operations.SEALED_CHOICES.name, reveals=Reveals.RESEARCH, people=authorization.allow_patient_in_path)
     async def file(
         self,
         request: Request,
@@ -192,12 +195,14 @@ class StudyRoutes:
         """A patient's encrypted rule and withdrawals with the open studies, as MessagePack, for a wallet to decrypt."""
         patient = parse_did_param(did, "did")
         refuse_excluded_delegate(request, self._services, patient)
-        file = load_research_profile(self._ledger.state, patient, self._time_s, self._known(study) if study else None)
-        if file is None:
+        profile = load_research_profile(
+            self._ledger.state, patient, self._time_s, self._known(study) if study else None
+        )
+        if profile is None:
             raise not_found_error("patient", "identity.not_patient")
-        return Response(encode(file), media_type=MSGPACK)
+        return Response(encode(profile), media_type=MSGPACK)
 
-    @route(operations.SECRETS.name, reveals=Reveals.RESEARCH, people=authorization.patient_in_path)
+    @route(operations.SECRETS.name, reveals=Reveals.RESEARCH, people=authorization.allow_patient_in_path)
     async def secrets(self, request: Request, did: PathDid, reader: PathDid) -> ChoiceSecrets:
         """The secrets of a patient's choices, which their hospital wraps for the patient or a delegate."""
         state, patient = self._ledger.state, parse_did_param(did, "did")
@@ -211,21 +216,21 @@ class StudyRoutes:
             secrets=[ChoiceSecret(commitment=each.commitment.hex(), sealed=each.sealed.hex()) for each in secrets]
         )
 
-    @route(operations.TICKET.name, reveals=Reveals.RESEARCH, people=authorization.researcher_of_study)
+    @route(operations.TICKET.name, reveals=Reveals.RESEARCH, people=authorization.allow_study_researcher)
     async def ticket(self, study: TypedId, did: PathDid) -> StudyTicket:
         """Whether a patient with an encrypted rule takes part: their hospital's response, for the researcher only."""
         state, patient = self._ledger.state, parse_did_param(did, "did")
         raw, entry = self._entry(study)
-        sealed = None
-        if is_study_open(entry, self._time_s) and needs_ticket(state, raw, entry, patient):
-            sealed = await self._matching.ticket(raw, patient)
-            if sealed is None:
+        encrypted = None
+        if is_study_open(entry, self._time_s) and needs_participation_ticket(state, raw, entry, patient):
+            encrypted = await self._matching.ticket(raw, patient)
+            if encrypted is None:
                 raise _refused(503, "research.unreachable", f"no response from {hospital_of(state, patient)}")
         return StudyTicket(
-            is_named=is_known_participant(state, raw, patient), sealed=None if sealed is None else sealed.hex()
+            is_named=is_known_participant(state, raw, patient), sealed=None if encrypted is None else encrypted.hex()
         )
 
-    @route(operations.COHORT.name, reveals=Reveals.RESEARCH, people=authorization.researcher_of_study)
+    @route(operations.COHORT.name, reveals=Reveals.RESEARCH, people=authorization.allow_study_researcher)
     async def cohort(self, study: TypedId) -> SealedCohort:
         """The participants with encrypted rules, encrypted for the researcher. This requires `study.pull`."""
         lists = await self._lists(*self._entry(study))
@@ -233,7 +238,7 @@ class StudyRoutes:
 
     async def _lists(self, raw: bytes, entry: StudyEntry) -> EncryptedParticipantLists:
         """Return the hospitals' lists of participants, unless too few take part."""
-        if not sealed_rules_by_member(self._ledger.state):
+        if not count_encrypted_rules_by_member(self._ledger.state):
             return EncryptedParticipantLists([], 0, [])
         if (leader := current_member_name(entry.member, self._ledger.state)) != self._member:
             detail = f"hospitals list their participants only for the node of {leader}"
@@ -245,7 +250,7 @@ class StudyRoutes:
             raise _refused(403, "study.too_few", REFUSALS["study.too_few"].text({"least": self._count_min}))
         return lists
 
-    @route(operations.EXPORTING_HOSPITALS.name, reveals=Reveals.NETWORK, people=authorization.researcher_of_study)
+    @route(operations.EXPORTING_HOSPITALS.name, reveals=Reveals.NETWORK, people=authorization.allow_study_researcher)
     async def export_hospitals(
         self, study: TypedId, count: Annotated[bool, Query(description="refuse if too few take part")] = False
     ) -> ExportHospitals:
@@ -260,27 +265,27 @@ class StudyRoutes:
     @route(
         operations.EXPORT_STEP.name,
         reveals=Reveals.CONTENT,
-        people=authorization.researcher_of_study,
+        people=authorization.allow_study_researcher,
         body=JSON.of(ExportStep),
     )
     async def export_step(self, study: TypedId, request: Request) -> SealedExportStep:
         """Ask a `member` for one `step` of an export. Its response is signed, and encrypted for the researcher."""
-        asked, height = decode_json(await request.body(), ExportStep), self._ledger.head.header.height
-        place = (bytes.fromhex(asked.nonce), asked.start, asked.after or "")
+        body, height = decode_json(await request.body(), ExportStep), self._ledger.head.header.height
+        place = (bytes.fromhex(body.nonce), body.start, body.after or "")
         try:
-            sealed = await self._exports.ask(
-                asked.member, ExportRequest(asked.step, self._known(study), height, *place)
+            encrypted = await self._exports.ask(
+                body.member, ExportRequest(body.step, self._known(study), height, *place)
             )
-        except WithheldError as error:
+        except ReleaseRefusedError as error:
             raise _refused(_EXPORT_STATUSES.get(refusal_of(error.code).kind, 502), error.code, str(error)) from None
-        return SealedExportStep(sealed=sealed.hex())
+        return SealedExportStep(sealed=encrypted.hex())
 
-    @route(operations.RESULTS.name, reveals=Reveals.RESEARCH, people=authorization.anyone_with_filtered_response)
+    @route(operations.RESULTS.name, reveals=Reveals.RESEARCH, people=authorization.allow_anyone_filtered)
     async def results(
         self, study: TypedId, before: Annotated[int | None, Query(ge=0, description="`next` of the last page")] = None
     ) -> StudyResultPage:
         """Results for participants whom the ledger does not name, the newest first. Each is encrypted for one."""
-        return list_sealed_results(self._ledger.state, self._known(study), before)
+        return list_anonymous_participant_results(self._ledger.state, self._known(study), before)
 
     def _entry(self, study: str) -> tuple[bytes, StudyEntry]:
         raw = self._known(study)
@@ -288,7 +293,7 @@ class StudyRoutes:
         assert entry is not None, "it is known"
         return raw, entry
 
-    @route(operations.ETHICS_BOARDS.name, reveals=Reveals.NETWORK, people=authorization.anyone)
+    @route(operations.ETHICS_BOARDS.name, reveals=Reveals.NETWORK, people=authorization.allow_any_person)
     async def boards(self) -> EthicsBoards:
         """The practitioners whom the members have appointed as ethics boards."""
         return EthicsBoards(ethics_boards=list_ethics_boards(self._ledger.state))
@@ -301,13 +306,13 @@ def _refused(status: int, code: str, detail: str) -> ProblemError:
     return ProblemError(status, code, detail, hint=hint_for_code(code))
 
 
-def check_with_sealed_rule(
+def check_read_with_encrypted_rule(
     services: NodeServices, study_id: bytes, patient: bytes | None, check: Callable[[StateReader], ReadCheck]
 ) -> ReadCheck:
     """Check a read for a study. If an encrypted rule decides, add the result for a patient who takes part."""
     state = services.ledger.state
     study = STUDIES.get(state, study_id)
-    if patient is None or study is None or not needs_ticket(state, study_id, study, patient):
+    if patient is None or study is None or not needs_participation_ticket(state, study_id, study, patient):
         return check(state)
     member, if_participant = (
         hospital_of(state, patient),
@@ -318,7 +323,7 @@ def check_with_sealed_rule(
     if if_participant.decision != "permit":
         return shown
     is_decided = member == services.custodian.member
-    sealed = SealedCheck(
+    encrypted = SealedCheck(
         patient=format_id("patient", patient), member=member, if_participant=if_participant, is_decided=is_decided
     )
-    return msgspec.structs.replace(shown, sealed=sealed)
+    return msgspec.structs.replace(shown, sealed=encrypted)

@@ -36,10 +36,10 @@ from node.ledger.views.trail import HIDDEN, audit_trail_for_viewer, network_audi
 from node.servers.api import authorization
 from node.servers.api.authorization import viewer_of
 from node.servers.api.delegates import (
+    hidden_from_delegate_error,
     is_record_hidden,
-    refuse_limited_delegate,
+    refuse_if_records_hidden,
     viewer_if_trail_filtered,
-    withheld_error,
 )
 from node.servers.api.responses import (
     MSGPACK,
@@ -54,7 +54,7 @@ from node.servers.api.responses import (
 from node.servers.api.routes import (
     OFFICER,
     Reveals,
-    filtered_view,
+    filtered_view_policy,
     route,
 )
 from storage.ledger import Ledger, TrailProofBuilder
@@ -94,19 +94,19 @@ async def _period(since: From = "", until: To = "") -> Period:
     return Period(_moment_ms(since, "from") or 0, _moment_ms(until, "to"))
 
 
-async def _part(
+async def _page_request(
     period: Annotated[Period, Depends(_period)], after: After = 0, limit: Limit = PAGE_LENGTH_MAX
 ) -> TrailPageRequest:
     return TrailPageRequest(period, after, limit)
 
 
 RequestedPeriod = Annotated[Period, Depends(_period)]
-RequestedPage = Annotated[TrailPageRequest, Depends(_part)]
+RequestedPage = Annotated[TrailPageRequest, Depends(_page_request)]
 
 
-async def yield_periodically(number: int) -> None:
+async def yield_periodically(index: int) -> None:
     """Yield to other tasks every few entries, by the entry's index: consensus runs on the same loop."""
-    if number % LINES_PER_TURN == 0:
+    if index % LINES_PER_TURN == 0:
         await trio.lowlevel.checkpoint()
 
 
@@ -122,16 +122,16 @@ async def _page_of(ledger: Ledger, lines: Iterable[tuple[int, TrailLine | None]]
     entries: list[TrailLine] = []
     count = last = 0
     following: int | None = None
-    for number, (height, line) in enumerate(lines):
-        await yield_periodically(number)
-        if (height, line) == HIDDEN:
+    for index, (height, entry) in enumerate(lines):
+        await yield_periodically(index)
+        if (height, entry) == HIDDEN:
             continue
         if count >= limit and height > last:
             following = last
             break
         count, last = count + 1, height
-        if line is not None:
-            entries.append(line)
+        if entry is not None:
+            entries.append(entry)
     return TrailPage(entries=entries, next=following, height=head.height, time=format_time_ms(head.time_ms))
 
 
@@ -167,12 +167,15 @@ class AuditTrailRoutes:
     @route(
         PATIENT_TRAIL.name,
         reveals=Reveals.TRAIL,
-        people=authorization.patient_in_path,
+        people=authorization.allow_patient_in_path,
         offices=[OFFICER],
-        view=filtered_view("did"),
+        view=filtered_view_policy("did"),
     )
     @route(
-        PRACTITIONER_TRAIL.name, reveals=Reveals.TRAIL, people=authorization.person_in_path, view=filtered_view("did")
+        PRACTITIONER_TRAIL.name,
+        reveals=Reveals.TRAIL,
+        people=authorization.allow_person_in_path,
+        view=filtered_view_policy("did"),
     )
     async def person(self, request: Request, did: PathDid, part: RequestedPage) -> TrailPage:
         """Who read or changed a patient's data; or what a practitioner read, requested, and was refused."""
@@ -182,7 +185,7 @@ class AuditTrailRoutes:
         page.withheld = isinstance(viewer, DelegateViewer) or UNSET
         return page
 
-    @route(PROOF_OF_TRAIL.name, reveals=Reveals.TRAIL, people=authorization.patient_in_path)
+    @route(PROOF_OF_TRAIL.name, reveals=Reveals.TRAIL, people=authorization.allow_patient_in_path)
     async def proof(
         self, request: Request, did: PathDid, limit: Outcomes = 150, before: Before = None, bytes_max: BytesMax = None
     ) -> TrailProof:
@@ -190,7 +193,7 @@ class AuditTrailRoutes:
         patient = parse_did_param(did, "did")
         if not isinstance(PEOPLE.get(self._ledger.state, patient), Patient):
             raise not_found_error("patient", "identity.unknown")
-        await refuse_limited_delegate(request, self._services, patient)
+        await refuse_if_records_hidden(request, self._services, patient)
         pages = TrailProofBuilder(self._ledger, patient)
         if before is None:
             return Response(
@@ -206,19 +209,19 @@ class AuditTrailRoutes:
     @route(
         RECORD_TRAIL.name,
         reveals=Reveals.TRAIL,
-        people=authorization.patient_of_record,
-        view=filtered_view("record"),
+        people=authorization.allow_patient_of_record,
+        view=filtered_view_policy("record"),
     )
     async def record(self, request: Request, record: TypedId, part: RequestedPage) -> TrailPage:
         """Who read or changed a record."""
         raw = parse_id_param(IdKind.RECORD, record, "record")
         if await is_record_hidden(request, self._services, raw):
-            raise withheld_error()
+            raise hidden_from_delegate_error()
         entry = RECORDS.get(self._ledger.state, raw)
         viewer = await viewer_if_trail_filtered(request, self._services, entry.patient if entry else None)
         return await self._page(partial(audit_trail_for_viewer, viewer, self._ledger, raw), part)
 
-    @route("GET /v1/audit/studies/{study}", reveals=Reveals.TRAIL, view=filtered_view())
+    @route("GET /v1/audit/studies/{study}", reveals=Reveals.TRAIL, view=filtered_view_policy())
     async def study(self, request: Request, study: TypedId, part: RequestedPage) -> TrailPage:
         """What happened to a study."""
         raw = parse_id_param(IdKind.STUDY, study, "study")
@@ -234,12 +237,12 @@ class AuditTrailRoutes:
             part,
         )
 
-    @route("GET /v1/audit/members/{name}", reveals=Reveals.TRAIL, view=filtered_view("name"))
+    @route("GET /v1/audit/members/{name}", reveals=Reveals.TRAIL, view=filtered_view_policy("name"))
     async def member(self, request: Request, name: Name, part: RequestedPage) -> TrailPage:
         """The transactions of a member's organisation, and the decisions about the member."""
         return await self._trail(request, self._known(name).organisation_key, part)
 
-    @route(NETWORK_TRAIL.name, reveals=Reveals.TRAIL, offices=[OFFICER], view=filtered_view("member"))
+    @route(NETWORK_TRAIL.name, reveals=Reveals.TRAIL, offices=[OFFICER], view=filtered_view_policy("member"))
     async def network(
         self,
         request: Request,
@@ -258,34 +261,37 @@ class AuditTrailRoutes:
             raise not_found_error("member", "member.unknown")
         return member
 
-    async def _trail(self, request: Request, subject: bytes, part: TrailPageRequest) -> TrailPage:
-        return await self._page(partial(audit_trail_for_viewer, viewer_of(request), self._ledger, subject), part)
+    async def _trail(self, request: Request, subject: bytes, page_request: TrailPageRequest) -> TrailPage:
+        return await self._page(
+            partial(audit_trail_for_viewer, viewer_of(request), self._ledger, subject), page_request
+        )
 
     async def _page(
-        self, find: Callable[..., Iterator[tuple[int, TrailLine | None]]], part: TrailPageRequest
+        self, find: Callable[..., Iterator[tuple[int, TrailLine | None]]], page_request: TrailPageRequest
     ) -> TrailPage:
-        head, period = self._ledger.head.header.height, part.period
-        lines = find(head, from_ms=period.from_ms, until_ms=period.until_ms, after=part.after)
+        head, period = self._ledger.head.header.height, page_request.period
+        entries = find(head, from_ms=period.from_ms, until_ms=period.until_ms, after=page_request.after)
         shown = (
-            (height, line and add_actor_names(self._services, line, line.actor, line.member)) for height, line in lines
+            (height, entry and add_actor_names(self._services, entry, entry.actor, entry.member))
+            for height, entry in entries
         )
-        return await _page_of(self._ledger, shown, part.limit)
+        return await _page_of(self._ledger, shown, page_request.limit)
 
 
-def add_actor_names(services: NodeServices, answer: N, actor: str, member: str) -> N:
+def add_actor_names(services: NodeServices, response: N, actor: str, member: str) -> N:
     """Add the names of somebody who acted at a member to a response, and return it.
 
     If a member itself acted, this is the name of its hospital. The role comes from the practitioner's newest enrolment.
     """
     hospital, state = services.staff.of(member).hospital or None, services.ledger.state
-    answer.actor_name, answer.actor_role, answer.hospital = None if is_did(actor) else hospital, None, hospital
+    response.actor_name, response.actor_role, response.hospital = None if is_did(actor) else hospital, None, hospital
     if is_did(actor) and isinstance(person := PEOPLE.get(state, did := parse_did(actor)), Practitioner):
         # Attack: a member gives another member's practitioner a false name. Only the enrolling member may do so.
-        answer.actor_name, answer.actor_role = services.staff.name_of(did, person.member), person.role
-        answer.logged_in = bool(KEPT_KEYS.get(state, did)) or UNSET
+        response.actor_name, response.actor_role = services.staff.name_of(did, person.member), person.role
+        response.logged_in = bool(KEPT_KEYS.get(state, did)) or UNSET
     # After a merger, the entry keeps the old hospital's name, and the successor answers questions about it.
-    answer.ask = services.staff.of(current_member_name(member, state)).contact or None
-    return answer
+    response.ask = services.staff.of(current_member_name(member, state)).contact or None
+    return response
 
 
 class ActorNameCache:
@@ -295,8 +301,8 @@ class ActorNameCache:
         """Use a node's components."""
         self._names = cache(lambda actor, member: add_actor_names(services, ActorNames(), actor, member))
 
-    def add(self, line: TrailLine) -> None:
+    def add(self, entry: TrailLine) -> None:
         """Add the names of an entry's actor."""
-        names = self._names(line.actor, line.member)
+        names = self._names(entry.actor, entry.member)
         for field in ActorNames.__struct_fields__:
-            setattr(line, field, getattr(names, field))
+            setattr(entry, field, getattr(names, field))

@@ -28,7 +28,7 @@ from node.servers.api.routes import (
     JSON,
     Reveals,
     SmartScopes,
-    filtered_view,
+    filtered_view_policy,
     route,
 )
 
@@ -53,9 +53,9 @@ class TreatmentRoutes:
     @route(
         operations.TREATMENTS.name,
         reveals=Reveals.CONSENTS,
-        people=authorization.patient_or_delegates,
-        programs=SmartScopes(named="__declare-treatments"),
-        view=filtered_view("patient"),
+        people=authorization.allow_patient_or_delegates,
+        programs=SmartScopes(exact_scope="__declare-treatments"),
+        view=filtered_view_policy("patient"),
     )
     async def treatments(self, request: Request, patient: QueryDid) -> answers.Treatments:
         """A patient's treatments that permit reads now or later. `is_ground` says whether the network has this rule.
@@ -69,8 +69,8 @@ class TreatmentRoutes:
     @route(
         DECLARE_TREATMENT.name,
         reveals=Reveals.CONSENTS,
-        programs=SmartScopes(named="__declare-treatments"),
-        view=filtered_view("patient"),
+        programs=SmartScopes(exact_scope="__declare-treatments"),
+        view=filtered_view_policy("patient"),
         body=JSON.of(TreatmentToDeclare),
     )
     async def declare(self, request: Request) -> answers.TreatmentDeclaration:
@@ -84,15 +84,15 @@ class TreatmentRoutes:
         start_s = min(now_s, before.start_s) if before else now_s
         if wanted.start is not None:
             start_s = _seconds(wanted.start, "start")
-        call = DeclareTreatment(patient, start_s, _seconds(wanted.end, "end"), wanted.reason)
-        sent = await self._commit(call, unchanged="treatment.same")
-        shown = asdict(show_treatment(patient, self._member, call, self._now_s))
+        payload = DeclareTreatment(patient, start_s, _seconds(wanted.end, "end"), wanted.reason)
+        sent = await self._commit(payload, unchanged="treatment.same")
+        shown = asdict(show_treatment(patient, self._member, payload, self._now_s))
         return answers.TreatmentDeclaration(**shown, changed=bool(sent), transaction=sent)
 
     @route(
         END_TREATMENT.name,
         reveals=Reveals.CONSENTS,
-        programs=SmartScopes(named="__declare-treatments"),
+        programs=SmartScopes(exact_scope="__declare-treatments"),
         body=JSON.of(TreatmentToEnd),
     )
     async def end(self, request: Request) -> answers.TreatmentEnd:
@@ -108,13 +108,13 @@ class TreatmentRoutes:
         speaker = load_key_owner(self._services.ledger.state, key)
         return key if speaker is None else speaker[0]
 
-    async def _commit(self, call: Value, unchanged: str) -> str | None:
+    async def _commit(self, payload: Value, unchanged: str) -> str | None:
         """Commit a transaction and return its id. Return None if it is refused with the code ``unchanged``."""
         services = self._services
         if version_in_force(services.ledger.state) < 3:
             raise _refused("treatment.no_ground", REFUSALS["treatment.no_ground"].words)
         not_after_s = max(self._now_s, services.wall_ms() // 1000) + LIFETIME_S
-        _, envelope = services.custodian.sign(not_after_s, DECLARED[type(call)].name, call)
+        _, envelope = services.custodian.sign(not_after_s, DECLARED[type(payload)].name, payload)
         (sent,) = await services.submit((envelope,))
         if not isinstance(sent, bytes):
             raise _refused(sent.code, sent.detail)

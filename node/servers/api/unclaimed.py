@@ -21,15 +21,15 @@ from caretrace.operations.operation import ShortText
 from caretrace.operations.patient_names import CheckedIdentity, ObjectionChange
 from node.formats.fhir.patient_matching import demographics_of, sanitise_text
 from node.hospital.member.threads import in_thread
-from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.protections import protection_flags_from_delivery
-from node.hospital.people.unclaimed import IdentityCheck, RegistrationError
+from node.hospital.people.unclaimed import IdentityCheck, PatientRegistrationError
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import member_and_predecessors
 from node.ledger.contracts.people import CLAIMS, list_keys_to_confirm, sponsor_and_custodians
 from node.ledger.contracts.signers import find_key_recovery_desk, is_unclaimed
 from node.ledger.views.rendering import format_time_ms
-from node.servers.api.patient_index import change_author_and_reason, require_patient_did
+from node.servers.api.patient_index import build_change_cause, require_patient_did
 from node.servers.api.responses import FhirPatient, PatientDid, ProblemError, hint_for_code, parse_did_param, read_body
 from node.servers.api.routes import DESK, JSON, OFFICER, OWN_DATA, Reveals, SmartScopes, route
 
@@ -63,16 +63,16 @@ class UnclaimedChartRoutes:
 
         ``people`` are the patient's Patient resources. Leave them out if the hospital knows the name.
         """
-        wish = await read_body(request, FileToRegister)
-        numbers = [await self._whole(each) for each in wish.numbers]
+        body = await read_body(request, FileToRegister)
+        numbers = [await self._whole(each) for each in body.numbers]
         known = await in_thread(lambda: next(filter(None, map(self._names.by_mrn, numbers)), None))
-        stated = known.person if known and not wish.people else demographics_of(wish.people)
-        own = self._services.patient_numbers.identifying(numbers)
-        await self._registrar.protections.learn(own, protection_flags_from_delivery(wish.people))
+        stated = known.person if known and not body.people else demographics_of(body.people)
+        own = self._services.patient_numbers.identifying_mrns(numbers)
+        await self._registrar.protections.learn(own, protection_flags_from_delivery(body.people))
         try:
             did, is_new = await self._registrar.register(numbers, stated)
-        except RegistrationError as error:
-            status = 503 if error.is_passing else 409
+        except PatientRegistrationError as error:
+            status = 503 if error.is_transient else 409
             raise ProblemError(status, error.code, str(error), hint=hint_for_code(error.code)) from None
         if is_new:
             await self._services.source.index.rematch_chart(did)
@@ -138,7 +138,7 @@ class UnclaimedChartRoutes:
         if key in self._list_keys_to_confirm(did):
             known = await in_thread(self._names.by_did, did)
             if not (known and known.person.name):
-                detail = "this hospital has no name for this account, to compare with the ID"
+                detail = "this hospital has no name for this account to compare with the identity document"
                 hint = "ask for proof that the account is theirs, then store their name: caretrace patient name"
                 raise ProblemError(404, "patient.unknown", detail, field="patient", hint=hint)
         elif not (is_unclaimed(state, did) or find_key_recovery_desk(state, did, self._services.custodian.member)):
@@ -161,18 +161,18 @@ class UnclaimedChartRoutes:
         The response names the ``patient`` if there is a chart already, and says whether it is ``unclaimed``.
         The other members keep the objection in encrypted form, so that a restored backup gets it back.
         """
-        wish, objections = await read_body(request, ObjectionChange), self._registrar.objections
-        number, cause = await self._whole(wish.number), self._cause(request, wish.by)
-        known = await in_thread(self._names.by_mrn, number)
-        numbers = known.numbers if known and wish.withdraw else [number]
-        if wish.withdraw and not await in_thread(objections.find, numbers):
+        body, objections = await read_body(request, ObjectionChange), self._registrar.objections
+        mrn, cause = await self._whole(body.number), self._cause(request, body.by)
+        known = await in_thread(self._names.by_mrn, mrn)
+        numbers = known.mrns if known and body.withdraw else [mrn]
+        if body.withdraw and not await in_thread(objections.find, numbers):
             raise ProblemError(404, "objection.not_found", "there is no objection for this MRN", field="number")
-        kept_by = await self._services.forgetting.record_objection(numbers, cause.by, is_withdrawn=wish.withdraw)
-        request.scope["change"] = "withdraw-objection" if wish.withdraw else ""
+        kept_by = await self._services.forgetting.record_objection(numbers, cause.by, is_withdrawn=body.withdraw)
+        request.scope["change"] = "withdraw-objection" if body.withdraw else ""
         did = known.did if known else None
         return ObjectionStatus(
-            number=number,
-            objected=not wish.withdraw,
+            number=mrn,
+            objected=not body.withdraw,
             known=known is not None,
             patient=encode_did(did) if did else None,
             unclaimed=did is not None and is_unclaimed(self._services.ledger.state, did),
@@ -200,8 +200,8 @@ class UnclaimedChartRoutes:
             raise ProblemError(400, "request.invalid", "give the patient's MRN", field="number")
         return await in_thread(self._names.qualify_mrn, sanitise_text(typed))
 
-    def _cause(self, request: Request, by: str) -> ChangeCause:
-        cause = change_author_and_reason(self._services, request, sanitise_text(by), "")
+    def _cause(self, request: Request, by: str) -> ChangeAttribution:
+        cause = build_change_cause(self._services, request, sanitise_text(by), "")
         if not cause.by:
             raise ProblemError(400, "request.invalid", "give your name, for the log", field="by")
         name = getattr(request.scope.get("login"), "name", "")

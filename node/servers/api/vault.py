@@ -11,7 +11,7 @@ from node.servers.api.responses import message_for_code
 from node.servers.api.routes import Reveals, route
 
 
-class RefusedRecordRoutes:
+class RefusedRegistrationRoutes:
     """The routes that list, retry or destroy refused records. Each response lists those that are left."""
 
     def __init__(self, services: NodeServices) -> None:
@@ -21,7 +21,7 @@ class RefusedRecordRoutes:
     @route(operations.REFUSED_REGISTRATIONS.name, reveals=Reveals.RECORDS)
     async def refused_records(self) -> RefusedRegistrations:
         """Accepted records that the ledger has refused after their sender had stopped waiting."""
-        shown = [self._show(record, owed) for owed in self._registrations.refused() for record in owed.records]
+        shown = [self._show(record, pending) for pending in self._registrations.refused() for record in pending.records]
         return RefusedRegistrations(records=shown)
 
     @route(operations.RETRY_REFUSED.name, reveals=Reveals.RECORDS)
@@ -36,12 +36,12 @@ class RefusedRecordRoutes:
         await self._registrations.discard_refused()
         return await self.refused_records()
 
-    def _show(self, record: bytes, owed: PendingRegistration) -> RefusedRegistration:
-        patient = self._registrations.patient_of(owed)
+    def _show(self, record: bytes, pending: PendingRegistration) -> RefusedRegistration:
+        patient = self._registrations.patient_of(pending)
         return RefusedRegistration(
             record=IdKind.RECORD.id(record),
             patient=encode_did(patient) if patient else None,
-            accepted=format_time_ms(owed.accepted_ms),
-            code=owed.refusal,
-            why=message_for_code(owed.refusal),
+            accepted=format_time_ms(pending.accepted_ms),
+            code=pending.refusal,
+            why=message_for_code(pending.refusal),
         )

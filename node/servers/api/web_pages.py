@@ -107,11 +107,11 @@ class ListCompressionMiddleware:
         await (self._compressing if is_list else self._app)(scope, receive, send)
 
 
-def _answer(file: _File, asked: Headers) -> Response:
+def _answer(file: _File, request_headers: Headers) -> Response:
     headers = {**HEADERS, "etag": file.tag}
-    if file.tag in asked.get("if-none-match", ""):
+    if file.tag in request_headers.get("if-none-match", ""):
         return Response(status_code=304, headers=headers)
-    if "gzip" not in asked.get("accept-encoding", ""):
+    if "gzip" not in request_headers.get("accept-encoding", ""):
         return Response(file.content, media_type=file.media_type, headers=headers)
     headers["content-encoding"] = "gzip"
     return Response(file.compressed, media_type=file.media_type, headers=headers)

@@ -10,20 +10,20 @@ from caretrace.keys.did import encode_did
 from caretrace.operations import worklist as operations
 from caretrace.operations.worklist import HospitalToAsk, TaskDecision
 from node.formats.fhir.patient_matching import sanitise_text
-from node.hospital.ehr.discovery import DiscoveryError, hospital_of_chart, is_sponsor_or_custodian
+from node.hospital.ehr.discovery import DiscoveryError, is_sponsor_or_custodian, sponsor_of_chart
 from node.hospital.ehr.matched_charts import LINKED
 from node.hospital.ehr.worklist import WorklistError
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
 from node.servers.api import authorization
-from node.servers.api.patient_index import change_author_and_reason, require_patient_did, translate_index_errors
+from node.servers.api.patient_index import build_change_cause, require_patient_did, translate_index_errors
 from node.servers.api.responses import PatientDid, ProblemError, parse_did_param, read_body
 from node.servers.api.routes import DESK, JSON, OWN_DATA, Reveals, route
 
 log = logging.getLogger("caretrace.custody")
 
 
-class WorklistRoutes:
+class IdentityWorklistRoutes:
     """The routes that list and decide questions of identity."""
 
     def __init__(self, services: NodeServices) -> None:
@@ -41,7 +41,7 @@ class WorklistRoutes:
     async def decide_task(self, request: Request) -> Worklist:
         """Decide a task: the ``same`` person, ``different`` people, or ``done``. The response has the other tasks."""
         stated = await read_body(request, TaskDecision)
-        by = change_author_and_reason(self._services, request, sanitise_text(stated.by) or "operator", "").by
+        by = build_change_cause(self._services, request, sanitise_text(stated.by) or "operator", "").by
         try:
             with translate_index_errors():
                 await self._services.source.worklist.decide_task(sanitise_text(stated.task), stated.decision, by)
@@ -61,7 +61,7 @@ class WorklistRoutes:
         """Ask a hospital for its chart of a patient. It learns their demographics, and need not be a partner."""
         stated, services = await read_body(request, HospitalToAsk), self._services
         chart, member = require_patient_did(services, stated.patient), sanitise_text(stated.member).lower()
-        by = change_author_and_reason(services, request, sanitise_text(stated.by) or "operator", "").by
+        by = build_change_cause(services, request, sanitise_text(stated.by) or "operator", "").by
         try:
             with translate_index_errors():
                 await services.source.discovery.ask_hospital(chart, member)
@@ -75,19 +75,19 @@ class WorklistRoutes:
             member=member, outcome=next((e for e in ("possible", "match") if e in grades), otherwise)
         )
 
-    @route(operations.MATCHED_CHARTS.name, reveals=Reveals.REGISTRATION, people=authorization.practitioners)
+    @route(operations.MATCHED_CHARTS.name, reveals=Reveals.REGISTRATION, people=authorization.allow_practitioners)
     async def matched_charts(self, request: Request, patient: PatientDid) -> LinkedFiles:
         """The same person's other charts, for a clinician who may read this chart or one of them; otherwise none.
 
         ``unanswered`` names the hospitals that may know more. The operator gets the matches that this hospital has.
         """
         chart, finder = parse_did_param(patient, "patient"), self._services.source.matches
-        asked = request.scope.get("asked")
-        if asked is None and "login" not in request.scope:
+        context = request.scope.get("asked")
+        if context is None and "login" not in request.scope:
             return LinkedFiles(linked=self._show_charts(await in_thread(finder.known_matches, chart)), unanswered=[])
-        if asked is None or not asked.is_own_staff:
+        if context is None or not context.is_own_staff:
             return LinkedFiles(linked=[], unanswered=[])
-        reader = asked.caller.did
+        reader = context.caller.did
         gaps = (await self._services.gaps.find(chart)).gaps if finder.may_read(reader, chart) else []
         found = await finder.find(chart, reader, gaps)
         matches = [*dict.fromkeys(each for some in found.values() for each in some)]
@@ -99,4 +99,4 @@ class WorklistRoutes:
 
     def _show_charts(self, charts: list[bytes]) -> list[LinkedFile]:
         state = self._services.ledger.state
-        return [LinkedFile(patient=encode_did(each), member=hospital_of_chart(state, each)) for each in charts]
+        return [LinkedFile(patient=encode_did(each), member=sponsor_of_chart(state, each)) for each in charts]

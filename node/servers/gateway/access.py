@@ -69,7 +69,7 @@ from node.servers.gateway.requests import (
     Resource,
     fhir_response,
     in_thread_if_large,
-    objects_in,
+    objects_in_element,
     read_resource,
     untyped_record_references,
     version_headers,
@@ -102,47 +102,47 @@ class LedgerRecordEntry(msgspec.Struct, frozen=True, kw_only=True):
     years: tuple[int | None, int | None] | None = None
 
 
-async def find_record(asked: FhirRequest, record: str) -> LedgerRecordEntry:
+async def find_record(request: FhirRequest, record: str) -> LedgerRecordEntry:
     """Return the ledger's entry for a record that the caller may read.
 
     Raises:
         ProblemError: there is no such record, or the caller may not read it. This leaves no trace on the ledger.
     """
-    with _refused_as(asked, "http.not_yours" if asked.kind == DOCUMENT else "consent.denied"):
-        return await asked.get(f"/v1/records/{quote(record, safe='')}", LedgerRecordEntry)
+    with _refused_as(request, "http.not_yours" if request.kind == DOCUMENT else "consent.denied"):
+        return await request.get(f"/v1/records/{quote(record, safe='')}", LedgerRecordEntry)
 
 
-async def find_candidate_records(asked: FhirRequest, request: CandidateRequest) -> Candidates:
+async def find_candidate_records(fhir_request: FhirRequest, request: CandidateRequest) -> Candidates:
     """Return the next records of a patient that the caller may read, and that may match a search.
 
     Raises:
         ProblemError: the caller may read nothing of this patient. This leaves no trace on the ledger.
     """
-    with _refused_as(asked, "http.not_yours"):
-        return await asked.post(CANDIDATES, Candidates, request)
+    with _refused_as(fhir_request, "http.not_yours"):
+        return await fhir_request.post(CANDIDATES, Candidates, request)
 
 
 @contextmanager
-def _refused_as(asked: FhirRequest, code: str) -> Iterator[None]:
+def _refused_as(request: FhirRequest, code: str) -> Iterator[None]:
     """Replace the node's general refusal by one that tells the clinician what to do."""
     try:
         yield
     except ProblemError as problem:
         if problem.code != "http.not_yours":
             raise
-        raise no_consent_error(asked, code) from None
+        raise no_consent_error(request, code) from None
 
 
-def no_consent_error(asked: FhirRequest, code: str, detail: str = NO_CONSENT) -> ProblemError:
+def no_consent_error(request: FhirRequest, code: str, detail: str = NO_CONSENT) -> ProblemError:
     """Return the refusal for a clinician whom no consent permits something."""
-    return ProblemError(403, code, detail, hint=_how_to_ask(asked))
+    return ProblemError(403, code, detail, hint=_how_to_ask(request))
 
 
-def _how_to_ask(asked: FhirRequest) -> str:
+def _how_to_ask(request: FhirRequest) -> str:
     """Tell clinicians what they can do if they may not read a record."""
     return (
-        f"ask the patient: POST {asked.base}/Consent prepares a consent that they can sign. "
-        f"If their life or health is in danger: POST {asked.base}/Patient/ID/$break-the-glass"
+        f"ask the patient: POST {request.base}/Consent prepares a consent that they can sign. "
+        f"If their life or health is in danger: POST {request.base}/Patient/ID/$break-the-glass"
     )
 
 
@@ -206,31 +206,31 @@ class FhirRecordReader:
         """Combine the reads that one person sends at the same time."""
         self._readings = RequestBatcher[str, tuple[ReadRecord, LocalPatient] | RefusedRead](AT_ONCE)
 
-    async def content(self, asked: FhirRequest, *, newest: bool = False) -> RecordContent:
+    async def read_content(self, fhir_request: FhirRequest, *, newest: bool = False) -> RecordContent:
         """Return the content of the requested record, or of its newest version.
 
         Raises:
             ProblemError: the caller may not read it, or its custodian cannot be reached.
         """
-        purpose = asked.headers.get(PURPOSE_HEADER, "")
+        purpose = fhir_request.headers.get(PURPOSE_HEADER, "")
 
         async def send(records: Sequence[str]) -> Mapping[str, tuple[ReadRecord, LocalPatient] | RefusedRead]:
             request = ReadingRequest(records=tuple(records), purpose=purpose, newest=newest)
-            found = await asked.post(READINGS, Readings, request, confirm="true")
+            found = await fhir_request.post(READINGS, Readings, request, confirm="true")
             read = {each.permit.record: (each, _patient_in(each, found)) for each in found.read}
             refused = {each.record: each for each in found.refused}
             return {**{record: read[version] for record, version in found.versions.items()}, **refused}
 
-        found = await self._readings.ask((asked.token, purpose, newest), asked.id, send)
+        found = await self._readings.ask((fhir_request.token, purpose, newest), fhir_request.id, send)
         if isinstance(found, RefusedRead):
-            raise refused_read_to_problem(asked, found)
-        content = await _opened(asked, *found)
-        await _confirm(asked, [content.record])
+            raise refused_read_to_problem(fhir_request, found)
+        content = await _decrypt_record(fhir_request, *found)
+        await _confirm(fhir_request, [content.record])
         return content
 
-    async def resources(
+    async def read_resources(
         self,
-        asked: FhirRequest,
+        request: FhirRequest,
         patient: LocalPatient,
         records: Sequence[str],
         *,
@@ -241,87 +241,87 @@ class FhirRecordReader:
         opened, stored = SearchReadResults(), list[tuple[Resource, ReadRecord]]()
 
         async def take(record: str, content: RecordContent) -> None:
-            resource = await _resource_in(asked, content)
+            resource = await _resource_in(request, content)
             if resource.get("resourceType") in kinds:
                 stored.append((resource, content.record))
                 if PARTLY_CONVERTED in values_at(resource, "meta.tag"):
                     opened.unsearched.add(record)
-            elif asked.kind != DOCUMENT and asked.kind in await trio.to_thread.run_sync(_unsearched, content):
+            elif request.kind != DOCUMENT and request.kind in await trio.to_thread.run_sync(_unsearched, content):
                 opened.unsearched.add(record)
 
         opened.problems = await self._open_all(
-            asked, patient, records, take, at_once=1 if are_counted else GROUPS_AT_ONCE
+            request, patient, records, take, concurrency=1 if are_counted else GROUPS_AT_ONCE
         )
-        resources = await self._with_medicines(asked, patient, stored)
-        referred = await _kinds_referred_to(asked, patient, resources)
+        resources = await self._with_medicines(request, patient, stored)
+        referred = await _kinds_referred_to(request, patient, resources)
         for resource, (_, record) in zip(resources, stored, strict=True):
-            opened.resources[record.permit.record] = _shown(asked, resource, record, patient, referred)
+            opened.resources[record.permit.record] = _shown(request, resource, record, patient, referred)
             opened.unnamed |= {record.permit.record} if has_unresolved_medication(resource) else set()
         return opened
 
     async def _open_all(
         self,
-        asked: FhirRequest,
+        fhir_request: FhirRequest,
         patient: LocalPatient,
         records: Sequence[str],
         take: Callable[[str, RecordContent], Awaitable[None]],
         *,
         newest: bool = False,
-        at_once: int = 1,
+        concurrency: int = 1,
     ) -> dict[str, ProblemError]:
         """Give the content of each record to ``take``, and return why others could not be read."""
-        problems, purpose = dict[str, ProblemError](), asked.headers.get(PURPOSE_HEADER, "")
+        problems, purpose = dict[str, ProblemError](), fhir_request.headers.get(PURPOSE_HEADER, "")
         request = partial(ReadingRequest, purpose=purpose, newest=newest, is_search=True)
-        size = asked.about.reads_together
+        size = fhir_request.configuration.reads_together
         groups = [request(records=tuple(records[at : at + size])) for at in range(0, len(records), size)]
         opening = trio.Lock()
 
         async def open_group(group: ReadingRequest) -> None:
-            found = await asked.post(READINGS, Readings, group, confirm="true")
+            found = await fhir_request.post(READINGS, Readings, group, confirm="true")
             # One group at a time, because each may have a large record.
             async with opening:
                 await take_all(found)
 
         async def take_all(found: Readings) -> None:
-            problems.update({each.record: refused_read_to_problem(asked, each) for each in found.refused})
+            problems.update({each.record: refused_read_to_problem(fhir_request, each) for each in found.refused})
             read, received = {each.permit.record: each for each in found.read}, list[ReadRecord]()
             for record, version in found.versions.items():
                 try:
-                    content = await _opened(asked, read[version], patient)
+                    content = await _decrypt_record(fhir_request, read[version], patient)
                     received.append(content.record)
                     await take(record, content)
                 except ProblemError as problem:
                     problems[record] = problem
-            await _confirm(asked, received)
+            await _confirm(fhir_request, received)
 
-        for first in range(0, len(groups), at_once):
-            await run_concurrently([partial(open_group, each) for each in groups[first : first + at_once]])
+        for first in range(0, len(groups), concurrency):
+            await run_concurrently([partial(open_group, each) for each in groups[first : first + concurrency]])
         return problems
 
     async def _with_medicines(
-        self, asked: FhirRequest, patient: LocalPatient, stored: Sequence[tuple[Resource, ReadRecord]]
+        self, request: FhirRequest, patient: LocalPatient, stored: Sequence[tuple[Resource, ReadRecord]]
     ) -> list[Resource]:
         """Inline the Medications that are separate records of the same chart. An unreadable one stays a reference."""
         by_chart = {record.patient: dict[str, Resource]() for _, record in stored}
 
         async def take(record: str, content: RecordContent) -> None:
-            found = await _resource_in(asked, content)
+            found = await _resource_in(request, content)
             if found.get("resourceType") == "Medication" and content.record.patient in by_chart:
                 by_chart[content.record.patient][record] = found
 
         referenced = referenced_medication_records([resource for resource, _ in stored])
-        await self._open_all(asked, patient, referenced, take, newest=True)
+        await self._open_all(request, patient, referenced, take, newest=True)
         return [inline_medication(resource, by_chart[record.patient]) for resource, record in stored]
 
-    async def binary(self, asked: FhirRequest) -> Response:
+    async def binary(self, request: FhirRequest) -> Response:
         """Return the content as it was stored, or as a Binary resource if the client asks for JSON."""
-        content = await self.content(asked)
-        document, media_type = await _document_of(asked, content)
-        if "json" in (asked.search.get("_format") or asked.headers.get("accept", "")):
-            resource: Resource = {"resourceType": "Binary", "id": asked.id, "contentType": media_type}
+        content = await self.read_content(request)
+        document, media_type = await _document_of(request, content)
+        if "json" in (request.search.get("_format") or request.headers.get("accept", "")):
+            resource: Resource = {"resourceType": "Binary", "id": request.id, "contentType": media_type}
             if content.record.permit.case:
                 resource["meta"] = {"security": [EMERGENCY]}
-            data = b64encode(document).decode() if isinstance(document, bytes) else asked.large.as_base64(document[0])
+            data = b64encode(document).decode() if isinstance(document, bytes) else request.spool.as_base64(document[0])
             return fhir_response(resource | {"data": data})
         headers = {
             "cache-control": "no-store",
@@ -333,28 +333,28 @@ class FhirRecordReader:
             return Response(document, 200, headers, media_type)
         return stream_response(*document, dict(Response(None, 200, headers, media_type).headers))
 
-    async def resource(self, asked: FhirRequest) -> Response:
+    async def resource(self, request: FhirRequest) -> Response:
         """Return a version of a resource, or else the newest: reports still refer to the first version."""
-        return versioned_resource_response(await self._read_resource(asked, [asked.kind]))
+        return versioned_resource_response(await self._read_resource(request, [request.kind]))
 
-    async def medication(self, asked: FhirRequest) -> Response:
+    async def medication(self, request: FhirRequest) -> Response:
         """Return the medicine of a prescription or a statement, as ``_include`` names it."""
-        found = await self._read_resource(asked, [kind for kind in RECORD_TYPES if kind.startswith("Medication")])
+        found = await self._read_resource(request, [kind for kind in RECORD_TYPES if kind.startswith("Medication")])
         if (parts := split_off_medication(found)) is None:
-            raise ProblemError(404, "record.other_type", f"{found['resourceType']}/{asked.id} contains no Medication")
+            raise ProblemError(404, "record.other_type", f"{found['resourceType']}/{request.id} contains no Medication")
         return versioned_resource_response(parts[1])
 
-    async def _read_resource(self, asked: FhirRequest, accepted: Collection[str]) -> Resource:
-        name = asked.id if asked.version is None else (await find_requested_record(asked)).record
-        content = await self.content(replace(asked, id=name), newest=asked.version is None)
-        found = await _resource_in(asked, content)
+    async def _read_resource(self, request: FhirRequest, accepted: Collection[str]) -> Resource:
+        name = request.id if request.version is None else (await find_requested_record(request)).record
+        content = await self.read_content(replace(request, id=name), newest=request.version is None)
+        found = await _resource_in(request, content)
         if found.get("resourceType") not in accepted:
             name = content.record.permit.record
             detail = f"the record is {_a(found.get('resourceType'))}; its content is at Binary/{name}"
             raise ProblemError(404, "record.other_type", detail)
-        (found,) = await self._with_medicines(asked, content.patient, [(found, content.record)])
-        kinds = await _kinds_referred_to(asked, content.patient, [found])
-        return _shown(asked, found, content.record, content.patient, kinds) | {"id": asked.id}
+        (found,) = await self._with_medicines(request, content.patient, [(found, content.record)])
+        kinds = await _kinds_referred_to(request, content.patient, [found])
+        return _shown(request, found, content.record, content.patient, kinds) | {"id": request.id}
 
 
 def versioned_resource_response(resource: Resource) -> Response:
@@ -362,12 +362,12 @@ def versioned_resource_response(resource: Resource) -> Response:
     return fhir_response(resource, 200, version_headers(resource["meta"]))
 
 
-async def _resource_in(asked: FhirRequest, content: RecordContent) -> Resource:
+async def _resource_in(request: FhirRequest, content: RecordContent) -> Resource:
     """Return the resource in a record; empty if it has none. A letter's document is replaced by a link to it."""
     found = await in_thread_if_large(content.data, _stored_resource_in_r4, content.data)
     if attachment := _only_attachment(found):
         del attachment["data"]
-        attachment["url"] = f"{asked.base}/Binary/{content.record.permit.record}"
+        attachment["url"] = f"{request.base}/Binary/{content.record.permit.record}"
     if content.large:
         content.large.close_unless_in(write_json(found))
     return found
@@ -397,67 +397,73 @@ def _unsearched(content: RecordContent) -> frozenset[str]:
 
 
 async def _kinds_referred_to(
-    asked: FhirRequest, patient: LocalPatient, resources: Sequence[Resource]
+    request: FhirRequest, patient: LocalPatient, resources: Sequence[Resource]
 ) -> dict[str, str]:
     """Return the FHIR types of the records that resources refer to, as far as the caller may read these."""
     records, kinds = tuple(dict.fromkeys(untyped_record_references(list(resources)))), dict[str, str]()
     for first in range(0, len(records), CANDIDATES_MAX):
         some = records[first : first + CANDIDATES_MAX]
         found = await find_candidate_records(
-            asked, CandidateRequest(patient=patient.patient, kind=DOCUMENT, records=some)
+            request, CandidateRequest(patient=patient.patient, kind=DOCUMENT, records=some)
         )
         kinds |= {each.record: each.kind for each in found.sorted if each.kind in RECORD_TYPES}
     return kinds
 
 
 def _shown(
-    asked: FhirRequest, stored: Resource, record: ReadRecord, patient: LocalPatient, kinds: Mapping[str, str]
+    request: FhirRequest, stored: Resource, record: ReadRecord, patient: LocalPatient, kinds: Mapping[str, str]
 ) -> Resource:
     """Return a stored resource as this server shows it: with its ids, versions, patient and references."""
-    meta: Json = {**next(iter(objects_in(stored, "meta")), {}), "versionId": str(record.version)}
+    meta: Json = {**next(iter(objects_in_element(stored, "meta")), {}), "versionId": str(record.version)}
     meta["lastUpdated"] = record.time
     if record.permit.case:
-        meta["security"] = [*objects_in(meta, "security"), EMERGENCY]
+        meta["security"] = [*objects_in_element(meta, "security"), EMERGENCY]
     subject = patient_element_of(stored["resourceType"])
-    called = {str(each["reference"]): patient.reference for each in objects_in(stored, subject) if "reference" in each}
-    references = ReferenceRewriter("" if record.custodian == asked.about.member else record.custodian, kinds, called)
+    called = {
+        str(each["reference"]): patient.reference for each in objects_in_element(stored, subject) if "reference" in each
+    }
+    references = ReferenceRewriter(
+        "" if record.custodian == request.configuration.member else record.custodian, kinds, called
+    )
     return {**references.rewritten(stored), "id": record.permit.record, "meta": meta, subject: patient.reference}
 
 
-async def request_permits(asked: FhirRequest, records: Sequence[str], purpose: str) -> dict[str, Permit | RefusedRead]:
+async def request_permits(
+    request: FhirRequest, records: Sequence[str], purpose: str
+) -> dict[str, Permit | RefusedRead]:
     """Ask the ledger for permits to read records of one patient. Its decisions appear in the patient's trail."""
-    decided = await asked.post(PERMITS, Permits, PermitRequest(records=tuple(records), purpose=purpose))
+    decided = await request.post(PERMITS, Permits, PermitRequest(records=tuple(records), purpose=purpose))
     found: dict[str, Permit | RefusedRead] = {each.record: each for each in decided.permits}
     return found | {each.record: each for each in decided.refused}
 
 
-async def find_requested_record(asked: FhirRequest) -> LedgerRecordEntry:
+async def find_requested_record(request: FhirRequest) -> LedgerRecordEntry:
     """Return the ledger's entry for the record, or the version, that a read names.
 
     Raises:
         ProblemError: there is no such record, or the caller may not read it. The patient's trail shows a refusal.
     """
-    found, version = await _find_or_trace(asked, asked.id), asked.version
+    found, version = await _find_or_trace(request, request.id), request.version
     if version in (None, found.version):
         return found
     if not version or version > len(found.versions):
         raise ProblemError(404, "record.not_found", f"the record has the versions 1 to {len(found.versions)}")
-    return await _find_or_trace(asked, found.versions[version - 1])
+    return await _find_or_trace(request, found.versions[version - 1])
 
 
-async def _find_or_trace(asked: FhirRequest, record: str) -> LedgerRecordEntry:
+async def _find_or_trace(request: FhirRequest, record: str) -> LedgerRecordEntry:
     try:
-        return await find_record(asked, record)
+        return await find_record(request, record)
     except ProblemError as problem:
         if problem.code in ("consent.denied", "http.not_yours"):
             with suppress(ProblemError):  # The caller gets the first refusal, even if this request fails.
-                await request_permits(asked, [record], asked.headers.get(PURPOSE_HEADER, ""))
+                await request_permits(request, [record], request.headers.get(PURPOSE_HEADER, ""))
         raise
 
 
-def refused_read_to_problem(asked: FhirRequest, refused: RefusedRead) -> ProblemError:
+def refused_read_to_problem(request: FhirRequest, refused: RefusedRead) -> ProblemError:
     """Convert a refusal of the ledger into the problem that the client gets."""
-    hint = _how_to_ask(asked) if refused.code == "consent.denied" else refused.hint
+    hint = _how_to_ask(request) if refused.code == "consent.denied" else refused.hint
     detail, wait_s = refused.detail or NO_CONSENT, refused.retry_after_s
     return ProblemError(refused.status, refused.code, detail, hint=hint, retry_after_s=wait_s)
 
@@ -466,19 +472,19 @@ def _patient_in(read: ReadRecord, found: Readings) -> LocalPatient:
     return LocalPatient(patient=read.patient, id=found.patients.get(read.patient, ""))
 
 
-async def _opened(asked: FhirRequest, read: ReadRecord, patient: LocalPatient) -> RecordContent:
+async def _decrypt_record(request: FhirRequest, read: ReadRecord, patient: LocalPatient) -> RecordContent:
     permit = read.permit
     key, commitment = bytes.fromhex(read.key), bytes.fromhex(permit.commitment)
     try:
         if read.content is None:
-            fetch = partial(asked.fetch, CONTENT.format(access=quote(permit.access, safe="")))
-            found = await asked.large.open(key, commitment, fetch)
+            fetch = partial(request.fetch, CONTENT.format(access=quote(permit.access, safe="")))
+            found = await request.spool.open(key, commitment, fetch)
         else:
             found = await in_thread_if_large(read.content, _decrypt, key, read.content, commitment)
     except BlobError as error:
         raise ProblemError(502, error.code, str(error)) from None
     # The trail shows one read for each login and permit. This log shows every read, with its client.
-    client, token = asked.who.client or "a client without client_id", asked.who.token_id
+    client, token = request.caller.client or "a client without client_id", request.caller.token_id
     log.info("%s read under %s by %s, token %s", permit.record, permit.access, client, token)
     return (
         RecordContent(found, read, patient)
@@ -487,34 +493,34 @@ async def _opened(asked: FhirRequest, read: ReadRecord, patient: LocalPatient) -
     )
 
 
-def _decrypt(key: bytes, sealed: bytes, commitment: bytes) -> bytes:
-    return b"".join(decrypt_stream(key, (sealed,), commitment))
+def _decrypt(key: bytes, ciphertext: bytes, commitment: bytes) -> bytes:
+    return b"".join(decrypt_stream(key, (ciphertext,), commitment))
 
 
-async def _confirm(asked: FhirRequest, received: Sequence[ReadRecord]) -> None:
+async def _confirm(request: FhirRequest, received: Sequence[ReadRecord]) -> None:
     """Tell the node which records arrived intact, unless it has checked that itself. It tells the ledger."""
     accesses = tuple(each.permit.access for each in received if each.permit.is_new and not each.is_confirmed)
     try:
         if accesses:
-            await asked.post(RECEIVED, Json, Accesses(accesses=accesses), wait="false")
+            await request.post(RECEIVED, Json, Accesses(accesses=accesses), wait="false")
     except ProblemError as problem:
         # The trail has the read, so the clinician gets the record all the same.
         log.warning("could not confirm the receipt of a record on the ledger: %s", problem)
 
 
-async def _document_of(asked: FhirRequest, content: RecordContent) -> tuple[bytes | tuple[ChunkSource, int], str]:
+async def _document_of(request: FhirRequest, content: RecordContent) -> tuple[bytes | tuple[ChunkSource, int], str]:
     """Like ``extract_document``. Of a large document, return the chunks and the length."""
     if content.large is None:
         return await in_thread_if_large(content.data, extract_document, content.data)
     if attachment := _only_attachment(await in_thread_if_large(content.data, _stored_resource, content.data)):
         with suppress(ValueError):
-            if pieces := asked.large.attachment(attachment["data"]):
+            if pieces := request.spool.attachment(attachment["data"]):
                 return (pieces, await measure_content_length(pieces)), _media_type_of(attachment)
             return b64decode(attachment["data"]), _media_type_of(attachment)
     media_type = (
         FHIR_MEDIA_TYPE if attachment else (await in_thread_if_large(content.data, extract_document, content.data))[1]
     )
-    return (content.large.pieces, content.large.size_bytes), media_type
+    return (content.large.chunks, content.large.size_bytes), media_type
 
 
 def extract_document(content: bytes) -> tuple[bytes, str]:
@@ -552,74 +558,74 @@ def _a(kind: object) -> str:
 _OF_REFUSED = ("patient", "practitioner", "actor_name", "actor_role", "member", "hospital", "reason", "why", "time")
 
 
-async def request_access(asked: FhirRequest) -> Response:
+async def request_read_permit(request: FhirRequest) -> Response:
     """Ask the ledger for a permit to read one record. A refusal appears in the patient's trail."""
-    decided = await request_permits(asked, [asked.id], asked.headers.get(PURPOSE_HEADER, ""))
-    found = decided[asked.id]
+    decided = await request_permits(request, [request.id], request.headers.get(PURPOSE_HEADER, ""))
+    found = decided[request.id]
     if isinstance(found, RefusedRead):
-        raise refused_read_to_problem(asked, found)
+        raise refused_read_to_problem(request, found)
     return fhir_response(_parameters({"access": found.access, "purpose": found.purpose}))
 
 
-async def break_the_glass(asked: FhirRequest) -> Response:
+async def break_the_glass(fhir_request: FhirRequest) -> Response:
     """Open an emergency: for some hours, the caller can read the patient's records without a consent."""
-    patient = await _patient(asked)
-    said = _said(asked, "reason", "words")
-    request = EmergencyRequest(patient=patient, reason=said["reason"], words=said["words"])
-    opened = await asked.post(EMERGENCIES, Emergency, request)
+    patient = await _patient(fhir_request)
+    parameters = _operation_parameters(fhir_request, "reason", "words")
+    request = EmergencyRequest(patient=patient, reason=parameters["reason"], words=parameters["words"])
+    opened = await fhir_request.post(EMERGENCIES, Emergency, request)
     # The emergency must not fail for another chart. Each search reports one that has stayed closed.
     with suppress(ProblemError):
-        for each in (await find_matched_charts(asked, patient)).linked:
-            await asked.post(EMERGENCIES, Emergency, msgspec.structs.replace(request, patient=each.patient))
+        for each in (await find_matched_charts(fhir_request, patient)).linked:
+            await fhir_request.post(EMERGENCIES, Emergency, msgspec.structs.replace(request, patient=each.patient))
     return fhir_response(_parameters({"case": opened.case}), 201)
 
 
-async def declare_treatment(asked: FhirRequest) -> Response:
+async def declare_treatment(request: FhirRequest) -> Response:
     """Declare or prolong this hospital's treatment of a patient."""
-    body = _said(asked, "reason", "end", optional=("start",)) | {"patient": await _patient(asked)}
-    done = await asked.post("/v1/treatments", Json, body)
+    body = _operation_parameters(request, "reason", "end", optional=("start",)) | {"patient": await _patient(request)}
+    done = await request.post("/v1/treatments", Json, body)
     shown = {name: str(done[name]) for name in ("status", "reason", "start", "end")}
     return fhir_response(_parameters(shown), 201 if done["changed"] else 200)
 
 
-async def end_treatment(asked: FhirRequest) -> Response:
+async def end_treatment(request: FhirRequest) -> Response:
     """End this hospital's treatment of a patient, if there is one."""
-    done = await asked.post("/v1/treatments/end", Json, {"patient": await _patient(asked)})
+    done = await request.post("/v1/treatments/end", Json, {"patient": await _patient(request)})
     return fhir_response(_parameters({"status": "ended" if done["changed"] else "none"}))
 
 
-async def _patient(asked: FhirRequest) -> str:
+async def _patient(request: FhirRequest) -> str:
     """Return the DID of the Patient in the path."""
-    found = await find_patient(asked, id=asked.id)
+    found = await find_patient(request, id=request.id)
     if found is None:
         raise ProblemError(404, "patient.unknown", "there is no such Patient here")
     return found.patient
 
 
-async def show_emergency_to_cosign(asked: FhirRequest) -> Response:
+async def show_emergency_to_cosign(request: FhirRequest) -> Response:
     """Show who needs a second hospital for an emergency, about whom, and why."""
-    return fhir_response(_parameters(await _refused(asked)))
+    return fhir_response(_parameters(await _refused(request)))
 
 
-async def vouch(asked: FhirRequest) -> Response:
+async def vouch_for_emergency(fhir_request: FhirRequest) -> Response:
     """Agree to an emergency at another hospital, by the number of its refusal."""
-    refused = await _refused(asked)
+    refused = await _refused(fhir_request)
     request = VouchRequest(patient=refused["patient"], practitioner=refused["practitioner"])
-    vouched = await asked.post(VOUCHES, Agreement, request)
+    vouched = await fhir_request.post(VOUCHES, Agreement, request)
     return fhir_response(_parameters(refused | {"until": format_time_s(vouched.until_s)}), 201)
 
 
-async def _refused(asked: FhirRequest) -> dict[str, str]:
+async def _refused(request: FhirRequest) -> dict[str, str]:
     # Only letters and digits reach the path. The node says what else is wrong with the number.
-    number = "".join(filter(str.isalnum, _said(asked, "number")["number"])) or "-"
-    found = await asked.get(f"/v1/refused-emergencies/{quote(number[:128])}", Json)
+    number = "".join(filter(str.isalnum, _operation_parameters(request, "number")["number"])) or "-"
+    found = await request.get(f"/v1/refused-emergencies/{quote(number[:128])}", Json)
     return {name: str(found[name]) for name in _OF_REFUSED if found.get(name)}
 
 
-def _said(asked: FhirRequest, *names: str, optional: tuple[str, ...] = ()) -> dict[str, str]:
+def _operation_parameters(request: FhirRequest, *names: str, optional: tuple[str, ...] = ()) -> dict[str, str]:
     """Return the parameters of an operation. All of ``names`` are required, and unknown ones are refused."""
     found = dict[str, str]()
-    for each in objects_in(read_resource(asked.body, "Parameters"), "parameter"):
+    for each in objects_in_element(read_resource(request.body, "Parameters"), "parameter"):
         values = [value for name, value in each.items() if name.startswith("value")]
         found[str(each.get("name"))] = values[0].strip() if values and isinstance(values[0], str) else ""
     known = (*names, *optional)

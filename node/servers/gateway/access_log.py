@@ -52,16 +52,16 @@ def is_audit_event_bundle(body: bytes, media_type: str) -> bool:
     return {each.resource.resource_type for each in entries} == {"AuditEvent"}
 
 
-async def ingest_audit_events(asked: FhirRequest) -> Response:
+async def ingest_audit_events(request: FhirRequest) -> Response:
     """Add one AuditEvent, a Bundle or NDJSON to the access log. Only a transaction is refused as a whole."""
-    if asked.who.is_person:
+    if request.caller.is_person:
         raise ProblemError(
             403, "token.scope", "only a service client with the scope system/AuditEvent.c may send events"
         )
-    answer = await asked.node.send(asked.token, "POST", EVENTS, None, asked.body, "application/octet-stream")
-    if answer.status >= 300:
-        raise response_to_problem(answer)
-    receipt = decode_response(answer, Receipt)
+    response = await request.node.send(request.token, "POST", EVENTS, None, request.body, "application/octet-stream")
+    if response.status >= 300:
+        raise response_to_problem(response)
+    receipt = decode_response(response, Receipt)
     report, kind = receipt.report, receipt.bundle_type
     if kind == "batch" or (kind == "transaction" and not report.refused):
         entries = [{"response": _response(each)} for each in receipt.results]

@@ -40,9 +40,9 @@ from node.servers.gateway.access import (
     break_the_glass,
     declare_treatment,
     end_treatment,
-    request_access,
+    request_read_permit,
     show_emergency_to_cosign,
-    vouch,
+    vouch_for_emergency,
 )
 from node.servers.gateway.access_log import ingest_audit_events, is_audit_event_bundle
 from node.servers.gateway.capabilities import (
@@ -61,7 +61,7 @@ from node.servers.gateway.capabilities import (
 )
 from node.servers.gateway.consent import ConsentDraftStore, ConsentHandlers
 from node.servers.gateway.large_records import LargeRecordSpool
-from node.servers.gateway.patient_identity import cross_reference, match_patient
+from node.servers.gateway.patient_identity import cross_reference_patient_ids, match_patient
 from node.servers.gateway.people import (
     PatientReferenceCache,
     create_patient,
@@ -82,7 +82,7 @@ from node.servers.gateway.requests import (
 from node.servers.gateway.searches import RecordSearchHandlers
 from node.servers.gateway.staff_pages import StaffPagesMiddleware
 from node.servers.gateway.token_socket import TokenSocketClient
-from node.servers.gateway.trail import read_event, search_events
+from node.servers.gateway.trail import read_audit_event, search_audit_events
 from node.servers.gateway.whole_chart import ChartOperationHandlers
 
 log = logging.getLogger("caretrace.gateway")
@@ -108,32 +108,32 @@ _REQUESTS: Mapping[Interaction, str] = {
 }
 
 
-def declare_fhir_routes(reading: FhirRecordReader, consents: ConsentHandlers) -> dict[Route, Handler]:
+def declare_fhir_routes(reader: FhirRecordReader, consents: ConsentHandlers) -> dict[Route, Handler]:
     """Declare the FHIR interactions. ``capabilities`` has their scopes, and ``{type}`` is any type of record."""
 
     def fhir(name: str, reveals: Reveals, body: BodySpec = _PARAMETERS) -> Route:
         return Route(name, reveals=reveals, tokens=True, body=body)
 
-    searches, store = RecordSearchHandlers(reading), partial(store_record, PatientReferenceCache())
-    chart = ChartOperationHandlers(reading)
+    searches, store = RecordSearchHandlers(reader), partial(store_record, PatientReferenceCache())
+    chart = ChartOperationHandlers(reader)
     return {
         fhir("POST /fhir", Reveals.IDENTITY, _RESOURCES): process_bundle,
         fhir("POST /fhir/{type}", Reveals.IDENTITY, _RESOURCES): store,
         fhir("PUT /fhir/{type}/{id}", Reveals.IDENTITY, _RESOURCES): store,
         fhir("GET /fhir/{type}", Reveals.CONTENT): searches.search,
-        fhir("GET /fhir/{type}/{id}", Reveals.CONTENT): reading.resource,
-        fhir("GET /fhir/{type}/{id}/_history/{version}", Reveals.CONTENT): reading.resource,
-        fhir("GET /fhir/Binary/{id}", Reveals.CONTENT): reading.binary,
+        fhir("GET /fhir/{type}/{id}", Reveals.CONTENT): reader.resource,
+        fhir("GET /fhir/{type}/{id}/_history/{version}", Reveals.CONTENT): reader.resource,
+        fhir("GET /fhir/Binary/{id}", Reveals.CONTENT): reader.binary,
         fhir("GET /fhir/DocumentReference/{id}", Reveals.CONTENT): searches.read_document,
         fhir("GET /fhir/DocumentReference/{id}/_history/{version}", Reveals.CONTENT): searches.read_document,
-        fhir("POST /fhir/DocumentReference/{id}/$request-access", Reveals.RECORDS): request_access,
+        fhir("POST /fhir/DocumentReference/{id}/$request-access", Reveals.RECORDS): request_read_permit,
         fhir("GET /fhir/DocumentReference/$docref", Reveals.CONTENT): chart.documents,
-        fhir("GET /fhir/Medication/{id}", Reveals.CONTENT): reading.medication,
+        fhir("GET /fhir/Medication/{id}", Reveals.CONTENT): reader.medication,
         fhir("GET /fhir/Patient/$everything", Reveals.CONTENT): chart.everything,
         fhir("GET /fhir/Patient/{id}/$everything", Reveals.CONTENT): chart.everything,
         fhir("GET /fhir/Patient/$summary", Reveals.CONTENT): chart.summary,
         fhir("GET /fhir/Patient/{id}/$summary", Reveals.CONTENT): chart.summary,
-        fhir("GET /fhir/Patient/$ihe-pix", Reveals.IDENTITY): cross_reference,
+        fhir("GET /fhir/Patient/$ihe-pix", Reveals.IDENTITY): cross_reference_patient_ids,
         fhir("POST /fhir/Patient/$match", Reveals.IDENTITY): match_patient,
         fhir("POST /fhir/Patient", Reveals.IDENTITY, _RESOURCES): create_patient,
         fhir("PUT /fhir/Patient/{id}", Reveals.IDENTITY, _RESOURCES): update_patient,
@@ -143,14 +143,14 @@ def declare_fhir_routes(reading: FhirRecordReader, consents: ConsentHandlers) ->
         fhir("POST /fhir/Patient/{id}/$declare-treatment", Reveals.CONSENTS): declare_treatment,
         fhir("POST /fhir/Patient/{id}/$end-treatment", Reveals.CONSENTS): end_treatment,
         fhir("POST /fhir/Patient/$refused-emergency", Reveals.TRAIL): show_emergency_to_cosign,
-        fhir("POST /fhir/Patient/$vouch", Reveals.TRAIL): vouch,
+        fhir("POST /fhir/Patient/$vouch", Reveals.TRAIL): vouch_for_emergency,
         fhir("GET /fhir/Practitioner/{id}", Reveals.STAFF): _read_practitioner,
         fhir("POST /fhir/Consent", Reveals.CONSENTS, _RESOURCES): consents.create,
         fhir("GET /fhir/Consent", Reveals.CONSENTS): consents.search,
         fhir("GET /fhir/Consent/{id}", Reveals.CONSENTS): consents.read,
         fhir("POST /fhir/AuditEvent", Reveals.NOTHING, _RESOURCES): ingest_audit_events,
-        fhir("GET /fhir/AuditEvent", Reveals.TRAIL): search_events,
-        fhir("GET /fhir/AuditEvent/{id}", Reveals.TRAIL): read_event,
+        fhir("GET /fhir/AuditEvent", Reveals.TRAIL): search_audit_events,
+        fhir("GET /fhir/AuditEvent/{id}", Reveals.TRAIL): read_audit_event,
     }
 
 
@@ -182,7 +182,7 @@ class FhirGateway(Authenticator):
             for interaction in supported.interactions:
                 self._route_of(RequestTarget(kind, interaction))
             for name, operation in supported.operations.items():
-                self._route_of(RequestTarget(kind, "read", "" if operation.is_of_type else "id", name))
+                self._route_of(RequestTarget(kind, "read", "" if operation.is_type_level else "id", name))
 
     def _route_of(self, wanted: RequestTarget) -> Route:
         if wanted.kind == TRANSACTION:
@@ -217,14 +217,14 @@ class FhirGateway(Authenticator):
         scope, path = request.scope, request.url.path
         if path == "/livez":
             return self._by_name["GET /livez"]
-        scope["about"] = about = await self._configuration()
+        scope["about"] = configuration = await self._configuration()
         if path == "/readyz":
             return self._by_name["GET /readyz"]
-        if path == urlsplit(about.token_url).path:
+        if path == urlsplit(configuration.token_url).path:
             if request.method != "POST":
                 raise NotSupportedError(f"{request.method} {path}", ["POST"])
             return self._by_name["POST /services/token"]
-        for base in sorted((about.fhir_url, about.programs_url), key=len, reverse=True):
+        for base in sorted((configuration.fhir_url, configuration.programs_url), key=len, reverse=True):
             prefix = urlsplit(base).path.rstrip("/")
             if f"{path}/".startswith(f"{prefix}/"):
                 scope["base"], parts = base.rstrip("/"), [part for part in path.removeprefix(prefix).split("/") if part]
@@ -233,7 +233,7 @@ class FhirGateway(Authenticator):
                     return found
                 scope["wanted"] = parse_request_target(request.method, parts)
                 return self._route_of(scope["wanted"])
-        raise ProblemError(404, "http.no_such_path", f"the FHIR server is at {about.fhir_url}")
+        raise ProblemError(404, "http.no_such_path", f"the FHIR server is at {configuration.fhir_url}")
 
     @asynccontextmanager
     @override
@@ -307,9 +307,9 @@ class FhirGateway(Authenticator):
     async def _token(self, request: Request) -> Response:
         """Forward a service client's token request. Attack: a gateway that issued tokens could issue any to itself."""
         body, media_type = await request.body(), request.headers.get("content-type", "")
-        answer = await self._node.send("", "POST", TOKEN, None, body, media_type)
-        kept = {name: value for name, value in answer.headers.items() if name == "retry-after"}
-        return Response(answer.body, answer.status, {"cache-control": "no-store", **kept}, "application/json")
+        response = await self._node.send("", "POST", TOKEN, None, body, media_type)
+        kept = {name: value for name, value in response.headers.items() if name == "retry-after"}
+        return Response(response.body, response.status, {"cache-control": "no-store", **kept}, "application/json")
 
     async def _interact(self, request: Request, large: LargeRecordSpool) -> Response:
         scope = request.scope
@@ -318,12 +318,12 @@ class FhirGateway(Authenticator):
             wanted = _NEW_EVENTS  # A Bundle of AuditEvents is not a transaction of records.
             _require_permitted(scope["holder"], wanted)
         check_content_headers(request.headers, takes_xml=wanted == _NEW_EVENTS)
-        asked = FhirRequest(
+        fhir_request = FhirRequest(
             node=self._node,
-            about=scope["about"],
+            configuration=scope["about"],
             base=scope["base"],
             token=scope["token"],
-            who=scope["holder"],
+            caller=scope["holder"],
             kind=wanted.kind,
             id=wanted.id,
             search=_search(request, wanted, body),
@@ -332,24 +332,24 @@ class FhirGateway(Authenticator):
             body=body,
             version=wanted.version,
             interaction=wanted.interaction,
-            large=large,
+            spool=large,
         )
-        return await self._handlers[self._route_of(wanted)](asked)
+        return await self._handlers[self._route_of(wanted)](fhir_request)
 
     async def _ask_who(self, token: str, paths: Sequence[str]) -> dict[str, Who]:
         return {path: await self._node.request_json(token, "GET", path, Who) for path in paths}
 
     @route("GET /fhir/.well-known/smart-configuration", reveals=Reveals.NETWORK, anybody=True)
     async def _smart(self, request: Request) -> Response:
-        about, base = request.scope["about"], request.scope["base"]
-        return json_reply(_smart_configuration(about, for_programs=_is_for_programs(about, base)))
+        configuration, base = request.scope["about"], request.scope["base"]
+        return json_reply(_smart_configuration(configuration, for_programs=_is_for_programs(configuration, base)))
 
     @route("GET /fhir/metadata", reveals=Reveals.NETWORK, anybody=True)
     async def _metadata(self, request: Request) -> Response:
-        about, base = request.scope["about"], request.scope["base"]
-        endpoints = _login_endpoints(about, for_programs=_is_for_programs(about, base))
-        said = base, about.member, version("caretrace"), format_time_ms(self._wall_ms()), endpoints
-        return fhir_response(build_capability_statement(*said, registers_together=about.registers_together))
+        configuration, base = request.scope["about"], request.scope["base"]
+        endpoints = _login_endpoints(configuration, for_programs=_is_for_programs(configuration, base))
+        said = base, configuration.member, version("caretrace"), format_time_ms(self._wall_ms()), endpoints
+        return fhir_response(build_capability_statement(*said, registers_together=configuration.registers_together))
 
 
 def _require_permitted(who: Who, wanted: RequestTarget) -> None:
@@ -367,8 +367,8 @@ def _require_permitted(who: Who, wanted: RequestTarget) -> None:
         raise ProblemError(403, "token.role", who.why_no_role)
 
 
-def _is_for_programs(about: Configuration, base: str) -> bool:
-    return base == about.programs_url.rstrip("/")
+def _is_for_programs(configuration: Configuration, base: str) -> bool:
+    return base == configuration.programs_url.rstrip("/")
 
 
 def _check_accepted(request: Request, *, is_document: bool) -> None:
@@ -437,7 +437,7 @@ _OF_PROVIDER = ("launch-ehr", "authorize-post", "client-public", "permission-off
 _SIGN_ON = "sso-openid-connect"
 
 
-def _smart_configuration(about: Configuration, *, for_programs: bool) -> dict[str, Any]:
+def _smart_configuration(configuration: Configuration, *, for_programs: bool) -> dict[str, Any]:
     """Return SMART's discovery document: people get tokens from the hospital's provider, services from the node.
 
     Raises:
@@ -447,25 +447,27 @@ def _smart_configuration(about: Configuration, *, for_programs: bool) -> dict[st
     common = {"code_challenge_methods_supported": ["S256"]}
     if for_programs:
         return common | {
-            "token_endpoint": about.token_url,
+            "token_endpoint": configuration.token_url,
             "grant_types_supported": ["client_credentials"],
             "token_endpoint_auth_methods_supported": ["private_key_jwt"],
             "token_endpoint_auth_signing_alg_values_supported": ["RS384", "ES384"],
             "scopes_supported": ["system/*.crus", *NAMED_SCOPES],
             "capabilities": ["client-confidential-asymmetric", "permission-v1", "permission-v2"],
         }
-    if not about.issuer:
-        hint = f"{about.programs_url}/.well-known/smart-configuration says where service clients get tokens"
+    if not configuration.issuer:
+        hint = f"{configuration.programs_url}/.well-known/smart-configuration says where service clients get tokens"
         raise ProblemError(404, "fhir.not_supported", "people cannot log in at this hospital", hint=hint)
-    if not {"authorization_endpoint", "token_endpoint"} <= about.provider.keys():
-        detail = f"the identity provider has not published its login endpoints: {about.issuer}"
+    if not {"authorization_endpoint", "token_endpoint"} <= configuration.provider.keys():
+        detail = f"the identity provider has not published its login endpoints: {configuration.issuer}"
         raise ProblemError(503, "provider.unreachable", detail, retry_after_s=_PROVIDER_AGAIN_S)
     methods = [
-        each for each in _CLIENT_METHODS if each in _listed(about.provider, "token_endpoint_auth_methods_supported")
+        each
+        for each in _CLIENT_METHODS
+        if each in _listed(configuration.provider, "token_endpoint_auth_methods_supported")
     ]
-    stated = _listed(about.provider, "capabilities")
+    stated = _listed(configuration.provider, "capabilities")
     # Single sign-on requires the claim fhirUser in ID tokens, which not every OpenID provider has.
-    signs_on = _SIGN_ON in stated or "fhirUser" in _listed(about.provider, "scopes_supported")
+    signs_on = _SIGN_ON in stated or "fhirUser" in _listed(configuration.provider, "scopes_supported")
     capabilities = [
         *("launch-standalone", "permission-user", "permission-v1", "permission-v2"),
         *(_CLIENT_METHODS[each] for each in methods),
@@ -474,9 +476,9 @@ def _smart_configuration(about: Configuration, *, for_programs: bool) -> dict[st
     ]
     return (
         common
-        | {name: about.provider[name] for name in _ADDRESSES if name in about.provider}
+        | {name: configuration.provider[name] for name in _ADDRESSES if name in configuration.provider}
         | ({"token_endpoint_auth_methods_supported": methods} if methods else {})
-        | ({"issuer": about.issuer} if signs_on else {})
+        | ({"issuer": configuration.issuer} if signs_on else {})
         | {
             "grant_types_supported": ["authorization_code"],
             "response_types_supported": ["code"],
@@ -486,21 +488,21 @@ def _smart_configuration(about: Configuration, *, for_programs: bool) -> dict[st
     )
 
 
-async def _read_practitioner(asked: FhirRequest) -> Response:
+async def _read_practitioner(fhir_request: FhirRequest) -> Response:
     """Return the Practitioner that the caller's token names in ``fhirUser``. The gateway knows no others."""
-    if not asked.who.is_person or asked.who.fhir_user.rpartition("/")[2] != asked.id:
+    if not fhir_request.caller.is_person or fhir_request.caller.fhir_user.rpartition("/")[2] != fhir_request.id:
         raise ProblemError(404, "practitioner.unknown", "only the Practitioner of your own login (fhirUser) is here")
-    did = asked.who.did
+    did = fhir_request.caller.did
     known = {"identifier": [{"system": URI_SYSTEM, "value": did}]} if did else {}
-    return fhir_response({"resourceType": "Practitioner", "id": asked.id, "active": True, **known})
+    return fhir_response({"resourceType": "Practitioner", "id": fhir_request.id, "active": True, **known})
 
 
-def _login_endpoints(about: Configuration, *, for_programs: bool) -> dict[str, str]:
+def _login_endpoints(configuration: Configuration, *, for_programs: bool) -> dict[str, str]:
     """Return the login addresses for a CapabilityStatement; none before the provider has answered."""
     if for_programs:
-        return {"token": about.token_url}
+        return {"token": configuration.token_url}
     names = {"authorize": "authorization_endpoint", "token": "token_endpoint"}
-    return {name: str(about.provider[key]) for name, key in names.items() if key in about.provider}
+    return {name: str(configuration.provider[key]) for name, key in names.items() if key in configuration.provider}
 
 
 def _listed(document: Mapping[str, Any], name: str) -> list[Any]:

@@ -56,19 +56,19 @@ _SIZES = "SELECT client, sum(length(message)) FROM messages GROUP BY client"
 _PLAIN = "SELECT number, message FROM messages WHERE NOT is_sealed AND number > ? ORDER BY number LIMIT 100"
 
 
-def _add_sealing(file: sqlite3.Connection) -> None:
+def _add_encryption(connection: sqlite3.Connection) -> None:
     """``member`` has one row, from when the node has first answered and all earlier messages were encrypted."""
-    file.execute("ALTER TABLE messages ADD COLUMN is_sealed INTEGER NOT NULL DEFAULT 0")
-    file.execute("CREATE TABLE member (id INTEGER PRIMARY KEY, key BLOB NOT NULL)")
+    connection.execute("ALTER TABLE messages ADD COLUMN is_sealed INTEGER NOT NULL DEFAULT 0")
+    connection.execute("CREATE TABLE member (id INTEGER PRIMARY KEY, key BLOB NOT NULL)")
 
 
-def _add_gaps(file: sqlite3.Connection) -> None:
+def _add_gaps(connection: sqlite3.Connection) -> None:
     """``listening`` has one row: the last time at which the gateway listened, and the cause if that is the end."""
-    file.execute("CREATE TABLE listening (id INTEGER PRIMARY KEY, time_ms INTEGER NOT NULL, cause TEXT NOT NULL)")
-    file.execute("CREATE TABLE gaps (client TEXT NOT NULL, from_ms INTEGER, to_ms INTEGER, cause TEXT NOT NULL)")
+    connection.execute("CREATE TABLE listening (id INTEGER PRIMARY KEY, time_ms INTEGER NOT NULL, cause TEXT NOT NULL)")
+    connection.execute("CREATE TABLE gaps (client TEXT NOT NULL, from_ms INTEGER, to_ms INTEGER, cause TEXT NOT NULL)")
 
 
-_SCHEMA = FileSchema(_TABLES, (_add_sealing, _add_gaps), pragmas=("secure_delete = ON",))
+_SCHEMA = FileSchema(_TABLES, (_add_encryption, _add_gaps), pragmas=("secure_delete = ON",))
 
 
 def split_syslog_messages(data: bytes) -> tuple[list[bytes], bytes]:
@@ -101,10 +101,10 @@ class AtnaSpool:
 
     def __init__(self, path: Path) -> None:
         """Open or create the file."""
-        self._file = _SCHEMA.open(path)
+        self._connection = _SCHEMA.open(path)
         self._lock = Lock()
-        self._bytes = Counter[str](dict(self._file.execute(_SIZES).fetchall()))
-        self._key: bytes = (self._file.execute("SELECT key FROM member").fetchone() or (b"",))[0]
+        self._bytes = Counter[str](dict(self._connection.execute(_SIZES).fetchall()))
+        self._key: bytes = (self._connection.execute("SELECT key FROM member").fetchone() or (b"",))[0]
 
     @property
     def has_key(self) -> bool:
@@ -117,22 +117,24 @@ class AtnaSpool:
             if key == self._key:
                 return
             after = 0
-            while rows := self._file.execute(_PLAIN, (after,)).fetchall():
-                sealed = [(seal_at_rest(key, message, QUEUED), number) for number, message in rows]
-                with self._file:
-                    self._file.executemany("UPDATE messages SET message = ?, is_sealed = 1 WHERE number = ?", sealed)
+            while rows := self._connection.execute(_PLAIN, (after,)).fetchall():
+                encrypted = [(seal_at_rest(key, message, QUEUED), row_id) for row_id, message in rows]
+                with self._connection:
+                    self._connection.executemany(
+                        "UPDATE messages SET message = ?, is_sealed = 1 WHERE number = ?", encrypted
+                    )
                 after = rows[-1][0]
-            self._bytes = Counter[str](dict(self._file.execute(_SIZES).fetchall()))
-            if not compact(self._file):
+            self._bytes = Counter[str](dict(self._connection.execute(_SIZES).fetchall()))
+            if not compact(self._connection):
                 raise sqlite3.OperationalError("another program is reading the file")
-            with self._file:
-                self._file.execute("REPLACE INTO member VALUES (0, ?)", (key,))
+            with self._connection:
+                self._connection.execute("REPLACE INTO member VALUES (0, ?)", (key,))
             self._key = key
 
     def close(self) -> None:
         """Close the file."""
         with self._lock:
-            self._file.close()
+            self._connection.close()
 
     def clients(self) -> list[str]:
         """Return the clients that have waiting messages."""
@@ -149,57 +151,61 @@ class AtnaSpool:
             if self._bytes[client] > WAITING_BYTES_MAX:
                 raise sqlite3.OperationalError(f"{WAITING_BYTES_MAX >> 20} MiB are waiting for the node")
             stored = [seal_at_rest(self._key, each, QUEUED) for each in messages] if self._key else messages
-            with self._file:
+            with self._connection:
                 rows = ((client, each, self.has_key) for each in stored)
-                self._file.executemany("INSERT INTO messages VALUES (NULL, ?, ?, ?)", rows)
+                self._connection.executemany("INSERT INTO messages VALUES (NULL, ?, ?, ?)", rows)
             self._bytes[client] += sum(map(len, stored))
 
     def oldest(self, client: str) -> tuple[list[int], Messages]:
         """Return a client's oldest messages, and their row ids."""
-        numbers, found, size = list[int](), Messages(client.split("\n"), []), 0
+        row_ids, found, size = list[int](), Messages(client.split("\n"), []), 0
         query = "SELECT number, message, is_sealed FROM messages WHERE client = ? ORDER BY number LIMIT ?"
         with self._lock:
-            rows = self._file.execute(query, (client, _BATCH_MESSAGES))
+            rows = self._connection.execute(query, (client, _BATCH_MESSAGES))
             while size < _BATCH_BYTES and (row := rows.fetchone()):
-                numbers.append(row[0])
+                row_ids.append(row[0])
                 (found.sealed if row[2] else found.messages).append(row[1])
                 size += len(row[1])
             rows.close()
-        return numbers, found
+        return row_ids, found
 
-    def remove(self, client: str, numbers: Sequence[int], sent: Messages) -> None:
+    def remove(self, client: str, row_ids: Sequence[int], sent: Messages) -> None:
         """Remove messages that the node has stored."""
         with self._lock:
-            with self._file:
-                self._file.executemany("DELETE FROM messages WHERE number = ?", zip(numbers))
+            with self._connection:
+                self._connection.executemany("DELETE FROM messages WHERE number = ?", zip(row_ids))
             self._bytes[client] -= sum(map(len, (*sent.messages, *sent.sealed)))
 
     def mark_started(self, now_ms: int) -> None:
         """Store the time since the gateway last listened as a gap of all clients."""
-        with self._lock, self._file:
-            self._file.execute("INSERT INTO gaps SELECT '', time_ms, max(time_ms, ?), cause FROM listening", (now_ms,))
-            self._file.execute("REPLACE INTO listening VALUES (0, ?, 'crash')", (now_ms,))
+        with self._lock, self._connection:
+            self._connection.execute(
+                "INSERT INTO gaps SELECT '', time_ms, max(time_ms, ?), cause FROM listening", (now_ms,)
+            )
+            self._connection.execute("REPLACE INTO listening VALUES (0, ?, 'crash')", (now_ms,))
 
     def mark_listening(self, now_ms: int, cause: GapCause) -> None:
         """Store that the gateway has listened until now, and the cause of the gap if it stores nothing more."""
-        with self._lock, self._file:
-            self._file.execute("REPLACE INTO listening VALUES (0, ?, ?)", (now_ms, cause))
+        with self._lock, self._connection:
+            self._connection.execute("REPLACE INTO listening VALUES (0, ?, ?)", (now_ms, cause))
 
     def add_gap(self, client: str, gap: Gap) -> None:
         """Store a gap of one client."""
-        with self._lock, self._file:
-            self._file.execute("INSERT INTO gaps VALUES (?, ?, ?, ?)", (client, gap.from_ms, gap.to_ms, gap.cause))
+        with self._lock, self._connection:
+            self._connection.execute(
+                "INSERT INTO gaps VALUES (?, ?, ?, ?)", (client, gap.from_ms, gap.to_ms, gap.cause)
+            )
 
     def gaps(self) -> list[tuple[int, GapReport]]:
         """Return the gaps that the node does not have yet, each with its row id."""
         with self._lock:
-            rows = self._file.execute("SELECT rowid, * FROM gaps").fetchall()
-        return [(number, GapReport(client.splitlines(), Gap(*gap))) for number, client, *gap in rows]
+            rows = self._connection.execute("SELECT rowid, * FROM gaps").fetchall()
+        return [(row_id, GapReport(client.splitlines(), Gap(*gap))) for row_id, client, *gap in rows]
 
-    def remove_gap(self, number: int) -> None:
+    def remove_gap(self, row_id: int) -> None:
         """Remove a gap that the node has stored."""
-        with self._lock, self._file:
-            self._file.execute("DELETE FROM gaps WHERE rowid = ?", (number,))
+        with self._lock, self._connection:
+            self._connection.execute("DELETE FROM gaps WHERE rowid = ?", (row_id,))
 
 
 class _Sender:
@@ -421,8 +427,8 @@ class SyslogReceiver:
 
     async def _fetch_key(self) -> bool:
         try:
-            answer = await self._node.request_json("", "GET", QUEUE_KEY, QueueKey)
-            await trio.to_thread.run_sync(self._spool.set_encryption_key, answer.key)
+            response = await self._node.request_json("", "GET", QUEUE_KEY, QueueKey)
+            await trio.to_thread.run_sync(self._spool.set_encryption_key, response.key)
         except (ProblemError, sqlite3.Error) as error:
             if not self._spool.has_key:
                 log.warning("ATNA messages are stored unencrypted until the node has sent its public key: %s", error)
@@ -431,19 +437,19 @@ class SyslogReceiver:
 
     async def _send_gaps(self) -> bool:
         are_sent = True
-        for number, report in await trio.to_thread.run_sync(self._spool.gaps):
+        for row_id, report in await trio.to_thread.run_sync(self._spool.gaps):
             try:
                 await self._node.request_json("", "POST", GAPS, object, body=report)
-                await trio.to_thread.run_sync(self._spool.remove_gap, number)
+                await trio.to_thread.run_sync(self._spool.remove_gap, row_id)
             except (ProblemError, sqlite3.Error) as error:
                 log.warning("a gap in ATNA messages could not be reported to the node; retrying: %s", error)
                 are_sent = False
         return are_sent
 
     async def _send_oldest(self, client: str) -> None:
-        numbers, oldest = await trio.to_thread.run_sync(self._spool.oldest, client)
+        row_ids, oldest = await trio.to_thread.run_sync(self._spool.oldest, client)
         await self._node.request_json("", "POST", MESSAGES, Report, body=oldest)
-        await trio.to_thread.run_sync(self._spool.remove, client, numbers, oldest)
+        await trio.to_thread.run_sync(self._spool.remove, client, row_ids, oldest)
 
 
 def _names_in(certificate: Any) -> list[str]:

@@ -29,22 +29,22 @@ OF_EVERY_READ = frozenset({"_format", "_pretty"})
 
 
 class SearchParameter(NamedTuple):
-    """A search parameter; ``says`` adds to R4's description."""
+    """A search parameter; ``documentation`` adds to R4's description."""
 
     type: str
-    says: str = ""
+    documentation: str = ""
 
 
 class FhirOperation(NamedTuple):
-    """An operation on one resource or, with ``is_of_type``, on its type; and the scope that it requires.
+    """An operation on one resource or, with ``is_type_level``, on its type; and the scope that it requires.
 
     One with a ``query`` changes nothing. It takes these parameters by GET or POST, and its handler finds them in the
     request's ``search``. If ``identifier`` is among them, that can replace the id in the path.
     """
 
-    says: str
+    documentation: str
     scope: Interaction
-    is_of_type: bool = False
+    is_type_level: bool = False
     query: tuple[str, ...] = ()
 
 
@@ -52,8 +52,8 @@ class ResourceCapability(NamedTuple):
     """What the gateway supports for one resource type."""
 
     interactions: tuple[Interaction, ...]
-    searched: Mapping[str, SearchParameter] = {}
-    says: str = ""
+    search_parameters: Mapping[str, SearchParameter] = {}
+    documentation: str = ""
     orders: tuple[str, ...] = ()
     operations: Mapping[str, FhirOperation] = {}
     includes: Mapping[str, str] = {}
@@ -63,10 +63,13 @@ class ResourceCapability(NamedTuple):
     def parameters(self) -> frozenset[str]:
         """The names of all parameters that a search of this type may have."""
         chained = {
-            f"{name}{form}" for name, each in self.searched.items() if each.type == "reference" for form in _FORMS
+            f"{name}{form}"
+            for name, each in self.search_parameters.items()
+            if each.type == "reference"
+            for form in _FORMS
         }
         more = {"_sort"} if self.orders else set[str]()
-        return _OF_EVERY_SEARCH | self.searched.keys() | self.includes.keys() | chained | more
+        return _OF_EVERY_SEARCH | self.search_parameters.keys() | self.includes.keys() | chained | more
 
 
 # A search may name a person by an identifier instead of a resource.
@@ -122,14 +125,14 @@ SUPPORTED: dict[str, ResourceCapability] = {
                 "Returns the other MRNs and the DID of the patient with sourceIdentifier. A clinician who may read the "
                 "patient's records also gets the DIDs of the matched charts.",
                 "search-type",
-                is_of_type=True,
+                is_type_level=True,
                 query=("sourceIdentifier", "targetSystem"),
             ),
             "match": FhirOperation(
                 "Finds this hospital's patients who have a chart, by the MRN or by the name and birth date of the "
                 "Patient in the parameter resource. It is for clinicians, and is logged as a search.",
                 "search-type",
-                is_of_type=True,
+                is_type_level=True,
             ),
             "break-the-glass": FhirOperation(
                 "Opens an emergency, so that the caller can read records without a consent. Requires the parameters "
@@ -149,13 +152,13 @@ SUPPORTED: dict[str, ResourceCapability] = {
                 "parameter number from the colleague's refusal, and a login within the last five minutes. The "
                 "patient's trail names the caller. It needs no Patient here: POST Patient/$vouch.",
                 "read",
-                is_of_type=True,
+                is_type_level=True,
             ),
             "refused-emergency": FhirOperation(
                 "Shows who asks for an agreement, about whom and why, by the same parameter number. It changes "
                 "nothing: POST Patient/$refused-emergency.",
                 "read",
-                is_of_type=True,
+                is_type_level=True,
             ),
         },
     ),
@@ -171,7 +174,7 @@ SUPPORTED: dict[str, ResourceCapability] = {
             "docref": FhirOperation(
                 "Lists a patient's current documents, the last added first.",
                 "search-type",
-                is_of_type=True,
+                is_type_level=True,
                 query=("patient", "_count", PAGE),
             ),
             "request-access": FhirOperation(
@@ -180,10 +183,14 @@ SUPPORTED: dict[str, ResourceCapability] = {
             ),
         },
     ),
-    "Medication": ResourceCapability(("read",), says="The medicine of the prescription or statement with this id."),
-    "Practitioner": ResourceCapability(("read",), says="Only the caller's own, which their token names in fhirUser."),
+    "Medication": ResourceCapability(
+        ("read",), documentation="The medicine of the prescription or statement with this id."
+    ),
+    "Practitioner": ResourceCapability(
+        ("read",), documentation="Only the caller's own, which their token names in fhirUser."
+    ),
     "Binary": ResourceCapability(
-        ("read",), says="The content of a record: the document as it was stored, or else the FHIR resource."
+        ("read",), documentation="The content of a record: the document as it was stored, or else the FHIR resource."
     ),
     "Consent": ResourceCapability(
         ("create", "read", "search-type"),
@@ -218,9 +225,9 @@ _TOGETHER = f"Up to {REGISTERED_MAX} new records of one patient are then added b
 _ONE_BY_ONE = "Its records are then added one by one: this network's ledger follows an older protocol version."
 
 
-def patient_element_of(kind: str) -> str:
+def patient_element_of(resource_type: str) -> str:
     """Return the element that names the patient in a type of record."""
-    return R4_TYPES[kind].subjects[0]
+    return R4_TYPES[resource_type].subjects[0]
 
 
 def build_capability_statement(
@@ -268,7 +275,7 @@ def build_capability_statement(
 def _described(kind: str, what: ResourceCapability) -> dict[str, Any]:
     described: dict[str, Any] = {
         "type": kind,
-        "documentation": what.says,
+        "documentation": what.documentation,
         "interaction": [{"code": each} for each in what.interactions],
         "versioning": "versioned-update" if kind in RECORD_TYPES else "no-version",
         "readHistory": kind in RECORD_TYPES,
@@ -277,16 +284,16 @@ def _described(kind: str, what: ResourceCapability) -> dict[str, Any]:
         "conditionalCreate": kind in RECORD_TYPES,
         "referencePolicy": ["literal", "logical"],
     }
-    if what.searched:
+    if what.search_parameters:
         described["searchParam"] = [
-            {"name": name, "type": each.type} | ({"documentation": each.says} if each.says else {})
-            for name, each in what.searched.items()
+            {"name": name, "type": each.type} | ({"documentation": each.documentation} if each.documentation else {})
+            for name, each in what.search_parameters.items()
         ]
     for name, value in what.includes.items():
         described["searchInclude" if name == "_include" else "searchRevInclude"] = [value]
     if what.operations:
         described["operation"] = [
-            {"name": name, "definition": f"urn:caretrace:operation:{name}", "documentation": each.says}
+            {"name": name, "definition": f"urn:caretrace:operation:{name}", "documentation": each.documentation}
             for name, each in what.operations.items()
         ]
     return described
@@ -332,22 +339,22 @@ class NotSupportedError(ProblemError):
         return response
 
 
-def parse_request_target(method: str, parts: Sequence[str]) -> RequestTarget:
+def parse_request_target(method: str, path_segments: Sequence[str]) -> RequestTarget:
     """Return the interaction for a method and the parts of a path.
 
     Raises:
         ProblemError: it is not supported.
     """
-    if not parts:
+    if not path_segments:
         if method == "POST":
             return RequestTarget(TRANSACTION, "create")
         raise NotSupportedError(f"{method} on the server's address", ["POST"])
-    kind = parts[0]
+    kind = path_segments[0]
     if kind not in SUPPORTED:
         raise ProblemError(404, "fhir.type_not_supported", f"{kind[:64]} is not supported; see metadata")
-    methods = _methods(kind, parts[1:])
+    methods = _methods(kind, path_segments[1:])
     if method not in methods:
-        raise NotSupportedError(f"{method} {'/'.join(parts)[:200]}", list(methods))
+        raise NotSupportedError(f"{method} {'/'.join(path_segments)[:200]}", list(methods))
     return methods[method]
 
 
@@ -383,7 +390,7 @@ def _methods(kind: str, rest: Sequence[str]) -> Mapping[str, RequestTarget]:
 
 def _has_operation(kind: str, name: str, *, is_of_type: bool) -> bool:
     found = SUPPORTED[kind].operations.get(name.removeprefix("$"))
-    return found is not None and (found.is_of_type is is_of_type or (is_of_type and "identifier" in found.query))
+    return found is not None and (found.is_type_level is is_of_type or (is_of_type and "identifier" in found.query))
 
 
 def is_supported_media_type(media_type: str) -> bool:

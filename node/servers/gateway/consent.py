@@ -27,10 +27,10 @@ from node.servers.gateway.requests import (
     FhirRequest,
     Json,
     Resource,
+    build_patient_reference,
     build_searchset,
     fhir_response,
-    objects_in,
-    person_reference,
+    objects_in_element,
     read_resource,
     stored_resource_response,
 )
@@ -91,7 +91,7 @@ class ConsentDraftStore:
             found = self._database.execute("select resource from drafts where id = ?", (name,)).fetchone()
         return msgspec.json.decode(found[0], type=Resource) if found else None
 
-    def of(self, patient: str) -> list[Resource]:
+    def list_for_patient(self, patient: str) -> list[Resource]:
         """Return a patient's drafts, newest first."""
         query = "select resource from drafts where patient = ? order by made_s desc, id"
         with self._lock:
@@ -121,102 +121,110 @@ class ConsentHandlers:
         """Store new drafts in ``drafts``."""
         self._drafts = drafts
 
-    async def create(self, asked: FhirRequest) -> Response:
+    async def create(self, request: FhirRequest) -> Response:
         """Store a draft for the patient to sign, if the ledger can enforce all of it, and ask them on their page."""
-        if IF_NONE_EXIST in asked.headers:
+        if IF_NONE_EXIST in request.headers:
             detail = "a Consent cannot have a condition: each one is a new draft"
             raise ProblemError(412, "fhir.not_enforced", detail, field=IF_NONE_EXIST)
-        resource = read_resource(asked.body, "Consent")
+        resource = read_resource(request.body, "Consent")
         if resource.get("status") != _PROPOSED:
             detail = "a new Consent must have the status proposed: it is active once its patient has signed it"
             raise ProblemError(422, "fhir.not_enforced", detail, field="Consent.status")
-        patient = await resolve_consenting_chart(asked, await resolve_patient(asked, resource.get("patient")))
-        person = person_reference(patient.patient)
+        patient = await resolve_consenting_chart(request, await resolve_patient(request, resource.get("patient")))
+        person = build_patient_reference(patient.patient)
         draft = {name: value for name, value in resource.items() if name not in ("id", "meta")}
         draft |= {"id": _new_draft_id(), "patient": person, "performer": [person]}
-        names = LedgerNameMapper(f"urn:caretrace:{asked.about.chain_id}", tag_of=lambda _: _ANY_TAG)
+        names = LedgerNameMapper(f"urn:caretrace:{request.configuration.chain_id}", tag_of=lambda _: _ANY_TAG)
         draft = add_required_consent_elements(
-            await _with_caller(asked, draft), names, draft["id"], format_time_ms(asked.now_ms)[:10]
+            await _with_caller(request, draft), names, draft["id"], format_time_ms(request.now_ms)[:10]
         )
         try:
             stated = read_consent(draft, names)
         except FhirError as error:
             raise ProblemError(422, error.code, str(error), field=error.field) from None
         try:
-            await trio.to_thread.run_sync(self._drafts.check_quota, patient.patient, asked.now_ms // 1000)
-            draft["meta"] = {"tag": [await _ask_patient(asked, patient, stated)]}
-            await trio.to_thread.run_sync(self._drafts.add, patient.patient, draft, asked.now_ms // 1000)
+            await trio.to_thread.run_sync(self._drafts.check_quota, patient.patient, request.now_ms // 1000)
+            draft["meta"] = {"tag": [await _ask_patient(request, patient, stated)]}
+            await trio.to_thread.run_sync(self._drafts.add, patient.patient, draft, request.now_ms // 1000)
         except TooManyDraftsError:
             detail = "the patient has too many unsigned drafts"
             raise ProblemError(409, "consent.too_many_drafts", detail) from None
-        shown, headers = await _shown(asked, draft)
-        return stored_resource_response(asked, shown | {"patient": patient.reference}, 201, headers)
+        shown, headers = await _shown(request, draft)
+        return stored_resource_response(request, shown | {"patient": patient.reference}, 201, headers)
 
-    async def read(self, asked: FhirRequest) -> Response:
+    async def read(self, request: FhirRequest) -> Response:
         """Return a draft, or a consent on the ledger."""
-        if not asked.id.startswith(DRAFT_PREFIX):
-            return fhir_response(await asked.get(f"/fhir/Consent/{quote(asked.id, safe='')}", Json))
-        draft = await trio.to_thread.run_sync(self._drafts.get, asked.id)
+        if not request.id.startswith(DRAFT_PREFIX):
+            return fhir_response(await request.get(f"/fhir/Consent/{quote(request.id, safe='')}", Json))
+        draft = await trio.to_thread.run_sync(self._drafts.get, request.id)
         if draft is None:
             raise ProblemError(404, "consent.not_found", "there is no such draft here")
-        shown, headers = await _shown(asked, draft)
+        shown, headers = await _shown(request, draft)
         return fhir_response(shown, 200, headers)
 
-    async def search(self, asked: FhirRequest) -> Response:
+    async def search(self, request: FhirRequest) -> Response:
         """Find a patient's consents: first the drafts, then those on the ledger, newest first."""
-        search = asked.search
-        patient = await resolve_search_patient(asked, "patient")
+        search = request.search
+        patient = await resolve_search_patient(request, "patient")
         if patient is None:
             raise ProblemError(400, "fhir.not_enforced", "name a patient: patient=Patient/ID", field="patient")
-        patient = await resolve_consenting_chart(asked, patient)
+        patient = await resolve_consenting_chart(request, patient)
         statuses = {each.rpartition("|")[2] for each in search.get("status", "proposed,active,inactive").split(",")}
         if unknown := sorted(statuses - {_PROPOSED, "active", "inactive"}):
             detail = f"{', '.join(unknown)}: the status must be proposed, active or inactive"
             raise ProblemError(400, "fhir.not_enforced", detail, field="status")
-        drafts = await trio.to_thread.run_sync(self._drafts.of, patient.patient) if _PROPOSED in statuses else []
-        drafts = [(await _shown(asked, each))[0] for each in drafts]
+        drafts = (
+            await trio.to_thread.run_sync(self._drafts.list_for_patient, patient.patient)
+            if _PROPOSED in statuses
+            else []
+        )
+        drafts = [(await _shown(request, each))[0] for each in drafts]
         standing = ",".join(sorted(statuses - {_PROPOSED}))
         # Clinicians see drafts. If they ask for signed consents by status, the node refuses.
-        is_told = bool(standing) and (not asked.who.is_person or "status" in dict(search.given))
+        is_told = bool(standing) and (not request.caller.is_person or "status" in dict(search.parameters))
         total, found, following, page = len(drafts), list[Resource](), "", None
         if is_told and search.wants_total:
-            page = await _on_ledger(asked, patient, standing, 0)
+            page = await _on_ledger(request, patient, standing, 0)
             total += int(page["total"])
         if is_told and not search.only_counts:
-            page = await _on_ledger(asked, patient, standing, search.length)
+            page = await _on_ledger(request, patient, standing, search.length)
             found = [entry["resource"] for entry in page.get("entry", ())]
             following = next_page_token(page)
         shown = [] if search.only_counts else [*([] if search.page else drafts), *found]
         return fhir_response(
-            build_searchset(asked.base, search, shown, following, total if search.wants_total else None, page)
+            build_searchset(request.base, search, shown, following, total if search.wants_total else None, page)
         )
 
 
-async def _ask_patient(asked: FhirRequest, patient: LocalPatient, stated: ParsedConsent) -> Json:
+async def _ask_patient(fhir_request: FhirRequest, patient: LocalPatient, stated: ParsedConsent) -> Json:
     """Ask the patient on their page, if the draft fits a request. Return the tag that says whether they were asked.
 
     Raises:
         ProblemError: the ledger has not decided. The client can send the draft again.
     """
-    did = asked.who.did or (await asked.post(ENROLMENT, Enrolment)).did if asked.who.is_person else None
+    did = (
+        fhir_request.caller.did or (await fhir_request.post(ENROLMENT, Enrolment)).did
+        if fhir_request.caller.is_person
+        else None
+    )
     if did is None:
         return _unsent_tag("only a clinician who is logged in can ask on the patient's page")
-    if reason := _why_no_request(asked, did, stated):
+    if reason := _why_no_request(fhir_request, did, stated):
         return _unsent_tag(reason)
-    rule, user = stated.call.provision, asked.who.fhir_user or "a clinician"
+    rule, user = stated.call.provision, fhir_request.caller.fhir_user or "a clinician"
     request = ConsentRequest(
         patient=patient.patient,
         purpose=rule.purposes[0],
         categories=rule.categories,
-        until_s=rule.period.end or asked.now_ms // 1000 + USUAL_S,
-        words=f"Sent from the software of {asked.about.member} by {user}"[:200],
+        until_s=rule.period.end or fhir_request.now_ms // 1000 + USUAL_S,
+        words=f"Sent from the software of {fhir_request.configuration.member} by {user}"[:200],
     )
     try:
-        return _sent_tag((await asked.post(CONSENT_REQUESTS, ConsentRequestId, request)).request, "open")
+        return _sent_tag((await fhir_request.post(CONSENT_REQUESTS, ConsentRequestId, request)).request, "open")
     except ProblemError as problem:
         if problem.status not in (403, 404):
             raise
-        waiting = await asked.get("/v1/requests", Json, practitioner=did, open="true")
+        waiting = await fhir_request.get("/v1/requests", Json, practitioner=did, open="true")
         wanted = patient.patient, request.purpose, list(request.categories)
         for each in waiting["requests"]:
             is_as_long = rule.period.end is None or each["until"] == format_time_s(request.until_s)
@@ -225,21 +233,23 @@ async def _ask_patient(asked: FhirRequest, patient: LocalPatient, stated: Parsed
         return _unsent_tag(f"{problem.code}: {problem.detail}")
 
 
-def _why_no_request(asked: FhirRequest, did: str, stated: ParsedConsent) -> str:
+def _why_no_request(request: FhirRequest, did: str, stated: ParsedConsent) -> str:
     """Say why a request cannot stand for a draft; empty if it can. It may ask for less than the draft, never more."""
-    call, member = stated.call, asked.about.member
+    call, member = stated.call, request.configuration.member
     if not isinstance(call, Grant) or stated.exclusion:
         return "a request on the patient's page cannot exclude anything"
     rule = call.provision
     is_named = (
-        parse_did(did) in rule.practitioners or member in rule.members or f"{member}/{asked.who.role}" in rule.roles
+        parse_did(did) in rule.practitioners
+        or member in rule.members
+        or f"{member}/{request.caller.role}" in rule.roles
     )
     if not is_named:
         return "a request on the patient's page is for the clinician who sends it, and the draft does not name them"
     is_simple = (
         not (rule.tags or rule.records or rule.provisions or call.uses or call.records_max)
         and rule.days == ALWAYS
-        and (rule.period.start or 0) <= asked.now_ms // 1000
+        and (rule.period.start or 0) <= request.now_ms // 1000
         and rule.actions in ((), ("read",))
     )
     return (
@@ -257,7 +267,7 @@ def _unsent_tag(reason: str) -> Json:
     return {"system": _REQUEST, "code": "not-sent", "display": f"{reason}; give the patient this draft as a file"}
 
 
-async def _shown(asked: FhirRequest, draft: Resource) -> tuple[Resource, dict[str, str]]:
+async def _shown(request: FhirRequest, draft: Resource) -> tuple[Resource, dict[str, str]]:
     """Return a stored draft with a narrative that says whether the patient was asked, and a header that says the same.
 
     The tag itself is left out: ``consent import`` would refuse it. Only the clinician who asked sees the answer.
@@ -268,20 +278,20 @@ async def _shown(asked: FhirRequest, draft: Resource) -> tuple[Resource, dict[st
     state, about = (draft["meta"]["tag"][0][name] for name in ("code", "display"))
     if state == "open":
         try:
-            state = (await asked.get(f"/v1/requests/{about}", Json))["status"]
+            state = (await request.get(f"/v1/requests/{about}", Json))["status"]
         except ProblemError as problem:
             if problem.status != 403:
                 raise
             state = "sent"
-    words = escape(f"Request on the patient's page: {state} ({about})", quote=False)
-    narrative = {"status": "generated", "div": f'<div xmlns="http://www.w3.org/1999/xhtml">{words}</div>'}
-    is_written = any(each.get("status") != "generated" for each in objects_in(shown, "text"))
+    message = escape(f"Request on the patient's page: {state} ({about})", quote=False)
+    narrative = {"status": "generated", "div": f'<div xmlns="http://www.w3.org/1999/xhtml">{message}</div>'}
+    is_written = any(each.get("status") != "generated" for each in objects_in_element(shown, "text"))
     return shown if is_written else shown | {"text": narrative}, {REQUEST_HEADER: state}
 
 
-async def _on_ledger(asked: FhirRequest, patient: LocalPatient, statuses: str, count: int) -> Json:
-    query = {"patient:identifier": patient.patient, "status": statuses, "_count": count, PAGE: asked.search.page}
-    return await asked.get("/fhir/Consent", Json, **query)
+async def _on_ledger(request: FhirRequest, patient: LocalPatient, statuses: str, count: int) -> Json:
+    query = {"patient:identifier": patient.patient, "status": statuses, "_count": count, PAGE: request.search.page}
+    return await request.get("/fhir/Consent", Json, **query)
 
 
 def next_page_token(bundle: Json) -> str:
@@ -290,14 +300,14 @@ def next_page_token(bundle: Json) -> str:
     return dict(parse_qsl(urlsplit(links[0]).query)).get(PAGE, "") if links else ""
 
 
-async def _with_caller(asked: FhirRequest, draft: Resource) -> Resource:
+async def _with_caller(request: FhirRequest, draft: Resource) -> Resource:
     """Replace references to the caller's own Practitioner resource by the caller's DID."""
-    own = asked.who.fhir_user.rpartition("Practitioner/")[2]
+    own = request.caller.fhir_user.rpartition("Practitioner/")[2]
     is_named = bool(own) and f"Practitioner/{own}" in str(draft.get("provision"))
-    if not asked.who.is_person or not is_named:
+    if not request.caller.is_person or not is_named:
         return draft
-    did = asked.who.did or (await asked.post(ENROLMENT, Enrolment)).did
-    reference = {"type": "Practitioner", "identifier": person_reference(did)["identifier"]}
+    did = request.caller.did or (await request.post(ENROLMENT, Enrolment)).did
+    reference = {"type": "Practitioner", "identifier": build_patient_reference(did)["identifier"]}
 
     def named(value: object) -> object:
         if isinstance(value, list):

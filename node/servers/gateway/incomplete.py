@@ -86,7 +86,7 @@ class SearchGaps:
         detail = f"these records may hold {what}, in a form that is not searched, such as CDA"
         self._add("search.not_searched", member, "not_searched", f"{detail}. Read them", f"Binary/{record}")
 
-    def add_unnamed(self, member: str, record: str) -> None:
+    def add_unknown_medication(self, member: str, record: str) -> None:
         """Add a prescription whose medicine is unknown."""
         detail = "these records refer to a medicine that is missing, or that you cannot read now. Ask their hospital"
         self._add("search.medicine_unknown", member, "unknown", detail, f"{self._kind}/{record}")

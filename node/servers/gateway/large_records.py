@@ -100,7 +100,7 @@ class LargeRecord(NamedTuple):
     """
 
     outline: bytes
-    pieces: ChunkSource
+    chunks: ChunkSource
     size_bytes: int
     close: Callable[[], None]
 
@@ -183,14 +183,14 @@ class LargeRecordSpool:
         if download.file is None:
             return await trio.to_thread.run_sync(b"".join, decrypt_stream(key, [bytes(download.waiting)], commitment))
         await trio.to_thread.run_sync(partial(download.store, is_last=True))
-        pieces = partial(_decrypted, download.file, key, commitment)
+        chunks = partial(_decrypted, download.file, key, commitment)
         if (outline := download.outline) is not None:
-            self._texts |= {mark: partial(_text, pieces, *span) for mark, span in download.outliner.spans.items()}
-            return LargeRecord(outline, pieces, download.size_bytes, download.file.close)
+            self._texts |= {mark: partial(_text, chunks, *span) for mark, span in download.outliner.spans.items()}
+            return LargeRecord(outline, chunks, download.size_bytes, download.file.close)
         if download.size_bytes > LOADED_BYTES_MAX:
             detail = f"a resource in XML, or without large attachments, may have at most {LOADED_BYTES_MAX} bytes"
             raise ProblemError(413, "record.too_large", detail, hint="read it with: caretrace record get")
-        return await trio.to_thread.run_sync(b"".join, pieces())
+        return await trio.to_thread.run_sync(b"".join, chunks())
 
     def _new_file(self) -> IO[bytes]:
         return self._files.enter_context(TemporaryFile(dir=self._folder))
@@ -200,9 +200,9 @@ class LargeRecordSpool:
         text = self._texts.get(data)
         return text and partial(_from_base64, text)
 
-    def as_base64(self, pieces: ChunkSource) -> str:
+    def as_base64(self, chunks: ChunkSource) -> str:
         """Return a placeholder for a content in base64."""
-        self._texts[mark := _new_mark()] = partial(_to_base64, pieces)
+        self._texts[mark := _new_mark()] = partial(_to_base64, chunks)
         return mark
 
     async def expand_placeholders(self, response: Response) -> Response:
@@ -227,16 +227,16 @@ class LargeRecordSpool:
         return stream_response(pieces, size_bytes, dict(response.headers), response.status_code)
 
 
-async def measure_content_length(pieces: ChunkSource) -> int:
+async def measure_content_length(chunks: ChunkSource) -> int:
     """Go through a content, and return its length."""
-    return await trio.to_thread.run_sync(lambda: sum(map(len, pieces())))
+    return await trio.to_thread.run_sync(lambda: sum(map(len, chunks())))
 
 
-def stream_response(pieces: ChunkSource, size_bytes: int, headers: dict[str, str], status: int = 200) -> Response:
+def stream_response(chunks: ChunkSource, size_bytes: int, headers: dict[str, str], status: int = 200) -> Response:
     """Return a response that sends a content in chunks. ``headers`` must have its type."""
 
     async def produce(write: Write) -> None:
-        rest = pieces()
+        rest = chunks()
         while (piece := await trio.to_thread.run_sync(next, rest, None)) is not None:
             await write(piece)
 
@@ -259,14 +259,14 @@ def _disk_problems() -> Iterator[None]:
 
 def _decrypted(opened: IO[bytes], key: bytes, commitment: bytes) -> Iterator[bytes]:
     file = opened.fileno()
-    sealed = (os.pread(file, PIECE_BYTES, start) for start in range(0, os.fstat(file).st_size, PIECE_BYTES))
-    return decrypt_stream(key, sealed, commitment)
+    ciphertext = (os.pread(file, PIECE_BYTES, start) for start in range(0, os.fstat(file).st_size, PIECE_BYTES))
+    return decrypt_stream(key, ciphertext, commitment)
 
 
-def _text(pieces: ChunkSource, start: int, end: int) -> Iterator[bytes]:
+def _text(chunks: ChunkSource, start: int, end: int) -> Iterator[bytes]:
     """Yield the JSON string between two positions, without its escapes."""
     waiting, position = b"", 0
-    for piece in pieces():
+    for piece in chunks():
         waiting += piece[max(0, start - position) : end - position]
         position += len(piece)
         cut = waiting.find(b"\\", max(0, len(waiting) - _ESCAPE_BYTES)) if position < end else -1
@@ -280,14 +280,14 @@ def _from_base64(text: ChunkSource) -> Iterator[bytes]:
     return map(b64decode, _in_multiples((piece.translate(None, _NOT_BASE64) for piece in text()), 4))
 
 
-def _to_base64(pieces: ChunkSource) -> Iterator[bytes]:
-    return map(b64encode, _in_multiples(pieces(), 3))
+def _to_base64(chunks: ChunkSource) -> Iterator[bytes]:
+    return map(b64encode, _in_multiples(chunks(), 3))
 
 
-def _in_multiples(pieces: Iterable[bytes], unit: int) -> Iterator[bytes]:
+def _in_multiples(chunks: Iterable[bytes], unit: int) -> Iterator[bytes]:
     """Split chunks again, so that all but the last have a multiple of ``unit`` bytes."""
     rest = b""
-    for piece in pieces:
+    for piece in chunks:
         rest += piece
         cut = len(rest) - len(rest) % unit
         yield rest[:cut]

@@ -15,7 +15,7 @@ from node.servers.gateway.requests import (
     fhir_response,
     find_did_identifier,
     identifiers_of,
-    objects_in,
+    objects_in_element,
     read_resource,
 )
 
@@ -24,29 +24,30 @@ _SCORES = {"certain": 1.0, "probable": 0.7, "possible": 0.4}
 _IDENTIFIERS_MAX = 16
 
 
-async def find_matched_charts(asked: FhirRequest, did: str) -> LinkedFiles:
+async def find_matched_charts(request: FhirRequest, did: str) -> LinkedFiles:
     """Return the other charts of a patient, if the caller is a clinician who may read one of their charts."""
-    if not asked.who.is_person:
+    if not request.caller.is_person:
         return LinkedFiles(linked=[], unanswered=[])
-    return await asked.get("/v1/patient-files/matches", LinkedFiles, patient=did)
+    return await request.get("/v1/patient-files/matches", LinkedFiles, patient=did)
 
 
-async def cross_reference(asked: FhirRequest) -> Response:
+async def cross_reference_patient_ids(request: FhirRequest) -> Response:
     """Return a patient's other identifiers: this hospital's MRNs, and the DIDs of their matched charts."""
-    source = asked.search.get("sourceIdentifier")
-    systems = [each for name, value in asked.search.given if name == "targetSystem" for each in value.split(",")]
+    source = request.search.get("sourceIdentifier")
+    systems = [each for name, value in request.search.parameters if name == "targetSystem" for each in value.split(",")]
     if not all(source.partition("|")):
         raise ProblemError(400, "request.invalid", "give sourceIdentifier=SYSTEM|VALUE", field="sourceIdentifier")
     did = find_did_identifier([source])
-    if (patient := await (find_patient(asked, patient=did) if did else find_patient(asked, number=source))) is None:
+    if (patient := await (find_patient(request, patient=did) if did else find_patient(request, number=source))) is None:
         raise ProblemError(404, "patient.unknown", "sourceIdentifier Patient Identifier not found")
-    matches = await find_matched_charts(asked, patient.patient)
+    matches = await find_matched_charts(request, patient.patient)
     if matches.unanswered:
         detail = f"{', '.join(matches.unanswered)} has not named the patient's other charts yet; try again"
         raise ProblemError(503, "custodian.unreachable", detail)
     charts = [patient]
     charts += [
-        await find_patient(asked, patient=each.patient) or LocalPatient(patient=each.patient) for each in matches.linked
+        await find_patient(request, patient=each.patient) or LocalPatient(patient=each.patient)
+        for each in matches.linked
     ]
     parameters = [
         {"name": "targetIdentifier", "valueIdentifier": each}
@@ -54,22 +55,22 @@ async def cross_reference(asked: FhirRequest) -> Response:
         for each in chart.resource["identifier"]
         if f"{each['system']}|{each['value']}" != source and each["system"] in (systems or [each["system"]])
     ]
-    references = ({"reference": f"{asked.base}/Patient/{each.id}"} for each in charts if each.id and not systems)
+    references = ({"reference": f"{request.base}/Patient/{each.id}"} for each in charts if each.id and not systems)
     parameters += [{"name": "targetId", "valueReference": each} for each in references]
     return fhir_response({"resourceType": "Parameters", **({"parameter": parameters} if parameters else {})})
 
 
-async def match_patient(asked: FhirRequest) -> Response:
+async def match_patient(request: FhirRequest) -> Response:
     """Return this hospital's patients who fit a Patient resource, the best first. The node logs it as a search."""
-    patient, count, only_certain = _read_match_request(asked.body)
-    person, numbers = demographics_of([patient]), identifiers_of(patient)[:_IDENTIFIERS_MAX]
-    known = [(each, await find_patient(asked, number=each)) for each in numbers if all(each.partition("|"))]
-    number, owner = next(((each, chart.patient) for each, chart in known if chart), ("".join(numbers[:1]), ""))
-    search = NameSearch(number=number, name=person.name, birth_date=person.birth_date)
-    found = (await asked.post("/v1/patient-names/find", PatientMatches, search)).patients
+    patient, count, only_certain = _read_match_request(request.body)
+    person, identifiers = demographics_of([patient]), identifiers_of(patient)[:_IDENTIFIERS_MAX]
+    known = [(each, await find_patient(request, number=each)) for each in identifiers if all(each.partition("|"))]
+    identifier, owner = next(((each, chart.patient) for each, chart in known if chart), ("".join(identifiers[:1]), ""))
+    search = NameSearch(number=identifier, name=person.name, birth_date=person.birth_date)
+    found = (await request.post("/v1/patient-names/find", PatientMatches, search)).patients
     graded = [(_grade_of(each, owner), each) for each in found if each.patient]
     graded = [each for each in graded if each[0] == "certain" or not only_certain][:count]
-    entries = [await _match_entry(asked, grade, each) for grade, each in graded]
+    entries = [await _match_entry(request, grade, each) for grade, each in graded]
     bundle = {"resourceType": "Bundle", "type": "searchset", "total": len(entries)}
     return fhir_response(bundle | ({"entry": entries} if entries else {}))
 
@@ -78,8 +79,8 @@ def _read_match_request(body: bytes) -> tuple[Json, int | None, bool]:
     """Return the Patient, ``count`` and ``onlyCertainMatches``. The body may be the Patient itself."""
     if (resource := read_resource(body)).get("resourceType") == "Patient":
         return resource, None, False
-    stated = {str(each.get("name")): each for each in objects_in(resource, "parameter")}
-    patient = next(iter(objects_in(stated.pop("resource", {}), "resource")), {})
+    stated = {str(each.get("name")): each for each in objects_in_element(resource, "parameter")}
+    patient = next(iter(objects_in_element(stated.pop("resource", {}), "resource")), {})
     count = stated.pop("count", {"valueInteger": 10}).get("valueInteger")
     only_certain = stated.pop("onlyCertainMatches", {"valueBoolean": False}).get("valueBoolean")
     is_valid = isinstance(count, int) and count > 0 and isinstance(only_certain, bool)
@@ -94,12 +95,12 @@ def _grade_of(match: PatientMatch, owner: str) -> str:
     return "possible" if not match.exact else "certain" if match.patient == owner else "probable"
 
 
-async def _match_entry(asked: FhirRequest, grade: str, match: PatientMatch) -> Json:
+async def _match_entry(request: FhirRequest, grade: str, match: PatientMatch) -> Json:
     did = match.patient or ""
-    patient = await find_patient(asked, patient=did) or LocalPatient(patient=did)
+    patient = await find_patient(request, patient=did) or LocalPatient(patient=did)
     stated = {"name": [{"text": match.name}], "birthDate": match.birth_date, "address": [{"text": match.address}]}
     return {
-        "fullUrl": f"{asked.base}/Patient/{patient.id}",
+        "fullUrl": f"{request.base}/Patient/{patient.id}",
         "resource": patient.resource | without_empty_elements(stated),
         "search": {"extension": [{"url": _GRADE, "valueCode": grade}], "mode": "match", "score": _SCORES[grade]},
     }

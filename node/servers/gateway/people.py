@@ -29,12 +29,12 @@ from node.servers.gateway.requests import (
     FhirRequest,
     Json,
     Resource,
+    build_patient_reference,
     build_searchset,
     fhir_response,
     find_did_identifier,
     identifiers_of,
-    objects_in,
-    person_reference,
+    objects_in_element,
     read_resource,
     stored_resource_response,
     tag_as_subsetted,
@@ -66,20 +66,20 @@ class LocalPatient(msgspec.Struct, frozen=True, kw_only=True):
     shown_did: str | None = None
     is_matched: bool = False
 
-    def named(self, numbers: Sequence[str]) -> "LocalPatient":
+    def named(self, mrns: Sequence[str]) -> "LocalPatient":
         """Return a copy whose ``named_by`` has those of these MRNs that are the patient's."""
-        own = [each for each in numbers if each in self.numbers and not each.startswith("|")]
+        own = [each for each in mrns if each in self.numbers and not each.startswith("|")]
         return msgspec.structs.replace(self, named_by=tuple(own[:_NUMBERS_MAX]))
 
     @property
     def reference(self) -> Resource:
         """The reference to the patient in other resources."""
-        return person_reference(self.patient, self.id)
+        return build_patient_reference(self.patient, self.id)
 
     @property
     def resource(self) -> Resource:
         """The Patient resource, which has only identifiers."""
-        named = [number.rpartition("|") for number in self.numbers if not number.startswith("|")]
+        named = [mrn.rpartition("|") for mrn in self.numbers if not mrn.startswith("|")]
         listed = [{"system": system, "value": value} for system, _, value in named]
         return {
             "resourceType": "Patient",
@@ -88,7 +88,7 @@ class LocalPatient(msgspec.Struct, frozen=True, kw_only=True):
         }
 
 
-class _NumberMove(msgspec.Struct, frozen=True):
+class _MrnMoveResult(msgspec.Struct, frozen=True):
     """What happened to the records of an MRN that was moved."""
 
     moved: tuple[Json, ...] = ()
@@ -107,17 +107,17 @@ async def find_patient(asked: FhirRequest, **known_by: str | Sequence[str]) -> L
         raise
 
 
-async def resolve_patient(asked: FhirRequest, named: Any) -> LocalPatient:
+async def resolve_patient(request: FhirRequest, named: Any) -> LocalPatient:
     """Return the patient that a Reference names by a Patient of this server, an MRN, or a DID.
 
     Raises:
         ProblemError: this hospital does not know the patient.
     """
     reference = named if isinstance(named, dict) else {}
-    found, text = await _patient_of(asked, reference), str(reference.get("reference", ""))
-    by_number = found.named([*identifiers_of(reference), unquote(text.partition(_BY_NUMBER)[2])])
+    found, text = await _patient_of(request, reference), str(reference.get("reference", ""))
+    by_mrn = found.named([*identifiers_of(reference), unquote(text.partition(_BY_NUMBER)[2])])
     # The id of a Patient stands for all of its MRNs.
-    return found.named(found.numbers) if found.id and found.id in text and not by_number.named_by else by_number
+    return found.named(found.numbers) if found.id and found.id in text and not by_mrn.named_by else by_mrn
 
 
 class PatientReferenceCache:
@@ -127,26 +127,31 @@ class PatientReferenceCache:
         """Begin empty."""
         self._patients: dict[bytes, LocalPatient] = {}
 
-    async def use(self, asked: FhirRequest, named: Any, store: Callable[[LocalPatient], Awaitable[T]]) -> T:
+    async def call_with_patient(
+        self, request: FhirRequest, reference: Any, store: Callable[[LocalPatient], Awaitable[T]]
+    ) -> T:
         """Call ``store`` with the patient of a Reference. If it refuses an outdated one, call it with the right one."""
-        key = sha256(write_json(named)).digest()
+        key = sha256(write_json(reference)).digest()
         if not (earlier := self._patients.get(key)):
-            return await store(await self._look_up(asked, named, key))
+            return await store(await self._look_up(request, reference, key))
         try:
             return await store(msgspec.structs.replace(earlier, is_remembered=True))
         except ProblemError as problem:
             if problem.status >= 429:
                 raise
             # The node refuses a stamp with 412. Release 0.6.0 knows none, and answers 400.
-            if (current := await self._look_up(asked, named, key)) == earlier and problem.status not in (400, 412):
+            if (current := await self._look_up(request, reference, key)) == earlier and problem.status not in (
+                400,
+                412,
+            ):
                 raise
         return await store(current)
 
-    async def _look_up(self, asked: FhirRequest, named: Any, key: bytes) -> LocalPatient:
+    async def _look_up(self, request: FhirRequest, reference: Any, key: bytes) -> LocalPatient:
         self._patients.pop(key, None)
-        found = await resolve_patient(asked, named)
+        found = await resolve_patient(request, reference)
         # With both, the result also depends on other patients' MRNs, which the node does not check again.
-        has_both = "reference" in named and "identifier" in named
+        has_both = "reference" in reference and "identifier" in reference
         if found.named_by and not has_both:
             self._patients[key] = found
             if len(self._patients) > _REMEMBERED_MAX:
@@ -154,96 +159,98 @@ class PatientReferenceCache:
         return found
 
 
-async def _patient_of(asked: FhirRequest, reference: Resource) -> LocalPatient:
-    numbers, text = identifiers_of(reference), reference.get("reference")
+async def _patient_of(request: FhirRequest, reference: Resource) -> LocalPatient:
+    identifiers, text = identifiers_of(reference), reference.get("reference")
     if not isinstance(text, str):
-        if not numbers:
+        if not identifiers:
             raise ProblemError(422, "patient.unknown", "the resource does not say which patient it is about")
-        return await _by_number(asked, numbers[0])
-    if not numbers:
-        return await _by_reference(asked, text)
-    found = await _find_referenced(asked, text)
+        return await _by_mrn(request, identifiers[0])
+    if not identifiers:
+        return await _by_reference(request, text)
+    found = await _find_referenced(request, text)
     if found is None:  # An EHR may refer to a Patient of its own server. The identifier is valid here too.
-        return await _by_number(asked, numbers[0])
-    if (other := await _identified(asked, numbers[0])) and other not in (found.patient, found.shown_did):
-        if (own := await _by_did(asked, other)).shown_did == found.patient:
+        return await _by_mrn(request, identifiers[0])
+    if (other := await _identified(request, identifiers[0])) and other not in (found.patient, found.shown_did):
+        if (own := await _by_did(request, other)).shown_did == found.patient:
             return own
-        detail = f"{text} and {numbers[0]} are two patients of this hospital"
+        detail = f"{text} and {identifiers[0]} are two patients of this hospital"
         raise ProblemError(409, "patient.another", detail, field="identifier")
     return found
 
 
-async def _patient_with(asked: FhirRequest, numbers: Sequence[str]) -> LocalPatient:
+async def _patient_with(request: FhirRequest, identifiers: Sequence[str]) -> LocalPatient:
     """Return the patient with these identifiers. This hospital may know only some of them.
 
     Raises:
         ProblemError: it knows none of them, or they belong to two patients.
     """
-    did = find_did_identifier(numbers)
-    known = [await _by_did(asked, did)] if did else []
-    own = [each for each in _without_did(numbers) if not each.startswith("|") and not each.endswith("|")]
-    known += filter(None, [await find_patient(asked, number=each, beside=own[:_NUMBERS_MAX]) for each in own])
+    did = find_did_identifier(identifiers)
+    known = [await _by_did(request, did)] if did else []
+    own = [each for each in _without_did(identifiers) if not each.startswith("|") and not each.endswith("|")]
+    known += filter(None, [await find_patient(request, number=each, beside=own[:_NUMBERS_MAX]) for each in own])
     if len({each.patient for each in known} - {each.shown_did for each in known}) > 1:
-        detail = f"{', '.join(numbers)[:200]}: this hospital knows two patients by these identifiers"
+        detail = f"{', '.join(identifiers)[:200]}: this hospital knows two patients by these identifiers"
         raise ProblemError(409, "patient.another", detail, field="identifier")
-    return _known(known[-1] if known else None, ", ".join(numbers))
+    return _known(known[-1] if known else None, ", ".join(identifiers))
 
 
-async def resolve_consenting_chart(asked: FhirRequest, patient: LocalPatient) -> LocalPatient:
+async def resolve_consenting_chart(request: FhirRequest, patient: LocalPatient) -> LocalPatient:
     """Return the chart for which a patient can sign. For a transferred patient, that is not the one with the MRN."""
-    return await _by_did(asked, patient.shown_did) if patient.shown_did else patient
+    return await _by_did(request, patient.shown_did) if patient.shown_did else patient
 
 
-async def resolve_search_patient(asked: FhirRequest, *names: str) -> LocalPatient | None:
+async def resolve_search_patient(request: FhirRequest, *parameter_names: str) -> LocalPatient | None:
     """Return the patient that a search names in one of these parameters; None if it names none."""
-    found = asked.search.person(*names)
+    found = request.search.person(*parameter_names)
     if found is None:
         return None
     how, value = found
-    return await (_by_number(asked, value) if how else _by_reference(asked, value))
+    return await (_by_mrn(request, value) if how else _by_reference(request, value))
 
 
-async def _identified(asked: FhirRequest, number: str) -> str | None:
+async def _identified(request: FhirRequest, identifier: str) -> str | None:
     """Return the DID that an identifier stands for; None if this hospital does not know it."""
-    if did := find_did_identifier([number]):
+    if did := find_did_identifier([identifier]):
         return did
-    system, _, value = number.rpartition("|")
-    found = await find_patient(asked, number=number) if system and value else None
+    system, _, value = identifier.rpartition("|")
+    found = await find_patient(request, number=identifier) if system and value else None
     return found.patient if found else None
 
 
-async def _by_reference(asked: FhirRequest, text: str) -> LocalPatient:
-    return _known(await _find_referenced(asked, text), text)
+async def _by_reference(request: FhirRequest, text: str) -> LocalPatient:
+    return _known(await _find_referenced(request, text), text)
 
 
-async def _find_referenced(asked: FhirRequest, text: str) -> LocalPatient | None:
+async def _find_referenced(request: FhirRequest, text: str) -> LocalPatient | None:
     if is_did(text):
-        return await _by_did(asked, text)
+        return await _by_did(request, text)
     # The server has two addresses, one for people and one for service clients.
-    local = text.removeprefix(f"{asked.about.fhir_url}/").removeprefix(f"{asked.about.programs_url}/")
+    local = text.removeprefix(f"{request.configuration.fhir_url}/").removeprefix(
+        f"{request.configuration.programs_url}/"
+    )
     if local.startswith(_BY_NUMBER):
-        return await _by_number(asked, unquote(local.removeprefix(_BY_NUMBER)))
+        return await _by_mrn(request, unquote(local.removeprefix(_BY_NUMBER)))
     # Attack: Patient/17 of another server is another person. So only ids from this hospital's node are accepted.
     found = _BY_ID.fullmatch(local)
-    return await find_patient(asked, id=found[1]) if found else None
+    return await find_patient(request, id=found[1]) if found else None
 
 
-async def _by_number(asked: FhirRequest, number: str) -> LocalPatient:
-    if did := find_did_identifier([number]):
-        return await _by_did(asked, did)
-    return _known(await find_patient(asked, number=_with_system(number)), number)
+async def _by_mrn(request: FhirRequest, identifier: str) -> LocalPatient:
+    if did := find_did_identifier([identifier]):
+        return await _by_did(request, did)
+    return _known(await find_patient(request, number=_with_system(identifier)), identifier)
 
 
-async def _by_did(asked: FhirRequest, did: str) -> LocalPatient:
-    return await find_patient(asked, patient=did) or LocalPatient(patient=did)
+async def _by_did(request: FhirRequest, did: str) -> LocalPatient:
+    return await find_patient(request, patient=did) or LocalPatient(patient=did)
 
 
-def _with_system(number: str) -> str:
-    system, _, value = number.rpartition("|")
+def _with_system(identifier: str) -> str:
+    system, _, value = identifier.rpartition("|")
     if not system or not value:
-        detail = f"{number[:100]}: identifiers are found by system and value: identifier=SYSTEM|VALUE"
+        detail = f"{identifier[:100]}: identifiers are found by system and value: identifier=SYSTEM|VALUE"
         raise ProblemError(400, "fhir.not_enforced", detail)
-    return number
+    return identifier
 
 
 def _known(found: LocalPatient | None, said: str) -> LocalPatient:
@@ -254,85 +261,87 @@ def _known(found: LocalPatient | None, said: str) -> LocalPatient:
     return found
 
 
-async def create_patient(asked: FhirRequest) -> Response:
+async def create_patient(request: FhirRequest) -> Response:
     """Store which DID an MRN of this hospital belongs to."""
-    resource = read_resource(asked.body, "Patient")
-    _require_number_and_did(resource)
-    return stored_resource_response(asked, (await _identify(asked, [resource], may_link=True)).resource, 201)
+    resource = read_resource(request.body, "Patient")
+    _require_mrn_and_did(resource)
+    return stored_resource_response(request, (await _identify(request, [resource], may_link=True)).resource, 201)
 
 
-async def update_patient(asked: FhirRequest) -> Response:
+async def update_patient(request: FhirRequest) -> Response:
     """Store the MRNs of a Patient. If the MRN in the condition has another DID, move it and its records."""
-    resource = read_resource(asked.body, "Patient")
-    numbers = identifiers_of(resource)
-    did, number = find_did_identifier(numbers), "" if asked.id else _condition(asked, numbers)
-    known = await (find_patient(asked, id=asked.id) if asked.id else _find_identified(asked, number))
-    if asked.id and (known is None or did not in (None, known.patient, known.shown_did)):
+    resource = read_resource(request.body, "Patient")
+    identifiers = identifiers_of(resource)
+    did, identifier = find_did_identifier(identifiers), "" if request.id else _condition(request, identifiers)
+    known = await (find_patient(request, id=request.id) if request.id else _find_identified(request, identifier))
+    if request.id and (known is None or did not in (None, known.patient, known.shown_did)):
         detail, hint = "there is no such Patient with this DID here", "use PUT Patient?identifier=SYSTEM|NUMBER"
         raise ProblemError(409 if known else 404, "patient.another" if known else "patient.unknown", detail, hint=hint)
     if known is None:
-        _require_number_and_did(resource)
-    elif asked.id and not did:
-        resource = resource | {"identifier": [*objects_in(resource, "identifier"), *known.resource["identifier"][-1:]]}
-    is_move = bool(known and did and did != known.patient and not asked.id)
-    moved = _NumberMove()
+        _require_mrn_and_did(resource)
+    elif request.id and not did:
+        resource = resource | {
+            "identifier": [*objects_in_element(resource, "identifier"), *known.resource["identifier"][-1:]]
+        }
+    is_move = bool(known and did and did != known.patient and not request.id)
+    moved = _MrnMoveResult()
     # Also if the DID is right already: an earlier request may have moved the MRN, but not all of its records.
-    if known and did and _without_did([number]) and not asked.id and (is_move or not asked.who.is_person):
+    if known and did and _without_did([identifier]) and not request.id and (is_move or not request.caller.is_person):
         try:
-            moved = await _move(asked, did, await _moving_numbers(asked, known, did, [number, *numbers]))
+            moved = await _move(request, did, await _mrns_to_move(request, known, did, [identifier, *identifiers]))
         except ProblemError as problem:
             if problem.code != "patient.unclaimed":
                 raise
             is_move = False  # The node matches this hospital's chart with that DID instead.
     if is_move or moved.moved:
-        asked = replace(asked, headers={**asked.headers, _CONFIRM: "true"})
-    patient = await _identify(asked, [resource], may_link=True, is_update=True)
+        request = replace(request, headers={**request.headers, _CONFIRM: "true"})
+    patient = await _identify(request, [resource], may_link=True, is_update=True)
     counts = {"moved": len(moved.moved), "not-moved": len(moved.undecided) + len(moved.refused)}
     headers = (
         {f"x-caretrace-{name}": str(count) for name, count in counts.items()} if is_move or any(counts.values()) else {}
     )
-    return stored_resource_response(asked, patient.resource, 200 if known else 201, headers)
+    return stored_resource_response(request, patient.resource, 200 if known else 201, headers)
 
 
-def _condition(asked: FhirRequest, numbers: Sequence[str]) -> str:
+def _condition(request: FhirRequest, identifiers: Sequence[str]) -> str:
     """Return the identifier in the condition of an update. The Patient must have it too."""
-    named = asked.search.any_of("identifier")
-    if len(named) != 1 or named[0] not in numbers:
+    named = request.search.any_of("identifier")
+    if len(named) != 1 or named[0] not in identifiers:
         detail = "name one of the Patient's identifiers: PUT Patient?identifier=SYSTEM|NUMBER"
         raise ProblemError(400, "fhir.invalid", detail, field="identifier")
     return named[0]
 
 
-async def _moving_numbers(asked: FhirRequest, known: LocalPatient, did: str, numbers: Sequence[str]) -> list[str]:
+async def _mrns_to_move(request: FhirRequest, known: LocalPatient, did: str, identifiers: Sequence[str]) -> list[str]:
     """Return those of a Patient's MRNs that belong to the patient who is known by the first one."""
-    owners = {each: await _identified(asked, each) for each in _without_did(numbers)}
+    owners = {each: await _identified(request, each) for each in _without_did(identifiers)}
     if {*owners.values()} - {None, known.patient, did}:
         detail = "this hospital knows a third patient by one of these identifiers"
         raise ProblemError(409, "patient.another", detail, field="identifier")
     return [each for each, owner in owners.items() if owner == known.patient]
 
 
-async def _move(asked: FhirRequest, did: str, numbers: Sequence[str]) -> _NumberMove:
+async def _move(request: FhirRequest, did: str, identifiers: Sequence[str]) -> _MrnMoveResult:
     """Move MRNs to a patient, and wait until the records that came with them have moved."""
-    reason = asked.headers.get(_REASON, "").strip() or "the Patient was updated with another DID"
-    wish, moved = {"numbers": numbers, "patient": did, "reason": reason, "only": True}, list[Json]()
+    reason = request.headers.get(_REASON, "").strip() or "the Patient was updated with another DID"
+    body, moved = {"numbers": identifiers, "patient": did, "reason": reason, "only": True}, list[Json]()
     while True:
-        page = await asked.post(f"{_NUMBERS}/moves", _NumberMove, wish)
+        page = await request.post(f"{_NUMBERS}/moves", _MrnMoveResult, body)
         moved += page.moved
         if not page.left:
             return msgspec.structs.replace(page, moved=tuple(moved))
 
 
-def _require_number_and_did(resource: Resource) -> None:
-    numbers = identifiers_of(resource)
+def _require_mrn_and_did(resource: Resource) -> None:
+    identifiers = identifiers_of(resource)
     # After a merge, one of the MRNs is known, and gives the DID.
-    if not _without_did(numbers) or not (find_did_identifier(numbers) or merge_links_of(resource)):
+    if not _without_did(identifiers) or not (find_did_identifier(identifiers) or merge_links_of(resource)):
         detail = f"give the MRN and the patient's DID, an identifier with the system {URI_SYSTEM}"
         raise ProblemError(422, "patient.unknown", detail, field="identifier")
 
 
 async def resolve_bundle_patients(
-    asked: FhirRequest, entries: Sequence[tuple[Resource, Sequence[str]]]
+    request: FhirRequest, entries: Sequence[tuple[Resource, Sequence[str]]]
 ) -> list[LocalPatient]:
     """Return the patient of each Patient in a Bundle, which is given with its addresses. Merged ones are one person.
 
@@ -342,12 +351,12 @@ async def resolve_bundle_patients(
     found: dict[int, LocalPatient] = {}
     for places in group_same_people(entries):
         people = [entries[place][0] for place in places]
-        found |= dict.fromkeys(places, await _identify(asked, people, may_link=asked.who.may("Patient", "c")))
+        found |= dict.fromkeys(places, await _identify(request, people, may_link=request.caller.may("Patient", "c")))
     return [found[place] for place in range(len(entries))]
 
 
 async def _identify(
-    asked: FhirRequest, people: Sequence[Resource], *, may_link: bool, is_update: bool = False
+    request: FhirRequest, people: Sequence[Resource], *, may_link: bool, is_update: bool = False
 ) -> LocalPatient:
     """Return the patient that Patient resources are about, and store what is new of them.
 
@@ -355,29 +364,32 @@ async def _identify(
     """
     merged = [f"{system}|{value}" for each in people for system, value in sorted(merged_identifiers(each))]
     shared = {f"{system}|{value}" for each in people for system, value in non_unique_identifiers(each)}
-    numbers = [*(number for each in people for number in identifiers_of(each) if number not in shared), *merged]
-    did, own = find_did_identifier(numbers), _without_did(numbers)
-    if not numbers:
+    identifiers = [
+        *(identifier for each in people for identifier in identifiers_of(each) if identifier not in shared),
+        *merged,
+    ]
+    did, own = find_did_identifier(identifiers), _without_did(identifiers)
+    if not identifiers:
         raise ProblemError(422, "patient.unknown", "the Patient has no identifier", field="identifier")
     is_linked = may_link and bool(own) and bool(did or any(map(merge_links_of, people)))
-    by_id = [await find_patient(asked, id=name) for each in people for name in sorted(merged_ids(each))]
+    by_id = [await find_patient(request, id=name) for each in people for name in sorted(merged_ids(each))]
     dids = {each.patient for each in by_id if each} | {
-        named for each in numbers if (named := find_did_identifier([each]))
+        named for each in identifiers if (named := find_did_identifier([each]))
     }
     if len(dids) > 1:
         detail = "the Patient has two DIDs, or is merged with one that has another DID"
         hint = "move each MRN to the DID that the patient uses: PUT Patient?identifier=…"
         raise ProblemError(409, "patient.another", detail, field="identifier", hint=hint)
     if did and is_linked:
-        await _require_registered(asked, did)
+        await _require_registered(request, did)
         patient = LocalPatient(patient=did)
     else:
-        patient = await _patient_with(asked, [*(f"{URI_SYSTEM}|{each}" for each in dids), *own])
+        patient = await _patient_with(request, [*(f"{URI_SYSTEM}|{each}" for each in dids), *own])
     if is_linked:
         # Without a DID, identifiers that have no system are left out, as they are in records.
         own = [_with_system(each) for each in own if did or not each.startswith("|")]
         compared = await _compare(
-            asked,
+            request,
             people,
             is_update=is_update,
             patient=patient.patient,
@@ -389,11 +401,11 @@ async def _identify(
             detail = f"{', '.join(own)[:200]}: this hospital does not accept these identifiers as MRNs"
             hint = "give an MRN of a system in the setting patient_identifier_systems, and no placeholder"
             raise ProblemError(422, "patient.unknown", detail, field="identifier", hint=hint)
-        return (await _by_did(asked, compared["patient"])).named(own)
+        return (await _by_did(request, compared["patient"])).named(own)
     patient = patient.named(own)
     if patient.named_by and any(map(strip_patient_to_demographics, people)):
-        keep = {"keep": "true"} if may_link and _is_confirmed(asked) else {}
-        await _compare(asked, people, is_update=is_update, patient=patient.patient, number=patient.named_by, **keep)
+        keep = {"keep": "true"} if may_link and _is_confirmed(request) else {}
+        await _compare(request, people, is_update=is_update, patient=patient.patient, number=patient.named_by, **keep)
     return patient
 
 
@@ -410,17 +422,17 @@ async def _compare(asked: FhirRequest, people: Sequence[Resource], *, is_update:
         raise ProblemError(409, problem.code, problem.detail, field="identifier", hint=hint) from None
 
 
-def _is_confirmed(asked: FhirRequest) -> bool:
-    return asked.headers.get(_CONFIRM, "").strip().lower() == "true"
+def _is_confirmed(request: FhirRequest) -> bool:
+    return request.headers.get(_CONFIRM, "").strip().lower() == "true"
 
 
-def _without_did(numbers: Sequence[str]) -> list[str]:
-    return [number for number in dict.fromkeys(numbers) if find_did_identifier([number]) is None]
+def _without_did(identifiers: Sequence[str]) -> list[str]:
+    return [identifier for identifier in dict.fromkeys(identifiers) if find_did_identifier([identifier]) is None]
 
 
-async def _require_registered(asked: FhirRequest, did: str) -> None:
+async def _require_registered(request: FhirRequest, did: str) -> None:
     try:
-        person = await asked.get(f"/v1/people/{quote(did)}", Json)
+        person = await request.get(f"/v1/people/{quote(did)}", Json)
     except ProblemError as problem:
         if problem.status != 404:
             raise
@@ -430,24 +442,24 @@ async def _require_registered(asked: FhirRequest, did: str) -> None:
         raise ProblemError(422, "identity.not_patient", f"{did} is not a patient", field="identifier")
 
 
-async def resolve_operation_patient(asked: FhirRequest) -> LocalPatient:
+async def resolve_operation_patient(request: FhirRequest) -> LocalPatient:
     """Return the patient whom a request names by the id in its path, or else by the parameter ``identifier``."""
-    identifier = asked.search.get("identifier")
-    if bool(identifier) == bool(asked.id):
+    identifier = request.search.get("identifier")
+    if bool(identifier) == bool(request.id):
         detail = "name the patient once: by Patient/ID, or by identifier=SYSTEM|NUMBER"
         raise ProblemError(400, "request.invalid", detail, field="identifier")
-    found = await (_by_number(asked, identifier) if identifier else find_patient(asked, id=asked.id))
+    found = await (_by_mrn(request, identifier) if identifier else find_patient(request, id=request.id))
     if found is None:
         raise ProblemError(404, "patient.unknown", "there is no such Patient here")
     return found
 
 
-async def describe_patient(asked: FhirRequest, patient: LocalPatient) -> Resource:
+async def build_patient_resource(request: FhirRequest, patient: LocalPatient) -> Resource:
     """Return the Patient resource, with demographics if the caller may read the chart."""
-    if not asked.who.is_person:
+    if not request.caller.is_person:
         return patient.resource
     try:
-        known = await asked.post(DEMOGRAPHICS, PatientDemographics, DemographicsRequest(patient=patient.patient))
+        known = await request.post(DEMOGRAPHICS, PatientDemographics, DemographicsRequest(patient=patient.patient))
     except ProblemError:
         # Clients need the id for every other request, also to break the glass. The tag says that more exists.
         known = PatientDemographics(is_incomplete=True)
@@ -462,23 +474,23 @@ async def describe_patient(asked: FhirRequest, patient: LocalPatient) -> Resourc
     return tag_as_subsetted(resource) if known.is_incomplete else resource
 
 
-async def read_patient(asked: FhirRequest) -> Response:
+async def read_patient(request: FhirRequest) -> Response:
     """Return a Patient resource."""
-    return fhir_response(await describe_patient(asked, await resolve_operation_patient(asked)))
+    return fhir_response(await build_patient_resource(request, await resolve_operation_patient(request)))
 
 
-async def search_patients(asked: FhirRequest) -> Response:
+async def search_patients(request: FhirRequest) -> Response:
     """Find patients by their MRNs, or by the ids of the resources."""
-    numbers, ids = asked.search.any_of("identifier"), asked.search.any_of("_id")
-    if not numbers and not ids:
+    identifiers, ids = request.search.any_of("identifier"), request.search.any_of("_id")
+    if not identifiers and not ids:
         raise ProblemError(400, "fhir.not_enforced", "give an identifier: patients are not listed", field="identifier")
-    by_id = [await find_patient(asked, id=each) for each in ids]
-    by_number = [await _find_identified(asked, each) for each in numbers]
-    found = [each for each in dict.fromkeys(by_id if ids else by_number) if each and (not numbers or each in by_number)]
-    shown = [] if asked.search.only_counts else [await describe_patient(asked, each) for each in found]
-    return fhir_response(build_searchset(asked.base, asked.search, shown, total=len(found)))
+    by_id = [await find_patient(request, id=each) for each in ids]
+    by_mrn = [await _find_identified(request, each) for each in identifiers]
+    found = [each for each in dict.fromkeys(by_id if ids else by_mrn) if each and (not identifiers or each in by_mrn)]
+    shown = [] if request.search.only_counts else [await build_patient_resource(request, each) for each in found]
+    return fhir_response(build_searchset(request.base, request.search, shown, total=len(found)))
 
 
-async def _find_identified(asked: FhirRequest, number: str) -> LocalPatient | None:
-    did = find_did_identifier([number])
-    return await find_patient(asked, **({"patient": did} if did else {"number": _with_system(number)}))
+async def _find_identified(request: FhirRequest, identifier: str) -> LocalPatient | None:
+    did = find_did_identifier([identifier])
+    return await find_patient(request, **({"patient": did} if did else {"number": _with_system(identifier)}))

@@ -36,8 +36,8 @@ from node.formats.analysis.classification import (
 )
 from node.formats.analysis.identity_keys import (
     RECORD_URN,
+    deduplication_keys_of,
     dependency_order,
-    identity_keys_of,
     inherit_classifications,
     refers_to,
 )
@@ -68,12 +68,12 @@ from node.servers.gateway.requests import (
     FhirRequest,
     Json,
     Resource,
+    build_patient_reference,
     fhir_response,
     identifiers_of,
     in_thread_if_large,
     information_outcome,
-    objects_in,
-    person_reference,
+    objects_in_element,
     read_resource,
     replace_references,
     stored_resource_response,
@@ -150,22 +150,22 @@ def _read_update(resource: Resource, name: str, query: Sequence[tuple[str, str]]
     return write._replace(put="id", record=name if is_of_server else "")
 
 
-def _is_said_to_be_new(header: str) -> bool:
+def _parse_new_header(header: str) -> bool:
     """Read the header by which a sender states that a resource is a record of its own.
 
     Raises:
         ProblemError: it is neither true nor false.
     """
-    if (said := header.strip().lower()) not in ("", "true", "false"):
+    if (text := header.strip().lower()) not in ("", "true", "false"):
         raise ProblemError(400, "request.invalid", "X-CareTrace-New must be true or false", field=NEW)
-    return said == "true"
+    return text == "true"
 
 
 def _without_own_marks(resource: Resource) -> Resource:
     """Remove id, version and time if they are this server's. The node would take them for the sender's."""
     if not RECORD_ID.fullmatch(str(resource.get("id"))):
         return resource
-    stated = next(iter(objects_in(resource, "meta")), {})
+    stated = next(iter(objects_in_element(resource, "meta")), {})
     meta = {name: value for name, value in stated.items() if name not in ("versionId", "lastUpdated")}
     return {name: value for name, value in (resource | {"id": None, "meta": meta or None}).items() if value is not None}
 
@@ -235,9 +235,9 @@ class UploadResult(msgspec.Struct, frozen=True, kw_only=True):
 
     def describe(self, kind: str) -> str:
         """Describe what the node did with the resource."""
-        said = f"{self.result}: the {kind} {_RESULTS.get(self.answer, 'is stored')}"
+        text = f"{self.result}: the {kind} {_RESULTS.get(self.answer, 'is stored')}"
         return (
-            said
+            text
             + (f"; it replaces {kind}/{self.replaced}" if self.replaced else "")
             + (f" ({self.why})" if self.why else "")
         )
@@ -279,7 +279,7 @@ class RefusedResourceError(ProblemError):
         )
 
 
-class _DepositResults(msgspec.Struct, frozen=True):
+class _UploadResults(msgspec.Struct, frozen=True):
     records: list[UploadResult]
 
 
@@ -296,7 +296,7 @@ class PreparedResource:
 
     resource: Resource
     patient: LocalPatient
-    filed: Classification
+    classification: Classification
     write: WriteConditions
     path: str = ""
     url: str = ""
@@ -309,9 +309,9 @@ class PreparedResource:
 
     def warning(self, made: UploadResult) -> str:
         """Return a warning if a document is missing, was not analysed, or was not compared with its patient."""
-        missing = ["the document itself is missing: send it in attachment.data"] if self.filed.missing else []
+        missing = ["the document itself is missing: send it in attachment.data"] if self.classification.missing else []
         uncompared = [NOT_COMPARED] if NOT_COMPARED in made.guesses else []
-        return "; ".join((*missing, *filter(is_unread_content_warning, self.filed.guesses), *uncompared))
+        return "; ".join((*missing, *filter(is_unread_content_warning, self.classification.guesses), *uncompared))
 
     def describe(self, made: UploadResult) -> str:
         """Describe what the node did with the resource, with any warning."""
@@ -323,10 +323,10 @@ class PreparedResource:
         identifier = write.identifier or next(iter(identifiers_of(self.resource)), "")
         return RecordUpload(
             content=write_json(self.resource),
-            category=",".join(self.filed.categories),
-            sensitivity=self.filed.labels,
-            date=self.filed.days or "",
-            guessed=self.filed.guessed_labels,
+            category=",".join(self.classification.categories),
+            sensitivity=self.classification.labels,
+            date=self.classification.days or "",
+            guessed=self.classification.guessed_labels,
             source=f"{self.kind}?identifier={identifier}" if identifier else "",
             unless_named=bool(write.identifier and not write.put),
             name=name,
@@ -351,57 +351,57 @@ class PreparedResource:
         return 201 if is_created else 200, name, f"{self.kind}/{name}/_history/{made.version}"
 
 
-async def store_record(patients: PatientReferenceCache, asked: FhirRequest) -> Response:
+async def store_record(patients: PatientReferenceCache, request: FhirRequest) -> Response:
     """Create or update a record of the resource's patient, and respond once the ledger has registered it."""
     (resource,) = await in_thread_if_large(
-        asked.body, lambda: validate_resources({asked.kind: read_resource(asked.body, asked.kind)})
+        request.body, lambda: validate_resources({request.kind: read_resource(request.body, request.kind)})
     )
-    if asked.interaction == "update":
-        query = [pair for pair in asked.search.given if pair[0] not in OF_EVERY_READ]
-        write = _read_update(resource, asked.id, query, asked.headers.get(IF_MATCH, ""))
+    if request.interaction == "update":
+        query = [pair for pair in request.search.parameters if pair[0] not in OF_EVERY_READ]
+        write = _read_update(resource, request.id, query, request.headers.get(IF_MATCH, ""))
     else:
-        write = _read_create(asked.headers.get(IF_NONE_EXIST, ""))
-    is_new = _is_said_to_be_new(asked.headers.get(NEW, ""))
+        write = _read_create(request.headers.get(IF_NONE_EXIST, ""))
+    is_new = _parse_new_header(request.headers.get(NEW, ""))
 
     async def store(patient: LocalPatient) -> tuple[PreparedResource, UploadResult]:
-        drafted = partial(_drafted, asked, resource, patient, _names_of(asked, patient), write)
-        if len(asked.body) <= INLINE_BYTES_MAX and _node_classifies(asked, resource):
+        drafted = partial(_drafted, request, resource, patient, _names_of(request, patient), write)
+        if len(request.body) <= INLINE_BYTES_MAX and _node_classifies(request, resource):
             draft = drafted(by_node=True)
         else:
             draft = await trio.to_thread.run_sync(drafted)
-        await _check_id(asked, draft)
-        return draft, await (_upload_as_new(asked, draft) if is_new else _upload_one(asked, draft, _LOOK_S))
+        await _check_id(request, draft)
+        return draft, await (_upload_as_new(request, draft) if is_new else _upload_one(request, draft, _LOOK_S))
 
-    subject = resource.get(patient_element_of(asked.kind))
-    if len(asked.body) <= INLINE_BYTES_MAX:
-        draft, made = await patients.use(asked, subject, store)
+    subject = resource.get(patient_element_of(request.kind))
+    if len(request.body) <= INLINE_BYTES_MAX:
+        draft, made = await patients.call_with_patient(request, subject, store)
     else:  # A large resource must not be sent twice.
-        draft, made = await store(await resolve_patient(asked, subject))
-    await _await_commit(asked, made)
+        draft, made = await store(await resolve_patient(request, subject))
+    await _await_commit(request, made)
     status, name, location = draft.response_fields(made)
-    stated = next(iter(objects_in(resource, "meta")), {})
+    stated = next(iter(objects_in_element(resource, "meta")), {})
     meta = {each: value for each, value in stated.items() if each != "lastUpdated"} | {"versionId": str(made.version)}
-    meta |= {"lastUpdated": format_time_ms(asked.now_ms)} if made.transaction else {}
-    headers = {"location": f"{asked.base}/{location}", "x-caretrace-result": made.result, **version_headers(meta)}
-    headers |= {"x-caretrace-replaces": f"{asked.kind}/{made.replaced}"} if made.replaced else {}
+    meta |= {"lastUpdated": format_time_ms(request.now_ms)} if made.transaction else {}
+    headers = {"location": f"{request.base}/{location}", "x-caretrace-result": made.result, **version_headers(meta)}
+    headers |= {"x-caretrace-replaces": f"{request.kind}/{made.replaced}"} if made.replaced else {}
     # A header may have only printable ASCII, and the reason of a parser may quote the file.
     headers |= {"x-caretrace-warning": re.sub(r"[^ -~]", "?", warning)} if (warning := draft.warning(made)) else {}
-    kept = resource | {"id": name, "meta": meta, patient_element_of(asked.kind): draft.patient.reference}
-    return stored_resource_response(asked, kept, status, headers, draft.describe(made))
+    kept = resource | {"id": name, "meta": meta, patient_element_of(request.kind): draft.patient.reference}
+    return stored_resource_response(request, kept, status, headers, draft.describe(made))
 
 
-async def _upload_as_new(asked: FhirRequest, draft: PreparedResource) -> UploadResult:
+async def _upload_as_new(request: FhirRequest, draft: PreparedResource) -> UploadResult:
     """Store a resource as a record of its own. An update that clearly names its record still replaces that."""
     if draft.write.put:
         try:
-            return await _upload_one(asked, draft)
+            return await _upload_one(request, draft)
         except RefusedResourceError as error:
             if error.code != UNCLEAR:
                 raise
-    return await _upload_one(asked, replace(draft, write=draft.write._replace(is_new=True)))
+    return await _upload_one(request, replace(draft, write=draft.write._replace(is_new=True)))
 
 
-async def _check_id(asked: FhirRequest, draft: PreparedResource) -> None:
+async def _check_id(request: FhirRequest, draft: PreparedResource) -> None:
     """Check that a conditional update finds the record whose id its resource has, if that is an id of this server.
 
     Raises:
@@ -410,29 +410,29 @@ async def _check_id(asked: FhirRequest, draft: PreparedResource) -> None:
     if draft.write.put != "identifier" or not draft.write.record:
         return
     by_id = replace(draft, write=WriteConditions(put="id", record=draft.write.record))
-    found, named = [(await _upload_together(asked, {"": each}, is_dry=True))[0] for each in (draft, by_id)]
+    found, named = [(await _upload_together(request, {"": each}, is_dry=True))[0] for each in (draft, by_id)]
     if found.answer == "different" or found.first != named.first:
         detail = f"{draft.write.identifier} is not the identifier of {draft.kind}/{draft.write.record}"
         raise ProblemError(400, "fhir.invalid", detail, field=f"{draft.path or draft.kind}.id")
 
 
 def _names_of(
-    asked: FhirRequest, patient: LocalPatient, entries: Mapping[str, str] | None = None
+    request: FhirRequest, patient: LocalPatient, entries: Mapping[str, str] | None = None
 ) -> PatientReferenceMatcher:
     """Return all names that a resource may use for its patient; ``entries`` is the rest of its Bundle."""
     numbers = {(system, value) for system, _, value in (number.rpartition("|") for number in patient.numbers)}
     ids = frozenset({patient.id}) if patient.id else frozenset[str]()
-    urls = frozenset(f"{asked.base}/Patient/{each}" for each in ids)
+    urls = frozenset(f"{request.base}/Patient/{each}" for each in ids)
     return PatientReferenceMatcher(ids, urls, frozenset({*numbers, (URI_SYSTEM, patient.patient)}), entries or {})
 
 
-def _node_classifies(asked: FhirRequest, resource: Resource) -> bool:
+def _node_classifies(request: FhirRequest, resource: Resource) -> bool:
     """Tell whether the node's classification is enough. The gateway needs its own for warnings about attachments."""
-    return asked.about.classifies and has_no_embedded_content(resource)
+    return request.configuration.classifies and has_no_embedded_content(resource)
 
 
 def _drafted(
-    asked: FhirRequest,
+    request: FhirRequest,
     resource: Resource,
     patient: LocalPatient,
     names: PatientReferenceMatcher,
@@ -448,7 +448,7 @@ def _drafted(
     """
     kind = str(resource["resourceType"])
     # Name the patient by DID: at another hospital, Patient/17 is another person.
-    called, person = resource[patient_element_of(kind)].get("reference"), person_reference(patient.patient)
+    called, person = resource[patient_element_of(kind)].get("reference"), build_patient_reference(patient.patient)
     written = {**_without_own_marks(resource), patient_element_of(kind): person}
     if "contained" in resource and names.judge({"reference": called}, {}) != "this":
         # Resources within this one call the patient as this one does, such as by an entry of the Bundle.
@@ -456,16 +456,16 @@ def _drafted(
     try:
         if by_node:
             require_subject(convert_to_r4(written), names, {})
-            filed = Classification(categories=(BY_CONTENT,))
+            classification = Classification(categories=(BY_CONTENT,))
         else:
-            year_max = datetime.fromtimestamp(asked.now_ms / 1000, UTC).year + 1
-            filed = classify_resource(written, names, year_max, ClassificationHints(labels=labels))
+            year_max = datetime.fromtimestamp(request.now_ms / 1000, UTC).year + 1
+            classification = classify_resource(written, names, year_max, ClassificationHints(labels=labels))
     except FhirError as error:
         raise ProblemError(422, error.code, str(error), field=error.field) from None
-    return PreparedResource(resource=written, patient=patient, filed=filed, write=write)
+    return PreparedResource(resource=written, patient=patient, classification=classification, write=write)
 
 
-async def _upload_one(asked: FhirRequest, draft: PreparedResource, wait_s: int | None = None) -> UploadResult:
+async def _upload_one(request: FhirRequest, draft: PreparedResource, wait_s: int | None = None) -> UploadResult:
     """Send a resource of any size to the node, which waits up to ``wait_s`` for the ledger.
 
     Raises:
@@ -474,11 +474,11 @@ async def _upload_one(asked: FhirRequest, draft: PreparedResource, wait_s: int |
     stated = msgspec.structs.asdict(replace(draft, pairing=None).to_upload())
     query: Json = {name: "true" if value is True else value for name, value in stated.items() if value}
     query |= {"once": "true", "wait": wait_s}
-    return decode_response(await _send(asked, [draft], query, query.pop("content"), OCTETS), UploadResult)
+    return decode_response(await _send(request, [draft], query, query.pop("content"), OCTETS), UploadResult)
 
 
 async def _upload_together(
-    asked: FhirRequest, drafts: Mapping[str, PreparedResource], *, is_dry: bool = False
+    request: FhirRequest, drafts: Mapping[str, PreparedResource], *, is_dry: bool = False
 ) -> Sequence[UploadResult]:
     """Send resources of one patient to the node together. Later ones refer to earlier ones by the keys of ``drafts``.
 
@@ -490,27 +490,29 @@ async def _upload_together(
     listed = list(drafts.values())
     query = {"several": "true", "dry_run": "true" if is_dry else None}
     body = msgspec.msgpack.encode([draft.to_upload(name) for name, draft in drafts.items()])
-    return decode_response(await _send(asked, listed, query, body, MSGPACK), _DepositResults).records
+    return decode_response(await _send(request, listed, query, body, MSGPACK), _UploadResults).records
 
 
 async def _send(
-    asked: FhirRequest, drafts: Sequence[PreparedResource], query: Query, body: bytes, media_type: str
+    request: FhirRequest, drafts: Sequence[PreparedResource], query: Query, body: bytes, media_type: str
 ) -> NodeResponse:
     patient = drafts[0].patient
     stamp = patient_cache_stamp(patient.patient, patient.id, patient.numbers) if patient.is_remembered else ""
     query = {**query, "patient": "" if stamp else patient.patient, "stamp": stamp, "number": list(patient.named_by)}
-    at_once = AT_ONCE_MAX if asked.who.is_person else WRITES_AT_ONCE_MAX
-    answer = await asked.node.send(asked.token, "POST", "/v1/records", query, body, media_type, at_once=at_once)
-    if answer.status < 300:
-        return answer
-    problem = response_to_problem(answer)
-    facts = _Facts() if problem.code == "node.bad_answer" else decode_response(answer, _Facts)
+    at_once = AT_ONCE_MAX if request.caller.is_person else WRITES_AT_ONCE_MAX
+    response = await request.node.send(
+        request.token, "POST", "/v1/records", query, body, media_type, concurrency=at_once
+    )
+    if response.status < 300:
+        return response
+    problem = response_to_problem(response)
+    facts = _Facts() if problem.code == "node.bad_answer" else decode_response(response, _Facts)
     if facts.entry is None or not 0 <= facts.entry < len(drafts):
         raise problem
     raise RefusedResourceError(problem, drafts[facts.entry], facts.candidates)
 
 
-async def _await_commit(asked: FhirRequest, made: UploadResult) -> None:
+async def _await_commit(request: FhirRequest, made: UploadResult) -> None:
     """Wait until the ledger has registered a record.
 
     Raises:
@@ -522,7 +524,7 @@ async def _await_commit(asked: FhirRequest, made: UploadResult) -> None:
     deadline, outcome = trio.current_time() + COMMIT_S, {"status": made.status} if made.status else Json()
     while not outcome:
         try:
-            outcome = await asked.get(f"/v1/transactions/{made.transaction}", Json, wait=_LOOK_S)
+            outcome = await request.get(f"/v1/transactions/{made.transaction}", Json, wait=_LOOK_S)
         except ProblemError as problem:
             if problem.code != "tx.not_committed" or trio.current_time() > deadline:
                 raise
@@ -548,7 +550,7 @@ _ENTRY_URN = "urn:caretrace:entry:"
 class ParsedBundleEntry:
     """One entry of a Bundle. Other entries refer to it by ``names``: its ``fullUrl``, and its type and id."""
 
-    place: int
+    position: int
     resource: Resource
     names: tuple[str, ...]
     write: WriteConditions
@@ -574,7 +576,7 @@ class _Part:
     content: bytes
     source: str | None
     name: str
-    filed: Classification
+    classification: Classification
 
 
 class _StoredEntries(NamedTuple):
@@ -584,31 +586,31 @@ class _StoredEntries(NamedTuple):
     made: Sequence[UploadResult] = ()
 
 
-async def process_bundle(asked: FhirRequest) -> Response:
+async def process_bundle(request: FhirRequest) -> Response:
     """Store the resources of a transaction or a batch, and respond once the ledger has registered them."""
     # A large Bundle takes seconds. Use threads, so that others get their responses meanwhile.
-    kind, listed, labels = await trio.to_thread.run_sync(_read_bundle, asked.body)
+    kind, listed, labels = await trio.to_thread.run_sync(_read_bundle, request.body)
     if kind == "batch":
-        responses = await _batch(asked, dict(enumerate(listed)), labels)
+        responses = await _batch(request, dict(enumerate(listed)), labels)
     else:
-        stored = await _store_entries(asked, dict(enumerate(listed)), labels)
-        await _await_commits(asked, stored)
+        stored = await _store_entries(request, dict(enumerate(listed)), labels)
+        await _await_commits(request, stored)
         responses = stored.responses
     shown = [{"response": responses[place]} for place in sorted(responses)]
     return fhir_response({"resourceType": "Bundle", "type": f"{kind}-response", "entry": shown})
 
 
-async def _batch(asked: FhirRequest, listed: Mapping[int, object], labels: tuple[str, ...]) -> dict[int, Json]:
+async def _batch(request: FhirRequest, listed: Mapping[int, object], labels: tuple[str, ...]) -> dict[int, Json]:
     """Store each entry by itself. All are sent before the first is awaited, so that they share blocks."""
     sent, responses = dict[int, _StoredEntries](), dict[int, Json]()
     for place, entry in listed.items():
         try:
-            sent[place] = await _store_entries(asked, {place: entry}, labels)
+            sent[place] = await _store_entries(request, {place: entry}, labels)
         except ProblemError as problem:
             responses[place] = _refused_entry(problem)
     for place, stored in sent.items():
         try:
-            await _await_commits(asked, stored)
+            await _await_commits(request, stored)
             responses |= stored.responses
         except ProblemError as problem:
             responses[place] = _refused_entry(problem)
@@ -623,45 +625,45 @@ def _status(code: int) -> str:
     return f"{code} {HTTPStatus(code).phrase}"
 
 
-async def _await_commits(asked: FhirRequest, stored: _StoredEntries) -> None:
+async def _await_commits(request: FhirRequest, stored: _StoredEntries) -> None:
     for each in {each.transaction: each for each in stored.made}.values():
-        await _await_commit(asked, each)
+        await _await_commit(request, each)
 
 
-async def _store_entries(asked: FhirRequest, sent: Mapping[int, object], labels: tuple[str, ...]) -> _StoredEntries:
+async def _store_entries(request: FhirRequest, sent: Mapping[int, object], labels: tuple[str, ...]) -> _StoredEntries:
     """Check entries as a whole, and send them to the node. ``labels`` are those of the Bundle."""
-    entries, documents = await trio.to_thread.run_sync(lambda: _with_parts(_read_entries(asked, sent)))
+    entries, documents = await trio.to_thread.run_sync(lambda: _with_parts(_read_entries(request, sent)))
     listed = [entry for entry in entries if entry.kind == "Patient"]
-    found = await resolve_bundle_patients(asked, [(entry.resource, entry.names) for entry in listed])
+    found = await resolve_bundle_patients(request, [(entry.resource, entry.names) for entry in listed])
     patients = {name: patient for entry, patient in zip(listed, found, strict=True) for name in entry.names}
-    people = {entry.place: _person(entry) for entry in entries if entry.kind in PEOPLE_AND_PLACES - {"Patient"}}
-    people |= {entry.place: _patient(patient) for entry, patient in zip(listed, found, strict=True)}
+    people = {entry.position: _person(entry) for entry in entries if entry.kind in PEOPLE_AND_PLACES - {"Patient"}}
+    people |= {entry.position: _patient(patient) for entry, patient in zip(listed, found, strict=True)}
     references = {
-        name: people[entry.place].reference for entry in entries if entry.place in people for name in entry.names
+        name: people[entry.position].reference for entry in entries if entry.position in people for name in entry.names
     }
-    records = [entry for entry in entries if entry.place not in people]
+    records = [entry for entry in entries if entry.position not in people]
     order = await trio.to_thread.run_sync(_referred_first, records)
     # In a cycle, an entry refers to one that follows it. The node knows that one by its own name.
     typed = {name: {"reference": name, "type": entry.kind} for entry in records for name in entry.names}
-    drafts = await _drafts(asked, records, references, patients, labels)
+    drafts = await _drafts(request, records, references, patients, labels)
     references |= typed
-    groups = list(_groups(asked, order, drafts))
+    groups = list(_groups(request, order, drafts))
     if len(groups) > 1:
-        drafts |= await _paired(asked, records, drafts, references)
-    await _check_groups(asked, groups, drafts, dict(references))
+        drafts |= await _paired(request, records, drafts, references)
+    await _check_groups(request, groups, drafts, dict(references))
     made = dict[int, UploadResult]()
     for group in groups:
-        made |= await _upload_group(asked, group, drafts, references)
-    answers = {entry.place: _answered(drafts[entry.place], made[entry.place]) for entry in records}
-    answers |= {place: _answered_person(person) for place, person in people.items()}
+        made |= await _upload_group(request, group, drafts, references)
+    responses = {entry.position: _answered(drafts[entry.position], made[entry.position]) for entry in records}
+    responses |= {place: _answered_person(person) for place, person in people.items()}
     for place, whole in documents.items():
         location = {"location": f"Binary/{made[whole].record}"} if _kind_in(sent[place]) == "Binary" else {}
-        answers[place] = {"status": answers[whole]["status"], **location}
-    return _StoredEntries(answers, list(made.values()))
+        responses[place] = {"status": responses[whole]["status"], **location}
+    return _StoredEntries(responses, list(made.values()))
 
 
 async def _paired(
-    asked: FhirRequest,
+    request: FhirRequest,
     records: Sequence[ParsedBundleEntry],
     drafts: Mapping[int, PreparedResource],
     references: Mapping[str, Json],
@@ -669,33 +671,35 @@ async def _paired(
     """Let the node see all entries of a patient before it gets them in groups, as it does for an import."""
     named, files = dict(references), defaultdict[str, list[int]](list)
     for entry in records:
-        named |= _referring(entry, f"{_ENTRY_URN}{entry.place}")
-        files[drafts[entry.place].patient.patient].append(entry.place)
+        named |= _referring(entry, f"{_ENTRY_URN}{entry.position}")
+        files[drafts[entry.position].patient.patient].append(entry.position)
 
     def packed(places: Sequence[int]) -> bytes:
         contents = (write_json(replace_references(drafts[each].resource, named)) for each in places)
         resources = zip(places, map(parse_resource, contents), strict=True)
         return msgspec.msgpack.encode(
-            [identity_keys_of(resource, url=drafts[each].url) for each, resource in resources]
+            [deduplication_keys_of(resource, url=drafts[each].url) for each, resource in resources]
         )
 
     found = dict[int, PreparedResource]()
     for patient, places in files.items():
         body = await trio.to_thread.run_sync(packed, places)
-        answer = await asked.node.send(asked.token, "POST", "/v1/record-pairings", {"patient": patient}, body, MSGPACK)
-        if answer.status >= 300:
-            raise response_to_problem(answer)
-        pairings = zip(places, decode_response(answer, _Pairings).pairings, strict=True)
+        response = await request.node.send(
+            request.token, "POST", "/v1/record-pairings", {"patient": patient}, body, MSGPACK
+        )
+        if response.status >= 300:
+            raise response_to_problem(response)
+        pairings = zip(places, decode_response(response, _Pairings).pairings, strict=True)
         found |= {place: replace(drafts[place], pairing=pairing) for place, pairing in pairings}
     return found
 
 
 def _kind_in(entry: object) -> object:
-    return objects_in(entry, "resource")[0]["resourceType"]
+    return objects_in_element(entry, "resource")[0]["resourceType"]
 
 
 async def _check_groups(
-    asked: FhirRequest,
+    request: FhirRequest,
     groups: Sequence[Sequence[ParsedBundleEntry]],
     drafts: dict[int, PreparedResource],
     references: dict[str, Json],
@@ -707,19 +711,19 @@ async def _check_groups(
     Raises:
         ProblemError: it would refuse an entry.
     """
-    answers_questions = _is_said_to_be_new(asked.headers.get(NEW, ""))
+    answers_questions = _parse_new_header(request.headers.get(NEW, ""))
     for draft in drafts.values():
-        await _check_id(asked, draft)
+        await _check_id(request, draft)
     for group in groups if answers_questions or len(groups) > 1 else ():
         # The node decides about a very large resource only when it stores it.
-        while len(group) > 1 or _size_bytes(drafts[group[0].place]) <= _bytes_max(asked):
+        while len(group) > 1 or _size_bytes(drafts[group[0].position]) <= _bytes_max(request):
             try:
-                await _upload_group(asked, group, drafts, references, is_dry=True)
+                await _upload_group(request, group, drafts, references, is_dry=True)
                 break
             except RefusedResourceError as error:
                 if not answers_questions or error.code != UNCLEAR or error.draft.write.is_new:
                     raise
-                (place,) = (each.place for each in group if drafts[each.place].path == error.draft.path)
+                (place,) = (each.position for each in group if drafts[each.position].path == error.draft.path)
                 drafts[place] = replace(drafts[place], write=error.draft.write._replace(is_new=True))
 
 
@@ -727,20 +731,20 @@ def _size_bytes(draft: PreparedResource) -> int:
     return len(write_json(draft.resource)) + _STATED_BYTES
 
 
-def _bytes_max(asked: FhirRequest) -> int:
-    return min(STATED_BYTES_MAX, asked.about.record_bytes_max)
+def _bytes_max(request: FhirRequest) -> int:
+    return min(STATED_BYTES_MAX, request.configuration.record_bytes_max)
 
 
 def _groups(
-    asked: FhirRequest, order: Sequence[ParsedBundleEntry], drafts: Mapping[int, PreparedResource]
+    request: FhirRequest, order: Sequence[ParsedBundleEntry], drafts: Mapping[int, PreparedResource]
 ) -> Iterator[list[ParsedBundleEntry]]:
     """Split entries into groups that the node accepts in one request: one patient, limited number and size."""
     group, size_bytes = list[ParsedBundleEntry](), 0
     for entry in order:
-        draft = drafts[entry.place]
+        draft = drafts[entry.position]
         its_bytes = _size_bytes(draft)
-        is_full = len(group) == REGISTERED_MAX or size_bytes + its_bytes > _bytes_max(asked)
-        if group and (is_full or drafts[group[0].place].patient != draft.patient):
+        is_full = len(group) == REGISTERED_MAX or size_bytes + its_bytes > _bytes_max(request)
+        if group and (is_full or drafts[group[0].position].patient != draft.patient):
             yield group
             group, size_bytes = [], 0
         group.append(entry)
@@ -750,7 +754,7 @@ def _groups(
 
 
 async def _upload_group(
-    asked: FhirRequest,
+    request: FhirRequest,
     group: Sequence[ParsedBundleEntry],
     drafts: Mapping[int, PreparedResource],
     references: dict[str, Json],
@@ -763,15 +767,15 @@ async def _upload_group(
     """
     written = await trio.to_thread.run_sync(_with_references, group, drafts, references)
     # A single record may be larger than a whole group.
-    first = drafts[group[0].place]
-    if len(group) == 1 and not is_dry and (first.pairing is None or _size_bytes(first) > _bytes_max(asked)):
-        deposited: Sequence[UploadResult] = [await _upload_one(asked, next(iter(written.values())))]
+    first = drafts[group[0].position]
+    if len(group) == 1 and not is_dry and (first.pairing is None or _size_bytes(first) > _bytes_max(request)):
+        deposited: Sequence[UploadResult] = [await _upload_one(request, next(iter(written.values())))]
     else:
-        deposited = await _upload_together(asked, written, is_dry=is_dry)
+        deposited = await _upload_together(request, written, is_dry=is_dry)
     for entry, each in zip(group, deposited, strict=True):
         if each.record:
             references |= _referring(entry, f"{RECORD_URN}{each.first}")
-    return {entry.place: each for entry, each in zip(group, deposited, strict=True)}
+    return {entry.position: each for entry, each in zip(group, deposited, strict=True)}
 
 
 def _with_references(
@@ -780,7 +784,7 @@ def _with_references(
     """Return the drafts of a group by the names that later entries call them, which are added to ``references``."""
     written = dict[str, PreparedResource]()
     for entry in group:
-        draft, urn = drafts[entry.place], f"{_ENTRY_URN}{entry.place}"
+        draft, urn = drafts[entry.position], f"{_ENTRY_URN}{entry.position}"
         written[urn] = replace(draft, resource=replace_references(draft.resource, references))
         references |= _referring(entry, urn)
     return written
@@ -801,30 +805,32 @@ def _read_bundle(body: bytes) -> tuple[str, list[object], tuple[str, ...]]:
     listed = bundle.get("entry", [])
     if not isinstance(listed, list) or not 0 < len(listed) <= ENTRIES_MAX:
         raise ProblemError(400, "fhir.invalid", f"a Bundle must have 1 to {ENTRIES_MAX} entries", field="Bundle.entry")
-    resources = (resource for entry in listed if isinstance(entry, dict) for resource in objects_in(entry, "resource"))
+    resources = (
+        resource for entry in listed if isinstance(entry, dict) for resource in objects_in_element(entry, "resource")
+    )
     return bundle["type"], listed, tuple(bundle_level_labels(bundle.get("meta"), resources))
 
 
-def _read_entries(asked: FhirRequest, sent: Mapping[int, object]) -> list[ParsedBundleEntry]:
-    entries, updated = [_read_entry(asked, *each) for each in sent.items()], set[tuple[str, object]]()
+def _read_entries(request: FhirRequest, sent: Mapping[int, object]) -> list[ParsedBundleEntry]:
+    entries, updated = [_read_entry(request, *each) for each in sent.items()], set[tuple[str, object]]()
     for entry in (each for each in entries if each.kind in RECORD_TYPES):
         write, act = entry.write, "u" if entry.write.put else "c"
-        if not asked.who.may(entry.kind, act):
+        if not request.caller.may(entry.kind, act):
             detail = f"the token does not permit {'updating' if write.put else 'creating'} {entry.kind} (scope {act})"
             raise ProblemError(403, "token.scope", detail)
         target = entry.kind, write.identifier or write.record or entry.resource.get("id")
         if write.put and target in updated:
             detail = "an earlier entry updates the same record; send each version in a transaction of its own"
-            raise ProblemError(400, "fhir.invalid", detail, field=f"Bundle.entry[{entry.place}].request")
+            raise ProblemError(400, "fhir.invalid", detail, field=f"Bundle.entry[{entry.position}].request")
         updated |= {target} if write.put else set()
     # Only the identifiers and names of people and places are stored.
-    kept = {entry.place: entry for entry in entries if entry.kind not in PEOPLE_AND_PLACES}
+    kept = {entry.position: entry for entry in entries if entry.kind not in PEOPLE_AND_PLACES}
     resources = validate_resources({f"Bundle.entry[{place}].resource": entry.resource for place, entry in kept.items()})
     written = dict(zip(kept, resources, strict=True))
-    return [replace(entry, resource=written.get(entry.place, entry.resource)) for entry in entries]
+    return [replace(entry, resource=written.get(entry.position, entry.resource)) for entry in entries]
 
 
-def _read_entry(asked: FhirRequest, place: int, entry: object) -> ParsedBundleEntry:
+def _read_entry(fhir_request: FhirRequest, place: int, entry: object) -> ParsedBundleEntry:
     path = f"Bundle.entry[{place}]"
     resource = entry.get("resource") if isinstance(entry, dict) else None
     kind = resource.get("resourceType") if isinstance(resource, dict) else None
@@ -833,7 +839,7 @@ def _read_entry(asked: FhirRequest, place: int, entry: object) -> ParsedBundleEn
     if kind not in RECORD_TYPES and kind not in PEOPLE_AND_PLACES | INLINED_TYPES:
         raise ProblemError(400, "fhir.not_enforced", f"a {kind} cannot be stored as a record", field=path)
     try:
-        write = _read_request(asked, resource, next(iter(objects_in(entry, "request")), {}))
+        write = _read_request(fhir_request, resource, next(iter(objects_in_element(entry, "request")), {}))
     except ProblemError as problem:
         raise ProblemError(problem.status, problem.code, problem.detail, field=f"{path}.request") from None
     url = str(entry.get("fullUrl") or "")
@@ -841,12 +847,14 @@ def _read_entry(asked: FhirRequest, place: int, entry: object) -> ParsedBundleEn
     own_id = resource.get("id") or (url.rpartition(f"/{kind}/")[2] if f"/{kind}/" in url else "")
     names = [each for each in (url, f"{kind}/{own_id}" if own_id else "") if each]
     # An address at this server says nothing about the system that the resource comes from.
-    return ParsedBundleEntry(place, resource, tuple(names), write, "" if url.startswith(f"{asked.base}/") else url)
+    return ParsedBundleEntry(
+        place, resource, tuple(names), write, "" if url.startswith(f"{fhir_request.base}/") else url
+    )
 
 
-def _read_request(asked: FhirRequest, resource: Resource, request: Json) -> WriteConditions:
+def _read_request(fhir_request: FhirRequest, resource: Resource, request: Json) -> WriteConditions:
     kind, method, url = resource["resourceType"], request.get("method"), str(request.get("url"))
-    address, _, query = url.removeprefix(asked.base).removeprefix("/").partition("?")
+    address, _, query = url.removeprefix(fhir_request.base).removeprefix("/").partition("?")
     stated, _, name = address.partition("/")
     if stated != kind or "/" in name or (method != "PUT" and (method != "POST" or name or query)):
         detail = f"{method} {url[:200]}: only POST {kind}, PUT {kind}/ID and PUT {kind}?identifier= are supported here"
@@ -873,14 +881,14 @@ def _with_parts(entries: Sequence[ParsedBundleEntry]) -> tuple[list[ParsedBundle
         done = inline_binaries_and_medications([entry.in_bundle for entry in records])
     except FhirError as error:
         raise ProblemError(422, error.code, str(error), field=error.field) from None
-    wholes = {records[part].place: records[whole].place for part, whole in done.wholes.items()}
+    wholes = {records[part].position: records[whole].position for part, whole in done.parents.items()}
     for entry in records:
-        if entry.kind in INLINED_TYPES and entry.place not in wholes:
+        if entry.kind in INLINED_TYPES and entry.position not in wholes:
             detail = f"no resource of a transaction refers to this {entry.kind}, so its patient is unknown"
-            raise ProblemError(422, "fhir.not_enforced", detail, field=f"Bundle.entry[{entry.place}]")
-    written = {records[place].place: read_resource(content) for place, content in done.contents.items()}
-    kept = (entry for entry in entries if entry.place not in wholes)
-    return [replace(entry, resource=written.get(entry.place, entry.resource)) for entry in kept], wholes
+            raise ProblemError(422, "fhir.not_enforced", detail, field=f"Bundle.entry[{entry.position}]")
+    written = {records[place].position: read_resource(content) for place, content in done.contents.items()}
+    kept = (entry for entry in entries if entry.position not in wholes)
+    return [replace(entry, resource=written.get(entry.position, entry.resource)) for entry in kept], wholes
 
 
 class _Person(NamedTuple):
@@ -892,19 +900,19 @@ class _Person(NamedTuple):
 
 def _person(entry: ParsedBundleEntry) -> _Person:
     named: Json = {"type": entry.kind, "display": _name(entry.resource)}
-    listed = objects_in(entry.resource, "identifier")
+    listed = objects_in_element(entry.resource, "identifier")
     return _Person(named | ({"identifier": listed[0]} if listed else {}))
 
 
 def _patient(patient: LocalPatient) -> _Person:
-    return _Person(person_reference(patient.patient), f"Patient/{patient.id}" if patient.id else "")
+    return _Person(build_patient_reference(patient.patient), f"Patient/{patient.id}" if patient.id else "")
 
 
 def _name(resource: Resource) -> str:
     name = resource.get("name")
     if isinstance(name, str):
         return name
-    for each in objects_in(resource, "name"):
+    for each in objects_in_element(resource, "name"):
         given = each.get("given")
         words = [*(given if isinstance(given, list) else []), each.get("family")]
         return str(each.get("text") or " ".join(str(word) for word in words if word)) or "unknown"
@@ -912,7 +920,7 @@ def _name(resource: Resource) -> str:
 
 
 async def _drafts(
-    asked: FhirRequest,
+    request: FhirRequest,
     records: Sequence[ParsedBundleEntry],
     references: Mapping[str, Json],
     patients: Mapping[str, LocalPatient],
@@ -930,20 +938,22 @@ async def _drafts(
         text = write_json(subject).decode()
         if text not in known:
             listed = patients.get(str(subject.get("reference"))) if isinstance(subject, dict) else None
-            known[text] = listed or await resolve_patient(asked, replace_references(subject, references))
+            known[text] = listed or await resolve_patient(request, replace_references(subject, references))
         patient = known[text]
-        stated.append((asked, entry.resource, patient, _names_of(asked, patient, entries), entry.write, labels))
+        stated.append((request, entry.resource, patient, _names_of(request, patient, entries), entry.write, labels))
 
     def drafted() -> list[PreparedResource]:
         named, others = [entry.in_bundle for entry in records], {*entries, *references} - {*patients}
         if not labels and not any(refers_to(each.content, others) for each in named):
-            return [_drafted(*each, by_node=_node_classifies(asked, each[1])) for each in stated]
+            return [_drafted(*each, by_node=_node_classifies(request, each[1])) for each in stated]
         drafts = [_drafted(*each) for each in stated]
-        filed = inherit_classifications([_Part(*each, draft.filed) for each, draft in zip(named, drafts, strict=True)])
-        return [replace(draft, filed=each) for draft, each in zip(drafts, filed, strict=True)]
+        classification = inherit_classifications(
+            [_Part(*each, draft.classification) for each, draft in zip(named, drafts, strict=True)]
+        )
+        return [replace(draft, classification=each) for draft, each in zip(drafts, classification, strict=True)]
 
     return {
-        entry.place: replace(draft, path=f"Bundle.entry[{entry.place}].resource", url=entry.url)
+        entry.position: replace(draft, path=f"Bundle.entry[{entry.position}].resource", url=entry.url)
         for entry, draft in zip(records, await trio.to_thread.run_sync(drafted), strict=True)
     }
 

@@ -75,11 +75,11 @@ class InvalidResourceError(ProblemError):
         """Return an OperationOutcome with an issue for each fault, for FHIR's paths."""
         if not path.startswith(FHIR_PATH):
             return super().response(path)
-        told = [
+        issues = [
             operation_outcome(400, each.code, message_for_code(each.code), str(each), each.field)
             for each in self._faults
         ]
-        outcome = told[0] | {"issue": [issue for each in told for issue in each["issue"]]}
+        outcome = issues[0] | {"issue": [issue for each in issues for issue in each["issue"]]}
         return Response(write_json(outcome), self.status, media_type=FHIR_MEDIA_TYPE)
 
 
@@ -159,7 +159,7 @@ def version_headers(meta: Mapping[str, Any]) -> dict[str, str]:
     return headers
 
 
-def objects_in(value: Any, key: str) -> list[dict[str, Any]]:
+def objects_in_element(value: Any, key: str) -> list[dict[str, Any]]:
     """Return the objects in a repeatable element, and leave out everything else."""
     found = value.get(key) if isinstance(value, dict) else None
     listed: Sequence[Any] = found if isinstance(found, list) else [found]
@@ -168,17 +168,17 @@ def objects_in(value: Any, key: str) -> list[dict[str, Any]]:
 
 def identifiers_of(resource: Resource) -> list[str]:
     """Return a resource's identifiers, each as ``system|value``."""
-    listed = [(each.get("system", ""), each.get("value")) for each in objects_in(resource, "identifier")]
+    listed = [(each.get("system", ""), each.get("value")) for each in objects_in_element(resource, "identifier")]
     return [f"{system}|{value}" for system, value in listed if isinstance(value, str) and isinstance(system, str)]
 
 
-def find_did_identifier(numbers: Sequence[str]) -> str | None:
+def find_did_identifier(identifiers: Sequence[str]) -> str | None:
     """Return the DID among identifiers (``system|value``); None if there is none."""
-    values = [number.removeprefix(f"{URI_SYSTEM}|") for number in numbers]
+    values = [identifier.removeprefix(f"{URI_SYSTEM}|") for identifier in identifiers]
     return next((value for value in values if is_did(value)), None)
 
 
-def person_reference(did: str, local_id: str = "") -> Resource:
+def build_patient_reference(did: str, local_id: str = "") -> Resource:
     """Return a reference to a patient by DID, and by the Patient resource here if ``local_id`` is given."""
     named: Resource = {"type": "Patient", "identifier": {"system": URI_SYSTEM, "value": did}}
     return {"reference": f"Patient/{local_id}", **named} if local_id else named
@@ -313,15 +313,15 @@ class FhirSearch:
     """A search of one type, with its parameters in their original order."""
 
     kind: str
-    given: tuple[tuple[str, str], ...]
+    parameters: tuple[tuple[str, str], ...]
 
     def get(self, name: str, default: str = "") -> str:
         """Return the value of a parameter that is given once."""
-        return next((value for each, value in self.given if each == name), default)
+        return next((value for each, value in self.parameters if each == name), default)
 
     def all(self, *names: str) -> list[str]:
         """Return every value of these parameters."""
-        return [value for each, value in self.given if each in names]
+        return [value for each, value in self.parameters if each in names]
 
     def any_of(self, name: str) -> list[str]:
         """Return the alternatives in a parameter, which commas separate.
@@ -365,7 +365,7 @@ class FhirSearch:
         """
         found = [
             ("identifier" if name.endswith("identifier") else "", value)
-            for name, value in self.given
+            for name, value in self.parameters
             if name.partition(":")[0].partition(".")[0] in names
         ]
         if len(found) > 1:
@@ -389,9 +389,9 @@ def parse_search(kind: str, query: str, form: bytes = b"") -> FhirSearch:
         raise ProblemError(400, "request.invalid", f"the parameters cannot be read: {error}") from None
     supported = SUPPORTED[kind]
     if unknown := sorted({name for name, _ in given} - supported.parameters):
-        known = ", ".join(supported.searched) or "nothing"
+        known = ", ".join(supported.search_parameters) or "nothing"
         raise _not_applied(f"{', '.join(unknown)}: a {kind} can be searched by {known}")
-    repeatable = {name for name, each in supported.searched.items() if each.type == "date"}
+    repeatable = {name for name, each in supported.search_parameters.items() if each.type == "date"}
     names = [name for name, _ in given]
     if twice := sorted({name for name in names if names.count(name) > 1} - repeatable):
         raise _not_applied(f"{', '.join(twice)}: give it once, with commas between alternatives")
@@ -402,23 +402,25 @@ def parse_search(kind: str, query: str, form: bytes = b"") -> FhirSearch:
     return search
 
 
-def parse_operation_query(kind: str, known: Sequence[str], query: Sequence[tuple[str, str]], body: bytes) -> FhirSearch:
+def parse_operation_query(
+    kind: str, supported: Sequence[str], query: Sequence[tuple[str, str]], body: bytes
+) -> FhirSearch:
     """Read the parameters of an operation that changes nothing, from the URL and from a Parameters resource.
 
     Raises:
         ProblemError: a parameter is unknown or repeated, or its value is not supported.
     """
     given = [(name, value.replace(" ", "+") if name == "_since" else value) for name, value in query if value]
-    for each in objects_in(read_resource(body, "Parameters"), "parameter") if body.strip() else ():
+    for each in objects_in_element(read_resource(body, "Parameters"), "parameter") if body.strip() else ():
         name, value = str(each.get("name")), next((each[key] for key in each if key.startswith("value")), None)
         if isinstance(value, dict):
             value = value.get("reference") or next(iter(identifiers_of({"identifier": value})), None)
         if not isinstance(value, str | int):
             raise ProblemError(400, "request.invalid", f"{name[:64]} needs a value, such as a valueString")
         given.append((name, str(value)))
-    names = [name for name, _ in given if name not in ("_type", "targetSystem") or name not in known]
-    if unknown := sorted({*names} - {*known} - OF_EVERY_READ):
-        raise _not_applied(f"{', '.join(unknown)[:200]}: this operation takes {', '.join(known)}")
+    names = [name for name, _ in given if name not in ("_type", "targetSystem") or name not in supported]
+    if unknown := sorted({*names} - {*supported} - OF_EVERY_READ):
+        raise _not_applied(f"{', '.join(unknown)[:200]}: this operation takes {', '.join(supported)}")
     if len(names) > len({*names}):
         raise _not_applied("give each parameter once")
     search = FhirSearch(kind, tuple(given))
@@ -461,27 +463,29 @@ def build_searchset(
     base: str,
     search: FhirSearch,
     found: Sequence[Resource],
-    following: str = "",
+    next_page: str = "",
     total: int | None = None,
     source: Resource | None = None,
 ) -> Resource:
-    """Return one page of results; ``following`` is where the next one begins, and empty on the last page.
+    """Return one page of results; ``next_page`` is where the next one begins, and empty on the last page.
 
     ``source`` is a Bundle of the node for the same search. Its ``meta`` says whether the node has limited the results.
     """
-    asked = [pair for pair in search.given if pair[0] != PAGE]
+    parameters = [pair for pair in search.parameters if pair[0] != PAGE]
     url = f"{base}/{search.kind}?"
-    links = [{"relation": "self", "url": url + urlencode([*asked, *([(PAGE, search.page)] if search.page else [])])}]
-    if following:
-        links.append({"relation": "next", "url": url + urlencode([*asked, (PAGE, following)])})
-    answer: Resource = {"resourceType": "Bundle", "type": "searchset", "link": links}
+    links = [
+        {"relation": "self", "url": url + urlencode([*parameters, *([(PAGE, search.page)] if search.page else [])])}
+    ]
+    if next_page:
+        links.append({"relation": "next", "url": url + urlencode([*parameters, (PAGE, next_page)])})
+    response: Resource = {"resourceType": "Bundle", "type": "searchset", "link": links}
     if source and "meta" in source:
-        answer["meta"] = source["meta"]
+        response["meta"] = source["meta"]
     if total is not None:
-        answer["total"] = total
+        response["total"] = total
     is_short = search.get("_summary") == "true"
     if found:  # FHIR has no empty lists.
-        answer["entry"] = [
+        response["entry"] = [
             {
                 "fullUrl": f"{base}/{each['resourceType']}/{each['id']}",
                 "resource": _summary_of(each) if is_short else each,
@@ -489,7 +493,7 @@ def build_searchset(
             }
             for each in found
         ]
-    return answer
+    return response
 
 
 def _summary_of(resource: Resource) -> Resource:
@@ -509,16 +513,16 @@ def tag_as_subsetted(resource: Resource) -> Resource:
     return resource | {"meta": meta | {"tag": [*meta.get("tag", ()), _SUBSETTED]}}
 
 
-def token_filter(wanted: str, *paths: str) -> Filter:
+def token_search_filter(wanted: str, *paths: str) -> Filter:
     """Return a filter for tokens: ``code``, ``system|code``, ``|code`` or ``system|``, separated by commas."""
     alternatives = [_token(each) for each in COMMA.split(wanted) if each]
 
     def is_wanted(resource: Resource) -> bool:
-        said = [each for path in paths for value in values_at(resource, path) for each in _said(value)]
+        tokens = [each for path in paths for value in values_at(resource, path) for each in _said(value)]
         return any(
             (system is None or found_system in (None, system)) and code in ("", found_code)
             for system, code in alternatives
-            for found_system, found_code in said
+            for found_system, found_code in tokens
         )
 
     return is_wanted
@@ -538,7 +542,7 @@ def _said(value: Any) -> list[tuple[str | None, str]]:
     """Return a value's systems and codes. The system is None if R4 defines it for the element, such as a status."""
     if not isinstance(value, dict):
         return [(None, str(value))]
-    codings = objects_in(value, "coding") or [value]
+    codings = objects_in_element(value, "coding") or [value]
     return [(str(each.get("system", "")), str(each.get("code", each.get("value", "")))) for each in codings]
 
 
@@ -548,7 +552,7 @@ def string_filter(wanted: str, path: str) -> Filter:
     return lambda resource: any(str(value).casefold().startswith(beginnings) for value in values_at(resource, path))
 
 
-def all_of(filters: Iterable[Filter]) -> Filter:
+def all_of_filters(filters: Iterable[Filter]) -> Filter:
     """Return a filter that requires all of these filters."""
     kept = tuple(filters)
     return lambda resource: all(each(resource) for each in kept)
@@ -568,10 +572,10 @@ class FhirRequest:
     """
 
     node: TokenSocketClient
-    about: Configuration
+    configuration: Configuration
     base: str
     token: str
-    who: Who
+    caller: Who
     kind: str
     id: str
     search: FhirSearch
@@ -580,12 +584,12 @@ class FhirRequest:
     body: bytes = b""
     version: int | None = None
     interaction: str = ""
-    large: LargeRecordSpool = field(default_factory=LargeRecordSpool)
+    spool: LargeRecordSpool = field(default_factory=LargeRecordSpool)
 
     def derive_uuid(self, name: str) -> str:
         """Return a UUID for something that exists only in this response."""
         text = sha256(
-            write_json([self.base, self.who.token_id, self.now_ms, self.id, self.search.given, name])
+            write_json([self.base, self.caller.token_id, self.now_ms, self.id, self.search.parameters, name])
         ).hexdigest()
         return f"{text[:8]}-{text[8:12]}-8{text[13:16]}-a{text[17:20]}-{text[20:32]}"
 
@@ -611,10 +615,10 @@ class FhirRequest:
         Raises:
             ProblemError: the node refuses, or does not answer.
         """
-        answer = await self.node.send(self.token, "GET", path, query, sink=sink)
-        if answer.status >= 300:
-            raise response_to_problem(answer)
-        return answer
+        response = await self.node.send(self.token, "GET", path, query, sink=sink)
+        if response.status >= 300:
+            raise response_to_problem(response)
+        return response
 
 
 INLINE_BYTES_MAX = 64 * 1024
@@ -622,11 +626,11 @@ INLINE_BYTES_MAX = 64 * 1024
 Arguments = TypeVarTuple("Arguments")
 
 
-async def in_thread_if_large(data: bytes, act: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+async def in_thread_if_large(data: bytes, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
     """Process data in a thread, or directly if it is small."""
     if len(data) <= INLINE_BYTES_MAX:
-        return act(*arguments)
-    return await trio.to_thread.run_sync(act, *arguments)
+        return function(*arguments)
+    return await trio.to_thread.run_sync(function, *arguments)
 
 
 # --- The response to a write ------------------------------------------------------------------------------------------
@@ -636,20 +640,20 @@ _PREFERRED = re.compile(r"(?:^|[;,\s])return\s*=\s*\"?(minimal|OperationOutcome)
 
 
 def stored_resource_response(
-    asked: FhirRequest, resource: Resource, status: int, headers: Mapping[str, str] | None = None, words: str = ""
+    request: FhirRequest, resource: Resource, status: int, headers: Mapping[str, str] | None = None, message: str = ""
 ) -> Response:
-    """Return the stored resource, only its address, or an OperationOutcome that has the message ``words``."""
-    about = {"location": f"{asked.base}/{resource['resourceType']}/{resource['id']}", **(headers or {})}
-    preferred = _PREFERRED.search(asked.headers.get("prefer", ""))
+    """Return the stored resource, only its address, or an OperationOutcome that has the message ``message``."""
+    about = {"location": f"{request.base}/{resource['resourceType']}/{resource['id']}", **(headers or {})}
+    preferred = _PREFERRED.search(request.headers.get("prefer", ""))
     if preferred is None:
         return fhir_response(resource, status, about)
     about["preference-applied"] = f"return={preferred[1]}"
     if preferred[1] == "minimal":
         return Response(status_code=status, headers={"cache-control": "no-store", **about})
-    return fhir_response(information_outcome(words or f"{resource['resourceType']} is stored"), status, about)
+    return fhir_response(information_outcome(message or f"{resource['resourceType']} is stored"), status, about)
 
 
-def information_outcome(words: str) -> Resource:
+def information_outcome(message: str) -> Resource:
     """Return an OperationOutcome that reports no error."""
-    issue = {"severity": "information", "code": "informational", "diagnostics": words}
+    issue = {"severity": "information", "code": "informational", "diagnostics": message}
     return {"resourceType": "OperationOutcome", "issue": [issue]}

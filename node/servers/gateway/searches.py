@@ -43,12 +43,12 @@ from node.servers.gateway.requests import (
     FhirRequest,
     FhirSearch,
     Resource,
-    all_of,
+    all_of_filters,
     build_searchset,
     fhir_response,
-    objects_in,
+    objects_in_element,
     tag_as_subsetted,
-    token_filter,
+    token_search_filter,
 )
 
 LOOK_S = 10.0
@@ -70,7 +70,7 @@ class SearchResult:
 
     gaps: SearchGaps
     matches: list[tuple[Rank, Resource]] = field(default_factory=list)
-    following: Rank | None = None
+    next_rank: Rank | None = None
     custodians: dict[str, str] = field(default_factory=dict)
 
     def add(self, candidate: Candidate, position: int, resource: Resource) -> None:
@@ -80,101 +80,105 @@ class SearchResult:
 
 
 class SearchPage(NamedTuple):
-    """One page of matches. ``following`` is where the next one begins, and ``custodians`` are by resource id."""
+    """One page of matches. ``next_page`` is where the next one begins, and ``custodians`` are by resource id."""
 
     matches: list[Resource]
-    following: str
+    next_page: str
     total: int | None
     gaps: SearchGaps
     custodians: dict[str, str]
     refusal: ProblemError | None
 
-    def require_answer(self) -> None:
+    def raise_if_refused(self) -> None:
         """Raise the refusal of a search that could read nothing: an empty Bundle would mislead the client."""
         if self.refusal:
             raise self.refusal
 
 
-async def find_page(
-    asked: FhirRequest,
-    make_scan: Callable[[FhirRequest, LocalPatient, dict[str, str]], "ChartScan"],
+async def find_search_page(
+    request: FhirRequest,
+    make_scan: Callable[[FhirRequest, LocalPatient, dict[str, str]], "ChartSearchScan"],
     *,
     is_unpaged: bool = False,
 ) -> SearchPage:
     """Scan each chart that a search names, and return the requested page, or all matches."""
-    search = asked.search
-    scans = [make_scan(asked, *each) for each in (await _searched_patients(asked)).items()]
+    search = request.search
+    scans = [make_scan(request, *each) for each in (await _searched_patients(request)).items()]
     # Ids name at most a page of records, but possibly of several patients.
     wants_all = is_unpaged or search.wants_total or bool(search.get("_id"))
-    after, result = _read_page(search.page), SearchResult(SearchGaps(asked.kind))
+    after, result = _read_page(search.page), SearchResult(SearchGaps(request.kind))
     for scan in scans:
         await (scan.run(result, None, None) if wants_all else scan.run(result, after, search.length))
-    is_whole = wants_all or not (after or result.following)
+    is_whole = wants_all or not (after or result.next_rank)
     if (names := search.any_of("_id")) and not search.get("_sort"):
         result.matches = [((names.index(each["id"]), rank[1]), each) for rank, each in result.matches]
     later = sorted((each for each in result.matches if after is None or each[0] > after), key=lambda each: each[0])
     shown = [] if search.only_counts else later if is_unpaged else later[: search.length]
-    following = shown[-1][0] if shown and len(later) > len(shown) else result.following
+    following = shown[-1][0] if shown and len(later) > len(shown) else result.next_rank
     return SearchPage(
         matches=[resource for _, resource in shown],
-        following="_".join(map(str, following or ())),
+        next_page="_".join(map(str, following or ())),
         total=len(result.matches) if is_whole and result.gaps.is_counted else None,
         gaps=result.gaps,
         custodians=result.custodians,
-        refusal=None if result.matches or result.following else result.gaps.refusal,
+        refusal=None if result.matches or result.next_rank else result.gaps.refusal,
     )
 
 
 class RecordSearchHandlers:
     """Answers searches for records, and reads their DocumentReferences."""
 
-    def __init__(self, reading: FhirRecordReader) -> None:
-        """Read records with ``reading``."""
-        self._reading = reading
+    def __init__(self, reader: FhirRecordReader) -> None:
+        """Read records with ``reader``."""
+        self._reading = reader
 
-    async def search(self, asked: FhirRequest) -> Response:
+    async def search(self, request: FhirRequest) -> Response:
         """Return a page of the records that match, and that the caller may read."""
-        page = await find_page(asked, partial(ChartScan, self._reading))
-        page.require_answer()
-        bundle = build_searchset(asked.base, asked.search, page.matches, page.following, page.total)
-        add_included_resources(asked, bundle, page.custodians)
+        page = await find_search_page(request, partial(ChartSearchScan, self._reading))
+        page.raise_if_refused()
+        bundle = build_searchset(request.base, request.search, page.matches, page.next_page, page.total)
+        add_included_resources(request, bundle, page.custodians)
         page.gaps.write_into(bundle)
         return fhir_response(bundle)
 
-    async def read_document(self, asked: FhirRequest) -> Response:
+    async def read_document(self, request: FhirRequest) -> Response:
         """Return the DocumentReference of a record, or of one of its versions."""
-        record = await find_requested_record(asked)
+        record = await find_requested_record(request)
         if record.erasure:
             raise ProblemError(410, "record.erased", "the patient has had this record erased")
-        patient = await resolve_patient(asked, {"reference": record.patient})
-        scan = ChartScan(self._reading, replace(asked, search=FhirSearch(DOCUMENT, ())), patient, {record.record: ""})
+        patient = await resolve_patient(request, {"reference": record.patient})
+        scan = ChartSearchScan(
+            self._reading, replace(request, search=FhirSearch(DOCUMENT, ())), patient, {record.record: ""}
+        )
         await scan.run(result := SearchResult(SearchGaps(DOCUMENT)), None, 1)
         found = [resource for _, resource in result.matches]
         if record.servable and not found:
             # The custodian knows more than the ledger, and does not list it for this caller.
-            raise no_consent_error(asked, "http.not_yours")
+            raise no_consent_error(request, "http.not_yours")
         return versioned_resource_response(
-            (found[0] if found else build_document_reference(asked, record, patient)) | {"id": asked.id}
+            (found[0] if found else build_document_reference(request, record, patient)) | {"id": request.id}
         )
 
 
-class ChartScan:
+class ChartSearchScan:
     """One search among the records of one patient."""
 
     def __init__(
-        self, reading: FhirRecordReader, asked: FhirRequest, patient: LocalPatient, named: dict[str, str]
+        self, reader: FhirRecordReader, request: FhirRequest, patient: LocalPatient, named: dict[str, str]
     ) -> None:
         """``named`` restricts the search to some versions, and has the id by which the caller asked for each."""
-        search, kind = asked.search, asked.kind
-        self._reading, self._asked, self._patient, self._named = reading, asked, patient, named
+        search, kind = request.search, request.kind
+        self._reading, self._asked, self._patient, self._named = reader, request, patient, named
         order = search.get("_sort") or ("-date" if kind == "Observation" else f"-{ADDED}")
-        dates = tuple(pair for pair in search.given if pair[0] in (ADDED, *DATES[kind]))
+        dates = tuple(pair for pair in search.parameters if pair[0] in (ADDED, *DATES[kind]))
         try:
             self._timing = DateFilterAndSort(kind, dates, order)
         except FhirError as error:
             raise ProblemError(400, error.code, str(error), field=error.field) from None
         tokens = {name: paths for name, paths in TOKENS[kind].items() if search.get(name)}
-        self._has_codes = all_of(token_filter(search.get(name), *paths) for name, paths in tokens.items())
+        self._has_codes = all_of_filters(
+            token_search_filter(search.get(name), *paths) for name, paths in tokens.items()
+        )
         self._hides_withdrawn = kind != DOCUMENT and not search.all(*_ASK_FOR_WITHDRAWN)
         self._request = CandidateRequest(
             patient=patient.patient,
@@ -204,26 +208,26 @@ class ChartScan:
             reached = found.sorted[-1].position, found.sorted[-1].record
             certain = [each for each in result.matches if each[0] <= reached]
             if length is not None and (len(certain) >= length or trio.current_time() > deadline):
-                result.matches, result.following = certain, reached
+                result.matches, result.next_rank = certain, reached
                 return
             limit, is_first = max(limit, READS_MAX), False
 
     async def _open(self, candidates: list[Candidate], result: SearchResult) -> None:
         """Read records, and add those that match to the result."""
-        asked, is_list = self._asked, self._asked.kind == DOCUMENT
+        request, is_list = self._asked, self._asked.kind == DOCUMENT
         letters = {each.record for each in candidates if is_list and self._may_be_letter(each)}
         # A mere list must not use up the reads that the clinician needs for other records.
-        may_count = bool(self._named or asked.search.all(*_IN_LETTERS))
+        may_count = bool(self._named or request.search.all(*_IN_LETTERS))
         # The custodian names records of other types if they may hold facts of this one. Reading them would not help.
-        others = {each.record for each in candidates if not is_list and each.kind not in (None, asked.kind)}
+        others = {each.record for each in candidates if not is_list and each.kind not in (None, request.kind)}
         wanted = [
             each.record
             for each in candidates
             if (each.record in letters and (may_count or not each.is_counted) if is_list else each.record not in others)
         ]
         are_counted = any(each.is_counted for each in candidates)
-        opened = await self._reading.resources(
-            asked, self._patient, wanted, are_counted=are_counted, kinds=[asked.kind]
+        opened = await self._reading.read_resources(
+            request, self._patient, wanted, are_counted=are_counted, kinds=[request.kind]
         )
         for candidate in candidates:
             resource, problem = opened.resources.get(candidate.record), opened.problems.get(candidate.record)
@@ -233,13 +237,13 @@ class ChartScan:
                 self._report_refusal(candidate, problem, result, is_offered=not is_list)
             if is_list:
                 entry = msgspec.convert(candidate.entry, LedgerRecordEntry, from_attributes=True)
-                listed = build_document_reference(asked, entry, self._patient, resource)
+                listed = build_document_reference(request, entry, self._patient, resource)
                 is_closed = candidate.record in letters and (problem is not None or candidate.record not in wanted)
                 resource = tag_as_subsetted(listed) if is_closed else listed
             elif resource:
                 resource["id"] = self._named.get(candidate.record, candidate.first)
                 if candidate.record in opened.unnamed:
-                    result.gaps.add_unnamed(candidate.custodian, resource["id"])
+                    result.gaps.add_unknown_medication(candidate.custodian, resource["id"])
             if resource and (rank := self._rank(candidate, resource)):
                 result.add(candidate, rank[0], resource)
 
@@ -259,7 +263,7 @@ class ChartScan:
         """Tell whether to read a record for its DocumentReference. A token that may only search reads none."""
         categories = candidate.entry.categories if candidate.entry else []
         is_letter = not LETTERS.isdisjoint(categories) if candidate.kind is None else candidate.kind == DOCUMENT
-        return is_letter and self._asked.who.may(DOCUMENT, "r")
+        return is_letter and self._asked.caller.may(DOCUMENT, "r")
 
     def _rank(self, candidate: Candidate, resource: Resource) -> Rank | None:
         """Return the rank of a match; None if the resource does not match."""
@@ -271,9 +275,9 @@ class ChartScan:
         return candidate.position if candidate.is_placed else self._timing.position(dates), candidate.record
 
 
-async def _searched_patients(asked: FhirRequest) -> dict[LocalPatient, dict[str, str]]:
+async def _searched_patients(request: FhirRequest) -> dict[LocalPatient, dict[str, str]]:
     """Return the patients of a search. With ``_id``, each has the versions to read, and the ids that named them."""
-    patient, names = await resolve_search_patient(asked, "patient", "subject"), asked.search.any_of("_id")
+    patient, names = await resolve_search_patient(request, "patient", "subject"), request.search.any_of("_id")
     if not names:
         if patient is None:
             raise ProblemError(400, "fhir.not_enforced", "name a patient: patient=Patient/ID", field="patient")
@@ -281,19 +285,19 @@ async def _searched_patients(asked: FhirRequest) -> dict[LocalPatient, dict[str,
     found = dict[LocalPatient, dict[str, str]]()
     for name in filter(RECORD_ID.fullmatch, names):
         try:
-            record = await find_record(asked, name)
+            record = await find_record(request, name)
         except ProblemError as problem:
             if problem.status not in (400, 403, 404, 410):
                 raise
             continue
-        owner = await resolve_patient(asked, {"reference": record.patient})
-        if patient is None or patient == owner or await _is_matched(asked, patient, owner):
-            found.setdefault(owner, {})[name if asked.kind == DOCUMENT else record.newest] = name
+        owner = await resolve_patient(request, {"reference": record.patient})
+        if patient is None or patient == owner or await _is_matched(request, patient, owner):
+            found.setdefault(owner, {})[name if request.kind == DOCUMENT else record.newest] = name
     return found
 
 
-async def _is_matched(asked: FhirRequest, patient: LocalPatient, other: LocalPatient) -> bool:
-    return any(each.patient == other.patient for each in (await find_matched_charts(asked, patient.patient)).linked)
+async def _is_matched(request: FhirRequest, patient: LocalPatient, other: LocalPatient) -> bool:
+    return any(each.patient == other.patient for each in (await find_matched_charts(request, patient.patient)).linked)
 
 
 def _read_page(text: str) -> Rank | None:
@@ -304,10 +308,10 @@ def _read_page(text: str) -> Rank | None:
 
 
 def build_document_reference(
-    asked: FhirRequest, record: LedgerRecordEntry, patient: LocalPatient, letter: Resource | None = None
+    request: FhirRequest, record: LedgerRecordEntry, patient: LocalPatient, letter: Resource | None = None
 ) -> Resource:
     """Return a record's DocumentReference: what the ledger knows, and the stored ``letter`` if it is one."""
-    system = f"urn:caretrace:{asked.about.chain_id}"
+    system = f"urn:caretrace:{request.configuration.chain_id}"
     codings = [
         {"system": each.system, "code": each.code, "display": each.display}
         for each in map(CATEGORIES.get, record.categories)
@@ -330,7 +334,7 @@ def build_document_reference(
             "identifier": {"system": system, "value": record.custodian},
             "display": record.custodian,
         },
-        "content": [{"attachment": {"url": f"{asked.base}/Binary/{record.record}"}}],
+        "content": [{"attachment": {"url": f"{request.base}/Binary/{record.record}"}}],
     }
     if codings:
         found |= {"type": {"coding": codings}, "category": [{"coding": [each]} for each in codings]}
@@ -354,14 +358,19 @@ def _with_letter(listed: Resource, letter: Resource) -> Resource:
         found["status"] = "entered-in-error"
     # Clients rely on the first attachment being a link to this gateway.
     binaries = listed["content"][0]["attachment"]["url"].removesuffix(listed["id"])
-    stated = objects_in(letter, "content")
+    stated = objects_in_element(letter, "content")
     if not any(str(url).startswith(binaries) for url in values_at({"content": stated[:1]}, "content.attachment.url")):
         found["content"] = [*listed["content"], *stated]
     own = [
-        each for each in objects_in(letter, "relatesTo") if each.get("code") != "replaces" or "relatesTo" not in listed
+        each
+        for each in objects_in_element(letter, "relatesTo")
+        if each.get("code") != "replaces" or "relatesTo" not in listed
     ]
-    more = [each for each in listed.get("category", ()) if each not in objects_in(letter, "category")]
-    joined = {"category": [*objects_in(letter, "category"), *more], "relatesTo": [*listed.get("relatesTo", ()), *own]}
+    more = [each for each in listed.get("category", ()) if each not in objects_in_element(letter, "category")]
+    joined = {
+        "category": [*objects_in_element(letter, "category"), *more],
+        "relatesTo": [*listed.get("relatesTo", ()), *own],
+    }
     return found | {name: each for name, each in joined.items() if each}
 
 

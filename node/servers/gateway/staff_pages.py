@@ -22,7 +22,7 @@ from typing_extensions import override
 
 from caretrace.protocol.versions import PROTOCOL_HEADER
 from node.config import without_default_port
-from node.hospital.sso.openid_client import REDIRECT_PATH, TEST_STATE, LoginAttempt, OpenIdClient, OpenIdTokens
+from node.hospital.sso.openid_client import REDIRECT_PATH, TEST_STATE, OpenIdClient, OpenIdTokens, PendingLogin
 from node.hospital.sso.provider import ProviderError
 from node.hospital.sso.schemas import (
     ACCESS_TOKEN_HEADER,
@@ -144,13 +144,15 @@ class StaffPagesMiddleware(Authenticator):
     @route("GET /login", reveals=Reveals.NETWORK, anybody=True)
     async def _login(self, request: Request, client: OpenIdClient) -> Response:
         """Send the browser to the provider. An earlier session goes on until the new login has succeeded."""
-        attempt = LoginAttempt.begin(self._now_s(), _session_id(request, client))
+        attempt = PendingLogin.begin(self._now_s(), _session_id(request, client))
         try:
-            response = RedirectResponse(client.login_address(attempt), 303)
+            response = RedirectResponse(client.login_url(attempt), 303)
         except ProviderError as error:
             return self._failed(request, error)
         # The browser comes back from another site, so a strict cookie would be left out.
-        _set_cookie(response, client, _attempt_name(attempt.value("state")), attempt.cookie, "Lax", ATTEMPT_S)
+        _set_cookie(
+            response, client, _attempt_name(attempt.derive_parameter("state")), attempt.cookie, "Lax", ATTEMPT_S
+        )
         return response
 
     @route(f"GET {REDIRECT_PATH}", reveals=Reveals.NOTHING, anybody=True)
@@ -158,9 +160,9 @@ class StaffPagesMiddleware(Authenticator):
         if request.query_params.get("state", "").startswith(TEST_STATE):
             return PlainTextResponse(_TEST_PAGE)
         name = _attempt_name(request.query_params.get("state", ""))
-        attempt = LoginAttempt.read(request.cookies.get(_cookie_name(client, name), ""))
+        attempt = PendingLogin.from_cookie(request.cookies.get(_cookie_name(client, name), ""))
         # Attack: another site finishes its own login in this browser, and somebody works in a stranger's name.
-        if attempt is None or attempt.value("state") != request.query_params.get("state"):
+        if attempt is None or attempt.derive_parameter("state") != request.query_params.get("state"):
             detail = "this login has expired, or was started in another browser"
             return self._failed(request, ProblemError(400, "login.expired", detail))
         try:
@@ -177,10 +179,10 @@ class StaffPagesMiddleware(Authenticator):
         return response
 
     async def _who(self, client: OpenIdClient, tokens: OpenIdTokens) -> StaffLogin:
-        answer = await self._send(client, tokens, "POST", STAFF, b"", {})
-        if answer.status != 200:
-            raise response_to_problem(answer)
-        return decode_response(answer, StaffLogin)
+        response = await self._send(client, tokens, "POST", STAFF, b"", {})
+        if response.status != 200:
+            raise response_to_problem(response)
+        return decode_response(response, StaffLogin)
 
     async def _send(
         self,
@@ -191,7 +193,7 @@ class StaffPagesMiddleware(Authenticator):
         body: bytes,
         headers: Mapping[str, str],
     ) -> NodeResponse:
-        proof = client.proof(tokens)
+        proof = client.select_credential(tokens)
         if proof.is_id_token:
             headers = {**headers, **ID_TOKEN_HEADERS, ACCESS_TOKEN_HEADER: proof.access_token}
         return await self._node.send(proof.token, method, target, body=body, headers=headers)
@@ -243,7 +245,7 @@ class StaffPagesMiddleware(Authenticator):
         session, answer = request.scope["staff_session"], dict[str, str]()
         if client.pages.provider_logout:
             try:
-                answer["next"] = client.logout_address(session.tokens)
+                answer["next"] = client.logout_url(session.tokens)
             except ProviderError as error:
                 log.warning("gateway.provider_logout is set, but the provider's session could not be ended: %s", error)
         response = json_response(answer)
@@ -266,17 +268,17 @@ class StaffPagesMiddleware(Authenticator):
         headers = {name: request.headers[name] for name in ("content-type", OFFICE_HEADER) if name in request.headers}
         headers[PROTOCOL_HEADER] = request.headers.get(PROTOCOL_HEADER, "0")  # The page verifies receipts itself.
         tokens = session.tokens
-        answer = await self._send(client, tokens, request.method, target, body, headers)
-        if answer.status == 401 and await self._renew(session, tokens, client):
-            answer = await self._send(client, session.tokens, request.method, target, body, headers)
+        response = await self._send(client, tokens, request.method, target, body, headers)
+        if response.status == 401 and await self._renew(session, tokens, client):
+            response = await self._send(client, session.tokens, request.method, target, body, headers)
         # The provider has new keys, which the node has not fetched yet.
-        if answer.status == 401 and (wait_s := response_to_problem(answer).retry_after_s):
-            raise ProblemError(503, "provider.unreachable", response_to_problem(answer).detail, retry_after_s=wait_s)
-        if answer.status == 401:
-            log.info("a session has ended: %s", response_to_problem(answer))
+        if response.status == 401 and (wait_s := response_to_problem(response).retry_after_s):
+            raise ProblemError(503, "provider.unreachable", response_to_problem(response).detail, retry_after_s=wait_s)
+        if response.status == 401:
+            log.info("a session has ended: %s", response_to_problem(response))
             self._sessions.pop(_session_id(request, client), None)
             raise _ended()
-        return _returned(answer)
+        return _returned(response)
 
     async def _renew(self, session: _Session, refused: OpenIdTokens, client: OpenIdClient) -> bool:
         """Replace tokens that the node has refused, and tell whether there are new ones.
@@ -299,9 +301,9 @@ class StaffPagesMiddleware(Authenticator):
         return self._wall_ms() // 1000
 
 
-def _returned(answer: NodeResponse) -> Response:
-    headers = {name: value for name, value in answer.headers.items() if name not in _NOT_RETURNED}
-    return Response(answer.body, answer.status, headers)
+def _returned(response: NodeResponse) -> Response:
+    headers = {name: value for name, value in response.headers.items() if name not in _NOT_RETURNED}
+    return Response(response.body, response.status, headers)
 
 
 def _ended() -> ProblemError:

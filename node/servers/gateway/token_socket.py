@@ -90,9 +90,9 @@ class _Connection:
         self._patience_s = math.inf
 
     async def exchange(
-        self, request: h11.Request, body: bytes, patience_s: float, sink: Sink | None = None
+        self, request: h11.Request, body: bytes, timeout_s: float, sink: Sink | None = None
     ) -> NodeResponse:
-        is_new, self.idle_since, self._patience_s = self.idle_since is None, None, patience_s
+        is_new, self.idle_since, self._patience_s = self.idle_since is None, None, timeout_s
         if is_new:
             await self._patiently(self.socket.connect, str(self._path))
         # h11 gets the whole body at once: it does not read the response to a request that was cut short.
@@ -102,11 +102,11 @@ class _Connection:
         with suppress(ConnectionError):
             while sent < len(data):
                 sent += await self._patiently(self.socket.send, data[sent : sent + _PIECE_BYTES])
-        answer = await self._read_answer(sink)
+        response = await self._read_answer(sink)
         if sent == len(data) and {*self._http.states.values()} == {h11.DONE}:
             self._http.start_next_cycle()
             self.idle_since = trio.current_time()
-        return answer
+        return response
 
     async def _read_answer(self, sink: Sink | None) -> NodeResponse:
         status, headers, pieces, size = 0, dict[str, str](), list[bytes](), 0
@@ -152,10 +152,10 @@ async def _is_alive(path: Path) -> bool:
 class ConnectionPool:
     """A pool of HTTP connections to a node. Recently used ones are reused."""
 
-    def __init__(self, path: Path, patience_s: float = PATIENCE_S) -> None:
-        """After ``patience_s`` of silence, the node must answer another request. Otherwise a request fails."""
+    def __init__(self, path: Path, timeout_s: float = PATIENCE_S) -> None:
+        """After ``timeout_s`` of silence, the node must answer another request. Otherwise a request fails."""
         self._path = path
-        self._patience_s = patience_s
+        self._patience_s = timeout_s
         self._idle: list[_Connection] = []
         weakref.finalize(self, _close_all, self._idle)
 
@@ -199,22 +199,22 @@ def _close_all(connections: Iterable[_Connection]) -> None:
         connection.plain.close()  # trio may have ended.
 
 
-def response_to_problem(answer: NodeResponse) -> ProblemError:
+def response_to_problem(response: NodeResponse) -> ProblemError:
     """Convert a node's refusal into the problem that the gateway returns."""
     try:
-        problem = msgspec.json.decode(answer.body, type=_Problem)
+        problem = msgspec.json.decode(response.body, type=_Problem)
         for issue in problem.issue:
             field = "".join(issue.expression).removeprefix(FIELD)
             problem = _Problem(issue.details.coding[0].code, issue.diagnostics, field=field)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, IndexError):
         problem = _Problem()
-    wait = answer.headers.get("retry-after", "")
+    wait = response.headers.get("retry-after", "")
     retry_after_s = int(wait) if wait.isascii() and wait.isdecimal() else None
     if not problem.code:
-        detail = f"the node returned HTTP {answer.status} without a reason"
+        detail = f"the node returned HTTP {response.status} without a reason"
         return ProblemError(502, "node.bad_answer", detail, retry_after_s=retry_after_s)
     return ProblemError(
-        answer.status,
+        response.status,
         problem.code,
         problem.detail or problem.title,
         field=problem.field,
@@ -240,11 +240,11 @@ _BUSY = 429
 Query = Mapping[str, object]
 
 
-class _Turns:
+class _CallerLimiter:
     """Limits the running requests of one caller, and counts the waiting ones too."""
 
-    def __init__(self, at_once: int) -> None:
-        self.places = trio.CapacityLimiter(at_once)
+    def __init__(self, concurrency: int) -> None:
+        self.places = trio.CapacityLimiter(concurrency)
         self.users = 0
 
 
@@ -254,7 +254,7 @@ class TokenSocketClient:
     def __init__(self, path: Path) -> None:
         """Ask the node that listens at ``path``."""
         self._connections = ConnectionPool(path)
-        self._turns: dict[tuple[str, int], _Turns] = {}
+        self._turns: dict[tuple[str, int], _CallerLimiter] = {}
 
     async def send(
         self,
@@ -267,7 +267,7 @@ class TokenSocketClient:
         headers: Mapping[str, str] | None = None,
         *,
         sink: Sink | None = None,
-        at_once: int = AT_ONCE_MAX,
+        concurrency: int = AT_ONCE_MAX,
     ) -> NodeResponse:
         """Send a request, again while the node is busy, and return the response.
 
@@ -281,31 +281,31 @@ class TokenSocketClient:
         if media_type:
             headers["content-type"] = media_type
         deadline = trio.current_time() + QUEUE_S
-        async with self._turn(token, at_once, deadline):
+        async with self._turn(token, concurrency, deadline):
             while True:
-                answer = await self._connections.exchange(method, target, headers, body, sink)
-                wait_s = response_to_problem(answer).retry_after_s or RETRY_AFTER_S if answer.status == _BUSY else 0
-                if answer.status != _BUSY or trio.current_time() + wait_s > deadline:
-                    return answer
+                response = await self._connections.exchange(method, target, headers, body, sink)
+                wait_s = response_to_problem(response).retry_after_s or RETRY_AFTER_S if response.status == _BUSY else 0
+                if response.status != _BUSY or trio.current_time() + wait_s > deadline:
+                    return response
                 await trio.sleep(wait_s)
 
     async def request_json(
-        self, token: str, method: str, path: str, form: type[T], query: Query | None = None, body: Any = None
+        self, token: str, method: str, path: str, response_type: type[T], query: Query | None = None, body: Any = None
     ) -> T:
-        """Send JSON, and decode the response as ``form``.
+        """Send JSON, and decode the response as ``response_type``.
 
         Raises:
             ProblemError: the node refuses, or does not answer.
         """
         content = b"" if body is None else msgspec.json.encode(body)
-        answer = await self.send(token, method, path, query, content, "application/json" if content else "")
-        if answer.status >= 300:
-            raise response_to_problem(answer)
-        return decode_response(answer, form)
+        response = await self.send(token, method, path, query, content, "application/json" if content else "")
+        if response.status >= 300:
+            raise response_to_problem(response)
+        return decode_response(response, response_type)
 
     @asynccontextmanager
-    async def _turn(self, token: str, at_once: int, deadline: float) -> AsyncIterator[None]:
-        turns = self._turns.setdefault((token, at_once), _Turns(at_once))
+    async def _turn(self, token: str, concurrency: int, deadline: float) -> AsyncIterator[None]:
+        turns = self._turns.setdefault((token, concurrency), _CallerLimiter(concurrency))
         # Attack: one caller sends so many requests that the gateway runs out of memory.
         if turns.users >= WAITING_MAX:
             raise _busy(f"{WAITING_MAX} requests with this token are waiting already")
@@ -322,17 +322,17 @@ class TokenSocketClient:
         finally:
             turns.users -= 1
             if not turns.users:
-                del self._turns[token, at_once]
+                del self._turns[token, concurrency]
 
 
-def decode_response(answer: NodeResponse, form: type[T]) -> T:
+def decode_response(response: NodeResponse, response_type: type[T]) -> T:
     """Decode a response in JSON.
 
     Raises:
         ProblemError: it does not have this form. It may come from another release, or not from a node.
     """
     try:
-        return msgspec.json.decode(answer.body, type=form)
+        return msgspec.json.decode(response.body, type=response_type)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise ProblemError(502, "node.bad_answer", f"unexpected response from the node: {error}") from None
 

@@ -23,9 +23,15 @@ from node.servers.api.responses import ProblemError
 from node.servers.gateway.access import FhirRecordReader, LedgerRecordEntry
 from node.servers.gateway.capabilities import RECORD_TYPES, patient_element_of
 from node.servers.gateway.incomplete import ehr_freshness_bundle_meta
-from node.servers.gateway.people import LocalPatient, describe_patient, resolve_operation_patient
+from node.servers.gateway.people import LocalPatient, build_patient_resource, resolve_operation_patient
 from node.servers.gateway.requests import FhirRequest, FhirSearch, Json, Resource, build_searchset, fhir_response
-from node.servers.gateway.searches import ChartScan, SearchPage, SearchResult, build_document_reference, find_page
+from node.servers.gateway.searches import (
+    ChartSearchScan,
+    SearchPage,
+    SearchResult,
+    build_document_reference,
+    find_search_page,
+)
 
 RESULTS_MAX = 50
 """A summary has so many of the newest laboratory results, of the newest Observations, and of the newest reports."""
@@ -37,79 +43,83 @@ _DOCUMENT_TYPES = (DOCUMENT, "Composition")
 class ChartOperationHandlers:
     """Answers the operations that return several types of a patient's records."""
 
-    def __init__(self, reading: FhirRecordReader) -> None:
-        """Read records with ``reading``."""
-        self._reading = reading
+    def __init__(self, reader: FhirRecordReader) -> None:
+        """Read records with ``reader``."""
+        self._reading = reader
 
-    async def everything(self, asked: FhirRequest) -> Response:
+    async def everything(self, request: FhirRequest) -> Response:
         """Return a page of a patient's current records, the last added first. The first page has the Patient."""
-        kinds = {kind.strip() for each in asked.search.all("_type") for kind in each.split(",")} or {*RECORD_TYPES}
+        kinds = {kind.strip() for each in request.search.all("_type") for kind in each.split(",")} or {*RECORD_TYPES}
         if unknown := sorted(kinds - {*RECORD_TYPES, "Patient"}):
             raise ProblemError(
                 400, "fhir.not_enforced", f"{', '.join(unknown)[:200]}: not a type of record", field="_type"
             )
-        _require_scopes(asked, kinds - {"Patient"})
-        patient = await resolve_operation_patient(asked)
-        given = [("patient", patient.patient), *((ADDED, f"ge{each}") for each in asked.search.all("_since"))]
-        given += [pair for pair in asked.search.given if pair[0] in ("_count", PAGE)]
-        path = "/".join(filter(None, ("Patient", asked.id, "$everything")))
-        bundle = await self._list_records(asked, path, FhirSearch(DOCUMENT, tuple(given)), kinds & {*RECORD_TYPES})
+        _require_scopes(request, kinds - {"Patient"})
+        patient = await resolve_operation_patient(request)
+        given = [("patient", patient.patient), *((ADDED, f"ge{each}") for each in request.search.all("_since"))]
+        given += [pair for pair in request.search.parameters if pair[0] in ("_count", PAGE)]
+        path = "/".join(filter(None, ("Patient", request.id, "$everything")))
+        bundle = await self._list_records(request, path, FhirSearch(DOCUMENT, tuple(given)), kinds & {*RECORD_TYPES})
         if "total" in bundle:
             bundle["total"] += 1
-        if not asked.search.page and not asked.search.only_counts:
-            entry = await _build_patient_entry(asked, patient) | {"search": {"mode": "match"}}
+        if not request.search.page and not request.search.only_counts:
+            entry = await _build_patient_entry(request, patient) | {"search": {"mode": "match"}}
             bundle["entry"] = [entry, *bundle.get("entry", ())]
         return fhir_response(bundle)
 
-    async def documents(self, asked: FhirRequest) -> Response:
+    async def documents(self, request: FhirRequest) -> Response:
         """Return a page of a patient's current documents, without the records that are single facts."""
-        _require_scopes(asked, [DOCUMENT])
-        return fhir_response(await self._list_records(asked, f"{DOCUMENT}/$docref", asked.search, {DOCUMENT}))
+        _require_scopes(request, [DOCUMENT])
+        return fhir_response(await self._list_records(request, f"{DOCUMENT}/$docref", request.search, {DOCUMENT}))
 
     async def _list_records(
-        self, asked: FhirRequest, path: str, search: FhirSearch, kinds: Collection[str]
+        self, request: FhirRequest, path: str, search: FhirSearch, kinds: Collection[str]
     ) -> Resource:
-        page = await find_page(replace(asked, kind=DOCUMENT, search=search), partial(_MixedScan, kinds, self._reading))
-        page.require_answer()
+        page = await find_search_page(
+            replace(request, kind=DOCUMENT, search=search), partial(_MixedScan, kinds, self._reading)
+        )
+        page.raise_if_refused()
         bundle = build_searchset(
-            asked.base, FhirSearch(path, asked.search.given), page.matches, page.following, page.total
+            request.base, FhirSearch(path, request.search.parameters), page.matches, page.next_page, page.total
         )
         page.gaps.write_into(bundle)
         return bundle
 
-    async def summary(self, asked: FhirRequest) -> Response:
+    async def summary(self, request: FhirRequest) -> Response:
         """Return an International Patient Summary of the records that the caller may read."""
-        _require_scopes(asked, [kind for kind in SUMMARY_TYPES if kind in RECORD_TYPES])
-        patient = await resolve_operation_patient(asked)
+        _require_scopes(request, [kind for kind in SUMMARY_TYPES if kind in RECORD_TYPES])
+        patient = await resolve_operation_patient(request)
 
         async def search(kind: str, *given: tuple[str, str]) -> tuple[str, SearchPage]:
             newest = (("_sort", "-date"), ("_count", str(RESULTS_MAX))) if kind in _RESULT_TYPES else ()
-            typed = replace(asked, kind=kind, search=FhirSearch(kind, (("patient", patient.patient), *newest, *given)))
-            return kind, await find_page(typed, partial(ChartScan, self._reading), is_unpaged=not newest)
+            typed = replace(
+                request, kind=kind, search=FhirSearch(kind, (("patient", patient.patient), *newest, *given))
+            )
+            return kind, await find_search_page(typed, partial(ChartSearchScan, self._reading), is_unpaged=not newest)
 
         # If a consent limits the number of reads, the safety sections get them.
         pages = await run_concurrently([partial(search, kind) for kind in _SAFETY_TYPES])
         pages += await run_concurrently([partial(search, kind) for kind in SUMMARY_TYPES if kind not in _SAFETY_TYPES])
-        if dict(pages)["Observation"].following:  # A day of vital signs must not displace the laboratory results.
+        if dict(pages)["Observation"].next_page:  # A day of vital signs must not displace the laboratory results.
             pages.append(await search("Observation", ("category", "laboratory")))
         if not any(page.matches for _, page in pages):
             for _, page in pages:
-                page.require_answer()
-        return fhir_response(_build_summary(asked, await _build_patient_entry(asked, patient), pages))
+                page.raise_if_refused()
+        return fhir_response(_build_summary(request, await _build_patient_entry(request, patient), pages))
 
 
-class _MixedScan(ChartScan):
+class _MixedScan(ChartSearchScan):
     """Returns the current records of several types. One that is no R4 resource appears as its DocumentReference."""
 
     def __init__(
         self,
         kinds: Collection[str],
-        reading: FhirRecordReader,
-        asked: FhirRequest,
+        reader: FhirRecordReader,
+        request: FhirRequest,
         patient: LocalPatient,
         named: dict[str, str],
     ) -> None:
-        super().__init__(reading, asked, patient, named)
+        super().__init__(reader, request, patient, named)
         self._kinds = kinds
 
     @override
@@ -125,7 +135,7 @@ class _MixedScan(ChartScan):
         ]
         wanted = [each.record for each in current if each.kind is None or each.kind in {*self._kinds, *_DOCUMENT_TYPES}]
         are_counted = any(each.is_counted for each in current)
-        opened = await self._reading.resources(
+        opened = await self._reading.read_resources(
             self._asked, self._patient, wanted, are_counted=are_counted, kinds=RECORD_TYPES
         )
         for candidate in current:
@@ -142,7 +152,7 @@ class _MixedScan(ChartScan):
                 if candidate.record in opened.unsearched:
                     result.gaps.add_unsearched(candidate.custodian, candidate.record)
                 if candidate.record in opened.unnamed:
-                    result.gaps.add_unnamed(candidate.custodian, candidate.first)
+                    result.gaps.add_unknown_medication(candidate.custodian, candidate.first)
             elif DOCUMENT in self._kinds:
                 letter = resource if kind == DOCUMENT else None
                 listed = build_document_reference(self._asked, entries[candidate.record], self._patient, letter)
@@ -155,24 +165,26 @@ class _MixedScan(ChartScan):
         return kind in self._kinds or kind in _DOCUMENT_TYPES or kind not in RECORD_TYPES
 
 
-def _require_scopes(asked: FhirRequest, kinds: Collection[str]) -> None:
+def _require_scopes(request: FhirRequest, kinds: Collection[str]) -> None:
     """Refuse a token that may not search and read all of these types: a part would look like the whole."""
-    if missing := sorted(kind for kind in kinds if not (asked.who.may(kind, "r") and asked.who.may(kind, "s"))):
+    if missing := sorted(
+        kind for kind in kinds if not (request.caller.may(kind, "r") and request.caller.may(kind, "s"))
+    ):
         scopes = " ".join(f"user/{kind}.rs" for kind in (missing if len(missing) <= len(SUMMARY_TYPES) else ["*"]))
         raise ProblemError(403, "token.scope", f"the token needs the scope {scopes}")
 
 
-async def _build_patient_entry(asked: FhirRequest, patient: LocalPatient) -> Json:
-    resource = await describe_patient(asked, patient)
+async def _build_patient_entry(request: FhirRequest, patient: LocalPatient) -> Json:
+    resource = await build_patient_resource(request, patient)
     if patient.id:
-        return {"fullUrl": f"{asked.base}/Patient/{patient.id}", "resource": resource}
+        return {"fullUrl": f"{request.base}/Patient/{patient.id}", "resource": resource}
     del resource["id"]
-    return {"fullUrl": f"urn:uuid:{asked.derive_uuid('patient')}", "resource": resource}
+    return {"fullUrl": f"urn:uuid:{request.derive_uuid('patient')}", "resource": resource}
 
 
-def _build_summary(asked: FhirRequest, patient: Json, pages: list[tuple[str, SearchPage]]) -> Resource:
+def _build_summary(request: FhirRequest, patient: Json, pages: list[tuple[str, SearchPage]]) -> Resource:
     """Return the document Bundle. Its first section lists the gaps, if there are any."""
-    subject, now = {"reference": patient["fullUrl"]}, format_time_ms(asked.now_ms)
+    subject, now = {"reference": patient["fullUrl"]}, format_time_ms(request.now_ms)
     found = {
         f"{kind}/{each['id']}": SummaryEntry(
             each | {patient_element_of(kind): subject}, title_of(each), page.custodians[each["id"]]
@@ -182,11 +194,11 @@ def _build_summary(asked: FhirRequest, patient: Json, pages: list[tuple[str, Sea
     }
     sections = list(build_sections(list(found.values()), _format_notices(pages)))
     listed = dict.fromkeys(values_at({"section": sections}, "section.entry.reference"))
-    entries = [{"fullUrl": f"{asked.base}/{name}", "resource": found[name].resource} for name in listed]
+    entries = [{"fullUrl": f"{request.base}/{name}", "resource": found[name].resource} for name in listed]
     if issues := [issue for _, page in pages for issue in page.gaps.issues()]:
         entries.append(
             {
-                "fullUrl": f"urn:uuid:{asked.derive_uuid('gaps')}",
+                "fullUrl": f"urn:uuid:{request.derive_uuid('gaps')}",
                 "resource": {"resourceType": "OperationOutcome", "issue": issues},
             }
         )
@@ -194,12 +206,12 @@ def _build_summary(asked: FhirRequest, patient: Json, pages: list[tuple[str, Sea
         title, reference = "Missing information", {"reference": entries[-1]["fullUrl"]}
         sections.insert(0, {"title": title, "code": {"text": title}, "text": text, "entry": [reference]})
     author = {
-        "fullUrl": f"urn:uuid:{asked.derive_uuid('author')}",
-        "resource": {"resourceType": "Organization", "name": asked.about.member},
+        "fullUrl": f"urn:uuid:{request.derive_uuid('author')}",
+        "resource": {"resourceType": "Organization", "name": request.configuration.member},
     }
     composition = {
         "resourceType": "Composition",
-        "id": asked.derive_uuid("composition"),
+        "id": request.derive_uuid("composition"),
         "status": "final",
         "type": make_codeable_concept(LOINC, "60591-5"),
         "subject": subject,
@@ -208,10 +220,10 @@ def _build_summary(asked: FhirRequest, patient: Json, pages: list[tuple[str, Sea
         "title": "International Patient Summary",
         "section": sections,
     }
-    first = {"fullUrl": f"{asked.base}/Composition/{composition['id']}", "resource": composition}
+    first = {"fullUrl": f"{request.base}/Composition/{composition['id']}", "resource": composition}
     return {
         "resourceType": "Bundle",
-        "identifier": {"system": URI_SYSTEM, "value": f"urn:uuid:{asked.derive_uuid('document')}"},
+        "identifier": {"system": URI_SYSTEM, "value": f"urn:uuid:{request.derive_uuid('document')}"},
         **ehr_freshness_bundle_meta(page.gaps for _, page in pages),
         "type": "document",
         "timestamp": now,
@@ -224,7 +236,7 @@ def _format_notices(pages: list[tuple[str, SearchPage]]) -> Mapping[str, str]:
     notices = {
         kind: f"Only the newest entries were read. Search {kind} for older ones."
         for kind, page in pages
-        if page.following
+        if page.next_page
     }
     for kind in {kind for kind, page in pages if page.gaps.issues()}:
         notices[kind] = f"This section may be incomplete: see Missing information. {notices.get(kind, '')}".strip()

@@ -16,15 +16,15 @@ from node.hospital.services import NodeServices
 from node.hospital.sso.schemas import ACCESS_TOKEN_HEADER, ID_TOKEN_HEADERS
 from node.hospital.sso.service_clients import BearerAuthenticator, ServiceClientLogin, has_scope_for
 from node.hospital.sso.staff_roles import StaffRoleAuthoriser
-from node.hospital.sso.tokens import Login, ScopeError, require_recent_login
+from node.hospital.sso.tokens import ScopeError, VerifiedUserLogin, require_recent_login
 from node.hospital.sso.users import (
-    UserEnrolment,
-    why_no_role,
+    UserEnrolmentService,
+    explain_missing_role,
 )
 from node.ledger.views.disclosure import StateWithDisclosures
 from node.ledger.views.trail import LedgerViewer
 from node.servers.api.authentication import NodeAuthenticator, operator_only_error
-from node.servers.api.authorization import Caller, limit_to_member
+from node.servers.api.authorization import Caller, enforce_view_policy
 from node.servers.api.middleware import read_whole_body
 from node.servers.api.responses import (
     ProblemError,
@@ -45,15 +45,15 @@ class TokenAuthenticator(NodeAuthenticator):
         own: Collection[Route],
         services: NodeServices,
         authentication: BearerAuthenticator,
-        people: UserEnrolment,
-        offices: StaffRoleAuthoriser,
+        people: UserEnrolmentService,
+        staff_roles: StaffRoleAuthoriser,
     ) -> None:
         """Guard the routes of a node, and the socket's ``own`` ones, which are in ``table`` too."""
         super().__init__("logins", table, services)
         self._own = own
         self._authentication = authentication
         self._people = people
-        self._offices = offices
+        self._staff_roles = staff_roles
         self._logins: dict[object, None] = {}
 
     @asynccontextmanager
@@ -71,21 +71,24 @@ class TokenAuthenticator(NodeAuthenticator):
         request.scope["login"] = login = await self._authentication.find_login(
             header or "", is_id_token=is_id_token, access_token=request.headers.get(ACCESS_TOKEN_HEADER, "")
         )
-        request.scope["who"] = {"user": login.subject if isinstance(login, Login) else "", "client": login.client}
+        request.scope["who"] = {
+            "user": login.subject if isinstance(login, VerifiedUserLogin) else "",
+            "client": login.client,
+        }
         # An EHR may send thirty requests of one person at once. They must not delay other people.
-        who = f"{login.issuer} {login.subject}".encode() if isinstance(login, Login) else b""
+        who = f"{login.issuer} {login.subject}".encode() if isinstance(login, VerifiedUserLogin) else b""
         with self._places.slot(who) if who else nullcontext():
-            if isinstance(login, Login):
+            if isinstance(login, VerifiedUserLogin):
                 await self._people.require_not_revoked(login)
                 self._log_if_new(login, request)
             if route not in self._own:
                 self._require_in_service(request)
             await self._require_permitted(route, request, login)
-            if route and route.fresh and isinstance(login, Login):
+            if route and route.fresh and isinstance(login, VerifiedUserLogin):
                 require_recent_login(login, self._services.wall_ms() // 1000, route.fresh)
             yield
 
-    def _log_if_new(self, login: Login, request: Request) -> None:
+    def _log_if_new(self, login: VerifiedUserLogin, request: Request) -> None:
         """Log a login once. Its renewed tokens have the same ``auth_time``."""
         key = login.issuer, login.subject, login.client, login.logged_in_s or login.token_id
         if key not in self._logins:
@@ -95,47 +98,51 @@ class TokenAuthenticator(NodeAuthenticator):
                 del self._logins[next(iter(self._logins))]
 
     async def _require_permitted(
-        self, route: Route | None, request: Request, login: Login | ServiceClientLogin
+        self, route: Route | None, request: Request, login: VerifiedUserLogin | ServiceClientLogin
     ) -> None:
-        if office := request.headers.get(OFFICE_HEADER):
-            request.scope["office"] = self._holder(office, route, login)
+        if staff_role := request.headers.get(OFFICE_HEADER):
+            request.scope["office"] = self._holder(staff_role, route, login)
         elif route and route.tokens:
             pass
         elif isinstance(login, ServiceClientLogin):
             _require_program(route, login)
         elif route and route.staff and _grants(login, route.staff):
             if not login.role:
-                raise ScopeError("token.role", why_no_role(login))
+                raise ScopeError("token.role", explain_missing_role(login))
         elif route and route.staff and route in self._own:
             kind = route.staff.type
-            raise ScopeError("token.scope", f"the token needs the scope user/{kind}.{route.staff.acts}")
+            raise ScopeError("token.scope", f"the token needs the scope user/{kind}.{route.staff.interactions}")
         else:
             await self._require_person(route, request, login)
             return
         if route and route not in self._own:
-            limit_to_member(
+            enforce_view_policy(
                 route.view,
                 request,
                 LedgerViewer(self._services.custodian.member),
                 StateWithDisclosures(self._services.ledger),
             )
 
-    def _holder(self, office: str, route: Route | None, login: Login | ServiceClientLogin) -> StaffRoleUser:
-        if not isinstance(login, Login) or office not in self._offices.roles_of(login):
-            raise ScopeError("office.not_yours", f"your login does not have the staff role {office[:40]!r}")
-        if route is None or office not in route.offices:
-            raise ScopeError("office.not_permitted", f"the {office} may not {route.name if route else 'request this'}")
+    def _holder(
+        self, staff_role: str, route: Route | None, login: VerifiedUserLogin | ServiceClientLogin
+    ) -> StaffRoleUser:
+        if not isinstance(login, VerifiedUserLogin) or staff_role not in self._staff_roles.roles_of(login):
+            raise ScopeError("office.not_yours", f"your login does not have the staff role {staff_role[:40]!r}")
+        if route is None or staff_role not in route.offices:
+            raise ScopeError(
+                "office.not_permitted", f"the {staff_role} may not {route.name if route else 'request this'}"
+            )
         return StaffRoleUser(
-            office, OfficerIdentity(login.subject, sanitise_text(login.name or login.subject), logged_in=True)
+            staff_role, OfficerIdentity(login.subject, sanitise_text(login.name or login.subject), logged_in=True)
         )
 
-    async def _require_person(self, route: Route | None, request: Request, login: Login) -> None:
+    async def _require_person(self, route: Route | None, request: Request, login: VerifiedUserLogin) -> None:
         """Give a person the rights that they have over the network, for routes that are open to their app."""
         if route is None:
             return
         # Attack: an app that a pharmacist has allowed to read dispenses packs in their name.
         is_open = route.with_login == "any app" or (
-            route.with_login == "pages" and self._offices.is_staff_pages_token(login)
+            route.with_login == "pages" and self._staff_roles.is_staff_pages_token(login)
         )
         if route.method != "GET" and not is_open:
             detail = "people who are logged in can only read and open emergencies here"
@@ -151,8 +158,8 @@ def _require_program(route: Route | None, login: ServiceClientLogin) -> None:
     needed = route.programs if route else None
     if needed and _grants(login, needed):
         return
-    if needed and needed.named:
-        detail = f"the token needs the scope {needed.named}, and the service client's settings must name it"
+    if needed and needed.exact_scope:
+        detail = f"the token needs the scope {needed.exact_scope}, and the service client's settings must name it"
     else:
         detail = (
             f"a client with the scopes {' '.join(login.scopes)} may not {route.name if route else 'request this'}; "
@@ -161,10 +168,12 @@ def _require_program(route: Route | None, login: ServiceClientLogin) -> None:
     raise ScopeError("token.scope", detail)
 
 
-def _grants(login: Login | ServiceClientLogin, needed: SmartScopes) -> bool:
-    if needed.named:
-        return needed.named in login.scopes
+def _grants(login: VerifiedUserLogin | ServiceClientLogin, needed: SmartScopes) -> bool:
+    if needed.exact_scope:
+        return needed.exact_scope in login.scopes
     if needed.type == "record":
         types = {scope.partition("/")[2].partition(".")[0] for scope in login.scopes}
-        return any(has_scope_for(login, each, needed.acts) for each in types - {"", *_NO_RECORDS})
-    return not needed.acts or has_scope_for(login, "" if needed.type == "*" else needed.type, needed.acts)
+        return any(has_scope_for(login, each, needed.interactions) for each in types - {"", *_NO_RECORDS})
+    return not needed.interactions or has_scope_for(
+        login, "" if needed.type == "*" else needed.type, needed.interactions
+    )

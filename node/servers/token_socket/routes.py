@@ -22,7 +22,7 @@ from node.config import Config, GatewaySettings
 from node.home import Home
 from node.hospital.member.transaction_outbox import TransactionOutbox
 from node.hospital.services import NodeServices
-from node.hospital.sso.access import BatchReader, PermitService
+from node.hospital.sso.access import BatchRecordReader, ReadPermitService
 from node.hospital.sso.consent import ConsentRequester
 from node.hospital.sso.demographics import find_demographics
 from node.hospital.sso.emergency import BreakGlassService
@@ -82,22 +82,22 @@ from node.hospital.sso.service_clients import (
     load_service_clients,
 )
 from node.hospital.sso.staff_roles import StaffRoleAuthoriser
-from node.hospital.sso.tokens import Login, ScopeError, TokenError
+from node.hospital.sso.tokens import ScopeError, TokenError, VerifiedUserLogin
 from node.hospital.sso.users import (
     LoggedInPerson,
     LoginJournal,
     StaffKeyStore,
-    UserEnrolment,
+    UserEnrolmentService,
     UserTransactionSender,
     UserWithKeys,
     alert_on_many_new_users,
-    why_no_role,
+    explain_missing_role,
 )
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.folder import PrivateFolder
 from node.ledger.contracts.protocol import version_in_force
 from node.metrics import Metrics
-from node.servers.api.app import create_routes, error_handlers
+from node.servers.api.app import create_unguarded_app, error_handlers
 from node.servers.api.middleware import AccessControlMiddleware, BodyReplay, ErrorHandlers, read_whole_body
 from node.servers.api.responses import (
     JSON_TYPE,
@@ -198,19 +198,20 @@ _REFUSALS: ErrorHandlers = dict.fromkeys((ProblemError, SsoRequestError, TokenEr
 class SsoComponents:
     """The components that act for people and service clients.
 
-    ``about`` is the configuration without the parts that change: the provider's document and the protocol version.
+    ``configuration`` is the configuration without the parts that change: the provider's document and the protocol
+    version.
     """
 
     authentication: BearerAuthenticator
-    people: UserEnrolment
-    reads: PermitService
-    joint_reads: BatchReader
+    people: UserEnrolmentService
+    reads: ReadPermitService
+    batch_reader: BatchRecordReader
     emergencies: BreakGlassService
     demographics: Callable[[LoggedInPerson, str], Awaitable[PatientDemographics]]
     candidates: Callable[[LoggedInPerson, CandidateRequest], Awaitable[Candidates]]
     consent_requests: ConsentRequester
-    offices: StaffRoleAuthoriser
-    about: Configuration
+    staff_roles: StaffRoleAuthoriser
+    configuration: Configuration
     protocol_version: Callable[[], int]
     on_damage: Callable[[DatabaseCorruptError], None]
     on_report: Callable[[GatewayReport], None]
@@ -232,7 +233,7 @@ class TokenSocketRoutes:
         with suppress(ProviderError):
             document = (await provider.get()).document if provider else document
         version = self._logins.protocol_version()
-        return msgspec.structs.replace(self._logins.about, provider=document, protocol_version=version)
+        return msgspec.structs.replace(self._logins.configuration, provider=document, protocol_version=version)
 
     @route(f"POST {TOKEN}", reveals=Reveals.NOTHING, anybody=True, body=_TOKEN_REQUEST)
     async def token(self, request: Request) -> JsonResponse[IssuedToken] | OAuthRefusal:
@@ -241,7 +242,7 @@ class TokenSocketRoutes:
         try:
             if request.headers.get("content-type", "").partition(";")[0].strip().lower() != FORM.media_type:
                 raise TokenRequestError("invalid_request", f"the body must be {FORM.media_type}")
-            issued = self._logins.authentication.programs.issue(await request.body())
+            issued = self._logins.authentication.token_issuer.issue(await request.body())
         except TokenRequestError as error:
             refusal, status = TokenRefusal(error=error.code, error_description=str(error)), 400
             status = _TOKEN_STATUSES.get(error.code, status)
@@ -249,8 +250,8 @@ class TokenSocketRoutes:
             if status == 429:
                 headers["retry-after"] = str(60 * RETRY_AFTER_S)
             return Response(msgspec.json.encode(refusal), status, headers, "application/json")
-        if program := self._logins.authentication.programs.find(issued.access_token):
-            self._logins.events.write("login", request.scope, client=program.client)
+        if service_client := self._logins.authentication.token_issuer.find(issued.access_token):
+            self._logins.events.write("login", request.scope, client=service_client.client)
         return JsonResponse(msgspec.json.encode(issued), 200, headers)
 
     @route(f"POST {GATEWAY_REPORT}", reveals=Reveals.NOTHING, certified=True, body=JSON.of(GatewayReport))
@@ -265,21 +266,21 @@ class TokenSocketRoutes:
     @route(f"GET {WHO}", reveals=Reveals.STAFF, tokens=True)
     async def who(self, request: Request) -> Who:
         """Return the person or service client that the token belongs to, and what it permits."""
-        login: Login | ServiceClientLogin = request.scope["login"]
+        login: VerifiedUserLogin | ServiceClientLogin = request.scope["login"]
         who = Who(
-            is_person=isinstance(login, Login),
+            is_person=isinstance(login, VerifiedUserLogin),
             client=login.client,
             scopes=login.scopes,
             token_id=login.token_id,
             expires_s=login.expires_s,
         )
-        if isinstance(login, Login):
+        if isinstance(login, VerifiedUserLogin):
             did = await self._logins.people.find(login)
             who = msgspec.structs.replace(
                 who,
                 did=None if did is None else encode_did(did),
                 role=login.role or None,
-                why_no_role=why_no_role(login),
+                why_no_role=explain_missing_role(login),
                 fhir_user=login.fhir_user,
                 subject=login.subject,
                 purposes=login.purposes,
@@ -296,13 +297,13 @@ class TokenSocketRoutes:
     @route(f"POST {STAFF}", reveals=Reveals.STAFF, tokens=True)
     async def staff(self, request: Request) -> StaffLogin:
         """Describe the person who has logged in at the pages for staff."""
-        return await self._logins.offices.describe(_person(request))
+        return await self._logins.staff_roles.describe(_person(request))
 
     @route(f"POST {PERMITS}", reveals=Reveals.RECORDS, staff=_READER, body=JSON.of(PermitRequest))
     async def permits(self, request: Request) -> Permits:
         """Ask the ledger for permits to read records."""
-        asked = decode_json(await request.body(), PermitRequest)
-        decided = await self._logins.reads.request_permits(await self._reader(request), asked)
+        body = decode_json(await request.body(), PermitRequest)
+        decided = await self._logins.reads.request_permits(await self._reader(request), body)
         return Permits(permits=decided.permits, refused=tuple(map(_refused, decided.refused)))
 
     @route(f"POST {KEYS}", reveals=Reveals.CONTENT, staff=_READER, body=JSON.of(Accesses))
@@ -311,14 +312,14 @@ class TokenSocketRoutes:
 
         For a permit of another token, the node requests a new one.
         """
-        asked = decode_json(await request.body(), Accesses)
-        return await self._logins.reads.fetch_keys(await self._reader(request), asked.accesses)
+        body = decode_json(await request.body(), Accesses)
+        return await self._logins.reads.fetch_keys(await self._reader(request), body.accesses)
 
     @route(f"POST {READINGS}", reveals=Reveals.CONTENT, staff=_READER, body=JSON.of(ReadingRequest))
     async def readings(self, request: Request, confirm: bool = False) -> Readings:
         """Read records: return permits, keys and contents together. Contents get 1 MiB for each 64 records."""
-        asked = decode_json(await request.body(), ReadingRequest)
-        found = await self._logins.joint_reads.read(await self._reader(request), asked, confirms=confirm)
+        body = decode_json(await request.body(), ReadingRequest)
+        found = await self._logins.batch_reader.read(await self._reader(request), body, confirms=confirm)
         refused = tuple(map(_refused, found.refused))
         return Readings(read=found.read, refused=refused, patients=found.patients, versions=found.versions)
 
@@ -330,14 +331,14 @@ class TokenSocketRoutes:
     )
     async def demographics(self, request: Request) -> PatientDemographics:
         """Return a patient's name, birth date, sex and death, if the caller may read their chart."""
-        asked = decode_json(await request.body(), DemographicsRequest)
-        return await self._logins.demographics(await self._logins.people.identify(_person(request)), asked.patient)
+        body = decode_json(await request.body(), DemographicsRequest)
+        return await self._logins.demographics(await self._logins.people.identify(_person(request)), body.patient)
 
     @route(f"POST {CANDIDATES}", reveals=Reveals.RECORDS, staff=SmartScopes(), body=JSON.of(CandidateRequest))
     async def candidates(self, request: Request) -> Candidates:
         """Name the records that a search has to read, in their order."""
-        asked = decode_json(await request.body(), CandidateRequest)
-        return await self._logins.candidates(await self._logins.people.identify(_person(request)), asked)
+        body = decode_json(await request.body(), CandidateRequest)
+        return await self._logins.candidates(await self._logins.people.identify(_person(request)), body)
 
     @route(
         f"POST {CONSENT_REQUESTS}",
@@ -348,9 +349,9 @@ class TokenSocketRoutes:
     )
     async def consent_requests(self, request: Request) -> ConsentRequestId:
         """Ask a patient for a consent."""
-        asked, login = decode_json(await request.body(), ConsentRequest), _person(request)
+        body, login = decode_json(await request.body(), ConsentRequest), _person(request)
         return await self._logins.consent_requests.request_consent(
-            await self._logins.people.identify_with_keys(login), asked
+            await self._logins.people.identify_with_keys(login), body
         )
 
     @route(f"POST {RECEIVED}", reveals=Reveals.NOTHING, staff=_READER, body=JSON.of(Accesses))
@@ -359,21 +360,21 @@ class TokenSocketRoutes:
 
         After ``tx.not_committed`` or ``node.not_ready``, the node signs it again until it is committed.
         """
-        asked = decode_json(await request.body(), Accesses)
-        await self._logins.reads.confirm_receipt(await self._reader(request), asked.accesses, waits=wait)
+        body = decode_json(await request.body(), Accesses)
+        await self._logins.reads.confirm_receipt(await self._reader(request), body.accesses, waits=wait)
         return Confirmation()
 
     @route(f"POST {EMERGENCIES}", reveals=Reveals.RECORDS, staff=_READER, body=JSON.of(EmergencyRequest), status=201)
     async def emergencies(self, request: Request) -> Emergency:
         """Open an emergency. It needs a login of the last five minutes. If one is already open, return that."""
-        asked = decode_json(await request.body(), EmergencyRequest)
-        return await self._logins.emergencies.open(await self._reader(request), asked)
+        body = decode_json(await request.body(), EmergencyRequest)
+        return await self._logins.emergencies.open(await self._reader(request), body)
 
     @route(f"POST {VOUCHES}", reveals=Reveals.TRAIL, staff=_READER, body=JSON.of(VouchRequest), status=201)
     async def vouches(self, request: Request) -> Agreement:
         """Agree to the emergency of a clinician at another hospital. It needs a login of the last five minutes."""
-        asked = decode_json(await request.body(), VouchRequest)
-        return await self._logins.emergencies.vouch(await self._reader(request), asked)
+        body = decode_json(await request.body(), VouchRequest)
+        return await self._logins.emergencies.vouch(await self._reader(request), body)
 
     async def _reader(self, request: Request) -> UserWithKeys:
         return await self._logins.people.identify_with_keys(_person(request))
@@ -392,14 +393,14 @@ def _refused(unread: FailedRead) -> RefusedRead:
     )
 
 
-def _person(request: Request) -> Login:
+def _person(request: Request) -> VerifiedUserLogin:
     login = request.scope["login"]
-    if not isinstance(login, Login):
+    if not isinstance(login, VerifiedUserLogin):
         raise ScopeError("token.scope", "service clients cannot read records: a person must be logged in")
     return login
 
 
-def create_own_app(logins: SsoComponents) -> FastAPI:
+def create_sso_routes_app(logins: SsoComponents) -> FastAPI:
     """Return the routes that only the token socket has."""
     app = OpenApiApp(
         title="CareTrace's token socket",
@@ -429,8 +430,8 @@ class _Dispatcher:
 
     def __init__(self, logins: SsoComponents, for_people: ASGIApp, for_operator: ASGIApp) -> None:
         """``for_people`` answers requests that concern the ``caller`` in the scope; ``for_operator`` the others."""
-        self._offices = logins.offices
-        self._own = create_own_app(logins)
+        self._staff_roles = logins.staff_roles
+        self._own = create_sso_routes_app(logins)
         self._for_people = for_people
         self._for_operator = for_operator
 
@@ -455,12 +456,12 @@ class _Dispatcher:
             await self._for_operator(scope, BodyReplay(body, receive), hold)
             return bool(answer[0]["status"] == 200)
 
-        await self._offices.authorise_signature(scope["login"], scope["office"].office, body, sign)
+        await self._staff_roles.authorise_signature(scope["login"], scope["office"].office, body, sign)
         for message in answer:
             await send(message)
 
 
-def create_token_socket(
+def create_token_socket_app(
     home: Home,
     config: Config,
     services: NodeServices,
@@ -484,42 +485,42 @@ def create_token_socket(
     about, provider = _configuration(home, settings, services), None
     if settings.issuer:
         provider = CachedProvider(partial(fetch_provider_metadata, home, settings), user_token_rules(settings), wall_s)
-    programs = ServiceTokenIssuer(load_service_clients(home, settings.programs), about.token_url, wall_s)
+    service_clients = ServiceTokenIssuer(load_service_clients(home, settings.programs), about.token_url, wall_s)
     folder = PrivateFolder(home.logins_folder)
     on_new = partial(alert_on_many_new_users, metrics, settings.new_people_per_day)
     keys = StaffKeyStore(folder, custodian.encryption_key, custodian.encryption_secrets, on_new)
-    calls = UserTransactionSender(services, folder.path / "owed", keys)
+    sender = UserTransactionSender(services, folder.path / "owed", keys)
     journal = LoginJournal(folder.path, services.custodian.encryption_key)
-    emergencies = BreakGlassService(services, calls, journal)
-    reads = PermitService(services, calls, journal, emergencies, metrics, settings.reads_per_hour)
-    people = UserEnrolment(services, keys, calls, lists_names=settings.names)
-    authentication, offices = (
-        BearerAuthenticator(provider, programs),
+    emergencies = BreakGlassService(services, sender, journal)
+    reads = ReadPermitService(services, sender, journal, emergencies, metrics, settings.reads_per_hour)
+    people = UserEnrolmentService(services, keys, sender, lists_names=settings.names)
+    authentication, staff_roles = (
+        BearerAuthenticator(provider, service_clients),
         StaffRoleAuthoriser(services, settings, people, journal, metrics),
     )
-    for_people, table = create_routes(services, settings.url)
+    for_people, table = create_unguarded_app(services, settings.url)
     table = RouteTable((*OWN_ROUTES, *table.routes))
-    entrance = TokenAuthenticator(table, OWN_ROUTES, services, authentication, people, offices)
+    authenticator = TokenAuthenticator(table, OWN_ROUTES, services, authentication, people, staff_roles)
     logins = SsoComponents(
         authentication=authentication,
         people=people,
         reads=reads,
-        joint_reads=BatchReader(services, reads, emergencies),
+        batch_reader=BatchRecordReader(services, reads, emergencies),
         emergencies=emergencies,
         demographics=partial(find_demographics, services),
         candidates=partial(list_records_of_matched_charts, services),
-        consent_requests=ConsentRequester(services, calls, journal),
-        offices=offices,
-        about=about,
+        consent_requests=ConsentRequester(services, sender, journal),
+        staff_roles=staff_roles,
+        configuration=about,
         protocol_version=lambda: version_in_force(services.ledger.state),
         on_damage=services.on_damage,
         on_report=on_report,
-        events=entrance.events,
+        events=authenticator.events,
     )
     gate = AccessControlMiddleware(
-        _Dispatcher(logins, for_people, for_operator), entrance, {**error_handlers(services), **_REFUSALS}
+        _Dispatcher(logins, for_people, for_operator), authenticator, {**error_handlers(services), **_REFUSALS}
     )
-    return RequestLimitMiddleware(gate, requests_max=REQUESTS_MAX), calls.owed
+    return RequestLimitMiddleware(gate, requests_max=REQUESTS_MAX), sender.outbox
 
 
 def _configuration(home: Home, settings: GatewaySettings, services: NodeServices) -> Configuration:

@@ -4,7 +4,7 @@ import os
 from contextlib import closing
 from pathlib import Path
 
-from node.runtime.file_check_schedule import DAY_S, SMALL_BYTES_MAX, FileCheckSchedule
+from node.runtime.file_check_schedule import DAY_S, SMALL_BYTES_MAX, IntegrityCheckSchedule
 from tests.support.store_damage import store_in
 
 
@@ -17,7 +17,7 @@ def test_unchanged_large_files_take_turns_and_a_restart_reads_none_of_them(tmp_p
     def check_on(day: float) -> set[str]:
         os.utime(paths["current"], (0, day * DAY_S))
         with closing(store_in(tmp_path / "home")) as store:
-            schedule = FileCheckSchedule(store, paths, int(day * DAY_S))
+            schedule = IntegrityCheckSchedule(store, paths, int(day * DAY_S))
             schedule.record_results(chosen := schedule.choose_files(), {"damaged"})
         return chosen
 

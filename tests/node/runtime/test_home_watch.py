@@ -24,7 +24,7 @@ from node.hospital.access_log.entries import Line
 from node.hospital.access_log.login_journal import Proof, StaffSigningEntry, encrypt_journal_entry
 from node.hospital.backup.sets import write_backup_status
 from node.hospital.ehr import smart
-from node.hospital.mail.mailer import BlockScanProgress, Mailbox, MailStore, QueuedNotification, Subscriber
+from node.hospital.mail.mailer import BlockScanProgress, MailStore, NotificationAddress, QueuedNotification, Subscriber
 from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.hospital.people.search_log import PatientSearchLog, SearchLogEntry
 from node.hospital.vault.errors import VaultError
@@ -33,7 +33,7 @@ from node.hospital.vault.tombstones import TombstoneFile
 from node.runtime import home_watch
 from node.runtime.home_watch import HomeIntegrityWatch
 from node.runtime.ledger import OpenLedger, open_ledger
-from node.runtime.status import NodeStatus
+from node.runtime.status import NodeStatusReporter
 from node.runtime.wiring import NodeComponents, wall_ms
 from storage.sqlite import FileDamagedError
 from tests.support.live_node import sealing_secret
@@ -97,9 +97,11 @@ def use(folder: Path, number: int) -> None:
     home, patient = Home(folder), bytes([number]) * 32
     with parts_of(folder) as parts:
         parts.data_keys.put_value(patient, b"a name")
-        parts.trade.book.new_key()
+        parts.trade.stock_store.new_key()
         WrappedKeyBackupStore(home.key_boxes_file, parts.store).keep(patient, "", b"boxes", [patient], b"")
-        mailbox = Mailbox(id="1", address="a@example.org", language="en", names=False, key=b"", code="1", asked_ms=0)
+        mailbox = NotificationAddress(
+            id="1", address="a@example.org", language="en", names=False, key=b"", code="1", asked_ms=0
+        )
         code = QueuedNotification(patient, mailbox, "code", 0, patient)
         mail = MailStore(home.mail_file, parts.custodian, parts.store)
         mail.keep(patient, Subscriber(pending=mailbox), [code], BlockScanProgress(0), 0)
@@ -144,7 +146,7 @@ async def watched(folder: Path) -> AsyncIterator[tuple[NodeComponents, HomeInteg
         watch = HomeIntegrityWatch(parts, Home(folder))
         with suppress(VaultError):
             assert not watch.store_watch.check_next_rows()
-        await watch.read_due_files()
+        await watch.verify_due_files()
         yield parts, watch
 
 
@@ -247,8 +249,8 @@ async def test_an_old_copy_stays_named_when_it_has_grown_again_until_its_loss_is
 ) -> None:
     set_back(home / "trade" / "book.db", homes / "older" / "trade" / "book.db")
     async with watched(home) as (parts, _):
-        parts.trade.book.new_key()
-        parts.trade.book.new_key()
+        parts.trade.stock_store.new_key()
+        parts.trade.stock_store.new_key()
 
     grown = await complaints(home)
     shutil.copyfile(home / MISSING, home / ACCEPTED)
@@ -295,10 +297,10 @@ async def test_a_damaged_row_is_named_until_it_is_mended(home: Path, homes: Path
 
 async def test_the_damage_that_a_backup_has_met_is_a_duty_without_the_daily_check(home: Path) -> None:
     with parts_of(home) as parts:
-        status = NodeStatus(parts, Home(home))
+        status = NodeStatusReporter(parts, Home(home))
         change(home / "mail.db")
         write_backup_status(Home(home), wall_ms(), "record.damaged")
-        await status.duty_watch.read_backup_status()
+        await status.alert_monitor.read_backup_status()
 
         assert [each.kind for each in status.alerts() if "--file mail.db" in each.do] == ["files_damaged"]
 
@@ -308,7 +310,7 @@ async def test_a_duty_names_each_patient_whose_exclusion_closes_more_after_a_los
     with parts_of(home) as parts:
         parts.sampling.closed_in_doubt, parts.label_keys.outdated_rules = [with_lost_record], {with_lost_key}
 
-        named = [(each.kind, each.what.split()[-1]) for each in NodeStatus(parts, Home(home)).alerts()]
+        named = [(each.kind, each.what.split()[-1]) for each in NodeStatusReporter(parts, Home(home)).alerts()]
 
     assert named == [("closed_in_doubt", encode_did(each)) for each in (with_lost_record, with_lost_key)]
 
@@ -335,7 +337,7 @@ async def test_a_full_disk_is_a_duty(home: Path, monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(home_watch, "shutil", SimpleNamespace(disk_usage=disk_usage))
 
     with parts_of(home) as parts:
-        status = NodeStatus(parts, Home(home))
-        await status.duty_watch.home_watch.quick_check()
+        status = NodeStatusReporter(parts, Home(home))
+        await status.alert_monitor.home_watch.quick_check()
 
         assert [(each.kind, "is full" in each.what) for each in status.alerts()] == [("files_damaged", True)]

@@ -14,7 +14,7 @@ from node.runtime.last_hour import (
     HOUR_MS,
     STARTING_MS,
     TIMED_TRANSACTIONS_MAX,
-    LastHourRecorder,
+    LastHourMetricsRecorder,
     NetworkObservation,
     NetworkSampler,
     max_block_lag,
@@ -27,7 +27,7 @@ WELL = NetworkObservation(connected={"east": True, "west": True}, has_quorum=Tru
 class Node:
     def __init__(self) -> None:
         self.now_ms = START_MS
-        self.recorder = LastHourRecorder(lambda: self.now_ms)
+        self.recorder = LastHourMetricsRecorder(lambda: self.now_ms)
 
     def sees(self, after_ms: int = 1000, **changes: object) -> None:
         self.now_ms += after_ms

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from caretrace.protocol.members import Remove
-from node.runtime.membership_log import MembershipLog
+from node.runtime.membership_log import MembershipChangeLogger
 from tests.support.governance_ledger import Council, card
 
 BLOCK = SimpleNamespace(members_changed=True, header=SimpleNamespace(height=7))
@@ -18,7 +18,7 @@ def test_an_admission_a_removal_and_each_kind_of_refusal_are_logged_once(caplog:
     def get_current(key: bytes) -> bytes | None:
         return council.ledger.state.get(key)
 
-    logged = MembershipLog(SimpleNamespace(get=get_current), lambda: 0)
+    logged = MembershipChangeLogger(SimpleNamespace(get=get_current), lambda: 0)
     caplog.set_level(logging.INFO)
 
     council.admit("harbour")

@@ -19,10 +19,10 @@ from caretrace.protocol.versions import NEWEST
 from node.config import Config
 from node.home import Home
 from node.ledger.replication.chain import DivergedError
-from node.ledger.replication.peer_info import DuplicateNodeRuns, NodeRun
+from node.ledger.replication.peer_info import DuplicateNodeRuns, NodeProcessIdentity
 from node.ledger.views.rendering import format_time_ms
 from node.runtime.ledger import OpenLedger, open_ledger, open_vote_log
-from node.runtime.status import NodeStatus
+from node.runtime.status import NodeStatusReporter
 from node.runtime.wiring import NodeComponents, wall_ms
 from storage.files import votes_file
 from storage.vote_log import VoteLogError
@@ -40,7 +40,7 @@ pytestmark = pytest.mark.network
 @asynccontextmanager
 async def node_status_of(
     folder: Path, genesis: Genesis, name: str, node: Actor, invite: Invite | None = None, **settings: bool
-) -> AsyncIterator[NodeStatus]:
+) -> AsyncIterator[NodeStatusReporter]:
     member = genesis.member(name)
     listen = member.addresses if member is not None else ("/ip4/127.0.0.1/tcp/0",)
     home, config = Home(folder), Config(name=name, listen=listen, **settings)
@@ -57,7 +57,7 @@ async def node_status_of(
         parts.start(nursery, partial(secrets.token_bytes, 16))
         await trio.testing.wait_all_tasks_blocked(0.01)
         try:
-            yield NodeStatus(parts, home)
+            yield NodeStatusReporter(parts, home)
         finally:
             nursery.cancel_scope.cancel()
     ledger.close()
@@ -65,7 +65,7 @@ async def node_status_of(
         vote_log.close()
 
 
-def node_status_of_west(folder: Path, genesis: Genesis) -> AbstractAsyncContextManager[NodeStatus]:
+def node_status_of_west(folder: Path, genesis: Genesis) -> AbstractAsyncContextManager[NodeStatusReporter]:
     return node_status_of(folder, genesis, "west", of_member("west", "node"))
 
 
@@ -138,7 +138,7 @@ async def test_a_node_that_is_alone_in_its_view_is_not_ready_until_the_others_jo
     async with running(*others), node_status_of_west(tmp_path / "west", genesis) as node_status:
         await until(lambda: as_json(node_status.status())["quorum"]["have"] == 4 and not node_status.why_not_ready())
         with monkeypatch.context() as patch:
-            patch.setattr("consensus.pbft.replica.join_lone_member", lambda _: None)
+            patch.setattr("consensus.pbft.replica.join_next_view_if_peer_waits", lambda _: None)
             # West refuses the next block, because by its clock the block is from the future.
             for node in others:
                 node.clock_ms = 60_000
@@ -266,7 +266,7 @@ async def test_registering_without_a_key_under_older_rules_is_a_warning(
 
 @pytest.mark.usefixtures("long_silence")
 async def test_one_report_of_a_second_machine_is_a_warning_and_two_end_readiness(tmp_path: Path) -> None:
-    report = encode(DuplicateNodeRuns((NodeRun(bytes(32), "10.0.4.7"),)))
+    report = encode(DuplicateNodeRuns((NodeProcessIdentity(bytes(32), "10.0.4.7"),)))
     async with node_status_of_west(tmp_path, make_genesis()) as node_status:
         await node_status._parts.twins._answer("east", report)
         assert node_status.duplicate_node_warning() == ""

@@ -4,7 +4,7 @@ import pytest
 
 from caretrace.protocol.members import Propose, Remove, Upgrade, VoteOn
 from caretrace.protocol.transaction import derived_id
-from node.hospital.backup.sets import BackupStatus
+from node.hospital.backup.sets import LastBackupStatus
 from node.ledger.contracts.members import PROPOSAL_MS
 from node.runtime.alerts import backup_alerts, pending_proposal_alerts
 from tests.support.small_ledger import of_member
@@ -41,15 +41,15 @@ def test_a_member_learns_of_a_proposal_to_remove_it() -> None:
 @pytest.mark.parametrize(
     ("note", "keys_day", "today", "due"),
     [
-        (BackupStatus(), 0, 1, []),
-        (BackupStatus(), 0, 2, ["backup_old"]),
-        (BackupStatus(9 * DAY_MS), 0, 10, []),
-        (BackupStatus(9 * DAY_MS), 10, 10, ["backup_old"]),
-        (BackupStatus(9 * DAY_MS, "backup.disk_full"), 0, 10, ["backup_failed"]),
-        (BackupStatus(9 * DAY_MS, "backup.disk_full"), 0, 18, ["backup_failed", "backup_old"]),
+        (LastBackupStatus(), 0, 1, []),
+        (LastBackupStatus(), 0, 2, ["backup_old"]),
+        (LastBackupStatus(9 * DAY_MS), 0, 10, []),
+        (LastBackupStatus(9 * DAY_MS), 10, 10, ["backup_old"]),
+        (LastBackupStatus(9 * DAY_MS, "backup.disk_full"), 0, 10, ["backup_failed"]),
+        (LastBackupStatus(9 * DAY_MS, "backup.disk_full"), 0, 18, ["backup_failed", "backup_old"]),
     ],
 )
 def test_a_backup_is_due_if_it_is_old_has_failed_or_has_other_keys(
-    note: BackupStatus, keys_day: int, today: int, due: list[str]
+    note: LastBackupStatus, keys_day: int, today: int, due: list[str]
 ) -> None:
     assert [duty.kind for duty in backup_alerts(note, 0, keys_day * DAY_MS, today * DAY_MS)] == due

@@ -8,7 +8,7 @@ from cli.commands.doctor import diagnose_node
 from cli.preflight import find_environment_risks
 from cli.session import CliNodeLocator
 from node.home import Home
-from node.runtime.settings_watch import SettingsWatch
+from node.runtime.settings_watch import ActiveSettings
 from node.runtime.supervision import lock_home
 
 SETTINGS = 'name = "north"\nlisten = ["/ip4/127.0.0.1/tcp/1"]\nsocket = "run/own.sock"\n'
@@ -22,14 +22,14 @@ def home(tmp_path_factory: pytest.TempPathFactory) -> Home:
 
 
 @pytest.fixture
-def watch(home: Home) -> Iterator[SettingsWatch]:
-    running = SettingsWatch(home, {"CARETRACE_LOG_YEARS": "9"})
+def watch(home: Home) -> Iterator[ActiveSettings]:
+    running = ActiveSettings(home, {"CARETRACE_LOG_YEARS": "9"})
     with lock_home(home), running.published():
         yield running
 
 
 def test_a_reload_names_each_setting_that_it_cannot_apply(
-    home: Home, watch: SettingsWatch, caplog: pytest.LogCaptureFixture
+    home: Home, watch: ActiveSettings, caplog: pytest.LogCaptureFixture
 ) -> None:
     assert watch.alerts() == []
     home.config_file.write_text(f'{SETTINGS}retain_years = 30\nlog_level = "debug"\n[gateway]\nidle_minutes = 5\n')
@@ -53,7 +53,7 @@ def test_doctor_reports_the_retention_in_force(home: Home) -> None:
 
 @pytest.mark.parametrize("text", ["name = ", f'{SETTINGS}[mail]\nmetrics_tcp = "127.0.0.1:9"\n'])
 def test_commands_reach_a_running_node_despite_a_mistake_in_the_file(
-    home: Home, watch: SettingsWatch, text: str, capsys: pytest.CaptureFixture[str]
+    home: Home, watch: ActiveSettings, text: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     home.config_file.write_text(text)
 

@@ -8,7 +8,7 @@ import trio
 
 from caretrace.protocol.members import Upgrade
 from node.runtime.ledger import open_ledger
-from node.runtime.ledger_upkeep import check_state, precompute_split_state_tree
+from node.runtime.ledger_upkeep import precompute_split_state_tree, verify_remaining_state_entries
 from storage.database import STATE, Database, DatabaseCorruptError
 from storage.state import State
 from storage.tree_files import BucketHashFile
@@ -24,7 +24,7 @@ async def test_the_check_ends_when_every_entry_was_compared(tmp_path: Path) -> N
 
     with closing(open_ledger(tmp_path, GENESIS)) as ledger:
         at_first = ledger.state.unchecked_share
-        await check_state(ledger.state)
+        await verify_remaining_state_entries(ledger.state)
         in_the_end = ledger.state.unchecked_share
 
     assert (at_first, in_the_end) == (1, 0)
@@ -38,7 +38,7 @@ async def test_a_larger_state_takes_more_minutes_and_not_more_of_each(
         add_expired_permits(ledger, 4, 3500)
         state = State.resume(ledger.database, 4, BucketHashFile(ledger.database.path), ledger.state.root)
 
-        await check_state(state)
+        await verify_remaining_state_entries(state)
 
     assert (autojump_clock.current_time() // 60, state.unchecked_share) == (3, 0)
 
@@ -51,7 +51,7 @@ async def test_the_check_finds_an_entry_that_nobody_has_used(tmp_path: Path) -> 
         database.write(batch)
 
     with closing(open_ledger(tmp_path, GENESIS)) as ledger, pytest.raises(DatabaseCorruptError, match="state: "):
-        await check_state(ledger.state)
+        await verify_remaining_state_entries(ledger.state)
 
 
 async def test_a_node_prepares_version_3_once_it_is_accepted_and_stops_when_it_has_begun(

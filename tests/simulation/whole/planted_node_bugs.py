@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from consensus.engine import Effect, Persist
+from consensus.engine import Effect, PersistVotes
 from node.ledger.mempool import Mempool
 from node.ledger.replication import catch_up
 from node.ledger.replication.chain import Blockchain, NewBlock
@@ -49,7 +49,7 @@ def _send_before_promise(patch: pytest.MonkeyPatch) -> None:
     carry_out = ConsensusDriver._carry_out
 
     def carry_out_late(driver: Any, effects: tuple[Effect, ...]) -> None:
-        carry_out(driver, tuple(sorted(effects, key=lambda effect: isinstance(effect, Persist))))
+        carry_out(driver, tuple(sorted(effects, key=lambda effect: isinstance(effect, PersistVotes))))
 
     patch.setattr(ConsensusDriver, "_carry_out", carry_out_late)
 

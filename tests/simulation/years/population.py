@@ -12,7 +12,7 @@ from caretrace.protocol.people import ChooseMember, EnrolPractitioner, Follow, R
 from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import derived_id
-from node.hospital.member.custodian import WithheldError
+from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
 from tests.simulation.years.consortium import Consortium
@@ -106,7 +106,7 @@ class Population:
         about = RecordMetadata(
             patient=patient.actor.key, categories=("laboratory",), sensitivities=("HIV",) * is_hidden
         )
-        record = (await site.node.deposits.upload(content_of(content), about)).record
+        record = (await site.node.uploads.upload(content_of(content), about)).record
         await self._network.until("a record is registered", lambda: RECORDS.get(self._network.state, record))
         patient.records.append(Record(record, content, is_hidden))
 
@@ -190,7 +190,7 @@ class Population:
         access, commitment = derived_id(outcome.id), RECORDS.get(network.state, record).commitment
         try:
             released, blob = await node.reader.fetch_key(access), await blob_of(node, access)
-        except WithheldError as withheld:
+        except ReleaseRefusedError as withheld:
             return withheld.code
         release = Release(
             chain_id=network.chain_id,

@@ -18,7 +18,7 @@ from caretrace.keys.keyfile import KeyFile, create_key_file, load_key_file, new_
 from caretrace.protocol.genesis import load_file
 from caretrace.protocol.invite import INVITE_VERSION, Contact, Invite, sign_invite
 from caretrace.protocol.signatures import public_key_of
-from cli.home import NewHomeSettings, create_home, install_appointed_keys
+from cli.home import NewHomeSettings, create_home, install_rotated_node_keys
 from node.home import Home, load_config
 from node.hospital.backup.backups import adopt_predecessor_backup, create_backup, restore_home
 from node.hospital.backup.sets import BackupFolder
@@ -26,7 +26,7 @@ from node.hospital.vault.vault import Vault
 from node.ledger.network.peers import Peer
 from node.runtime import process, wiring
 from node.runtime.ledger import open_ledger_and_vote_log
-from node.runtime.settings_watch import SettingsWatch
+from node.runtime.settings_watch import ActiveSettings
 from node.runtime.supervision import lock_home
 from storage import vote_log
 from tests.simulation.whole.disks import HALF_BYTES
@@ -161,7 +161,7 @@ class Site:
                     )
                     try:
                         with closing(node.trade), closing(node.capture), closing(node.own_log), closing(node.store):
-                            await process._run(home, SettingsWatch(home, {}), genesis_file, node, heals=False)
+                            await process._run(home, ActiveSettings(home, {}), genesis_file, node, heals=False)
                     finally:
                         self.node = None
         self._ended.set()
@@ -196,7 +196,7 @@ class Site:
     async def restart(self, keys: KeyFile | None = None) -> None:
         await self.stop()
         if keys:
-            install_appointed_keys(self.home, keys)
+            install_rotated_node_keys(self.home, keys)
         self.start()
 
     def back_up(self) -> None:

@@ -280,7 +280,7 @@ async def her_diagnosis_gets_a_65th_version(at: Hospitals) -> None:
     newest = first = parse_typed_id("r", at.records["diagnosis"])
     for number in range(2, 65):
         about = RecordMetadata(patient=parse_did(at.pia), categories=("condition",), amends=newest)
-        newest = (await at.sites["harbour"].node.deposits.upload(content_of(b"%d" % number), about)).record
+        newest = (await at.sites["harbour"].node.uploads.upload(content_of(b"%d" % number), about)).record
         await at.network.until("a version is registered", lambda new=newest: RECORDS.get(at.network.state, new))
 
     amended = await at.do("harbour", f"record amend {typed_id('r', newest)} {at.file('65', 'the 65th')}")
@@ -324,7 +324,7 @@ async def the_makers_successor_recalls_a_lot_and_finds_a_pack_given_out_offline(
         assert (await at.counter("west", "give", pack))["code"] == "product.not_usable"
         assert (await at.counter("west", "give", pack | {"unchecked": True}))["reported"] is False
         await at.do("hill", f"product recall --gtin {GTIN} --lot A-17 --class 1")
-    await at.network.until("west reports the pack", lambda: not at.sites["west"].node.trade.book.unreported())
+    await at.network.until("west reports the pack", lambda: not at.sites["west"].node.trade.stock_store.unreported())
 
     (recall,) = (await at.counter("west", "notices"))["recalls"]
     assert (recall["shelf"], recall["patients"]) == ([], [at.pia])

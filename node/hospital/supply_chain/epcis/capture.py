@@ -43,8 +43,8 @@ from node.hospital.supply_chain.epcis.parsing import RECEIVING, ShippingEventInd
 from node.hospital.supply_chain.epcis.store import CapturedEvent, EventStore, Key, NewEvent, StoreFullError
 from node.hospital.supply_chain.epcis.transformations import RecallPropagator, TransformationTracker, order_inputs_first
 from node.hospital.supply_chain.sending import CommitWaiter, Submission
-from node.hospital.supply_chain.stock import TradeError
-from node.hospital.supply_chain.wiring import SupplyChain
+from node.hospital.supply_chain.stock import SupplyChainError
+from node.hospital.supply_chain.wiring import SupplyChainComponents
 from storage.database import HistoryIncompleteError
 from storage.ledger import Ledger
 
@@ -62,18 +62,20 @@ _BUGS = (ArithmeticError, AssertionError, AttributeError, HistoryIncompleteError
 class CaptureService:
     """Runs capture jobs, and stores the captured events."""
 
-    def __init__(self, path: Path, trade: SupplyChain, ledger: Ledger, wall_ms: Callable[[], int]) -> None:
+    def __init__(
+        self, path: Path, supply_chain: SupplyChainComponents, ledger: Ledger, wall_ms: Callable[[], int]
+    ) -> None:
         """Store events in the file at ``path``."""
         self.store = EventStore(path)
-        parts = TrackedGoodsFilter(trade, ledger, self.store)
-        remade = RecallPropagator(trade, ledger, self.store)
-        trade.recalls.listeners.append(self._on_recall)
+        parts = TrackedGoodsFilter(supply_chain, ledger, self.store)
+        remade = RecallPropagator(supply_chain, ledger, self.store)
+        supply_chain.recalls.listeners.append(self._on_recall)
         self._tools = CaptureComponents(
-            acts=EventExecutor(trade, ledger),
+            acts=EventExecutor(supply_chain, ledger),
             parts=parts,
-            shared=ShipmentEventBatcher(trade, ledger),
+            shared=ShipmentEventBatcher(supply_chain, ledger),
             remade=remade,
-            settlement=trade.settlement,
+            settlement=supply_chain.commit_waiter,
             store=self.store,
             wall_ms=wall_ms,
         )
@@ -192,10 +194,10 @@ class ValidEvent(NamedTuple):
 class DocumentCapture:
     """Processes the events of one document in order, and retries events that needed a later one."""
 
-    def __init__(self, document: EpcisDocument, tools: CaptureComponents, job: Json) -> None:
+    def __init__(self, document: EpcisDocument, components: CaptureComponents, job: Json) -> None:
         """Prepare a run. It updates ``job`` with the number of finished events."""
         self._document = document
-        self._tools = tools
+        self._tools = components
         self._job = job
         self._results: list[Json] = [{} for _ in document.events]
         self._unwritten: list[tuple[int, NewEvent]] = []
@@ -203,7 +205,7 @@ class DocumentCapture:
         self._known: Mapping[Key, CapturedEvent] = {}
         self._contents: ContainerContents = {}
         self._wrong: set[str] = set()
-        self._transformations = TransformationTracker(tools.acts.first_expiry_s, tools.store)
+        self._transformations = TransformationTracker(components.acts.first_expiry_s, components.store)
         self._later = ShippingEventIndex({})
         self._answering: dict[int, AnyEvent] = {}
         self._answered: dict[int, list[Submission]] = {}
@@ -320,7 +322,7 @@ class DocumentCapture:
         if made := self._transformations.made_from_unusable(each.content, result):
             try:
                 count = await self._tools.remade.quarantine(made)
-            except TradeError as error:
+            except SupplyChainError as error:
                 log.error("packs that were made from unusable ones may be in use: %s", error)
                 return
             if count:
@@ -351,7 +353,7 @@ class DocumentCapture:
         elif not is_wrong:  # An event that was declared wrong is only marked. Another event replaces it.
             try:
                 status, observed, missing = await self._act(each, sent)
-            except (TradeError, Gs1Error, DidError) as error:
+            except (SupplyChainError, Gs1Error, DidError) as error:
                 self._refuse(each, error.code, str(error), sent)
                 return
         if before is not None and observed == before.observed:

@@ -50,7 +50,7 @@ from node.hospital.supply_chain.epcis.parsing import (
     RECEIVING,
     SHIPPING,
     Dispositions,
-    NamedGoods,
+    PacksAndContainers,
     ShippingEvent,
     business_step_of,
     decommissions_goods,
@@ -62,9 +62,9 @@ from node.hospital.supply_chain.epcis.parsing import (
     quantities_of,
 )
 from node.hospital.supply_chain.epcis.store import EventStore
-from node.hospital.supply_chain.stock import Pack, ShipmentTerms, TradeError, unit_ranges_by_series
+from node.hospital.supply_chain.stock import Pack, ShipmentTerms, SupplyChainError, unit_ranges_by_series
 from node.hospital.supply_chain.verification import LEARN_TIMEOUT_S
-from node.hospital.supply_chain.wiring import SupplyChain
+from node.hospital.supply_chain.wiring import SupplyChainComponents
 from node.ledger.contracts.entries import current_member_name, is_member_or_successor
 from node.ledger.views.rendering import format_time_s
 from storage.ledger import Ledger
@@ -110,7 +110,7 @@ _OTHER_STEP = BUSINESS_STEP.address + "other"
 """Replaces the step of a shipment that is not on the ledger. An event without any step could start a recall."""
 
 
-class TrackedEvent(NamedTuple):
+class EventWithTrackedGoods(NamedTuple):
     """An event with only those goods that the ledger tracks; None if it tracks none of them.
 
     ``observed`` says what the ledger does not prove. ``missing`` are serial numbers and lots that nobody commissioned.
@@ -128,12 +128,12 @@ class TrackedGoodsFilter:
     replaced by the packs in it, which are known from earlier events.
     """
 
-    def __init__(self, trade: SupplyChain, ledger: Ledger, store: EventStore) -> None:
+    def __init__(self, supply_chain: SupplyChainComponents, ledger: Ledger, store: EventStore) -> None:
         """Read only."""
-        self._trade = trade
+        self._supply_chain = supply_chain
         self._ledger = ledger
         self._store = store
-        self._origin = EventAttribution(trade, ledger)
+        self._origin = EventActorResolver(supply_chain, ledger)
         self._products: set[str] = set()
 
     def contents(self, uris: Iterable[str]) -> ContainerContents:
@@ -146,10 +146,10 @@ class TrackedGoodsFilter:
             asked = {uri for children in inside.values() for uri in children} - found.keys()
         return found
 
-    def of(self, event: AnyEvent, contents: ContainerContents) -> TrackedEvent:
+    def of(self, event: AnyEvent, contents: ContainerContents) -> EventWithTrackedGoods:
         """Return the part of an event that the node must check or put on the ledger."""
         if not COMPANY_PREFIXES.get(self._ledger.state):
-            return TrackedEvent(
+            return EventWithTrackedGoods(
                 event
             )  # The members have not registered any company prefix yet, so accept all products.
         changes: dict[str, tuple[Any, ...]] = {}
@@ -164,14 +164,14 @@ class TrackedGoodsFilter:
         if not named_count and isinstance(event, AggregationEvent) and event.parent_id:
             named_count, missing_count = 1, not self._followed(event.parent_id, contents, set())
         if named_count and missing_count == named_count:
-            return TrackedEvent(None, ("goods",))
+            return EventWithTrackedGoods(None, ("goods",))
         part: AnyEvent = msgspec.structs.replace(event, **changes) if changes else event
         observed: tuple[ObservationReason, ...] = ("goods",) if missing_count or not named_count else ()
         if isinstance(part, AggregationEvent) and part.action != "OBSERVE" and not _is_sscc(part.parent_id):
-            return TrackedEvent(msgspec.structs.replace(part, action="OBSERVE"), (*observed, "container"))
+            return EventWithTrackedGoods(msgspec.structs.replace(part, action="OBSERVE"), (*observed, "container"))
         if self._goes_to_others(part):
-            return TrackedEvent(msgspec.structs.replace(part, biz_step=_OTHER_STEP), (*observed, "receiver"))
-        return TrackedEvent(part, tuple(dict.fromkeys((*observed, *self._unproven_quantities(part)))))
+            return EventWithTrackedGoods(msgspec.structs.replace(part, biz_step=_OTHER_STEP), (*observed, "receiver"))
+        return EventWithTrackedGoods(part, tuple(dict.fromkeys((*observed, *self._unproven_quantities(part)))))
 
     def _unproven_quantities(self, event: AnyEvent) -> Iterator[ObservationReason]:
         """Yield why the ledger cannot move or give out amounts that an event names."""
@@ -193,11 +193,11 @@ class TrackedGoodsFilter:
         """Fetch the lists that tell whether the lots in an event's quantities have serial numbers."""
         for each in lots_in(quantities_of(event)):
             gtin, lot = each["01"], each["10"]
-            if LOTS.get(self._ledger.state, lot_id(gtin, lot)) and not self._trade.lot_stock.series(gtin, lot):
+            if LOTS.get(self._ledger.state, lot_id(gtin, lot)) and not self._supply_chain.lot_stock.series(gtin, lot):
                 with trio.move_on_after(LEARN_TIMEOUT_S):
-                    await self._trade.lists.fetch_missing(gtin)
+                    await self._supply_chain.lists.fetch_missing(gtin)
 
-    async def without_missing(self, part: TrackedEvent) -> TrackedEvent:
+    async def without_missing(self, part: EventWithTrackedGoods) -> EventWithTrackedGoods:
         """If an event recalls goods or puts them into quarantine, leave out packs and lots that nobody commissioned.
 
         Otherwise one misprint in a recall would keep the other packs in use. If no pack is known, the event stays as it
@@ -210,13 +210,13 @@ class TrackedGoodsFilter:
             or business_step_of(event) in SHIPPING | RECEIVING
         ):
             return part
-        said = dispositions_of(event)
-        if not said.is_recalled and said.reason is None:
+        dispositions = dispositions_of(event)
+        if not dispositions.is_recalled and dispositions.reason is None:
             return part
         missing: dict[str, str] = {}
         for uri in event.epc_list or ():
             for pack in goods_in_uris([uri]).packs:
-                shown = await self._trade.verification.judge(pack, with_proof=False)
+                shown = await self._supply_chain.verification.judge(pack, with_proof=False)
                 if shown.verdict in ("unknown", "wrong-lot"):
                     missing[uri] = pack.serial
         for quantity in event.quantity_list:
@@ -228,7 +228,7 @@ class TrackedGoodsFilter:
             return part
         observed = dict.fromkeys((*part.observed, "goods"))
         event = msgspec.structs.replace(event, epc_list=known, quantity_list=known_lots)
-        return TrackedEvent(event, tuple(observed), tuple(missing.values()))
+        return EventWithTrackedGoods(event, tuple(observed), tuple(missing.values()))
 
     def _followed_in(
         self, event: AnyEvent, field: str, things: Sequence[Any], contents: ContainerContents
@@ -252,7 +252,7 @@ class TrackedGoodsFilter:
             inside = [each for child in contents[name] for each in self._followed(child, contents, seen)]
         if "00" in elements:
             is_expected = bool(inside) if name in contents else self._origin.member_of(uri) is not None
-            return [uri] if is_expected or self._trade.book.labelled(elements["00"]) else []
+            return [uri] if is_expected or self._supply_chain.stock_store.labelled(elements["00"]) else []
         if "01" not in elements or "21" not in elements:
             return []
         return [uri, *inside] if self._is_product(elements["01"]) else inside
@@ -270,7 +270,7 @@ class TrackedGoodsFilter:
         """Tell whether packs of a product were ever commissioned on the ledger."""
         if gtin not in self._products:
             trail = self._ledger.trail(product_id(gtin), limit=1)
-            if not self._trade.serials.known_until(gtin) and next(trail, None) is None:
+            if not self._supply_chain.serials.known_until(gtin) and next(trail, None) is None:
                 return False
             self._products.add(gtin)
         return True
@@ -311,15 +311,15 @@ ANNOUNCEMENT_TRIES = 50
 ANNOUNCEMENT_PAUSE_S = 0.1
 
 
-class EventAttribution:
+class EventActorResolver:
     """Finds out which member did what an event reports, and whether it is already on the ledger.
 
     A file may contain the whole history of goods. The node only puts this member's own operations on the ledger.
     """
 
-    def __init__(self, trade: SupplyChain, ledger: Ledger) -> None:
+    def __init__(self, supply_chain: SupplyChainComponents, ledger: Ledger) -> None:
         """Read only."""
-        self._trade = trade
+        self._supply_chain = supply_chain
         self._ledger = ledger
 
     def member_of(self, uri: str) -> str | None:
@@ -332,23 +332,23 @@ class EventAttribution:
     def is_maker(self, gtin: str) -> bool:
         """Tell whether this member makes a product."""
         rights = COMPANY_PREFIXES.get(self._ledger.state)
-        return any(each.member == self._trade.member and gs1.is_of_company(gtin, each.prefix) for each in rights)
+        return any(each.member == self._supply_chain.member and gs1.is_of_company(gtin, each.prefix) for each in rights)
 
     def is_unserialised(self, gtin: str, lot: str) -> bool:
         """Tell whether the ledger has a lot whose packs have no serial numbers.
 
         Raises:
-            TradeError: it has the lot, but its lists are missing here.
+            SupplyChainError: it has the lot, but its lists are missing here.
         """
         is_known = LOTS.get(self._ledger.state, lot_id(gtin, lot)) is not None
-        return is_known and not self._trade.lot_stock.has_serials(gtin, lot)
+        return is_known and not self._supply_chain.lot_stock.has_serials(gtin, lot)
 
     def _is_another(self, member: str | None) -> bool:
-        return member not in (None, self._trade.member)
+        return member not in (None, self._supply_chain.member)
 
     def is_overseer(self, gtin: str) -> bool:
         """Tell whether this member makes a product, or is a regulator."""
-        return self.is_maker(gtin) or self._trade.member in REGULATORS.get(self._ledger.state)
+        return self.is_maker(gtin) or self._supply_chain.member in REGULATORS.get(self._ledger.state)
 
     def is_elsewhere(self, event: AnyEvent) -> bool:
         """Tell whether an event happened at another member's place."""
@@ -359,23 +359,23 @@ class EventAttribution:
     def is_partners_receiving(self, event: AnyEvent) -> bool:
         """Tell whether another member received the goods, according to the event's destination or else its place."""
         receivers = {self.member_of(each.destination) for each in event.destination_list} - {None}
-        return self._trade.member not in receivers if receivers else self.is_elsewhere(event)
+        return self._supply_chain.member not in receivers if receivers else self.is_elsewhere(event)
 
     async def is_made(self, packs: list[Pack], lot: str, expiry_s: int) -> bool:
         """Tell whether all these packs are on the ledger, with this lot and expiry."""
         entry = LOTS.get(self._ledger.state, lot_id(packs[0].gtin, lot))
         if entry is None or entry.expiry_s // 86_400 != expiry_s // 86_400:
             return False
-        if not is_member_or_successor(self._trade.member, entry.member, self._ledger.state):
-            await self._trade.verification.judge(packs[0], with_proof=False)  # Fetches the list of its maker.
+        if not is_member_or_successor(self._supply_chain.member, entry.member, self._ledger.state):
+            await self._supply_chain.verification.judge(packs[0], with_proof=False)  # Fetches the list of its maker.
         try:
-            return all(self._trade.stock.unit(Pack(pack.gtin, pack.serial, lot)) for pack in packs)
-        except TradeError:
+            return all(self._supply_chain.stock.unit(Pack(pack.gtin, pack.serial, lot)) for pack in packs)
+        except SupplyChainError:
             return False
 
     def is_packed(self, event: AggregationEvent, sscc: str, packs: list[Pack], containers: list[str]) -> bool:
         """Tell whether a container already has these contents, or was packed by the partner that it came from."""
-        is_partners = bool(self._trade.book.labelled(sscc)) and self.is_elsewhere(event)
+        is_partners = bool(self._supply_chain.stock_store.labelled(sscc)) and self.is_elsewhere(event)
         return is_partners or self.has_inside(sscc, packs, containers)
 
     def is_partners_packing(self, event: AggregationEvent, packs: list[Pack], containers: list[str]) -> bool:
@@ -385,9 +385,11 @@ class EventAttribution:
 
     def has_inside(self, sscc: str, packs: list[Pack], containers: list[str]) -> bool:
         """Tell whether a closed container with this label contains all these goods."""
-        book, stock = self._trade.book, self._trade.stock
-        for entry in filter(None, (HOLDINGS.get(self._ledger.state, holding) for holding in book.labelled(sscc))):
-            inside = {sscc for sscc in containers if set(book.labelled(sscc)) & set(entry.holdings)}
+        stock_store, stock = self._supply_chain.stock_store, self._supply_chain.stock
+        for entry in filter(
+            None, (HOLDINGS.get(self._ledger.state, holding) for holding in stock_store.labelled(sscc))
+        ):
+            inside = {sscc for sscc in containers if set(stock_store.labelled(sscc)) & set(entry.holdings)}
             units = map(stock.unit, packs)
             is_full = all(holds(entry.runs_of(unit.series), unit.number) for unit in units)
             if entry.is_closed and is_full and len(inside) == len(containers):
@@ -416,29 +418,31 @@ class EventAttribution:
         if not arrivals:
             return None
         shipped_s, shipment = max(arrivals)
-        arrived_ms = self._trade.book.arrived_ms(shipment)
+        arrived_ms = self._supply_chain.stock_store.arrived_ms(shipment)
         return (shipped_s + 1) * 1000 if arrived_ms is None and is_shipment_enough else arrived_ms
 
     def record_arrival(self, event: AnyEvent, packs: list[Pack], containers: list[str]) -> None:
         """Store when goods arrived, from this member's own receiving event."""
         if arrivals := self._arrivals(packs, containers):
-            self._trade.book.record_arrival(max(arrivals)[1], parse_timestamp_ms(event.event_time))
+            self._supply_chain.stock_store.record_arrival(max(arrivals)[1], parse_timestamp_ms(event.event_time))
 
     def _arrivals(self, packs: list[Pack], containers: list[str]) -> list[tuple[int, bytes]]:
         """Return the shipments that brought goods to this member, each with the time (seconds) at which it was sent."""
-        known = ((shipment, self._trade.book.terms_of(shipment)) for shipment in self._way(packs, containers))
+        known = (
+            (shipment, self._supply_chain.stock_store.terms_of(shipment)) for shipment in self._way(packs, containers)
+        )
         return [
             (terms.parties.time_s, shipment)
             for shipment, terms in known
             if terms is not None
-            and is_member_or_successor(self._trade.member, terms.parties.receiver, self._ledger.state)
+            and is_member_or_successor(self._supply_chain.member, terms.parties.receiver, self._ledger.state)
         ]
 
     def had_sender(self, sscc: str) -> bool:
         """Tell whether another member has shipped a container to this one."""
-        book = self._trade.book
-        outermost = (book.terms_of(self.outermost_holding(holding)) for holding in book.labelled(sscc))
-        return any(terms and self.parties(terms)[0] != self._trade.member for terms in outermost)
+        stock_store = self._supply_chain.stock_store
+        outermost = (stock_store.terms_of(self.outermost_holding(holding)) for holding in stock_store.labelled(sscc))
+        return any(terms and self.parties(terms)[0] != self._supply_chain.member for terms in outermost)
 
     def had_others(self, packs: list[Pack], containers: list[str]) -> bool:
         """Tell whether another member received these goods before they were shipped here."""
@@ -446,21 +450,21 @@ class EventAttribution:
 
     def is_unpacked(self, event: AggregationEvent, sscc: str) -> bool:
         """Tell whether a container is already open, or was opened by the partner that it came from."""
-        is_known = bool(self._trade.book.labelled(sscc))
+        is_known = bool(self._supply_chain.stock_store.labelled(sscc))
         is_partners = self.is_elsewhere(event) and bool(self._way([], [sscc]))
-        return is_known and (is_partners or not self._trade.containers.is_closed(sscc))
+        return is_known and (is_partners or not self._supply_chain.containers.is_closed(sscc))
 
     def is_taken_out(self, sscc: str, packs: list[Pack], containers: list[str]) -> bool:
         """Tell whether these goods are in an opened container with this label, so that they are already taken out."""
-        book, stock, state = self._trade.book, self._trade.stock, self._ledger.state
-        known = [(holding, HOLDINGS.get(state, holding)) for holding in book.labelled(sscc)]
+        stock_store, stock, state = self._supply_chain.stock_store, self._supply_chain.stock, self._ledger.state
+        known = [(holding, HOLDINGS.get(state, holding)) for holding in stock_store.labelled(sscc)]
         opened = {holding: entry for holding, entry in known if entry is not None and not entry.is_closed}
         held = [stock.find(stock.unit(pack)) for pack in packs]
         inside = {holding for entry in opened.values() for holding in entry.holdings}
         return (
             bool(held or containers)
             and all(each is not None and each.holding in opened for each in held)
-            and all(set(book.labelled(label)) & inside for label in containers)
+            and all(set(stock_store.labelled(label)) & inside for label in containers)
         )
 
     def is_partners_shipping(self, event: AnyEvent, packs: list[Pack], containers: list[str]) -> bool:
@@ -471,19 +475,19 @@ class EventAttribution:
         """
         sources = {self.member_of(each.source) for each in event.source_list} - {None}
         if sources:
-            return self._trade.member not in sources
+            return self._supply_chain.member not in sources
         receivers = {self.member_of(each.destination) for each in event.destination_list} - {None}
         # A partner's place proves nothing for goods that never came from a partner: this member may use its warehouse.
         way = self._way(packs, containers)
-        if self._trade.member in receivers or (way and self.is_elsewhere(event)):
+        if self._supply_chain.member in receivers or (way and self.is_elsewhere(event)):
             return True
         documents = {each.biz_transaction[:128] for each in event.biz_transaction_list}
         for shipment in way:
-            terms = self._trade.book.terms_of(shipment)
+            terms = self._supply_chain.stock_store.terms_of(shipment)
             if terms is None:
                 continue
             sender, receiver = self.parties(terms)
-            if receiver in receivers and sender != self._trade.member:
+            if receiver in receivers and sender != self._supply_chain.member:
                 is_earlier = parse_timestamp_ms(event.event_time) <= terms.parties.time_s * 1000
                 if is_earlier or documents & set(terms.parties.documents):
                     return True
@@ -494,7 +498,9 @@ class EventAttribution:
         entries = (HOLDINGS.get(self._ledger.state, shipment) for shipment in self.shipments_of(packs, containers))
         time_ms = self._ledger.head.header.time_ms
         transfers = (entry.on_its_way(time_ms) for entry in entries if entry is not None)
-        is_arriving = any(transfer is not None and self._trade.book.is_own(transfer.receiver) for transfer in transfers)
+        is_arriving = any(
+            transfer is not None and self._supply_chain.stock_store.is_own(transfer.receiver) for transfer in transfers
+        )
         return not is_arriving and bool(self._arrivals(packs, containers))
 
     def shipments_of(self, packs: list[Pack], containers: list[str]) -> set[bytes]:
@@ -504,43 +510,43 @@ class EventAttribution:
     def is_known(self, packs: list[Pack]) -> bool:
         """Tell whether this node knows these packs as commissioned. It may still lack their maker's list."""
         try:
-            return all(self._trade.stock.unit(pack) for pack in packs)
-        except (TradeError, Gs1Error):
+            return all(self._supply_chain.stock.unit(pack) for pack in packs)
+        except (SupplyChainError, Gs1Error):
             return False
 
     async def wait_until_announced(self, packs: list[Pack], containers: list[str]) -> None:
         """Give the sender's node some time to announce its shipments."""
-        stock, book = self._trade.stock, self._trade.book
+        stock, stock_store = self._supply_chain.stock, self._supply_chain.stock_store
         for _ in range(ANNOUNCEMENT_TRIES):
             places = (stock.find(stock.unit(pack), arriving=True) for pack in packs[:1])
-            if all(places) and all(map(book.labelled, containers)):
+            if all(places) and all(map(stock_store.labelled, containers)):
                 break
             await trio.sleep(ANNOUNCEMENT_PAUSE_S)
 
     def _way(self, packs: list[Pack], containers: list[str]) -> set[bytes]:
         """Return the shipments that brought goods here; none if this member made them."""
-        book = self._trade.book
-        return {shipment for place in self._places(packs, containers) for shipment in book.lineage_of(place)}
+        stock_store = self._supply_chain.stock_store
+        return {shipment for place in self._places(packs, containers) for shipment in stock_store.lineage_of(place)}
 
     def _places(self, packs: list[Pack], containers: list[str]) -> Iterable[bytes]:
         """Yield the known holdings of the first pack and of the containers."""
         for pack in packs[:1]:
-            for unit in self._trade.serials.find(pack.gtin, pack.serial):
-                held = self._trade.stock.find(unit, arriving=True, leaving=True)
+            for unit in self._supply_chain.serials.find(pack.gtin, pack.serial):
+                held = self._supply_chain.stock.find(unit, arriving=True, leaving=True)
                 if held is not None:
                     yield held.holding
         for sscc in containers:
-            yield from self._trade.book.labelled(sscc)
+            yield from self._supply_chain.stock_store.labelled(sscc)
 
     def is_shipped(self, receiver: str | None, packs: list[Pack], containers: list[str]) -> bool:
         """Tell whether this member has shipped these goods, to ``receiver`` if given, and has not got them back."""
         outermost = self.shipments_of(packs, containers)
         for shipment in outermost:
-            terms, entry = self._trade.book.terms_of(shipment), HOLDINGS.get(self._ledger.state, shipment)
-            if terms is None or entry is None or self._trade.stock.key_of(self._ledger.state, entry):
+            terms, entry = self._supply_chain.stock_store.terms_of(shipment), HOLDINGS.get(self._ledger.state, shipment)
+            if terms is None or entry is None or self._supply_chain.stock.key_of(self._ledger.state, entry):
                 return False
             sender, its_receiver = self.parties(terms)
-            if sender != self._trade.member or receiver not in (None, its_receiver):
+            if sender != self._supply_chain.member or receiver not in (None, its_receiver):
                 return False
         return bool(outermost)
 
@@ -557,10 +563,10 @@ class EventAttribution:
 
     def is_here(self, packs: list[Pack], containers: list[str]) -> bool:
         """Tell whether this member holds all these goods now."""
-        stock = self._trade.stock
+        stock = self._supply_chain.stock
         try:
             return all(stock.find(stock.unit(pack)) for pack in packs) and all(map(stock.container, containers))
-        except (TradeError, Gs1Error):
+        except (SupplyChainError, Gs1Error):
             return False
 
 
@@ -570,22 +576,22 @@ class EventAttribution:
 class DispositionChecker:
     """Compares the condition that an event reports with the ledger."""
 
-    def __init__(self, trade: SupplyChain, ledger: Ledger) -> None:
+    def __init__(self, supply_chain: SupplyChainComponents, ledger: Ledger) -> None:
         """Read only."""
-        self._trade = trade
+        self._supply_chain = supply_chain
         self._ledger = ledger
 
     def _units(self, packs: Sequence[Pack], containers: Sequence[str]) -> Mapping[bytes, Runs]:
         """Return packs, and the packs in closed containers, by series."""
-        found = unit_ranges_by_series(map(self._trade.stock.unit, packs))
+        found = unit_ranges_by_series(map(self._supply_chain.stock.unit, packs))
         for sscc in containers:
-            for _, holding in self._trade.containers.closed(sscc):
+            for _, holding in self._supply_chain.containers.closed(sscc):
                 for stock in holding.stock:
                     found[stock.series] = joined(found.get(stock.series, ()), stock.runs)
         return found
 
     def _recalled(self, series: bytes) -> Runs:
-        entry, lot = self._trade.stock.series_and_lot(series)
+        entry, lot = self._supply_chain.stock.series_and_lot(series)
         return entry.recalled if lot.level is None else (Run(0, entry.count),)
 
     def _quarantined(self, series: bytes) -> Runs:
@@ -601,19 +607,19 @@ class DispositionChecker:
         units = self._units(packs, containers)
         return all(contain(self._recalled(series), runs) for series, runs in units.items())
 
-    def are_confirmed(self, said: Dispositions, packs: Sequence[Pack], containers: Sequence[str]) -> bool:
+    def are_confirmed(self, dispositions: Dispositions, packs: Sequence[Pack], containers: Sequence[str]) -> bool:
         """Tell whether the ledger confirms an event that says goods are recalled or in quarantine."""
-        if not said.is_recalled and said.reason is None:
+        if not dispositions.is_recalled and dispositions.reason is None:
             return True
         return all(
-            (not said.is_recalled or contain(self._recalled(series), runs))
-            and (said.reason is None or contain(self._quarantined(series), runs))
+            (not dispositions.is_recalled or contain(self._recalled(series), runs))
+            and (dispositions.reason is None or contain(self._quarantined(series), runs))
             for series, runs in self._units(packs, containers).items()
         )
 
     def are_barred(self, packs: Sequence[Pack], containers: Sequence[str]) -> bool:
         """Tell whether some of these goods are recalled, in quarantine or out of use."""
-        closed = [sscc for sscc in containers if self._trade.containers.is_closed(sscc)]
+        closed = [sscc for sscc in containers if self._supply_chain.containers.is_closed(sscc)]
         return any(
             meet(joined(self._recalled(series), joined(self._quarantined(series), self._ended(series))), runs)
             for series, runs in self._units(packs, closed).items()
@@ -626,66 +632,68 @@ class DispositionChecker:
 
     def not_quarantined(self, packs: Sequence[Pack]) -> list[Pack]:
         """Return the packs that are not in quarantine yet."""
-        units = ((pack, self._trade.stock.unit(pack)) for pack in packs)
+        units = ((pack, self._supply_chain.stock.unit(pack)) for pack in packs)
         return [pack for pack, unit in units if not meet(self._quarantined(unit.series), (Run(unit.number, 1),))]
 
     def is_ended(self, pack: Pack) -> bool:
         """Tell whether a pack was decommissioned."""
-        unit = self._trade.stock.unit(pack)
+        unit = self._supply_chain.stock.unit(pack)
         return holds(self._ended(unit.series), unit.number)
 
     def is_dispensed(self, pack: Pack) -> bool:
         """Tell whether a patient has a pack."""
-        return UNITS.get(self._ledger.state, unit_id(*self._trade.stock.unit(pack))).dispensed is not None
+        return UNITS.get(self._ledger.state, unit_id(*self._supply_chain.stock.unit(pack))).dispensed is not None
 
     def lot_of(self, pack: Pack) -> LotEntry:
         """Return the lot that a pack belongs to.
 
         Raises:
-            TradeError: this node knows no such pack.
+            SupplyChainError: this node knows no such pack.
         """
-        _, lot = self._trade.stock.series_and_lot(self._trade.stock.unit(pack).series)
+        _, lot = self._supply_chain.stock.series_and_lot(self._supply_chain.stock.unit(pack).series)
         return lot
 
-    def check_out_of_use(self, said: Dispositions, packs: Sequence[Pack]) -> None:
+    def check_out_of_use(self, dispositions: Dispositions, packs: Sequence[Pack]) -> None:
         """If an event reports packs as expired or out of use, check this on the ledger.
 
         Raises:
-            TradeError: one of the packs may still be dispensed.
+            SupplyChainError: one of the packs may still be dispensed.
         """
-        if not said.words & (DECOMMISSIONED_DISPOSITIONS | {"expired"}):
+        if not dispositions.current & (DECOMMISSIONED_DISPOSITIONS | {"expired"}):
             return
         for pack in packs:
             ends_s = self.lot_of(pack).expiry_s
             if self.is_dispensed(pack) or self.is_ended(pack):
                 continue
-            if said.words & DECOMMISSIONED_DISPOSITIONS:
+            if dispositions.current & DECOMMISSIONED_DISPOSITIONS:
                 detail = "to decommission a pack, send an event with the action DELETE or the step destroying"
-                raise TradeError("epcis.incomplete", detail, "disposition")
+                raise SupplyChainError("epcis.incomplete", detail, "disposition")
             if ends_s >= self._ledger.head.header.time_ms // 1000:
                 detail = f"pack {pack.serial} of {pack.gtin} expires on {format_time_s(ends_s)[:10]}"
                 hint = "if it shows an earlier day, report it with the disposition no_pedigree_match"
-                raise TradeError("product.wrong_expiry", f"{detail}; {hint}", "disposition")
+                raise SupplyChainError("product.wrong_expiry", f"{detail}; {hint}", "disposition")
 
-    def check_ended(self, said: Dispositions, packs: Sequence[Pack], containers: Sequence[str]) -> None:
+    def check_ended(self, dispositions: Dispositions, packs: Sequence[Pack], containers: Sequence[str]) -> None:
         """If an event says that a condition of goods has ended, check this on the ledger.
 
         Raises:
-            TradeError: the condition still exists, and this event cannot end it.
+            SupplyChainError: the condition still exists, and this event cannot end it.
         """
-        units = self._units(packs, containers) if said.ended else {}
-        if "recalled" in said.ended and any(meet(self._recalled(series), runs) for series, runs in units.items()):
-            raise TradeError("product.recalled", "a recall cannot be lifted", "persistentDisposition")
-        if said.ended & QUARANTINE_REASONS.keys() and any(
+        units = self._units(packs, containers) if dispositions.ended else {}
+        if "recalled" in dispositions.ended and any(
+            meet(self._recalled(series), runs) for series, runs in units.items()
+        ):
+            raise SupplyChainError("product.recalled", "a recall cannot be lifted", "persistentDisposition")
+        if dispositions.ended & QUARANTINE_REASONS.keys() and any(
             meet(self._quarantined(series), runs) for series, runs in units.items()
         ):
             detail = "only their maker or a regulator ends a quarantine: caretrace product resolve"
-            raise TradeError("product.quarantined", detail, "persistentDisposition")
-        if said.ended & DISPENSED_DISPOSITIONS and any(map(self.is_dispensed, packs)):
+            raise SupplyChainError("product.quarantined", detail, "persistentDisposition")
+        if dispositions.ended & DISPENSED_DISPOSITIONS and any(map(self.is_dispensed, packs)):
             detail = (
                 "to return a pack from a patient, send an event with the step receiving and the disposition returned"
             )
-            raise TradeError("product.already_dispensed", detail, "persistentDisposition")
+            raise SupplyChainError("product.already_dispensed", detail, "persistentDisposition")
 
 
 # --- Partners' operations ---------------------------------------------------------------------------------------------
@@ -694,11 +702,11 @@ class DispositionChecker:
 class PartnerEventChecker:
     """Recognises partners' operations, and checks whether they are on the ledger. It submits nothing."""
 
-    def __init__(self, trade: SupplyChain, ledger: Ledger) -> None:
+    def __init__(self, supply_chain: SupplyChainComponents, ledger: Ledger) -> None:
         """Read only."""
-        self._trade = trade
-        self._origin = EventAttribution(trade, ledger)
-        self._conditions = DispositionChecker(trade, ledger)
+        self._supply_chain = supply_chain
+        self._origin = EventActorResolver(supply_chain, ledger)
+        self._conditions = DispositionChecker(supply_chain, ledger)
 
     def is_earlier(self, event: AnyEvent, later_shipments: Sequence[ShippingEvent]) -> bool:
         """Tell whether an event happened before its goods came here, so that it is a partner's operation.
@@ -732,24 +740,24 @@ class PartnerEventChecker:
         """Check a partner's event against the ledger. Return False if it says nothing that the ledger could confirm.
 
         Raises:
-            TradeError: the event names packs that nobody has commissioned.
+            SupplyChainError: the event names packs that nobody has commissioned.
             UnconfirmedEventError: the ledger does not confirm the event.
         """
-        found, said, step = goods_in_event(event), dispositions_of(event), business_step_of(event)
+        found, dispositions, step = goods_in_event(event), dispositions_of(event), business_step_of(event)
         await self.require_commissioned(found)
         if isinstance(event, AggregationEvent) and event.action != "OBSERVE":
             if not self._origin.have_arrived(*found) and not self._is_still_inside(event):
                 raise UnconfirmedEventError("partner")
             return True
         if step in SHIPPING | RECEIVING | {"void_shipping"}:
-            if not all(map(self._trade.book.labelled, found.containers)):
+            if not all(map(self._supply_chain.stock_store.labelled, found.containers)):
                 raise UnconfirmedEventError("partner")
             return True
-        is_ended = decommissions_goods(event, said) or isinstance(event, TransformationEvent)
-        if step not in DISPENSING and not is_ended and said.reason is None and not said.is_recalled:
+        is_ended = decommissions_goods(event, dispositions) or isinstance(event, TransformationEvent)
+        if step not in DISPENSING and not is_ended and dispositions.reason is None and not dispositions.is_recalled:
             return False
-        is_complete = all(map(self._trade.containers.is_closed, found.containers))
-        if not is_complete or not self._is_so(found, said, step, is_ended=is_ended):
+        is_complete = all(map(self._supply_chain.containers.is_closed, found.containers))
+        if not is_complete or not self._is_so(found, dispositions, step, is_ended=is_ended):
             raise UnconfirmedEventError("partner")
         return True
 
@@ -758,42 +766,46 @@ class PartnerEventChecker:
         inside = goods_in_uris(event.child_epcs)
         return event.action == "ADD" and bool(outer) and self._origin.has_inside(outer[0], *inside)
 
-    def _is_so(self, found: NamedGoods, said: Dispositions, step: str | None, *, is_ended: bool) -> bool:
+    def _is_so(
+        self, found: PacksAndContainers, dispositions: Dispositions, step: str | None, *, is_ended: bool
+    ) -> bool:
         """Tell whether goods are in the condition that an event reports."""
         if step in DISPENSING or is_ended:
             is_so = self._conditions.is_dispensed if step in DISPENSING else self._conditions.is_ended
             return not found.containers and all(map(is_so, found.packs))
-        return self._conditions.are_confirmed(said, *found)
+        return self._conditions.are_confirmed(dispositions, *found)
 
-    async def is_known(self, found: NamedGoods, said: Dispositions, step: str | None, *, is_ended: bool) -> bool:
+    async def is_known(
+        self, found: PacksAndContainers, dispositions: Dispositions, step: str | None, *, is_ended: bool
+    ) -> bool:
         """Tell whether the ledger confirms what happened to goods at another member's place.
 
         Raises:
             UnconfirmedEventError: it does not, and the other member has to report it.
         """
-        if step not in DISPENSING and not is_ended and said.reason is None:
+        if step not in DISPENSING and not is_ended and dispositions.reason is None:
             return False
         await self.require_commissioned(found)
-        is_so = self._is_so(found, said, step, is_ended=is_ended)
+        is_so = self._is_so(found, dispositions, step, is_ended=is_ended)
         # A maker or regulator acts on problems that others report, unless it has received the goods since.
         is_problem = step not in DISPENSING and not is_ended and not self._origin.is_here(*found)
         if not is_so and not (is_problem and all(self._origin.is_overseer(pack.gtin) for pack in found.packs)):
             raise UnconfirmedEventError("partner")
         return is_so
 
-    async def require_commissioned(self, found: NamedGoods) -> None:
+    async def require_commissioned(self, found: PacksAndContainers) -> None:
         """Check that the packs that an event names exist.
 
         Raises:
-            TradeError: nobody has commissioned one of them, or its lot or expiry is different.
+            SupplyChainError: nobody has commissioned one of them, or its lot or expiry is different.
         """
         for pack in found.packs:
-            shown = await self._trade.verification.judge(pack, with_proof=False)
+            shown = await self._supply_chain.verification.judge(pack, with_proof=False)
             if shown.verdict in ("unknown", "wrong-lot"):
                 detail = f"no pack {pack.serial} of {pack.gtin} was commissioned"
                 if pack.lot is not None:
                     detail += f" in lot {pack.lot}"
-                raise TradeError("product.no_series", detail, "epcList")
+                raise SupplyChainError("product.no_series", detail, "epcList")
             if shown.verdict == "wrong-expiry":
                 detail = f"pack {pack.serial} of {pack.gtin} expires on {str(shown.expiry)[:10]}"
-                raise TradeError("product.wrong_expiry", detail, "epcList")
+                raise SupplyChainError("product.wrong_expiry", detail, "epcList")

@@ -129,7 +129,7 @@ _CAPITALS = {"id": "ID", "ids": "IDs", "epc": "EPC", "epcs": "EPCs"}
 
 def _camel(field: str) -> str:
     first, *rest = field.split("_")
-    return first + "".join(_CAPITALS.get(word, word.capitalize()) for word in rest)
+    return first + "".join(_CAPITALS.get(term, term.capitalize()) for term in rest)
 
 
 class EpcisStruct(
@@ -367,7 +367,7 @@ _ALL_GS1 = (_URN, *(start for address, others in _SAME_ADDRESSES.items() for sta
 
 
 @dataclass(frozen=True, slots=True)
-class Vocabulary:
+class Gs1Vocabulary:
     """A GS1 vocabulary: its subject (``of``), its URI prefix, older prefixes, and its terms."""
 
     of: str
@@ -375,18 +375,18 @@ class Vocabulary:
     others: tuple[str, ...]
     words: frozenset[str]
 
-    def known(self, word: str) -> str:
+    def known(self, term: str) -> str:
         """Return a term in the spelling of this list, ignoring its letter case. Return other terms unchanged."""
-        if word in self.words:
-            return word
-        start = next((each for each in (self.address, *self.others) if word.startswith(each)), "")
-        bare = word.removeprefix(start).lower()
-        return next((each for each in self.words if each.lower() == bare), word)
+        if term in self.words:
+            return term
+        start = next((each for each in (self.address, *self.others) if term.startswith(each)), "")
+        bare = term.removeprefix(start).lower()
+        return next((each for each in self.words if each.lower() == bare), term)
 
 
-def _vocabulary(of: str, namespace: str, name: str, words: str, urn: str = "") -> Vocabulary:
+def _vocabulary(of: str, namespace: str, name: str, terms: str, urn: str = "") -> Gs1Vocabulary:
     others = [start + name for start in _SAME_ADDRESSES[namespace]] + ([f"{_URN}{urn}:"] if urn else [])
-    return Vocabulary(of, namespace + name, tuple(others), frozenset(words.split()))
+    return Gs1Vocabulary(of, namespace + name, tuple(others), frozenset(terms.split()))
 
 
 BUSINESS_STEP = _vocabulary(
@@ -445,7 +445,7 @@ MEASUREMENT = _vocabulary(
 )
 
 
-FIELD_VOCABULARIES: Mapping[tuple[str, str], Vocabulary] = {
+FIELD_VOCABULARIES: Mapping[tuple[str, str], Gs1Vocabulary] = {
     ("", "bizStep"): BUSINESS_STEP,
     ("", "disposition"): DISPOSITION,
     ("persistentDisposition", "set"): DISPOSITION,
@@ -472,7 +472,7 @@ def standard_prefix(namespace: str) -> str | None:
     return _PREFIX_OF.get(namespace.rstrip(":/#"))
 
 
-def strip_vocabulary_prefix(text: str, vocabulary: Vocabulary) -> str:
+def strip_vocabulary_prefix(text: str, vocabulary: Gs1Vocabulary) -> str:
     """Return a GS1 term without its URI, in any of its spellings. Return other texts unchanged.
 
     The short form ``cbv:`` stays, since the event hash of GS1's reference implementation keeps it.
@@ -483,13 +483,13 @@ def strip_vocabulary_prefix(text: str, vocabulary: Vocabulary) -> str:
     return text
 
 
-def vocabulary_uri(word: str, vocabulary: Vocabulary) -> str:
+def vocabulary_uri(term: str, vocabulary: Gs1Vocabulary) -> str:
     """Return a term's URI. URIs of other organisations stay as they are.
 
     Raises:
         ValueError: a bare term, or a term with a GS1 URI, is not in GS1's list.
     """
-    address = expand_compact_uri(word, PREFIXES)
+    address = expand_compact_uri(term, PREFIXES)
     bare = strip_vocabulary_prefix(address, vocabulary)
     if bare in vocabulary.words:
         return vocabulary.address + bare
@@ -513,7 +513,7 @@ def check_event(event: AnyEvent) -> None:
     Raises:
         ValueError: names the first field that breaks a rule, and the rule.
     """
-    _check_words(event)
+    _check_terms(event)
     if isinstance(event, ObjectEvent | TransformationEvent) and any(":" not in name for name in event.ilmd or ()):
         raise ValueError("ilmd: its fields require a namespace")
     for element in event.sensor_element_list:
@@ -574,38 +574,38 @@ def parse_timestamp(text: str) -> datetime:
         raise ValueError("invalid date or time") from None
 
 
-def _check_words(event: AnyEvent) -> None:
-    _check_word("bizStep", event.biz_step, BUSINESS_STEP)
-    _check_word("disposition", event.disposition, DISPOSITION)
+def _check_terms(event: AnyEvent) -> None:
+    _check_term("bizStep", event.biz_step, BUSINESS_STEP)
+    _check_term("disposition", event.disposition, DISPOSITION)
     for transaction in event.biz_transaction_list:
-        _check_word("bizTransactionList", transaction.type, BUSINESS_TRANSACTION)
+        _check_term("bizTransactionList", transaction.type, BUSINESS_TRANSACTION)
     for source in event.source_list:
-        _check_word("sourceList", source.type, SOURCE_OR_DESTINATION)
+        _check_term("sourceList", source.type, SOURCE_OR_DESTINATION)
     for destination in event.destination_list:
-        _check_word("destinationList", destination.type, SOURCE_OR_DESTINATION)
+        _check_term("destinationList", destination.type, SOURCE_OR_DESTINATION)
     if event.persistent_disposition:
         lasting = event.persistent_disposition
         if not lasting.set and not lasting.unset:
             raise ValueError("persistentDisposition: neither sets nor unsets anything")
-        words = (*(lasting.set or ()), *(lasting.unset or ()))
-        for word in words:
-            _check_word("persistentDisposition", word, DISPOSITION)
-        if len(set(words)) < len(words):
+        terms = (*(lasting.set or ()), *(lasting.unset or ()))
+        for term in terms:
+            _check_term("persistentDisposition", term, DISPOSITION)
+        if len(set(terms)) < len(terms):
             raise ValueError("persistentDisposition: has a duplicate value")
     _moment("eventTime", event.event_time)
     if event.record_time:
         _moment("recordTime", event.record_time)
     if event.error_declaration:
-        _check_word("errorDeclaration", event.error_declaration.reason, ERROR_REASON)
+        _check_term("errorDeclaration", event.error_declaration.reason, ERROR_REASON)
         _moment("errorDeclaration", event.error_declaration.declaration_time)
 
 
-def _check_word(field: str, word: object, vocabulary: Vocabulary) -> None:
-    if isinstance(word, str):
+def _check_term(field: str, term: object, vocabulary: Gs1Vocabulary) -> None:
+    if isinstance(term, str):
         try:
-            vocabulary_uri(word, vocabulary)
+            vocabulary_uri(term, vocabulary)
         except ValueError as error:
-            raise ValueError(f"{field}: {word[:100]}: {error}") from None
+            raise ValueError(f"{field}: {term[:100]}: {error}") from None
 
 
 def _moment(field: str, text: str) -> datetime:
@@ -622,9 +622,9 @@ def _check_sensors(element: SensorElement) -> None:
     if times != sorted(times):
         raise ValueError("sensorElementList: endTime comes before startTime")
     for report in element.sensor_report:
-        _check_word(field, report.type, MEASUREMENT)
-        _check_word(field, report.exception, ALERT)
-        _check_word(field, report.component, COMPONENT)
+        _check_term(field, report.type, MEASUREMENT)
+        _check_term(field, report.exception, ALERT)
+        _check_term(field, report.component, COMPONENT)
 
 
 def _check_object(event: ObjectEvent) -> None:

@@ -25,7 +25,7 @@ from node.hospital.supply_chain.epcis.comparison import (
     ANNOUNCEMENT_PAUSE_S,
     ANNOUNCEMENT_TRIES,
     DispositionChecker,
-    EventAttribution,
+    EventActorResolver,
     PartnerEventChecker,
     UnconfirmedEventError,
 )
@@ -48,8 +48,8 @@ from node.hospital.supply_chain.epcis.parsing import (
     RECEIVING,
     SHIPPING,
     Dispositions,
-    LotFields,
-    NamedGoods,
+    PacksAndContainers,
+    RawLotAndExpiry,
     ShippingEvent,
     business_step_of,
     decommissions_goods,
@@ -58,13 +58,13 @@ from node.hospital.supply_chain.epcis.parsing import (
     lots_in,
     pack_count_of,
     parse_expiry_s,
-    read_lot_fields,
+    read_lot_and_expiry,
 )
 from node.hospital.supply_chain.epcis.quantities import PackCounts, QuantityEventExecutor, pack_counts_by_lot
 from node.hospital.supply_chain.operations import ShippingAgreement
 from node.hospital.supply_chain.sending import Submission
-from node.hospital.supply_chain.stock import Pack, TradeError
-from node.hospital.supply_chain.wiring import SupplyChain
+from node.hospital.supply_chain.stock import Pack, SupplyChainError
+from node.hospital.supply_chain.wiring import SupplyChainComponents
 from node.ledger.views.rendering import format_time_s
 from storage.ledger import Ledger
 
@@ -99,14 +99,14 @@ class FactsFromRelatedEvents(NamedTuple):
 class EventExecutor:
     """Turns one EPCIS event into ledger transactions."""
 
-    def __init__(self, trade: SupplyChain, ledger: Ledger) -> None:
-        """Submit transactions through ``trade``."""
-        self._trade = trade
+    def __init__(self, supply_chain: SupplyChainComponents, ledger: Ledger) -> None:
+        """Submit transactions through ``supply_chain``."""
+        self._supply_chain = supply_chain
         self._ledger = ledger
-        self._origin = EventAttribution(trade, ledger)
-        self._conditions = DispositionChecker(trade, ledger)
-        self._partners = PartnerEventChecker(trade, ledger)
-        self._quantities = QuantityEventExecutor(trade, ledger)
+        self._origin = EventActorResolver(supply_chain, ledger)
+        self._conditions = DispositionChecker(supply_chain, ledger)
+        self._partners = PartnerEventChecker(supply_chain, ledger)
+        self._quantities = QuantityEventExecutor(supply_chain, ledger)
 
     def is_partners(self, later_shipments: Sequence[ShippingEvent]) -> bool:
         """Tell whether one of the later shipments was a partner's. Then the earlier event is that partner's too."""
@@ -120,14 +120,14 @@ class EventExecutor:
         Returns None if the event is already on the ledger, or is another member's operation.
 
         Raises:
-            TradeError: this member cannot do what the event says, or the event is incomplete.
+            SupplyChainError: this member cannot do what the event says, or the event is incomplete.
             UnconfirmedEventError: the event is not on the ledger, and another member has to report it.
         """
         if self._partners.is_earlier(event, others.later_shipments):
             return None if await self._partners.compare(event) else []
         known = {**prefixes, **PREFIXES}
         fields = {expand_compact_uri(name, known): value for name, value in content.items()}
-        ilmd = read_lot_fields(fields, known)
+        ilmd = read_lot_and_expiry(fields, known)
         match event:
             case ObjectEvent():
                 return await self._object(event, fields, ilmd)
@@ -167,28 +167,32 @@ class EventExecutor:
         shared = {field: getattr(event, field) for field in Event.__struct_fields__}
         return ObjectEvent(action="OBSERVE", epc_list=things, quantity_list=quantities, **shared)
 
-    def _check_reported(self, event: AnyEvent, found: NamedGoods) -> None:
+    def _check_reported(self, event: AnyEvent, found: PacksAndContainers) -> None:
         """Refuse an event that also reports a condition of its goods, unless the ledger already has this condition."""
-        said = dispositions_of(event)
-        if said.is_destroyed or not self._conditions.are_confirmed(said, *found):
-            words = ", ".join(sorted(said.words))
+        dispositions = dispositions_of(event)
+        if dispositions.is_destroyed or not self._conditions.are_confirmed(dispositions, *found):
+            words = ", ".join(sorted(dispositions.current))
             detail = f"first report these goods as {words} in an ObjectEvent"
-            raise TradeError("epcis.incomplete", detail, "disposition")
+            raise SupplyChainError("epcis.incomplete", detail, "disposition")
 
-    async def _object(self, event: ObjectEvent, fields: Json, ilmd: LotFields) -> list[Submission] | None:
-        found, said, step = goods_in_uris(event.epc_list or ()), dispositions_of(event), business_step_of(event)
-        if said.ended or said.is_recalled:
+    async def _object(self, event: ObjectEvent, fields: Json, ilmd: RawLotAndExpiry) -> list[Submission] | None:
+        found, dispositions, step = goods_in_uris(event.epc_list or ()), dispositions_of(event), business_step_of(event)
+        if dispositions.ended or dispositions.is_recalled:
             await self._partners.require_commissioned(found)
             if step == "receiving":
                 await self._origin.wait_until_announced(*found)
-        self._conditions.check_ended(said, *found)
-        recalled = await self._recall(event, found, fields, step) if said.is_recalled else []
+        self._conditions.check_ended(dispositions, *found)
+        recalled = await self._recall(event, found, fields, step) if dispositions.is_recalled else []
         if event.action == "ADD":
             made = await self._commission(found.packs, ilmd)
-            made = await self._then_aside(made, NamedGoods(found.packs, []), said.reason) if made else made
+            made = (
+                await self._then_aside(made, PacksAndContainers(found.packs, []), dispositions.reason) if made else made
+            )
             counts = self._new_counts(event.quantity_list, found.packs)
             return await self._then(made, partial(self._make_counted, event, counts, ilmd)) if counts else made
-        is_changed = step != "void_shipping" and (decommissions_goods(event, said) or step in DISPENSING or said.reason)
+        is_changed = step != "void_shipping" and (
+            decommissions_goods(event, dispositions) or step in DISPENSING or dispositions.reason
+        )
         if is_changed:
             self._refuse_lots(event.quantity_list, "epcList")
         if event.quantity_list and step in RECEIVING:
@@ -197,7 +201,7 @@ class EventExecutor:
         counts = self._quantities.of(event.quantity_list if is_act else (), found.containers)
         done: list[Submission] | None = []
         if found.packs or found.containers:
-            done = await self._act(event, found, said, step, fields)
+            done = await self._act(event, found, dispositions, step, fields)
         done = recalled + done if done else recalled or done
         return await self._then(done, partial(self._act_on_counted, event, counts, fields)) if counts else done
 
@@ -206,7 +210,7 @@ class EventExecutor:
     ) -> list[Submission] | None:
         """Execute the quantities of an event after its other goods. If they fail, only those are repeated safely."""
         for each in done or ():
-            await self._trade.settlement.wait_for(each.transaction)
+            await self._supply_chain.commit_waiter.wait_for(each.transaction)
         try:
             more = await counted()
         except UnconfirmedEventError as error:
@@ -225,9 +229,11 @@ class EventExecutor:
             }
         )
 
-    async def _make_counted(self, event: AnyEvent, counts: PackCounts, ilmd: LotFields) -> list[Submission] | None:
+    async def _make_counted(
+        self, event: AnyEvent, counts: PackCounts, ilmd: RawLotAndExpiry
+    ) -> list[Submission] | None:
         if other := next((lot for _, lot in counts if ilmd.lot not in (None, lot)), None):
-            raise TradeError(
+            raise SupplyChainError(
                 "epcis.incomplete", f"the quantity is of lot {other}, but the ilmd has another lot", "ilmd"
             )
         made, reason = await self._quantities.commission(event, counts, ilmd.expiry), dispositions_of(event).reason
@@ -235,40 +241,44 @@ class EventExecutor:
 
     async def _counted_aside(self, before: list[Submission], counts: PackCounts, reason: Reason) -> list[Submission]:
         for done in before:
-            await self._trade.settlement.wait_for(done.transaction)
-        return before + await self._trade.counter.quarantine(self._quantities.choose(counts, "usable only"), reason)
+            await self._supply_chain.commit_waiter.wait_for(done.transaction)
+        return before + await self._supply_chain.dispensing.quarantine(
+            self._quantities.choose(counts, "usable only"), reason
+        )
 
     async def _act_on_counted(self, event: ObjectEvent, counts: PackCounts, fields: Json) -> list[Submission] | None:
         """Execute an event about packs without serial numbers."""
-        said, step, quantities = dispositions_of(event), business_step_of(event), self._quantities
-        is_ended = step != "void_shipping" and decommissions_goods(event, said)
+        dispositions, step, quantities = dispositions_of(event), business_step_of(event), self._quantities
+        is_ended = step != "void_shipping" and decommissions_goods(event, dispositions)
         if quantities.is_partners(event, counts):
             raise UnconfirmedEventError("partner")
         if step in DISPENSING:
-            return await self._dispense(NamedGoods(quantities.to_give(counts), []), said, fields)
+            return await self._dispense(PacksAndContainers(quantities.to_give(counts), []), dispositions, fields)
         if is_ended:
             packs = quantities.choose(counts, "quarantined first")
-            return await self._end(NamedGoods(packs, []), is_destroyed=step == "destroying" or said.is_destroyed)
+            return await self._end(
+                PacksAndContainers(packs, []), is_destroyed=step == "destroying" or dispositions.is_destroyed
+            )
         if step in SHIPPING:
-            packs = quantities.choose(counts, "quarantined first" if said.reason else "usable first")
-            return await self._send(event, NamedGoods(packs, []), said)
+            packs = quantities.choose(counts, "quarantined first" if dispositions.reason else "usable first")
+            return await self._send(event, PacksAndContainers(packs, []), dispositions)
         if step == "void_shipping":
             return await quantities.receive_or_cancel(event, counts)
         done: list[Submission] = []
         if step in RECEIVING:
-            if "returned" in said.words and isinstance(patient := fields.get(OWN_NAMESPACE + "patient"), str):
-                given_to = self._trade.lot_stock.given_to
+            if "returned" in dispositions.current and isinstance(patient := fields.get(OWN_NAMESPACE + "patient"), str):
+                given_to = self._supply_chain.lot_stock.given_to
                 packs = [pack for lot, count in counts.items() for pack in given_to(*lot, parse_did(patient), count)]
-                return [await self._trade.counter.take_back(pack) for pack in packs]
+                return [await self._supply_chain.dispensing.take_back(pack) for pack in packs]
             done = await quantities.receive_or_cancel(event, counts)
-        return await self._counted_aside(done, counts, said.reason) if said.reason else done
+        return await self._counted_aside(done, counts, dispositions.reason) if dispositions.reason else done
 
     async def _pack_counted(self, event: AggregationEvent, counts: PackCounts) -> list[Submission] | None:
         """Put packs without serial numbers into a container, or take them out."""
         outer = goods_in_uris([event.parent_id] if event.parent_id else []).containers
         if not outer:
-            raise TradeError("epcis.incomplete", "the parentID of a container must be an SSCC", "parentID")
-        sscc, contents = outer[0], self._trade.contents
+            raise SupplyChainError("epcis.incomplete", "the parentID of a container must be an SSCC", "parentID")
+        sscc, contents = outer[0], self._supply_chain.contents
         if event.action == "DELETE":
             if self._origin.is_unpacked(event, sscc):
                 return None
@@ -278,67 +288,75 @@ class EventExecutor:
             raise UnconfirmedEventError("partner")
         if event.action == "ADD":
             return await contents.put_in(self._quantities.choose(counts, "usable first"), [], sscc)
-        packs = self._quantities.choose(counts, "usable first", self._trade.stock.container(sscc).holding)
+        packs = self._quantities.choose(counts, "usable first", self._supply_chain.stock.container(sscc).holding)
         return await contents.take_out(packs, [], sscc)
 
     async def _act(
-        self, event: ObjectEvent, found: NamedGoods, said: Dispositions, step: str | None, fields: Json
+        self, event: ObjectEvent, found: PacksAndContainers, dispositions: Dispositions, step: str | None, fields: Json
     ) -> list[Submission] | None:
         """Execute an event about packs and containers."""
         if step == "void_shipping":  # Its action DELETE ends the shipment, not the goods.
             return await self._void(found)
-        is_ended = decommissions_goods(event, said)
+        is_ended = decommissions_goods(event, dispositions)
         if step in SHIPPING and not is_ended:
-            return await self._ship(event, found, said)
+            return await self._ship(event, found, dispositions)
         if step in RECEIVING and not is_ended:
-            return await self._take_in(event, found, said)
-        if self._origin.is_elsewhere(event) and await self._partners.is_known(found, said, step, is_ended=is_ended):
+            return await self._take_in(event, found, dispositions)
+        if self._origin.is_elsewhere(event) and await self._partners.is_known(
+            found, dispositions, step, is_ended=is_ended
+        ):
             return None
         if step in DISPENSING:
-            return await self._dispense(found, said, fields)
+            return await self._dispense(found, dispositions, fields)
         if is_ended:
-            return await self._end(found, is_destroyed=step == "destroying" or said.is_destroyed)
-        return await (self._put_aside(found, said.reason) if said.reason else self._look(found, said))
+            return await self._end(found, is_destroyed=step == "destroying" or dispositions.is_destroyed)
+        return await (
+            self._put_aside(found, dispositions.reason) if dispositions.reason else self._look(found, dispositions)
+        )
 
-    async def _look(self, found: NamedGoods, said: Dispositions) -> list[Submission]:
+    async def _look(self, found: PacksAndContainers, dispositions: Dispositions) -> list[Submission]:
         """Check what an event says about goods without changing them."""
         await self._partners.require_commissioned(found)
-        if said.is_sound and self._conditions.are_barred(*found):
+        if dispositions.is_sound and self._conditions.are_barred(*found):
             raise UnconfirmedEventError("condition")
-        if said.is_given and not all(map(self._conditions.is_dispensed, found.packs)):
+        if dispositions.is_given and not all(map(self._conditions.is_dispensed, found.packs)):
             detail = "to dispense a pack, send an event with the step dispensing"
-            raise TradeError("epcis.incomplete", detail, "bizStep")
-        self._conditions.check_out_of_use(said, found.packs)
+            raise SupplyChainError("epcis.incomplete", detail, "bizStep")
+        self._conditions.check_out_of_use(dispositions, found.packs)
         return []
 
-    async def _take_in(self, event: ObjectEvent, found: NamedGoods, said: Dispositions) -> list[Submission] | None:
+    async def _take_in(
+        self, event: ObjectEvent, found: PacksAndContainers, dispositions: Dispositions
+    ) -> list[Submission] | None:
         """Receive goods, or take back packs from a patient. Put damaged goods into quarantine at once."""
         if self._origin.is_partners_receiving(event):
             await self._partners.require_commissioned(found)
             return None
         if business_step_of(event) == "accepting" and self._origin.is_shipped(None, *found):
             return None  # A carrier has accepted the goods from this member.
-        is_here, is_return = self._origin.is_here(*found), "returned" in said.words
+        is_here, is_return = self._origin.is_here(*found), "returned" in dispositions.current
         may_be_partners = is_return or (is_here and self._origin.had_others(*found))
         if may_be_partners and self._origin.is_before_arrival(event, *found):
             return None
         if is_return and any(map(self._conditions.is_dispensed, found.packs)):
             _refuse_containers(found, "taken back")
             for pack in found.packs:  # Check all of them first, so that a refused event takes none back.
-                self._trade.counter.dispensed_by(pack)
-            return [await self._trade.counter.take_back(pack) for pack in found.packs]
+                self._supply_chain.dispensing.dispensed_by(pack)
+            return [await self._supply_chain.dispensing.take_back(pack) for pack in found.packs]
         received = [] if is_here else await self._receive(found)
         self._origin.record_arrival(event, *found)
-        if said.reason is None:
+        if dispositions.reason is None:
             return None if is_here else received
-        return await self._then_aside(received, found, said.reason)
+        return await self._then_aside(received, found, dispositions.reason)
 
-    async def _then_aside(self, before: list[Submission], found: NamedGoods, reason: Reason | None) -> list[Submission]:
+    async def _then_aside(
+        self, before: list[Submission], found: PacksAndContainers, reason: Reason | None
+    ) -> list[Submission]:
         """If there is a reason, put goods into quarantine once the earlier transactions are on the ledger."""
         if reason is None:
             return before
         for done in before:
-            await self._trade.settlement.wait_for(done.transaction)
+            await self._supply_chain.commit_waiter.wait_for(done.transaction)
         return before + await self._put_aside(found, reason)
 
     def _refuse_lots(self, quantities: Iterable[Quantity], field: str) -> None:
@@ -348,39 +366,43 @@ class EventExecutor:
                 gtin, lot = elements["01"], elements["10"]
                 if self._origin.is_unserialised(gtin, lot):
                     if pack_count_of(each) is None:
-                        raise TradeError("epcis.incomplete", f"give the number of packs of lot {lot}", "quantity")
+                        raise SupplyChainError("epcis.incomplete", f"give the number of packs of lot {lot}", "quantity")
                 elif LOTS.get(self._ledger.state, lot_id(gtin, lot)) is not None:
-                    raise TradeError("epcis.incomplete", f"this lot is serialised: list its packs in {field}", field)
+                    raise SupplyChainError(
+                        "epcis.incomplete", f"this lot is serialised: list its packs in {field}", field
+                    )
 
-    async def _put_aside(self, found: NamedGoods, reason: Reason) -> list[Submission]:
-        done = [each for sscc in found.containers for each in await self._trade.containers.quarantine(sscc, reason)]
+    async def _put_aside(self, found: PacksAndContainers, reason: Reason) -> list[Submission]:
+        done = [
+            each for sscc in found.containers for each in await self._supply_chain.containers.quarantine(sscc, reason)
+        ]
         packs = self._conditions.not_quarantined(found.packs)
-        return done + (await self._trade.counter.quarantine(packs, reason) if packs else [])
+        return done + (await self._supply_chain.dispensing.quarantine(packs, reason) if packs else [])
 
-    async def _end(self, found: NamedGoods, *, is_destroyed: bool) -> list[Submission] | None:
+    async def _end(self, found: PacksAndContainers, *, is_destroyed: bool) -> list[Submission] | None:
         """Take packs out of use. For a container that was emptied before, nothing needs to be done.
 
         Packs are ended when they are tested (``sampling``). A later event may then report that they were destroyed.
         """
-        done, containers = list[Submission](), self._trade.containers
+        done, containers = list[Submission](), self._supply_chain.containers
         packs = [pack for pack in found.packs if not self._conditions.is_ended(pack)]
         if found.packs and not packs and not found.containers:
             return None
         for sscc in found.containers:
-            if self._trade.book.labelled(sscc) and not containers.is_closed(sscc):
+            if self._supply_chain.stock_store.labelled(sscc) and not containers.is_closed(sscc):
                 if is_destroyed:
                     containers.require_empty(sscc)
                 continue
             if not is_destroyed:
                 containers.closed(sscc)
                 detail = "it still contains packs: unpack it first, or report it as destroyed (bizStep destroying)"
-                raise TradeError("product.in_container", f"container {sscc}: {detail}", "epcList")
+                raise SupplyChainError("product.in_container", f"container {sscc}: {detail}", "epcList")
             done += await containers.destroy(sscc)
         ending: Ending = "destroyed" if is_destroyed else "decommissioned"
-        return done + (await self._trade.counter.decommission(packs, ending) if packs else [])
+        return done + (await self._supply_chain.dispensing.decommission(packs, ending) if packs else [])
 
     async def _transform_all(
-        self, event: TransformationEvent, ilmd: LotFields, others: FactsFromRelatedEvents
+        self, event: TransformationEvent, ilmd: RawLotAndExpiry, others: FactsFromRelatedEvents
     ) -> list[Submission] | None:
         """Execute a transformation, also for the packs without serial numbers that it uses and makes."""
         used = self._quantities.of(event.input_quantity_list)
@@ -388,7 +410,7 @@ class EventExecutor:
         is_own = not self._quantities.is_partners(event, used)
         inputs = self._quantities.to_give(used) if is_own else []
         for pack in inputs:  # Check them first, so that a refused event makes nothing.
-            self._trade.counter.check_usable(pack)
+            self._supply_chain.dispensing.check_usable(pack)
         if new and is_own and isinstance(ilmd.expiry, str):
             until_s = parse_expiry_s(ilmd.expiry) if business_step_of(event) == "repackaging" else 0
             others.check_sources(until_s)
@@ -407,10 +429,12 @@ class EventExecutor:
         for pack in packs if expiry_s else ():
             if (ends_s := self._conditions.lot_of(pack).expiry_s) < expiry_s:
                 detail = f"{pack} of {pack.gtin} expires on {format_time_s(ends_s)[:10]}"
-                raise TradeError("product.wrong_expiry", f"{detail}: repackaging cannot extend the expiry", "ilmd")
+                raise SupplyChainError(
+                    "product.wrong_expiry", f"{detail}: repackaging cannot extend the expiry", "ilmd"
+                )
 
     async def _transform(
-        self, event: TransformationEvent, ilmd: LotFields, others: FactsFromRelatedEvents, counted: Sequence[Pack]
+        self, event: TransformationEvent, ilmd: RawLotAndExpiry, others: FactsFromRelatedEvents, counted: Sequence[Pack]
     ) -> list[Submission] | None:
         """Commission packs with serial numbers, and decommission such inputs. The ``counted`` ones are only checked."""
         found, new = goods_in_uris(event.input_epc_list), goods_in_uris(event.output_epc_list).packs
@@ -422,9 +446,9 @@ class EventExecutor:
             _refuse_containers(found, "transformed")
             for elements in lots_in(event.input_quantity_list):
                 if self._conditions.is_lot_recalled(elements["01"], elements["10"]):
-                    raise TradeError("product.recalled", f"lot {elements['10']} is recalled", "inputQuantityList")
+                    raise SupplyChainError("product.recalled", f"lot {elements['10']} is recalled", "inputQuantityList")
             for pack in found.packs:
-                self._trade.counter.check_usable(pack)
+                self._supply_chain.dispensing.check_usable(pack)
             self._check_expiries([*found.packs, *counted], expiry_s if is_repackaged else 0)
 
         if not new:
@@ -447,8 +471,8 @@ class EventExecutor:
     async def _use_up(self, packs: list[Pack], made: Sequence[Submission] = ()) -> list[Submission]:
         """Take packs out of use. If the ledger refuses the new packs that were ``made`` from them, they stay in use."""
         for done in made:
-            await self._trade.settlement.wait_for(done.transaction)
-        return await self._trade.counter.decommission(packs, "decommissioned") if packs else []
+            await self._supply_chain.commit_waiter.wait_for(done.transaction)
+        return await self._supply_chain.dispensing.decommission(packs, "decommissioned") if packs else []
 
     def first_expiry_s(self, uris: Iterable[str]) -> int | None:
         """Return the earliest expiry of these packs; None if this node knows none of them."""
@@ -456,7 +480,7 @@ class EventExecutor:
         return min((self._conditions.lot_of(pack).expiry_s for pack in packs), default=None)
 
     async def _commission(
-        self, packs: list[Pack], ilmd: LotFields, check: Callable[[int], None] | None = None
+        self, packs: list[Pack], ilmd: RawLotAndExpiry, check: Callable[[int], None] | None = None
     ) -> list[Submission] | None:
         """Commission packs, and first call ``check`` with their expiry. Return None if they are already on the ledger.
 
@@ -467,17 +491,17 @@ class EventExecutor:
             return []
         lot, expiry = ilmd
         if lot is None or expiry is None:
-            await self._trade.verification.judge(packs[0], with_proof=False)  # Fetches the list of its maker.
+            await self._supply_chain.verification.judge(packs[0], with_proof=False)  # Fetches the list of its maker.
             if self._origin.is_known(packs):
                 return None
             raise UnconfirmedEventError("lot")
         if not isinstance(lot, str) or not isinstance(expiry, str):
             detail = "cbvmda:lotNumber and cbvmda:itemExpirationDate must be strings"
-            raise TradeError("epcis.incomplete", detail, "ilmd")
+            raise SupplyChainError("epcis.incomplete", detail, "ilmd")
         products: dict[str, list[Pack]] = defaultdict(list)
         for pack in packs:
             products[pack.gtin].append(pack)
-        desk, lot, expiry_s = self._trade.desk, gs1.lot(lot), parse_expiry_s(expiry)
+        desk, lot, expiry_s = self._supply_chain.shipping, gs1.lot(lot), parse_expiry_s(expiry)
         new = {
             gtin: [pack.serial for pack in its_packs]
             for gtin, its_packs in products.items()
@@ -486,7 +510,7 @@ class EventExecutor:
         if not new:
             return None
         if not all(map(self._origin.is_maker, new)):
-            raise TradeError(
+            raise SupplyChainError(
                 "product.not_maker",
                 "these packs are not on the ledger, and only their manufacturer can commission them",
                 "epcList",
@@ -498,38 +522,40 @@ class EventExecutor:
                 await desk.check_commission(gtin, lot, expiry_s, serials)
         return [await desk.commission(gtin, lot, expiry_s, serials) for gtin, serials in new.items()]
 
-    async def _dispense(self, found: NamedGoods, said: Dispositions, fields: Json) -> list[Submission]:
+    async def _dispense(self, found: PacksAndContainers, dispositions: Dispositions, fields: Json) -> list[Submission]:
         """Dispense packs to a patient or a ward. ``partially_dispensed`` packs are recorded, and stay in stock."""
         _refuse_containers(found, "dispensed")
         patient, ward = (fields.get(OWN_NAMESPACE + name) for name in ("patient", "ward"))
-        is_part = "partially_dispensed" in said.words
+        is_part = "partially_dispensed" in dispositions.current
         if isinstance(ward, str) and ward and patient is None and not is_part:
-            return await self._trade.counter.issue(found.packs, ward)
+            return await self._supply_chain.dispensing.issue(found.packs, ward)
         if not isinstance(patient, str):
-            raise TradeError(
+            raise SupplyChainError(
                 "epcis.incomplete",
                 f"name the patient by DID in {OWN_NAMESPACE}patient, or a ward in {OWN_NAMESPACE}ward",
                 "patient",
             )
         if is_part:
             for pack in found.packs:
-                self._trade.counter.dispense_partially(pack, parse_did(patient))
+                self._supply_chain.dispensing.dispense_partially(pack, parse_did(patient))
             return []
         for pack in found.packs:  # Check all of them first, so that a refused event dispenses none.
-            self._trade.counter.check_usable(pack)
-        return [await self._trade.counter.dispense(pack, parse_did(patient)) for pack in found.packs]
+            self._supply_chain.dispensing.check_usable(pack)
+        return [await self._supply_chain.dispensing.dispense(pack, parse_did(patient)) for pack in found.packs]
 
-    async def _recall(self, event: ObjectEvent, found: NamedGoods, fields: Json, step: str | None) -> list[Submission]:
+    async def _recall(
+        self, event: ObjectEvent, found: PacksAndContainers, fields: Json, step: str | None
+    ) -> list[Submission]:
         """Start a recall, or check that goods which an event reports as recalled are recalled on the ledger."""
         lots = [(elements["01"], elements["10"]) for elements in lots_in(event.quantity_list)]
         if not lots and not found.packs and not found.containers:
-            raise TradeError("epcis.incomplete", "a recall must name lots, packs or containers", "epcList")
+            raise SupplyChainError("epcis.incomplete", "a recall must name lots, packs or containers", "epcList")
         levels: tuple[Level, ...] = (1, 2, 3)
         wanted = fields.get(OWN_NAMESPACE + "recallLevel")
         # In XML, the level is a text.
         level = 1 if wanted is None else next((each for each in levels if wanted in (each, str(each))), None)
         if level is None:
-            raise TradeError("epcis.incomplete", "the level of a recall must be 1, 2 or 3", "recallLevel")
+            raise SupplyChainError("epcis.incomplete", "the level of a recall must be 1, 2 or 3", "recallLevel")
         # An event without a level does not change a lot that is already recalled. Only a named level can do that.
         least: Level = 3 if wanted is None else level
         lots = [each for each in lots if not self._conditions.is_lot_recalled(*each, least)]
@@ -537,68 +563,74 @@ class EventExecutor:
             return []
         if step not in RECALLING_STEPS:
             detail = "the ledger does not have this recall. An event with the step holding, or without one, starts it"
-            raise TradeError("product.not_recalled", detail, "disposition")
-        recall, done = self._trade.counter.recall, list[Submission]()
+            raise SupplyChainError("product.not_recalled", detail, "disposition")
+        recall, done = self._supply_chain.dispensing.recall, list[Submission]()
         for gtin, lot in lots:
             done += await recall(gtin, lot, [], level)
         for sscc in found.containers:
-            done += await self._trade.containers.recall(sscc, level)
+            done += await self._supply_chain.containers.recall(sscc, level)
         by_lot: dict[tuple[str, str], list[Pack]] = defaultdict(list)
         for pack in found.packs:
             if not self._conditions.are_recalled([pack], []):
-                shown = await self._trade.verification.judge(pack, with_proof=False)
+                shown = await self._supply_chain.verification.judge(pack, with_proof=False)
                 by_lot[pack.gtin, str(shown.lot)].append(pack)
         for (gtin, lot), packs in by_lot.items():
             done += await recall(gtin, lot, packs, level)
         return done
 
-    async def _ship(self, event: ObjectEvent, found: NamedGoods, said: Dispositions) -> list[Submission] | None:
+    async def _ship(
+        self, event: ObjectEvent, found: PacksAndContainers, dispositions: Dispositions
+    ) -> list[Submission] | None:
         if self._origin.is_partners_shipping(event, *found):
             await self._partners.require_commissioned(found)
-            if not all(map(self._trade.book.labelled, found.containers)):
+            if not all(map(self._supply_chain.stock_store.labelled, found.containers)):
                 raise UnconfirmedEventError("partner")
             return None
         wanted: Sequence[str | None] = self._receivers(event) or (None,)
         if any(self._origin.is_shipped(receiver, *found) for receiver in wanted):
             if await trio.to_thread.run_sync(self._missing, found) != found:
                 detail = "some of these goods were shipped before, and others are still here: name only the others"
-                raise TradeError("product.not_holder", detail, "epcList")
+                raise SupplyChainError("product.not_holder", detail, "epcList")
             return None
-        return await self._send(event, found, said)
+        return await self._send(event, found, dispositions)
 
     def _receivers(self, event: ObjectEvent) -> list[str]:
         members = (self._origin.member_of(end.destination) for end in event.destination_list)
         return list(dict.fromkeys(filter(None, members)))
 
-    async def _send(self, event: ObjectEvent, found: NamedGoods, said: Dispositions) -> list[Submission]:
+    async def _send(
+        self, event: ObjectEvent, found: PacksAndContainers, dispositions: Dispositions
+    ) -> list[Submission]:
         if not (receivers := self._receivers(event)):
             detail = "no destination is a member: one GLN must begin with a member's company prefix"
-            raise TradeError("epcis.incomplete", detail, "destinationList")
+            raise SupplyChainError("epcis.incomplete", detail, "destinationList")
         documents = tuple(each.biz_transaction[:128] for each in event.biz_transaction_list)[:DOCUMENTS_MAX]
         agreed = ShippingAgreement(documents, "", self._ledger.head.header.time_ms // 1000 + ACCEPTANCE_S)
-        aside = await self._put_aside(found, said.reason) if said.reason else []
+        aside = await self._put_aside(found, dispositions.reason) if dispositions.reason else []
         for done in aside:
-            await self._trade.settlement.wait_for(done.transaction)
+            await self._supply_chain.commit_waiter.wait_for(done.transaction)
         try:
             return [*aside, await self._ship_to(found, receivers, agreed)]
-        except TradeError as error:
+        except SupplyChainError as error:
             if not aside:
                 raise
             # The goods are unusable wherever they go, so their quarantine stays.
             detail = f"the goods are in quarantine now, but were not shipped: {error}"
-            raise TradeError(error.code, detail, error.field) from None
+            raise SupplyChainError(error.code, detail, error.field) from None
 
-    async def _ship_to(self, found: NamedGoods, receivers: Sequence[str], agreed: ShippingAgreement) -> Submission:
+    async def _ship_to(
+        self, found: PacksAndContainers, receivers: Sequence[str], agreed: ShippingAgreement
+    ) -> Submission:
         """Ship goods to the first of these members that may have them. A return may name a wholesaler and the maker."""
         for receiver in receivers[:-1]:
             try:
-                return await self._trade.desk.ship(found.packs, found.containers, receiver, agreed)
-            except TradeError as error:
+                return await self._supply_chain.shipping.ship(found.packs, found.containers, receiver, agreed)
+            except SupplyChainError as error:
                 if error.code != "product.only_back":
                     raise
-        return await self._trade.desk.ship(found.packs, found.containers, receivers[-1], agreed)
+        return await self._supply_chain.shipping.ship(found.packs, found.containers, receivers[-1], agreed)
 
-    async def _receive(self, found: NamedGoods) -> list[Submission]:
+    async def _receive(self, found: PacksAndContainers) -> list[Submission]:
         """Receive those of these goods that are not here yet.
 
         First wait, because the sender's node may still be announcing their shipments.
@@ -606,27 +638,27 @@ class EventExecutor:
         await self._partners.require_commissioned(found)
         found = await trio.to_thread.run_sync(self._missing, found)
         await self._origin.wait_until_announced(*found)
-        shipments, done = self._trade.answers.shipments(*found), list[Submission]()
+        shipments, done = self._supply_chain.partial_shipments.shipments(*found), list[Submission]()
         for shipment, things in shipments.items():
-            done += await self._trade.answers.receive(shipment, things)
+            done += await self._supply_chain.partial_shipments.receive(shipment, things)
         return done
 
-    def _missing(self, found: NamedGoods) -> NamedGoods:
+    def _missing(self, found: PacksAndContainers) -> PacksAndContainers:
         """Return those of these goods that this member does not hold."""
-        return NamedGoods(
+        return PacksAndContainers(
             [pack for pack in found.packs if not self._origin.is_here([pack], [])],
             [sscc for sscc in found.containers if not self._origin.is_here([], [sscc])],
         )
 
-    async def _void(self, found: NamedGoods) -> list[Submission] | None:
+    async def _void(self, found: PacksAndContainers) -> list[Submission] | None:
         """Take back goods that were reported as shipped, but never left."""
         await self._partners.require_commissioned(found)
         found = await trio.to_thread.run_sync(self._missing, found)
         if not found.packs and not found.containers:
             return None
-        shipments, done = self._trade.answers.shipments(*found), list[Submission]()
+        shipments, done = self._supply_chain.partial_shipments.shipments(*found), list[Submission]()
         for shipment, things in shipments.items():
-            done += await self._trade.answers.cancel(shipment, things)
+            done += await self._supply_chain.partial_shipments.cancel(shipment, things)
         return done
 
     async def _aggregation(self, event: AggregationEvent) -> list[Submission] | None:
@@ -635,7 +667,7 @@ class EventExecutor:
         if event.action == "ADD" and not inside.packs and not inside.containers:
             return []
         if not outer:
-            raise TradeError("epcis.incomplete", "the parentID of a container must be an SSCC", "parentID")
+            raise SupplyChainError("epcis.incomplete", "the parentID of a container must be an SSCC", "parentID")
         if event.action == "DELETE":
             return await self._take_out(event, outer[0], inside)
         if self._origin.is_packed(event, outer[0], *inside):
@@ -644,9 +676,11 @@ class EventExecutor:
         if self._origin.is_partners_packing(event, *inside):
             await self._partners.require_commissioned(inside)
             raise UnconfirmedEventError("partner")
-        return await self._trade.contents.put_in(inside.packs, inside.containers, outer[0])
+        return await self._supply_chain.contents.put_in(inside.packs, inside.containers, outer[0])
 
-    async def _take_out(self, event: AggregationEvent, sscc: str, inside: NamedGoods) -> list[Submission] | None:
+    async def _take_out(
+        self, event: AggregationEvent, sscc: str, inside: PacksAndContainers
+    ) -> list[Submission] | None:
         """Take the named goods out of a container. If the event names none, open the container."""
         self._refuse_lots(event.child_quantity_list, "childEPCs")
         if self._origin.is_unpacked(event, sscc) or self._origin.is_taken_out(sscc, *inside):
@@ -656,14 +690,14 @@ class EventExecutor:
         if not inside.packs and not inside.containers:
             if event.child_epcs or event.child_quantity_list:
                 return []  # The ledger does not track the things that were taken out.
-            return [await self._trade.desk.unpack(sscc)]
-        return await self._trade.contents.take_out(inside.packs, inside.containers, sscc)
+            return [await self._supply_chain.shipping.unpack(sscc)]
+        return await self._supply_chain.contents.take_out(inside.packs, inside.containers, sscc)
 
 
-def _refuse_containers(found: NamedGoods, what: str) -> None:
+def _refuse_containers(found: PacksAndContainers, what: str) -> None:
     if found.containers:
         detail = f"a container cannot be {what}: unpack it, and name its packs"
-        raise TradeError("product.in_container", detail, "epcList")
+        raise SupplyChainError("product.in_container", detail, "epcList")
 
 
 # --- Several events that receive or cancel one shipment ---------------------------------------------------------------
@@ -679,10 +713,10 @@ class ShipmentEventBatcher:
     to its sender as soon as a part is received, so all parts must be received together.
     """
 
-    def __init__(self, trade: SupplyChain, ledger: Ledger) -> None:
-        """Submit transactions through ``trade``."""
-        self._trade = trade
-        self._origin = EventAttribution(trade, ledger)
+    def __init__(self, supply_chain: SupplyChainComponents, ledger: Ledger) -> None:
+        """Submit transactions through ``supply_chain``."""
+        self._supply_chain = supply_chain
+        self._origin = EventActorResolver(supply_chain, ledger)
 
     async def submit_batches(self, events: Mapping[int, AnyEvent]) -> dict[int, list[Submission]]:
         """Receive or cancel each shipment that at least two of these events name.
@@ -691,8 +725,8 @@ class ShipmentEventBatcher:
         """
         if len(events) < 2:
             return {}
-        parts: dict[tuple[bytes, bool], dict[int, NamedGoods]] = defaultdict(dict)
-        goods: dict[int, NamedGoods] = {}
+        parts: dict[tuple[bytes, bool], dict[int, PacksAndContainers]] = defaultdict(dict)
+        goods: dict[int, PacksAndContainers] = {}
         for place, event in events.items():
             with suppress(Gs1Error):  # The same error comes again when the event itself is handled.
                 if self._is_own(event):
@@ -706,7 +740,7 @@ class ShipmentEventBatcher:
         done: dict[int, list[Submission]] = defaultdict(list)
         limit = trio.CapacityLimiter(TOGETHER_MAX)
 
-        async def answer(shipment: bytes, goods: Mapping[int, NamedGoods], *, is_arriving: bool) -> None:
+        async def answer(shipment: bytes, goods: Mapping[int, PacksAndContainers], *, is_arriving: bool) -> None:
             async with limit:
                 calls = await self._answer(shipment, list(goods.values()), is_arriving=is_arriving)
             for place in goods if calls else ():
@@ -724,49 +758,53 @@ class ShipmentEventBatcher:
             return True
         return getattr(event, "action", None) != "DELETE" and not self._origin.is_partners_receiving(event)
 
-    async def _learn(self, goods: Sequence[NamedGoods]) -> None:
+    async def _learn(self, goods: Sequence[PacksAndContainers]) -> None:
         """Fetch partners' lists of serial numbers, and give their nodes some time to announce shipments."""
         for pack in {pack.gtin: pack for found in goods for pack in found.packs}.values():
-            with suppress(TradeError, Gs1Error):  # The same error comes again when the event itself is handled.
-                await self._trade.verification.judge(pack, with_proof=False)
+            with suppress(SupplyChainError, Gs1Error):  # The same error comes again when the event itself is handled.
+                await self._supply_chain.verification.judge(pack, with_proof=False)
         with trio.move_on_after(ANNOUNCEMENT_TRIES * ANNOUNCEMENT_PAUSE_S):
             for found in goods:
                 members = [sscc for sscc in found.containers if self._origin.member_of(digital_link({"00": sscc}))]
                 if self._origin.is_known(found.packs):
                     await self._origin.wait_until_announced(found.packs, members)
 
-    def _is_in_shipment(self, found: NamedGoods) -> bool:
+    def _is_in_shipment(self, found: PacksAndContainers) -> bool:
         try:
-            return bool(self._trade.answers.shipments(*found))
-        except (TradeError, Gs1Error):
+            return bool(self._supply_chain.partial_shipments.shipments(*found))
+        except (SupplyChainError, Gs1Error):
             return False
 
-    async def _answer(self, shipment: bytes, goods: Sequence[NamedGoods], *, is_arriving: bool) -> list[Submission]:
+    async def _answer(
+        self, shipment: bytes, goods: Sequence[PacksAndContainers], *, is_arriving: bool
+    ) -> list[Submission]:
         """Submit a shipment's transactions. If that fails, return none, so that each event is handled by itself."""
-        answers = self._trade.answers
+        answers = self._supply_chain.partial_shipments
         if not self._is_in_shipment(_joined(goods)):
             goods = list(filter(self._is_in_shipment, goods))
         try:
             things = answers.shipments(*_joined(goods))[shipment]
             calls = await (answers.receive if is_arriving else answers.cancel)(shipment, things)
             for call in calls:
-                await self._trade.settlement.wait_for(call.transaction)
-        except (TradeError, Gs1Error, KeyError) as error:
+                await self._supply_chain.commit_waiter.wait_for(call.transaction)
+        except (SupplyChainError, Gs1Error, KeyError) as error:
             log.info("several events of a document cannot be carried out together: %s", error)
             return []
         return calls
 
 
-def _joined(goods: Sequence[NamedGoods]) -> NamedGoods:
-    return NamedGoods(
+def _joined(goods: Sequence[PacksAndContainers]) -> PacksAndContainers:
+    return PacksAndContainers(
         [pack for each in goods for pack in each.packs], [sscc for each in goods for sscc in each.containers]
     )
 
 
-def _answered_goods(event: AnyEvent) -> NamedGoods:
+def _answered_goods(event: AnyEvent) -> PacksAndContainers:
     """Return the goods that an event names; for a packing event, return only the container."""
     if isinstance(event, AggregationEvent):
         return goods_in_uris([event.parent_id] if event.parent_id else event.child_epcs)
     return (
-        goods_in_uris(event.epc_list or ()) if isinstance(event, ObjectEvent | TransactionEvent) else NamedGoods([], [])
+        goods_in_uris(event.epc_list or ())
+        if isinstance(event, ObjectEvent | TransactionEvent)
+        else PacksAndContainers([], [])
     )

@@ -16,9 +16,9 @@ from node.hospital.supply_chain.epcis.model import (
     DISPOSITION,
     AggregationEvent,
     AnyEvent,
+    Gs1Vocabulary,
     Json,
     Quantity,
-    Vocabulary,
     canonical_uri,
     expand_compact_uri,
     gs1_identifiers,
@@ -26,7 +26,7 @@ from node.hospital.supply_chain.epcis.model import (
     uris_with_roles,
     vocabulary_uri,
 )
-from node.hospital.supply_chain.stock import Pack, TradeError
+from node.hospital.supply_chain.stock import Pack, SupplyChainError
 
 # --- The condition of goods -------------------------------------------------------------------------------------------
 # An event's ``disposition`` describes the goods at the time of the event. A ``persistentDisposition`` stays true until
@@ -54,51 +54,51 @@ DECOMMISSIONED_DISPOSITIONS = frozenset(("inactive", "disposed"))
 class Dispositions(NamedTuple):
     """The dispositions that hold after an event, and those that it ends."""
 
-    words: frozenset[str]
+    current: frozenset[str]
     ended: frozenset[str]
 
     @property
     def is_recalled(self) -> bool:
         """Whether the event says that the goods are recalled."""
-        return "recalled" in self.words
+        return "recalled" in self.current
 
     @property
     def is_destroyed(self) -> bool:
         """Whether the event says that the goods are destroyed."""
-        return "destroyed" in self.words
+        return "destroyed" in self.current
 
     @property
     def is_given(self) -> bool:
         """Whether the event says that a patient has the whole pack."""
-        return bool(self.words & DISPENSED_DISPOSITIONS)
+        return bool(self.current & DISPENSED_DISPOSITIONS)
 
     @property
     def is_sound(self) -> bool:
         """Whether the event says that the goods may be used."""
-        return bool(self.words & _SOUND_WORDS)
+        return bool(self.current & _SOUND_WORDS)
 
     @property
     def reason(self) -> Reason | None:
         """Why the goods must go into quarantine; None if they need not."""
-        return next((reason for word, reason in QUARANTINE_REASONS.items() if word in self.words), None)
+        return next((reason for term, reason in QUARANTINE_REASONS.items() if term in self.current), None)
 
 
 def dispositions_of(event: AnyEvent) -> Dispositions:
     """Return what an event says about the condition of its goods."""
     lasting = event.persistent_disposition
-    words = _bare(filter(None, [event.disposition]))
-    if "unknown" in words and event.biz_step and _short_word(event.biz_step, BUSINESS_STEP) in _LINE_STEPS:
-        words = frozenset()
-    return Dispositions(words | _bare((lasting and lasting.set) or ()), _bare((lasting and lasting.unset) or ()))
+    terms = _bare(filter(None, [event.disposition]))
+    if "unknown" in terms and event.biz_step and _short_word(event.biz_step, BUSINESS_STEP) in _LINE_STEPS:
+        terms = frozenset()
+    return Dispositions(terms | _bare((lasting and lasting.set) or ()), _bare((lasting and lasting.unset) or ()))
 
 
-def _bare(words: Iterable[str]) -> frozenset[str]:
-    return frozenset(_short_word(word, DISPOSITION) for word in words)
+def _bare(terms: Iterable[str]) -> frozenset[str]:
+    return frozenset(_short_word(term, DISPOSITION) for term in terms)
 
 
-def _short_word(word: str, vocabulary: Vocabulary) -> str:
+def _short_word(term: str, vocabulary: Gs1Vocabulary) -> str:
     """Return a CBV term without its URI prefix. Other terms keep their full URI."""
-    return vocabulary_uri(word, vocabulary).removeprefix(vocabulary.address)
+    return vocabulary_uri(term, vocabulary).removeprefix(vocabulary.address)
 
 
 # --- Business steps ---------------------------------------------------------------------------------------------------
@@ -114,9 +114,13 @@ DECOMMISSIONING = frozenset(("decommissioning", "destroying", "sampling"))
 """The goods cannot be used afterwards. By GS1's definition, ``sampling`` destroys them."""
 
 
-def decommissions_goods(event: AnyEvent, said: Dispositions) -> bool:
-    """Tell whether goods cannot be used any more after an event. ``said`` is the condition that it reports."""
-    return getattr(event, "action", None) == "DELETE" or business_step_of(event) in DECOMMISSIONING or said.is_destroyed
+def decommissions_goods(event: AnyEvent, dispositions: Dispositions) -> bool:
+    """Tell whether goods cannot be used any more after an event. ``dispositions`` is the condition that it reports."""
+    return (
+        getattr(event, "action", None) == "DELETE"
+        or business_step_of(event) in DECOMMISSIONING
+        or dispositions.is_destroyed
+    )
 
 
 def business_step_of(event: AnyEvent) -> str | None:
@@ -131,16 +135,16 @@ QUANTITY_FIELDS = ("quantity_list", "child_quantity_list", "input_quantity_list"
 """The attributes of events that list quantities."""
 
 
-class NamedGoods(NamedTuple):
+class PacksAndContainers(NamedTuple):
     """The packs and containers that an event names. The ledger tracks nothing else."""
 
     packs: list[Pack]
     containers: list[str]
 
 
-def goods_in_uris(uris: Iterable[str]) -> NamedGoods:
+def goods_in_uris(uris: Iterable[str]) -> PacksAndContainers:
     """Find packs and containers in a list of URIs."""
-    found = NamedGoods([], [])
+    found = PacksAndContainers([], [])
     for elements in filter(None, map(gs1_identifiers, uris)):
         if "01" in elements and "21" in elements:
             found.packs.append(Pack(elements["01"], elements["21"], elements.get("10"), elements.get("17")))
@@ -149,7 +153,7 @@ def goods_in_uris(uris: Iterable[str]) -> NamedGoods:
     return found
 
 
-def goods_in_event(event: AnyEvent) -> NamedGoods:
+def goods_in_event(event: AnyEvent) -> PacksAndContainers:
     """Return the packs and containers that an event names. For a transformation, return only those that were used."""
     return goods_in_uris(uri for role, uri in uris_with_roles(event) if role in ("epc", "parent", "input"))
 
@@ -191,28 +195,30 @@ _MONTH = re.compile(r"(\d{4}-\d{2})(?:-00)?", re.ASCII)
 _ZONED_DAY = re.compile(r"(\d{4}-\d{2}-\d{2})(?:Z|[+\-]\d{2}:\d{2})", re.ASCII)
 
 
-class LotFields(NamedTuple):
+class RawLotAndExpiry(NamedTuple):
     """The lot and the expiry as an event has them, not checked yet. A missing value is None."""
 
     lot: object
     expiry: object
 
 
-def read_lot_fields(fields: Json, prefixes: Mapping[str, str]) -> LotFields:
+def read_lot_and_expiry(fields: Json, prefixes: Mapping[str, str]) -> RawLotAndExpiry:
     """Return the lot and the expiry among an event's fields, whose names are expanded. The ``ilmd`` takes priority."""
     ilmd = {expand_compact_uri(name, prefixes): value for name, value in fields.get("ilmd", {}).items()}
     lots, expiries = zip(*_candidates(ilmd), *_candidates(fields), strict=True)
-    return LotFields(*(next((each for each in found if each not in (None, "")), None) for found in (lots, expiries)))
+    return RawLotAndExpiry(
+        *(next((each for each in found if each not in (None, "")), None) for found in (lots, expiries))
+    )
 
 
-def _candidates(fields: Json) -> Iterator[LotFields]:
+def _candidates(fields: Json) -> Iterator[RawLotAndExpiry]:
     for namespace, lot, expiry in (*_GS1_FIELDS, *_US_HEALTHCARE_FIELDS):
-        yield LotFields(fields.get(namespace + lot), fields.get(namespace + expiry))
+        yield RawLotAndExpiry(fields.get(namespace + lot), fields.get(namespace + expiry))
     for extension in _objects(fields.get(_SAP)):
         for attributes in _objects(extension.get("ObjAttributes") or extension.get("objAttributes")):
-            yield LotFields(attributes.get("LOTNO"), attributes.get("DATEX"))
+            yield RawLotAndExpiry(attributes.get("LOTNO"), attributes.get("DATEX"))
     optel = {str(each.get("name")).upper(): each.get("rdf:value") for each in _objects(fields.get(_OPTEL))}
-    yield LotFields(optel.get("BATCH"), optel.get("EXPIRY"))
+    yield RawLotAndExpiry(optel.get("BATCH"), optel.get("EXPIRY"))
 
 
 def _objects(value: object) -> list[Json]:
@@ -224,7 +230,7 @@ def parse_expiry_s(expiry: str) -> int:
     """Return the last second of an expiry date: a day such as ``2029-06-30``, perhaps with a time or zone, or a month.
 
     Raises:
-        TradeError: it is neither.
+        SupplyChainError: it is neither.
     """
     zoned = _ZONED_DAY.fullmatch(expiry)
     day = zoned[1] if zoned else expiry.partition("T")[0]
@@ -233,7 +239,7 @@ def parse_expiry_s(expiry: str) -> int:
             day = f"{month[1]}-{monthrange(int(month[1][:4]), int(month[1][5:]))[1]}"
         return int(datetime.fromisoformat(f"{day}T23:59:59+00:00").timestamp())
     except (ValueError, IndexError):
-        raise TradeError("epcis.incomplete", "the expiry must be YYYY-MM-DD or YYYY-MM", "ilmd") from None
+        raise SupplyChainError("epcis.incomplete", "the expiry must be YYYY-MM-DD or YYYY-MM", "ilmd") from None
 
 
 # --- Later shipments of the same goods --------------------------------------------------------------------------------
@@ -243,7 +249,7 @@ class ShippingEvent(NamedTuple):
     """A shipping event with its goods. They are read once, because thousands of events may come before it."""
 
     event: AnyEvent
-    goods: NamedGoods
+    goods: PacksAndContainers
 
 
 class ShippingEventIndex:

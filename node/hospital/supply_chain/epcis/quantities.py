@@ -13,7 +13,7 @@ from caretrace.protocol.product_state import HOLDINGS, LOTS, HoldingEntry, unit_
 from node.hospital.supply_chain.epcis.comparison import (
     ANNOUNCEMENT_PAUSE_S,
     ANNOUNCEMENT_TRIES,
-    EventAttribution,
+    EventActorResolver,
     UnconfirmedEventError,
 )
 from node.hospital.supply_chain.epcis.model import AnyEvent, Quantity, gs1_identifiers, parse_timestamp_ms
@@ -28,8 +28,8 @@ from node.hospital.supply_chain.lot_stock import Preference
 from node.hospital.supply_chain.operations import Lot
 from node.hospital.supply_chain.sending import Submission
 from node.hospital.supply_chain.serials import placeholder_serials
-from node.hospital.supply_chain.stock import Pack, TradeError
-from node.hospital.supply_chain.wiring import SupplyChain
+from node.hospital.supply_chain.stock import Pack, SupplyChainError
+from node.hospital.supply_chain.wiring import SupplyChainComponents
 from node.ledger.contracts.entries import is_member_or_successor
 from storage.ledger import Ledger
 
@@ -50,38 +50,40 @@ def pack_counts_by_lot(quantities: Iterable[Quantity]) -> PackCounts:
 class QuantityEventExecutor:
     """Tells which member performed an event about quantities, and chooses the packs for it."""
 
-    def __init__(self, trade: SupplyChain, ledger: Ledger) -> None:
-        """Submit transactions through ``trade``."""
-        self._trade = trade
+    def __init__(self, supply_chain: SupplyChainComponents, ledger: Ledger) -> None:
+        """Submit transactions through ``supply_chain``."""
+        self._supply_chain = supply_chain
         self._ledger = ledger
-        self._origin = EventAttribution(trade, ledger)
+        self._origin = EventActorResolver(supply_chain, ledger)
 
     def of(self, quantities: Iterable[Quantity], containers: Sequence[str] = ()) -> PackCounts:
         """Return the packs of lots that have no serial numbers, without those that are in these closed containers."""
         counts = PackCounts(
             {lot: count for lot, count in pack_counts_by_lot(quantities).items() if self._origin.is_unserialised(*lot)}
         )
-        for sscc in filter(self._trade.containers.is_closed, containers if counts else ()):
-            for _, entry in self._trade.containers.closed(sscc):
+        for sscc in filter(self._supply_chain.containers.is_closed, containers if counts else ()):
+            for _, entry in self._supply_chain.containers.closed(sscc):
                 counts -= self._directly_in(entry)
         return counts
 
     def _directly_in(self, entry: HoldingEntry) -> PackCounts:
         counts = PackCounts()
         for stock in entry.stock:
-            _, lot = self._trade.stock.series_and_lot(stock.series)
+            _, lot = self._supply_chain.stock.series_and_lot(stock.series)
             counts[lot.gtin, lot.lot] += unit_count(stock.runs)
         return counts
 
     def choose(self, counts: PackCounts, preference: Preference, inside: bytes | None = None) -> list[Pack]:
-        """Return packs of these lots; see ``LotStock.choose``."""
-        choose = self._trade.lot_stock.choose
+        """Return packs of these lots; see ``LotStockLocator.choose``."""
+        choose = self._supply_chain.lot_stock.choose
         return [pack for lot, count in counts.items() for pack in choose(*lot, count, preference, inside)]
 
     def to_give(self, counts: PackCounts) -> list[Pack]:
-        """Return packs of these lots; see ``LotStock.choose_for_dispensing``."""
+        """Return packs of these lots; see ``LotStockLocator.choose_for_dispensing``."""
         return [
-            pack for lot, count in counts.items() for pack in self._trade.lot_stock.choose_for_dispensing(*lot, count)
+            pack
+            for lot, count in counts.items()
+            for pack in self._supply_chain.lot_stock.choose_for_dispensing(*lot, count)
         ]
 
     def is_partners(self, event: AnyEvent, counts: PackCounts) -> bool:
@@ -101,14 +103,18 @@ class QuantityEventExecutor:
 
     def _first_arrival_ms(self, lot: Lot, *, is_shipment_enough: bool) -> int | None:
         """Return when packs of a lot first came here; None if this member made them, or the time is unknown."""
-        book, state, times = self._trade.book, self._ledger.state, list[int]()
-        if is_member_or_successor(self._trade.member, self._trade.lot_stock.entry(*lot).member, state):
+        stock_store, state, times = self._supply_chain.stock_store, self._ledger.state, list[int]()
+        if is_member_or_successor(self._supply_chain.member, self._supply_chain.lot_stock.entry(*lot).member, state):
             return None
-        holdings = (holding for series in self._trade.lot_stock.series(*lot) for holding in book.holdings_with(series))
-        for shipment in {shipment for holding in holdings for shipment in book.lineage_of(holding)}:
-            terms = book.terms_of(shipment)
-            if terms is not None and is_member_or_successor(self._trade.member, terms.parties.receiver, state):
-                arrived_ms = book.arrived_ms(shipment)
+        holdings = (
+            holding
+            for series in self._supply_chain.lot_stock.series(*lot)
+            for holding in stock_store.holdings_with(series)
+        )
+        for shipment in {shipment for holding in holdings for shipment in stock_store.lineage_of(holding)}:
+            terms = stock_store.terms_of(shipment)
+            if terms is not None and is_member_or_successor(self._supply_chain.member, terms.parties.receiver, state):
+                arrived_ms = stock_store.arrived_ms(shipment)
                 if arrived_ms is None and not is_shipment_enough:
                     return None
                 times.append(terms.parties.time_s * 1000 if arrived_ms is None else arrived_ms)
@@ -118,7 +124,7 @@ class QuantityEventExecutor:
         """Commission packs of these lots. Return None if they are another member's, and on the ledger.
 
         Raises:
-            TradeError: the ledger would refuse one of the lots. Then none is commissioned.
+            SupplyChainError: the ledger would refuse one of the lots. Then none is commissioned.
             UnconfirmedEventError: another member has to commission them, or the event has no expiry.
         """
         new: list[tuple[str, str, int, list[str]]] = []
@@ -130,20 +136,20 @@ class QuantityEventExecutor:
                 continue
             if count > SERIES_UNITS_MAX:
                 detail = f"one event can commission at most {SERIES_UNITS_MAX} packs of a lot"
-                raise TradeError("product.too_large", detail, "quantityList")
+                raise SupplyChainError("product.too_large", detail, "quantityList")
             expiry_s = parse_expiry_s(expiry) if isinstance(expiry, str) else entry and entry.expiry_s
             if not expiry_s:
                 raise UnconfirmedEventError("lot")
             new.append((gtin, lot, expiry_s, placeholder_serials(count)))
         for each in new if len(new) > 1 else ():
-            await self._trade.desk.check_commission(*each)
-        return [await self._trade.desk.commission(*each) for each in new] or None
+            await self._supply_chain.shipping.check_commission(*each)
+        return [await self._supply_chain.shipping.commission(*each) for each in new] or None
 
     async def receive_or_cancel(self, event: AnyEvent, counts: PackCounts) -> list[Submission]:
         """Receive packs, or cancel their shipment.
 
         Raises:
-            TradeError: too few loose packs are in transit. Then nothing changes.
+            SupplyChainError: too few loose packs are in transit. Then nothing changes.
         """
         is_arriving = business_step_of(event) in RECEIVING
         shares, missing = self._shares(event, counts, is_arriving=is_arriving)
@@ -152,15 +158,17 @@ class QuantityEventExecutor:
                 await trio.sleep(ANNOUNCEMENT_PAUSE_S)
                 shares, missing = self._shares(event, counts, is_arriving=is_arriving)
         for (_, lot), count in missing.items():
-            detail = f"{count} of these packs of lot {lot} are not on their way"
+            detail = f"{count} of these packs of lot {lot} are not in transit"
             detail += ": their shipment may be received or refused already, or they are in a container: name its SSCC"
-            raise TradeError("product.not_receiver" if is_arriving else "product.not_holder", detail, "quantityList")
-        answers, done = self._trade.answers, list[Submission]()
+            raise SupplyChainError(
+                "product.not_receiver" if is_arriving else "product.not_holder", detail, "quantityList"
+            )
+        answers, done = self._supply_chain.partial_shipments, list[Submission]()
         for shipment, share in shares.items():
             things = answers.inside(shipment, self.choose(share, "usable first", shipment), [])
             done += await (answers.receive if is_arriving else answers.cancel)(shipment, things)
             if is_arriving:
-                self._trade.book.record_arrival(shipment, parse_timestamp_ms(event.event_time))
+                self._supply_chain.stock_store.record_arrival(shipment, parse_timestamp_ms(event.event_time))
         return done
 
     def _shares(
@@ -170,7 +178,7 @@ class QuantityEventExecutor:
 
         If the event's documents are those of some shipments, it means only these.
         """
-        book, state = self._trade.book, self._ledger.state
+        stock_store, state = self._supply_chain.stock_store, self._ledger.state
         documents = {each.biz_transaction[:128] for each in event.biz_transaction_list}
         ends = (
             [each.source for each in event.source_list]
@@ -179,16 +187,20 @@ class QuantityEventExecutor:
         )
         partners = set(filter(None, map(self._origin.member_of, ends)))
         fitting: dict[bytes, bool] = {}
-        for shipment in book.shipments():
-            terms = book.terms_of(shipment)
+        for shipment in stock_store.shipments():
+            terms = stock_store.terms_of(shipment)
             assert terms is not None, "the book lists the shipments whose terms it has"
             sender, receiver = self._origin.parties(terms)
             own, other = (receiver, sender) if is_arriving else (sender, receiver)
-            if own == self._trade.member and (not partners or other in partners) and HOLDINGS.get(state, shipment):
+            if (
+                own == self._supply_chain.member
+                and (not partners or other in partners)
+                and HOLDINGS.get(state, shipment)
+            ):
                 fitting[shipment] = not documents.isdisjoint(terms.parties.documents)
         is_named = any(fitting.values())
         shares, missing = dict[bytes, PackCounts](), counts.copy()
-        for shipment, entry in self._trade.arrivals.shipments_in_transit(leaving=not is_arriving):
+        for shipment, entry in self._supply_chain.arrivals.shipments_in_transit(leaving=not is_arriving):
             if fitting.get(shipment) == is_named and (share := missing & self._directly_in(entry)):
                 shares[shipment], missing = share, missing - share
         return shares, missing

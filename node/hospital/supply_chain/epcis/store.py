@@ -22,8 +22,8 @@ from node.hospital.supply_chain.epcis.model import (
     BUSINESS_STEP,
     DISPOSITION,
     AnyEvent,
+    Gs1Vocabulary,
     Json,
-    Vocabulary,
     canonical_uri,
     gs1_identifiers,
     normalised_event_id,
@@ -533,7 +533,7 @@ def _known(known: frozenset[str]) -> Callable[[str], str]:
     return read
 
 
-def _word(vocabulary: Vocabulary) -> Callable[[str], str]:
+def _word(vocabulary: Gs1Vocabulary) -> Callable[[str], str]:
     return lambda value: vocabulary_uri(value, vocabulary)
 
 

@@ -10,7 +10,7 @@ import trio
 from caretrace.protocol.barcodes import digital_link
 from caretrace.protocol.product import Level, LotRecalled, lot_id
 from caretrace.protocol.product_state import LOTS, SERIES
-from node.hospital.supply_chain.epcis.comparison import DispositionChecker, EventAttribution
+from node.hospital.supply_chain.epcis.comparison import DispositionChecker, EventActorResolver
 from node.hospital.supply_chain.epcis.model import (
     Json,
     TransformationEvent,
@@ -22,8 +22,8 @@ from node.hospital.supply_chain.epcis.quantities import pack_counts_by_lot
 from node.hospital.supply_chain.epcis.store import EventStore, StoreFullError
 from node.hospital.supply_chain.operations import Lot
 from node.hospital.supply_chain.sending import Submission
-from node.hospital.supply_chain.stock import Pack, TradeError
-from node.hospital.supply_chain.wiring import SupplyChain
+from node.hospital.supply_chain.stock import Pack, SupplyChainError
+from node.hospital.supply_chain.wiring import SupplyChainComponents
 from storage.ledger import Ledger
 
 log = logging.getLogger("caretrace.epcis")
@@ -131,7 +131,7 @@ class TransformationTracker:
         """Before an event makes packs, check that all inputs in other events of the transformation could be used.
 
         Raises:
-            TradeError: an input could not be used here, or expires before ``expiry_s``.
+            SupplyChainError: an input could not be used here, or expires before ``expiry_s``.
         """
         name = _part(event).name
         if name is None:
@@ -141,11 +141,11 @@ class TransformationTracker:
         codes += [code for other, code in earlier.unused.items() if other != event_id]
         if codes:
             detail = "another event of this transformation has inputs that this member cannot use"
-            raise TradeError(codes[0], detail, "transformationID")
+            raise SupplyChainError(codes[0], detail, "transformationID")
         ends_s = (*earlier.ends_s.values(), self._ends_s.get(name, expiry_s))
         if min(ends_s) < expiry_s:
             detail = "an input pack expires earlier: repackaging cannot extend the expiry"
-            raise TradeError("product.wrong_expiry", detail, "ilmd")
+            raise SupplyChainError("product.wrong_expiry", detail, "ilmd")
 
 
 def order_inputs_first(events: Sequence[Json]) -> list[int]:
@@ -183,13 +183,13 @@ class RecallPropagator:
     single packs.
     """
 
-    def __init__(self, trade: SupplyChain, ledger: Ledger, store: EventStore) -> None:
-        """Read events from ``store``, and submit transactions through ``trade``."""
-        self._trade = trade
+    def __init__(self, supply_chain: SupplyChainComponents, ledger: Ledger, store: EventStore) -> None:
+        """Read events from ``store``, and submit transactions through ``supply_chain``."""
+        self._supply_chain = supply_chain
         self._ledger = ledger
         self._store = store
-        self._conditions = DispositionChecker(trade, ledger)
-        self._origin = EventAttribution(trade, ledger)
+        self._conditions = DispositionChecker(supply_chain, ledger)
+        self._origin = EventActorResolver(supply_chain, ledger)
 
     async def on_recall(self, event: LotRecalled) -> None:
         """Put packs into quarantine that were made from recalled ones. This member then decides about them.
@@ -200,11 +200,11 @@ class RecallPropagator:
         """
         refusals = 0
         while refusals < REFUSALS_MAX:
-            made, errors = await self._made_from(event), list[TradeError]()
+            made, errors = await self._made_from(event), list[SupplyChainError]()
             for stop in (self._put_aside_after, self._recall_dispensed):
                 try:
                     await stop(event, made)
-                except TradeError as error:
+                except SupplyChainError as error:
                     errors.append(error)
             if not errors:
                 return
@@ -225,16 +225,16 @@ class RecallPropagator:
         """Put packs, and all packs of lots, into quarantine if this member made them and they are in use.
 
         Raises:
-            TradeError: a transaction is refused, or is in no block in time.
+            SupplyChainError: a transaction is refused, or is in no block in time.
         """
         made, put_aside, calls = list(dict.fromkeys(self._packs_of(uris))), 0, list[Submission]()
         for first in range(0, len(made), PACKS_TOGETHER_MAX):
             packs = [pack for pack in made[first : first + PACKS_TOGETHER_MAX] if await self._is_in_use(pack)]
             if packs:
-                calls += await self._trade.counter.quarantine(packs, "suspect")
+                calls += await self._supply_chain.dispensing.quarantine(packs, "suspect")
                 put_aside += len(packs)
         for done in calls:
-            await self._trade.settlement.wait_for(done.transaction)
+            await self._supply_chain.commit_waiter.wait_for(done.transaction)
         return put_aside
 
     async def _recall_dispensed(self, event: LotRecalled, uris: Iterable[str]) -> None:
@@ -242,7 +242,7 @@ class RecallPropagator:
         for pack in await trio.to_thread.run_sync(self._dispensed, uris):
             lots[pack.gtin, self._conditions.lot_of(pack).lot].append(pack)
         for (gtin, lot), packs in lots.items():
-            await self._trade.counter.recall(gtin, lot, packs, cast(Level, event.level))
+            await self._supply_chain.dispensing.recall(gtin, lot, packs, cast(Level, event.level))
             log.warning(
                 "%d dispensed packs of lot %s of %s came from recalled ones, and are recalled", len(packs), lot, gtin
             )
@@ -263,7 +263,7 @@ class RecallPropagator:
 
         If the ledger refuses, the event still counts, and ``on_recall`` still stops the packs.
         """
-        if not self._trade.lots.is_supported:
+        if not self._supply_chain.lots.is_supported:
             return
         used = await trio.to_thread.run_sync(self._lots_of, event.input_epc_list)
         used += [(each["01"], each["10"]) for each in lots_in(event.input_quantity_list)]
@@ -274,9 +274,11 @@ class RecallPropagator:
         for lot in dict.fromkeys(made):
             if self._origin.is_maker(lot[0]):
                 try:
-                    for done in await self._trade.lots.derive(lot, self._trade.lots.new_sources(lot, used)):
-                        await self._trade.settlement.wait_for(done.transaction)
-                except TradeError as error:
+                    for done in await self._supply_chain.lots.derive(
+                        lot, self._supply_chain.lots.new_sources(lot, used)
+                    ):
+                        await self._supply_chain.commit_waiter.wait_for(done.transaction)
+                except SupplyChainError as error:
                     log.error("cannot record the source lots of lot %s of %s on the ledger: %s", lot[1], lot[0], error)
 
     def _lots_of(self, uris: Iterable[str]) -> list[Lot]:
@@ -312,7 +314,7 @@ class RecallPropagator:
         for pack in goods_in_uris([uri]).packs:
             try:
                 return _lot_uri(pack.gtin, self._conditions.lot_of(pack).lot)
-            except TradeError:
+            except SupplyChainError:
                 return None
         return None
 
@@ -322,23 +324,25 @@ class RecallPropagator:
             elements = gs1_identifiers(uri) or {}
             if "01" in elements and "10" in elements and "21" not in elements:
                 lot = lot_id(elements["01"], elements["10"])
-                for series in self._trade.serials.series():
+                for series in self._supply_chain.serials.series():
                     entry = SERIES.get(self._ledger.state, series)
                     if entry is not None and entry.lot == lot:
-                        yield from (Pack(elements["01"], serial) for serial in self._trade.serials.serials_of(series))
+                        yield from (
+                            Pack(elements["01"], serial) for serial in self._supply_chain.serials.serials_of(series)
+                        )
             yield from goods_in_uris([uri]).packs
 
     def _is_recalled(self, pack: Pack, lot: str) -> bool:
         """Tell whether a pack of this lot is recalled now. An earlier recall may have been cleared since."""
         try:
             return self._conditions.are_recalled([pack._replace(lot=lot)], [])
-        except TradeError:
+        except SupplyChainError:
             return False  # The ledger does not have it in this lot.
 
     async def _is_in_use(self, pack: Pack) -> bool:
         if not self._origin.is_maker(pack.gtin):
             return False
-        shown = await self._trade.verification.judge(pack, with_proof=False)
+        shown = await self._supply_chain.verification.judge(pack, with_proof=False)
         return shown.verdict == "genuine"
 
 

@@ -15,7 +15,7 @@ from node.hospital.access_log.ingest import (
     AHEAD,
     TWICE,
     AuditEventIngester,
-    EventError,
+    InvalidAuditEventError,
     Report,
     UnreadableInputError,
     parse_event_time,
@@ -234,7 +234,7 @@ def test_every_usual_form_of_a_time_gives_the_same_moment() -> None:
     ["01/02/2026 09:15", "2026-12-20", "20.12.2026", "2026-13-20 09:15", "2026-12-20 09:15 EST", "0001-01-01 00:00"],
 )
 def test_an_unclear_time_is_refused(text: str) -> None:
-    with pytest.raises(EventError):
+    with pytest.raises(InvalidAuditEventError):
         parse_event_time(text, EHR, "")
 
 
@@ -245,7 +245,7 @@ def test_the_settings_decide_the_order_of_a_date_and_its_zone() -> None:
     ]
 
     assert read_as[1] - read_as[0] == 30 * 86_400_000
-    with pytest.raises(EventError):
+    with pytest.raises(InvalidAuditEventError):
         parse_event_time("2026-12-20 09:15", LogSourceSettings(), "")
 
 

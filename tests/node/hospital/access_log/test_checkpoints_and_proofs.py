@@ -19,7 +19,7 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import typed_id
 from caretrace.protocol.people import Delegate
 from caretrace.protocol.receipt import Proven, verify_receipt
-from cli.access_log import show_repeated_reads
+from cli.access_log import show_permit_reuse
 from node.hospital.access_log import checkpoints
 from node.hospital.access_log.checkpoints import CheckpointWorker
 from node.hospital.access_log.entries import (
@@ -101,7 +101,7 @@ class Logged(Hospitals):
     def sealed(self) -> dict[int, list[str]]:
         """Who has looked, by seal, after the check."""
         names = {name.digest: name.text for page in self.pages() for name in page.names}
-        return {part.seal.number: [names[line.who] for line in part.lines] for part in self.checked().sealed}
+        return {part.seal.number: [names[line.who] for line in part.lines] for part in self.checked().checkpointed}
 
 
 @pytest.fixture
@@ -321,7 +321,7 @@ def shown_by_command(logged: Logged, get: Callable[..., Any]) -> Any:
     )
     with click.Context(click.Command("patient")) as context:
         context.meta["as_json"] = False
-        return show_repeated_reads(session, DID, {"from": None, "to": None}, "table")
+        return show_permit_reuse(session, DID, {"from": None, "to": None}, "table")
 
 
 async def test_the_command_shows_the_repeats_and_which_of_them_are_checked(logged: Logged, tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from node.hospital.access_log import databases, patients
 from node.hospital.access_log.anomaly_rules import ReviewScope
 from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.cipher import DAMAGED
-from node.hospital.mail.mailer import BlockScanProgress, Mailbox, MailStore, QueuedNotification, Subscriber
+from node.hospital.mail.mailer import BlockScanProgress, MailStore, NotificationAddress, QueuedNotification, Subscriber
 from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.runtime.at_rest import EncryptionMigration, decrypt_home
 from tests.node.hospital.access_log import planted_log
@@ -129,13 +129,15 @@ def test_a_damaged_text_is_shown_as_such_and_fails_the_check_of_its_seal(tmp_pat
 
 async def test_addresses_and_key_boxes_of_the_previous_release_move_to_the_store_and_back(tmp_path: Path) -> None:
     home, pia = Home(tmp_path), b"p" * 32
-    to = Mailbox(id="m", address="pia@example.org", language="en", names=False, key=pia, code="", asked_ms=NOW)
+    to = NotificationAddress(
+        id="m", address="pia@example.org", language="en", names=False, key=pia, code="", asked_ms=NOW
+    )
     note = QueuedNotification(pia, to, "key", NOW, pia)
 
     def stored() -> tuple[object, ...]:
         with closing(store_in(tmp_path)) as store:
             mail, boxes = MailStore(home.mail_file, CUSTODIAN, store), WrappedKeyBackupStore(home.key_boxes_file, store)
-            return mail.subscriber(pia), mail.due(NOW, 1)[0].notes, boxes.find(b"place"), boxes.missed(pia)
+            return mail.subscriber(pia), mail.due(NOW, 1)[0].notifications, boxes.find(b"place"), boxes.missed(pia)
 
     with closing(store_in(tmp_path)) as store:
         MailStore(home.mail_file, CUSTODIAN, store).keep(pia, Subscriber(to), [note], BlockScanProgress(0), NOW)

@@ -15,7 +15,7 @@ from node.hospital.access_log import expiry
 from node.hospital.access_log.anomaly_rules import ReviewScope
 from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.entries import Access, Line
-from node.hospital.access_log.store import AccessLogError, LoggedUser
+from node.hospital.access_log.store import AccessLogStorageError, LoggedUser
 from tests.support.store_damage import store_in
 
 NOW, DAY = 1_797_754_500_000, 86_400_000
@@ -100,7 +100,7 @@ async def test_old_months_are_deleted_each_hour_also_after_a_failure(
     def failing_once(now_ms: int, years: int) -> list[str]:
         tried.append(now_ms)
         if len(tried) == 1:
-            raise AccessLogError("the disk is full")
+            raise AccessLogStorageError("the disk is full")
         return expire(now_ms, years)
 
     async def at_once(work, *arguments):

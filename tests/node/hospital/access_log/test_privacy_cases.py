@@ -3,7 +3,7 @@
 from dataclasses import replace
 from datetime import date
 
-from node.hospital.access_log.anomaly_rules import PersonTraits, StaffMember
+from node.hospital.access_log.anomaly_rules import NormalisedDemographics, StaffMember
 from node.hospital.access_log.cases import AccessFeatures, CareRelationship, find_privacy_cases
 
 
@@ -16,12 +16,12 @@ def look(
 ) -> AccessFeatures:
     """A look by somebody whose id begins with their department."""
     return AccessFeatures(
-        staffer=StaffMember(who, PersonTraits(), is_listed=True),
+        staff_member=StaffMember(who, NormalisedDemographics(), is_listed=True),
         group=who.partition(" ")[0],
         role=role,
         patient=patient,
-        traits=PersonTraits(),
-        tie=tie,
+        traits=NormalisedDemographics(),
+        relationship=tie,
         kinship=kinship,
         day=date(2026, 11, 3),
         is_night=False,
@@ -41,7 +41,10 @@ def wards(count: int, people: int, patients: int, role: str, job: str = "") -> l
 
 
 def cases_in(looks: list[AccessFeatures]) -> list[tuple[str, set[str]]]:
-    return [(case.kind, {looks[at].staffer.id for at in case.looks}) for case in find_privacy_cases(looks).cases]
+    return [
+        (case.kind, {looks[at].staff_member.id for at in case.reasons_by_access})
+        for case in find_privacy_cases(looks).cases
+    ]
 
 
 def test_physicians_are_not_compared_with_nurses_also_where_they_are_few() -> None:
@@ -80,7 +83,7 @@ def test_somebody_who_barely_stands_out_still_counts_in_a_crowd() -> None:
 
     cases = cases_in(wards(4, 24, 5, "nurse") + consults + crowd)
 
-    assert ("many-people", {each.staffer.id for each in crowd}) in cases
+    assert ("many-people", {each.staff_member.id for each in crowd}) in cases
 
 
 def test_a_service_may_look_at_a_colleague_but_not_at_length() -> None:

@@ -26,7 +26,7 @@ from node.home import Home
 from node.hospital.backup.backups import TIME_FORMAT
 from node.hospital.backup.sets import BackupFolder
 from node.hospital.vault.folder import BlobFolder, PrivateFolder
-from node.hospital.vault.rows import SCHEMA, encrypt_row, row_tag
+from node.hospital.vault.rows import SCHEMA, encrypt_row, row_lookup_tag
 from node.hospital.vault.store import CustodyStore
 from node.hospital.vault.store_files import StoreFiles
 from node.hospital.vault.vault import SMALL_BYTES_MAX, Vault
@@ -64,7 +64,11 @@ def fill(folder: Path, size: int) -> None:
         database.executescript("PRAGMA synchronous = OFF; DROP INDEX by_tag")
         for first in range(1000, size + 1000, 1000):
             rows = [
-                (slot := keys.take_slot(), row_tag(keys.index_key, name), encrypt_row(keys.key(slot), name, content))
+                (
+                    slot := keys.take_slot(),
+                    row_lookup_tag(keys.index_key, name),
+                    encrypt_row(keys.key(slot), name, content),
+                )
                 for number in range(first, first + 1000)
                 for name, content in rows_of(number, vault).items()
             ]

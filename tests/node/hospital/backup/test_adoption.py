@@ -27,12 +27,12 @@ from node.hospital.access_log.login_journal import decrypt_journals
 from node.hospital.access_log.store import Complaint
 from node.hospital.backup.backups import AdoptedPredecessorBackup, adopt_predecessor_backup, create_backup
 from node.hospital.backup.sets import OLD_KEY_FILE, BackupError, BackupFolder
-from node.hospital.mail.mailer import BlockScanProgress, Mailbox, MailStore, Subscriber
+from node.hospital.mail.mailer import BlockScanProgress, MailStore, NotificationAddress, Subscriber
 from node.hospital.member.custodian import payer_for
 from node.hospital.people import demographics_store, mrn_index, unclaimed
 from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.key_backups import KeyBox, KeyBoxList
-from node.hospital.people.unclaimed import IdentityCheck, Objection
+from node.hospital.people.unclaimed import ChartOptOut, IdentityCheck
 from node.hospital.records.held_records import load_part_links
 from node.hospital.records.patient_transfers import PatientTransferWorker
 from node.hospital.records.store_maintenance import StaleKeyCleaner
@@ -114,21 +114,22 @@ class Merger(Hospitals):
         east = self.east
         same = ("custodian", "data_keys", "vault", "label_keys", "wholes", "known", "key_boxes", "staff", "own_log")
         parts = SimpleNamespace(
-            **{name: getattr(east, name) for name in (*same, "mailer", "trade", "context", "deposits", "forgetting")},
-            closures=east.closures,
+            **{name: getattr(east, name) for name in (*same, "mailer", "trade", "context", "forgetting")},
+            uploads=east.deposits,
+            chart_holds=east.closures,
             messages=east.messages,
             config=SimpleNamespace(name="east"),
             opened=SimpleNamespace(ledger=self.chain.kept),
             genesis=self.chain.genesis,
             patient_names=self.names(east),
-            patient_numbers=east.patient_numbers,
+            mrn_index=east.patient_numbers,
             capture=SimpleNamespace(store=None),
             trade_problem="",
-            newcomers=PatientTransferWorker(east.context, east.data_keys, east.labels, east.key_boxes),
+            patient_transfers=PatientTransferWorker(east.context, east.data_keys, east.labels, east.key_boxes),
             stale_keys=StaleKeyCleaner(east.context, east.vault, east.data_keys, lambda: None),
         )
         async with erasing(self.chain, east) as parts.erasures:
-            adoptions, parts.followers = (
+            adoptions, parts.workers = (
                 PredecessorBackupImporter(self.home, parts),
                 [parts.erasures, east.deposits.registrations, *east.trade.followers],
             )
@@ -232,8 +233,8 @@ async def test_a_successor_confirms_no_erasure_while_the_backup_still_has_the_ke
 
 
 async def test_a_successor_keeps_the_objections_and_the_checks_of_identity(merger: Merger) -> None:
-    cause, desk = mrn_index.ChangeCause(1, "Carla", ""), merger.north.registrar
-    desk.objections.add(Objection("urn:north|4712", cause))
+    cause, desk = mrn_index.ChangeAttribution(1, "Carla", ""), merger.north.registrar
+    desk.objections.add(ChartOptOut("urn:north|4712", cause))
     desk.checks.add(PIA.key, IdentityCheck(bytes(32), "photo-id", cause))
     merger.back_up()
     merger.vote()
@@ -275,7 +276,7 @@ async def test_all_that_north_kept_for_people_arrives_once_and_nobody_gets_anoth
     )
     boxes = encode(KeyBoxList(chain.genesis.chain_id, PIA.key, 1, 0, None, (box,)))
     await north.key_boxes.change(PIA.key, encode((boxes, PIA.key, sign(PIA.seed, b"CARETRACE/key-boxes/1" + boxes))))
-    mailbox = Mailbox(
+    mailbox = NotificationAddress(
         id="m", address="pia@example.org", language="en", names=False, key=PIA.key, code="", asked_ms=now_ms
     )
     MailStore(merger.old.mail_file, north.custodian, north.store).keep(
@@ -290,7 +291,7 @@ async def test_all_that_north_kept_for_people_arrives_once_and_nobody_gets_anoth
     merger.old.logins_folder.mkdir(exist_ok=True)
     for name, content in (("a" * 64, b"a kept key"), ("journal-2027-01.jsonl", b"one\ntwo\n")):
         (merger.old.logins_folder / name).write_bytes(content)
-    goods = north.trade.book.new_key()
+    goods = north.trade.stock_store.new_key()
     await trio.to_thread.run_sync(merger.back_up)
     merger.vote()
 
@@ -299,17 +300,17 @@ async def test_all_that_north_kept_for_people_arrives_once_and_nobody_gets_anoth
         assert await merger.take_in() == []
 
     pia, pat = merger.names(east).by_did(PIA.key), merger.names(east).by_mrn(NUMBER)
-    assert (pia.person.family, pia.numbers, pat.did) == (
+    assert (pia.person.family, pia.mrns, pat.did) == (
         "Weiss",
         (f"urn:caretrace:patient-number:north:{NUMBER}",),
         PAT.key,
     )
-    assert [(each.line.source, each.role) for each in east.own_log.entries_of(pia.numbers).lines] == [
+    assert [(each.line.source, each.role) for each in east.own_log.entries_of(pia.mrns).lines] == [
         ("north/ehr", "clerk")
     ] * 2
     assert (east.own_log.entries_of([NUMBER]).lines, east.own_log.sources()) == ([], [])
     await east.sealer.checkpoint_if_due()
-    assert [len(each.lines) for each in east.own_log.page(pia.numbers[0]).sealed] == [2]
+    assert [len(each.lines) for each in east.own_log.page(pia.mrns[0]).sealed] == [2]
     assert [each.number for each in east.own_log.complaints_of([encode_did(PIA.key)])] == ["north/17"]
     assert set(load_part_links(east.data_keys, PIA.key).all) == {(merger.record, part)}
     assert await east.key_boxes.find(box.place) == box.sealed
@@ -317,14 +318,14 @@ async def test_all_that_north_kept_for_people_arrives_once_and_nobody_gets_anoth
     assert (merger.home.logins_folder / ("a" * 64)).read_bytes() == b"a kept key"
     decrypt_journals(merger.home.logins_folder, east.custodian.encryption_secrets)
     assert (merger.home.logins_folder / "journal-2027-01.jsonl").read_bytes().split() == [b"one", b"two"]
-    assert east.trade.book.seed_of(goods) == north.trade.book.seed_of(goods)
+    assert east.trade.stock_store.seed_of(goods) == north.trade.stock_store.seed_of(goods)
 
 
 async def test_the_successor_reports_the_recalled_packs_that_it_adopts(merger: Merger) -> None:
     north, east, lot = merger.north.trade, merger.east.trade, lot_id(GTIN, LOT)
     vote_for(merger.chain, AssignPrefix("north", PREFIX, True), "north", "south", "west")
-    await north.desk.commission(GTIN, LOT, merger.chain.time_s + DAY_S, ["A1", "A2"])
-    await north.counter.recall(GTIN, LOT, [], 1)
+    await north.shipping.commission(GTIN, LOT, merger.chain.time_s + DAY_S, ["A1", "A2"])
+    await north.dispensing.recall(GTIN, LOT, [], 1)
     merger.back_up()
     merger.adopt()
     merger.vote()
@@ -332,7 +333,7 @@ async def test_the_successor_reports_the_recalled_packs_that_it_adopts(merger: M
     async with trio.open_nursery() as nursery:
         for follower in east.followers:
             nursery.start_soon(follower.run)
-        await until(lambda: east.book.answered_ms is not None)
+        await until(lambda: east.stock_store.answered_ms is not None)
         assert await merger.take_in() == []
         await until(
             lambda: {"member": "east", "held": 2, "dispensed": 0} in as_json(east.inventory.of_lot(lot))["holders"]

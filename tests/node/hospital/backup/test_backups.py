@@ -19,7 +19,7 @@ from node.hospital.access_log.entries import Line
 from node.hospital.backup.archive import unpack_set
 from node.hospital.backup.backups import restore_home
 from node.hospital.backup.encryption import encrypt_to_file
-from node.hospital.backup.sets import BackupError, move_restored_log
+from node.hospital.backup.sets import BackupError, move_restored_access_log
 from node.hospital.member.custodian import Custodian
 from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.key_backups import WrappedKeyBackupStore
@@ -96,7 +96,7 @@ def test_patients_names_and_the_notes_of_searches_come_back(north: Hospital, tmp
         Demographics("Otto", "Weiss", "1951-02-09"),
         SearchLogEntry(time_ms=0, who="kim", member="north", number="4712"),
     )
-    names(north.home).store_typed("kis|4712", otto)
+    names(north.home).store_manually_entered("kis|4712", otto)
     PatientSearchLog(north.home.logins_folder, custodian).add(note)
 
     north.restore(north.back_up().name, other)
@@ -359,7 +359,7 @@ def test_the_access_log_comes_back_from_a_backup_that_was_made_while_it_was_open
         unpack_set(north.backups, name, [north.identity], lambda _: other.path.joinpath)
         # The first release refuses a backup with any other folder.
         assert {path.name for path in other.path.iterdir() if path.is_dir()} == {"keys", "trade"}
-        move_restored_log(other.key_file.parent, other.access_log_folder)
+        move_restored_access_log(other.key_file.parent, other.access_log_folder)
     else:
         north.restore(name, other)
 

@@ -12,7 +12,7 @@ import pytest
 from node.home import Home
 from node.hospital.backup import chunk_cache, store_copy
 from node.hospital.vault.rows import KEY_BYTES, SCHEMA
-from node.hospital.vault.store_files import count_records
+from node.hospital.vault.store_files import count_data_keys_and_blob_rows
 from node.hospital.vault.vault import blob_row_name
 from tests.support.backup_home import Hospital
 from tests.support.store_damage import flip, slot_of, store_in
@@ -60,7 +60,7 @@ def test_each_set_has_the_rows_and_the_counts_of_its_store(north: Hospital, tmp_
         north.restore(name, Home(tmp_path / name))
         with closing(store_in(tmp_path / name)) as restored, SCHEMA.transaction(north.store.place.database) as rows:
             copy = north.backups.load(name).store
-            assert (copy.records, copy.blobs) == count_records(rows)
+            assert (copy.records, copy.blobs) == count_data_keys_and_blob_rows(rows)
             assert dict(restored.rows(strict=True)) == dict(north.store.rows())
 
 
@@ -74,7 +74,7 @@ def test_a_damaged_key_is_named_when_its_turn_has_come_and_from_then_on(north: H
 def test_a_new_recipient_gets_all_chunks(north: Hospital) -> None:
     other = pyrage.x25519.Identity.generate()
 
-    made = store_copy.copy_store(north.store.place, north.backups, [other.to_public()])
+    made = store_copy.back_up_custody_store(north.store.place, north.backups, [other.to_public()])
 
     assert all(
         pyrage.decrypt((north.backups.keys_folder / each.sha256).read_bytes(), [other]) for each in made.copy.keys

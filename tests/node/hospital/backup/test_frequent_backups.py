@@ -13,7 +13,7 @@ from node.config import ConfigError
 from node.home import Home, load_config
 from node.hospital.backup import store_copy
 from node.hospital.backup.retention import sets_to_thin_out
-from node.hospital.backup.sets import TIME_FORMAT, BackupStatus, read_backup_status
+from node.hospital.backup.sets import TIME_FORMAT, LastBackupStatus, read_backup_status
 from node.runtime.alerts import backup_alerts
 from node.runtime.scheduled_backups import BackupScheduler
 from tests.support.backup_home import Hospital
@@ -105,7 +105,7 @@ def test_many_small_backups_are_joined(north: Hospital, tmp_path: Path, monkeypa
 
 @pytest.mark.parametrize(("minutes", "due"), [(14, []), (17, ["backup_old"]), (-2000, ["backup_old"])])
 def test_own_backups_are_late_after_three_periods(minutes: int, due: list[str]) -> None:
-    assert [duty.kind for duty in backup_alerts(BackupStatus(1), 0, 0, minutes * 60_000, 5)] == due
+    assert [duty.kind for duty in backup_alerts(LastBackupStatus(1), 0, 0, minutes * 60_000, 5)] == due
 
 
 @pytest.mark.parametrize("lines", ['backup_folder = "/backup"', 'backup_folder = "/backup"\nbackup_to = ["north.key"]'])

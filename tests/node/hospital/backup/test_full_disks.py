@@ -10,7 +10,7 @@ from unittest.mock import patch
 import pytest
 
 from node.home import Home
-from node.hospital.backup.sets import BackupError, BackupFolder, BackupSet
+from node.hospital.backup.sets import BackupError, BackupFolder, BackupSetManifest
 from node.hospital.records.erasure import destroy_record
 from node.hospital.vault.errors import VaultFullError
 from node.hospital.vault.vault import Vault
@@ -89,7 +89,7 @@ def test_the_last_file_of_a_backup_also_finds_room(north: Hospital, monkeypatch:
     first, second = north.back_up(), north.back_up(day=1)
     real = BackupFolder.save
 
-    def full(backups: BackupFolder, name: str, content: BackupSet) -> None:
+    def full(backups: BackupFolder, name: str, content: BackupSetManifest) -> None:
         if first.name in backups.names():
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         real(backups, name, content)

@@ -84,7 +84,7 @@ def test_one_login_serves_all_pages_and_a_token_that_ends_between_two_pages_is_r
     server.intercept = lambda path: server.tokens.clear() if "_offset" not in path else None
     found = client.search(SEARCH)
 
-    assert (len(found.resources), found.doubt, len(server.logins)) == (7, "", 2)
+    assert (len(found.resources), found.warning, len(server.logins)) == (7, "", 2)
 
 
 def test_a_token_is_renewed_before_it_expires(client, server, clock):
@@ -157,7 +157,7 @@ def test_it_waits_ever_longer_if_the_ehr_names_no_time_and_sends_nothing_during_
 def test_a_search_says_why_it_may_lack_something(client, server, answer, words):
     answer_once(server, answer)
 
-    doubt = client.search(SEARCH).doubt
+    doubt = client.search(SEARCH).warning
 
     assert (words in doubt, bool(doubt)) == (True, bool(words))
 
@@ -183,7 +183,7 @@ def test_a_page_that_fails_costs_no_earlier_page(client, server, second):
 
     found = client.search(SEARCH)
 
-    assert (len(found.resources), "the pages after page 1 are missing" in found.doubt) == (3, True)
+    assert (len(found.resources), "the pages after page 1 are missing" in found.warning) == (3, True)
 
 
 @pytest.mark.parametrize(
@@ -204,7 +204,7 @@ def test_a_page_that_fails_costs_no_earlier_page(client, server, second):
 def test_a_search_is_doubted_if_the_token_grants_less(client, server, granted, condition, words):
     server.mode.token = lambda _, token: (200, {}, token | {"scope": granted})
 
-    doubt = client.search_patient("Condition", "p1", condition).doubt
+    doubt = client.search_patient("Condition", "p1", condition).warning
 
     assert (words in doubt, bool(doubt)) == (True, bool(words))
 
@@ -253,7 +253,7 @@ def test_the_token_follows_neither_a_link_nor_a_redirect_to_another_server(clien
     with mock_ehr() as other:
         address = f"{other.base}/{SEARCH}"
         answer_once(server, bundle(link=[{"relation": "next", "url": address}]), (302, {"Location": address}, b""))
-        assert "another address" in client.search(SEARCH).doubt
+        assert "another address" in client.search(SEARCH).warning
         with pytest.raises(EhrRefusedError, match="redirects are not followed"):
             client.search(SEARCH)
 

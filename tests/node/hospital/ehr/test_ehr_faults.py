@@ -5,7 +5,7 @@ from itertools import count
 
 import pytest
 
-from node.hospital.ehr.demographic_search import search_by_birth_date
+from node.hospital.ehr.demographic_search import search_ehr_by_birth_date
 from node.hospital.ehr.gap_messages import SyncCoverageQuery
 from node.hospital.people.protections import protection_flags_from_ehr
 from tests.node.hospital.ehr.test_coverage import patient_readers, working  # noqa: F401
@@ -199,7 +199,7 @@ async def test_an_emergency_search_protects_only_the_restricted_one_of_its_match
     people = [patient(each, f"47{each}") for each in ids]
     town.ehr.intercept = lambda path: bundle(people[1]) if "_id=p2" in path else bundle(*people, RESTRICTED)
 
-    found = search_by_birth_date(town.source.ehr, "1951-02-09", "Pia Sommer").patients
+    found = search_ehr_by_birth_date(town.source.ehr, "1951-02-09", "Pia Sommer").patients
 
     assert {each["id"]: protection_flags_from_ehr([each])["label"] for each in found} == {e: e == "p1" for e in ids}
 

@@ -9,9 +9,9 @@ import trio
 from caretrace.protocol.consent import Exclude, Grant, Provision
 from node.formats.fhir.patient_matching import traits_of
 from node.hospital.ehr.workers import CHARTS_AT_ONCE
-from node.hospital.people.mrn_index import DESK_SYSTEM, ChangeCause
+from node.hospital.people.mrn_index import DESK_SYSTEM, ChangeAttribution
 from node.hospital.people.patient_search import PatientQuery, PatientSearchError
-from node.hospital.people.unclaimed import Objection
+from node.hospital.people.unclaimed import ChartOptOut
 from tests.support.api_server import until
 from tests.support.ehr_network import FOR_SOUTH, ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
@@ -99,7 +99,7 @@ async def test_a_file_is_kept_in_step_until_nobody_may_read_it(town):
 
 async def test_a_node_that_was_stopped_copies_the_files_of_the_consents_that_it_has_missed(town):
     await town.settle()
-    town.chain.followers[:] = [each for each in town.chain.followers if each not in town.source.followers]
+    town.chain.followers[:] = [each for each in town.chain.followers if each not in town.source.workers]
     town.ehr.put(PENICILLIN)
     town.grant()
 
@@ -140,7 +140,7 @@ async def test_an_emergency_gets_allergies_while_other_files_hang(town):
         await town.link(other := Actor(f"slow {number}"), f"90{number}")
         town.grant(other)
     async with trio.open_nursery() as nursery:
-        for each in town.source.followers:
+        for each in town.source.workers:
             nursery.start_soon(each.run)
         await until(lambda: len(hanging) == CHARTS_AT_ONCE)
 
@@ -470,7 +470,7 @@ async def test_an_emergency_at_the_own_hospital_finds_the_patient_by_the_number_
 async def test_an_objection_stops_the_copies_of_an_unclaimed_file(town, unconscious):
     (did,), _ = await unconscious()
     await town.open_emergency(did)
-    town.north.registrar.objections.add(Objection(f"{SYSTEM}|5007", ChangeCause(0, "desk", "")))
+    town.north.registrar.objections.add(ChartOptOut(f"{SYSTEM}|5007", ChangeAttribution(0, "desk", "")))
 
     await town.settle()
 
@@ -478,7 +478,7 @@ async def test_an_objection_stops_the_copies_of_an_unclaimed_file(town, unconsci
 
 
 async def test_the_name_of_a_patient_who_has_objected_is_not_taken_from_the_ehr(town, unconscious):
-    town.north.registrar.objections.add(Objection(f"{SYSTEM}|5007", ChangeCause(0, "desk", "")))
+    town.north.registrar.objections.add(ChartOptOut(f"{SYSTEM}|5007", ChangeAttribution(0, "desk", "")))
 
     assert await unconscious() == ([], False)
     assert town.north.patient_search.names.by_mrn(f"{SYSTEM}|5007") is None

@@ -27,7 +27,7 @@ async def test_an_emergency_visit_becomes_a_stay_that_a_ward_transfer_prolongs(n
     await north.report("A02", "101")
     north.region.chain.time_ms += 6 * DAY_MS
 
-    assert north.node.source.index.treatments.current(north.chart("101")).reason == "inpatient"
+    assert north.node.ehr.index.treatments.current(north.chart("101")).reason == "inpatient"
 
 
 @in_region

@@ -78,7 +78,7 @@ async def test_no_search_admission_or_export_registers_a_patient_with_a_label_un
     town.ehr.put(labelled(UNA, label))
     assert (await send(town, "A01", PID), await found(town)) == (None, [])
     exported = await town.source.exports.import_patient("Patient/p7", b"", {}, None, registers=True)
-    assert (exported.standing, town.north.patient_search.names.by_mrn(NUMBER)) == ("patient.protected", None)
+    assert (exported.status, town.north.patient_search.names.by_mrn(NUMBER)) == ("patient.protected", None)
 
     town.ehr.put(labelled(UNA, "N"))
     assert len(await found(town)) == 1
@@ -161,11 +161,11 @@ async def test_a_protected_patient_with_a_key_decides_for_herself(town):
 
 
 async def test_no_search_or_export_brings_a_forgotten_patient_back_but_her_next_admission_does(town):
-    town.north.patient_search.names.store_typed(NUMBER, demographics_of([UNA]))
+    town.north.patient_search.names.store_manually_entered(NUMBER, demographics_of([UNA]))
     await town.north.forgetting.forget("names", b"", [NUMBER])
 
     exported = await town.source.exports.import_patient("Patient/p7", b"", {}, None, registers=True)
-    assert (await found(town), exported.standing) == ([], "patient.forgotten")
+    assert (await found(town), exported.status) == ([], "patient.forgotten")
 
     did = await send(town, "A01", PID)
     assert await found(town) == [did]

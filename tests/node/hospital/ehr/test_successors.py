@@ -107,7 +107,7 @@ async def test_a_message_that_the_predecessor_has_carried_out_changes_nothing(to
 
     await town.source.admissions.handle_message(merging)
 
-    assert await town.source.pulls.numbers_of(PIA.key) == (f"{SYSTEM}|4711",)
+    assert await town.source.pulls.mrns_of(PIA.key) == (f"{SYSTEM}|4711",)
 
 
 async def test_a_discharge_ends_the_predecessor_s_treatment(town):

@@ -5,7 +5,7 @@ import pytest
 from caretrace.protocol.consent import Exclude, Provision
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
-from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.misfiled import MrnMover, MrnMoveRequest
 from tests.node.hospital.ehr.test_merges import ALLERGY, PENICILLIN, pid, send, served
 from tests.support.ehr_network import ehr_town, with_gateway
@@ -33,7 +33,7 @@ async def town(tmp_path):
 
 async def move(town, to, number="4711", *, is_all=False):
     wish = MrnMoveRequest(numbers=(f"{SYSTEM}|{number}",), only=False, records=(), all=is_all, dry_run=False)
-    while (done := await MrnMover(town.north.filing).move(wish, to.key, ChangeCause(0, "desk", "typo"))).left:
+    while (done := await MrnMover(town.north.filing).move(wish, to.key, ChangeAttribution(0, "desk", "typo"))).left:
         pass
     return done
 

@@ -3,7 +3,7 @@
 from caretrace.protocol.consent import CLOSING, EndExclusion, Exclude
 from caretrace.protocol.transaction import derived_id
 from node.hospital.ehr.gap_messages import SyncCoverageQuery
-from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.people.mrn_index import ChangeAttribution
 from node.ledger.contracts.entries import PEOPLE
 from tests.support.ehr_network import ehr_town
 from tests.support.fhir_gateways import PIA
@@ -27,7 +27,7 @@ async def test_a_closed_file_gets_no_copies_until_its_patient_opens_it(tmp_path)
 async def test_a_frozen_file_gets_no_copies_and_says_so(tmp_path):
     async with ehr_town(tmp_path) as town:
         town.ehr.put(entry("Condition", "c1", "Depression"))
-        await town.north.closures.freeze(PIA.key, ChangeCause(0, "Carla", "claim in doubt"))
+        await town.north.closures.freeze(PIA.key, ChangeAttribution(0, "Carla", "claim in doubt"))
 
         gaps, _ = await town.north.gaps.find(PIA.key, SyncCoverageQuery(is_own=True))
         await town.settle()

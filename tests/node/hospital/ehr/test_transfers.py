@@ -9,10 +9,10 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.people import Delegate
 from caretrace.protocol.signatures import sign
 from node.hospital.access_log.entries import log_fetch_grant_signing_bytes
-from node.hospital.ehr.discovery_messages import MATCHES_SERVICE, ChartRequest
+from node.hospital.ehr.discovery_messages import MATCHES_SERVICE, ChartIdentityRequest
 from node.hospital.member.custodian import PeerUnreachableError
-from node.hospital.people.mrn_index import ChangeCause
-from node.hospital.people.unclaimed import Objection
+from node.hospital.people.mrn_index import ChangeAttribution
+from node.hospital.people.unclaimed import ChartOptOut
 from node.ledger.network.peers import NO_SUCH_SERVICE
 from tests.support.ehr_network import FOR_SOUTH
 from tests.support.small_ledger import Actor
@@ -64,7 +64,7 @@ async def test_a_consenting_namesake_is_a_gap_and_one_task_for_the_desk(north, s
 async def test_a_national_identifier_matches_two_charts_without_a_key_until_the_discharge(north, south):
     await transfer(north, south)
     assert (await south.see("901"), await north.see("101"), await south.tasks()) == (BOTH, BOTH, [])
-    assert len([*north.node.patient_search.notes.read(*[north.node.patient_search.today] * 2)]) == 1
+    assert len([*north.node.patient_search.search_log.read(*[north.node.patient_search.today] * 2)]) == 1
 
     await south.report("A03", "901")
     assert (await south.see("901"), await north.see("101")) == (403, BOTH)
@@ -112,7 +112,7 @@ async def test_the_code_of_another_person_counts_only_until_her_hospital_has_com
 async def test_a_patient_who_objects_or_is_protected_is_not_named_to_another_hospital(north, south, reason):
     await transfer(north, south)
     if reason == "objection":
-        north.node.registrar.objections.add(Objection(f"{north.system}|101", ChangeCause(0, "desk", "")))
+        north.node.registrar.objections.add(ChartOptOut(f"{north.system}|101", ChangeAttribution(0, "desk", "")))
     else:
         await north.node.protections.learn([f"{north.system}|101"], {"PD1-12": True})
 
@@ -145,7 +145,7 @@ async def test_an_mrn_does_not_move_to_a_chart_that_would_refuse_its_records(nor
 async def test_a_match_is_named_only_for_a_clinician_who_may_read_the_chart(north, south):
     await transfer(north, south)
     await south.region.settle()
-    request = ChartRequest(north.chart("101"), 0, ELI.key)
+    request = ChartIdentityRequest(north.chart("101"), 0, ELI.key)
     assert await MATCHES_SERVICE.request(south.node.peers, "north", request) == (south.chart("901"),)
 
     await south.report("A03", "901")
@@ -266,7 +266,7 @@ async def test_a_chart_with_only_a_national_identifier_gets_a_task_for_its_possi
     await south.decide("match", "same")
 
     assert await south.tasks() == []
-    assert [*map(encode_did, north.node.source.matches.known_matches(north.chart("101")))] == [chart]
+    assert [*map(encode_did, north.node.ehr.matches.known_matches(north.chart("101")))] == [chart]
 
 
 @pytest.mark.parametrize("unclaimed_at", ["north", "south"])

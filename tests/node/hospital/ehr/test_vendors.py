@@ -8,7 +8,7 @@ from node.config import EhrSettings
 from node.home import Home
 from node.hospital.ehr.checks import check_chart_searches, check_name_and_birth_search
 from node.hospital.ehr.client import EhrClient
-from node.hospital.ehr.demographic_search import search_by_birth_date
+from node.hospital.ehr.demographic_search import search_ehr_by_birth_date
 from node.hospital.ehr.patients import find_person_by_mrns
 from node.hospital.ehr.smart import create_keys, load_keys, public_jwks
 from node.hospital.people.patient_search import PatientQuery
@@ -203,7 +203,7 @@ def test_the_test_names_what_own_searches_miss_and_a_medicine_that_cannot_be_rea
 def test_a_name_is_found_in_any_order_and_spelling(connect, server, vendor, given, family, typed):
     server.put(patient("p2", "2", family, given, "1980-01-01"))
 
-    born, doubt = search_by_birth_date(connect(VENDORS[vendor](), **VENDORS[vendor].settings), "1980-01-01", typed)
+    born, doubt = search_ehr_by_birth_date(connect(VENDORS[vendor](), **VENDORS[vendor].settings), "1980-01-01", typed)
 
     assert ([each["id"] for each in born], doubt) == (["p2"], "")
 
@@ -211,8 +211,8 @@ def test_a_name_is_found_in_any_order_and_spelling(connect, server, vendor, give
 def test_epic_has_nobody_only_if_it_was_asked_with_the_whole_name(connect):
     epic = connect(Epic(), **Epic.settings)
 
-    assert search_by_birth_date(epic, "1951-02-09", "Nina Niemand") == ([], "")
-    assert search_by_birth_date(epic, "1951-02-09", "Sommer") == (
+    assert search_ehr_by_birth_date(epic, "1951-02-09", "Nina Niemand") == ([], "")
+    assert search_ehr_by_birth_date(epic, "1951-02-09", "Sommer") == (
         [],
         "the EHR requires the given name and the family name",
     )

@@ -7,7 +7,13 @@ import pytest
 
 from node.config import ConfigError, MailSettings, parse_config
 from node.home import Home
-from node.hospital.mail.messages import MailError, MailServer, OutgoingMail, format_email_address, parse_email_address
+from node.hospital.mail.messages import (
+    MailError,
+    OutgoingMail,
+    SmtpMailSender,
+    format_email_address,
+    parse_email_address,
+)
 from tests.support.smtp_server import SmtpServer
 from tests.support.tls_proxy import make_certificate
 
@@ -67,7 +73,7 @@ def send(folder: Path, *, offers: str = "starttls", host: str = "localhost", wor
         (folder / name).write_text(text)
         (folder / name).chmod(mode)
     settings = {"sender": "Klinikum Süd, IT <ct@süd.example>", "ca": "front.pem", "password_file": "password"} | other
-    server = MailServer(Home(folder), MailSettings(server=f"localhost:{smtp.port}", user="north", **settings))
+    server = SmtpMailSender(Home(folder), MailSettings(server=f"localhost:{smtp.port}", user="north", **settings))
     with ExitStack() as stack:
         stack.callback(smtp.stop)
         stack.enter_context(server.connected())(MESSAGE)

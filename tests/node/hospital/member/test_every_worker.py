@@ -20,16 +20,16 @@ from caretrace.protocol.transaction import decode_transaction
 from node.home import Home
 from node.hospital.access_log.expiry import LogRetentionWorker
 from node.hospital.backup.sets import restore_marker_file
-from node.hospital.member.patient_worker import PatientWorker
+from node.hospital.member.patient_worker import PersistentPatientWorker
 from node.hospital.member.workers import CommittedBlock, Worker
 from node.hospital.messages.notices import build_notice
 from node.hospital.messages.store import MessageDetails
 from node.hospital.people.key_backups import WrappedKeyBackupStore
-from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.held_records import load_part_links
 from node.hospital.records.label_keys import LANDING_S
 from node.hospital.records.patient_transfers import PatientTransferWorker
-from node.hospital.records.scrubbing import Scrubber
+from node.hospital.records.scrubbing import VaultScrubber
 from node.hospital.records.store_maintenance import StaleKeyCleaner, StoreMigration
 from node.hospital.records.uploads import RecordMetadata
 from node.hospital.research.study import ParticipantCountWorker
@@ -148,7 +148,7 @@ class Trial:
         if self.before_adoption:
             await self.before_adoption()
         for follower in self.followers:
-            if isinstance(follower, PatientWorker):
+            if isinstance(follower, PersistentPatientWorker):
                 follower.enqueue(PIA.key)
             follower.rescan()
         await self.settle()
@@ -214,7 +214,7 @@ async def record_links(world, trial):
 async def closures(world, trial):
     world.north.peers.nodes, world.east.peers.nodes = {}, {}
     await trial.begin(world.east, lambda node: [node.closures])
-    await world.north.closures.freeze(PIA.key, ChangeCause(0, "Carla", "doubt"))
+    await world.north.closures.freeze(PIA.key, ChangeAttribution(0, "Carla", "doubt"))
     trial.node.peers.nodes["north"] = world.north
     return lambda: len(trial.node.closures.freezes(PIA.key))
 
@@ -272,7 +272,7 @@ async def stale_keys(world, trial):
 async def sampling(world, trial):
     def followers_of(node):
         home = Home(node.folder)
-        return [Scrubber(node.context, home, restore_marker_file(home), node.held, node.vault, node.data_keys)]
+        return [VaultScrubber(node.context, home, restore_marker_file(home), node.held, node.vault, node.data_keys)]
 
     await trial.begin(world.north, followers_of)
     trial.node.data_keys.destroy(await deposit(world, "laboratory"))
@@ -347,15 +347,15 @@ async def deliveries(world, trial):
     await world.commission(["1"])
     await trial.begin(world.nodes["north"], lambda node: [node.trade.deliveries])
     agreed = ShippingAgreement((), "", world.chain.time_s + 3600)
-    shipment = (await trial.node.trade.desk.ship([Pack(GTIN, "1")], [], "west", agreed)).holding
-    return lambda: world.houses["west"].book.terms_of(shipment) is not None
+    shipment = (await trial.node.trade.shipping.ship([Pack(GTIN, "1")], [], "west", agreed)).holding
+    return lambda: world.houses["west"].stock_store.terms_of(shipment) is not None
 
 
 @case(traders)
 async def recall_reports(world, trial):
     await world.commission(["1"])
     await trial.begin(world.nodes["north"], lambda node: [node.trade.reports, node.trade.deliveries])
-    await trial.node.trade.counter.recall(GTIN, LOT, [], 1)
+    await trial.node.trade.dispensing.recall(GTIN, LOT, [], 1)
     return lambda: sum(
         each["held"] for each in as_json(world.houses["east"].inventory.of_lot(lot_id(GTIN, LOT)))["holders"]
     )
@@ -366,8 +366,8 @@ async def recall_notices(world, trial):
     world.chain.register(PIA)
     await world.commission(["1"])
     await trial.begin(world.nodes["north"], lambda node: [node.messages.recall_notices])
-    await trial.node.trade.counter.dispense(Pack(GTIN, "1"), PIA.key)
-    await trial.node.trade.counter.recall(GTIN, LOT, [], 1)
+    await trial.node.trade.dispensing.dispense(Pack(GTIN, "1"), PIA.key)
+    await trial.node.trade.dispensing.recall(GTIN, LOT, [], 1)
     return lambda: (trial.node.data_keys.rows("messages").get(PIA.key) or b"").count(b"recall")
 
 
@@ -401,16 +401,16 @@ async def recall_answers(world, trial):
     await world.commission(["1", "2"])
     await trial.begin(world.nodes["north"], followers_of)
     world.chain.wait(1)
-    await trial.node.trade.counter.recall(GTIN, LOT, [Pack(GTIN, "1")], 1)
+    await trial.node.trade.dispensing.recall(GTIN, LOT, [Pack(GTIN, "1")], 1)
     return lambda: len(answered)
 
 
 @case(traders, "owed_calls", ReadConfirmationBatcher.name)
 async def owed_calls(world, trial):
     await world.commission(["1"])
-    await trial.begin(world.nodes["north"], lambda node: [node.trade.owed])
+    await trial.begin(world.nodes["north"], lambda node: [node.trade.outbox])
     world.chain.is_holding = True
-    await trial.node.trade.counter.recall(GTIN, LOT, [], 1)
+    await trial.node.trade.dispensing.recall(GTIN, LOT, [], 1)
     world.chain.is_holding, world.chain.held = False, []
     trial.followers[0].pending.clear()
     world.chain.wait(DAY_S)

@@ -2,10 +2,10 @@ import pytest
 
 from caretrace.protocol.codec import DecodeError, Form, encode
 from node.hospital.member.custodian import PeerUnreachableError
-from node.hospital.member.peer_service import RAW, PeerService, collect_peer_handlers, optional_codec
+from node.hospital.member.peer_service import RAW, PeerRpcMethod, collect_peer_handlers, optional_codec
 
-DOUBLE = PeerService("double", Form(int, 9), Form(int | str, 64), 1.0, if_malformed=lambda error: error.code)
-LENGTH = PeerService("length", RAW, optional_codec(Form(int, 9)), 1.0)
+DOUBLE = PeerRpcMethod("double", Form(int, 9), Form(int | str, 64), 1.0, if_malformed=lambda error: error.code)
+LENGTH = PeerRpcMethod("length", RAW, optional_codec(Form(int, 9)), 1.0)
 
 
 class South:

@@ -15,7 +15,7 @@ def person(text):
 
 def after(*texts, entry=None, **facts):
     """The entry after some reports."""
-    entry = entry or mpi.IndexEntry(mrn="1", chart=b"1")
+    entry = entry or mpi.MpiEntry(mrn="1", chart=b"1")
     for each in map(person, texts):
         event = mpi.DemographicsReceived(mrn=entry.mrn, person=each, real=without_placeholders(each, ["Zulu"]), **facts)
         (entry,) = mpi.apply_mpi_event({entry.mrn: entry}, event).entries or (entry,)
@@ -96,7 +96,7 @@ def test_an_admission_waits_for_the_desk_and_counts_only_for_the_same_person(is_
         {"1": waiting}, mpi.IdentityConfirmedAtDesk("1", held.state.hold.person if is_same else None)
     )
 
-    assert (effects, mpi.OpenVisit(admission) in decided.effects) == ((), is_same)
+    assert (effects, mpi.StartTreatmentEffect(admission) in decided.effects) == ((), is_same)
 
 
 @pytest.mark.parametrize(
@@ -113,20 +113,22 @@ def test_an_admission_waits_for_the_desk_and_counts_only_for_the_same_person(is_
 def test_two_charts_are_matched_unless_the_desk_must_look(how, duplicate, has_key, grades):
     entries = {
         "1": after(f"{IDA},x1"),
-        "2": after(duplicate, entry=mpi.IndexEntry(mrn="2", chart=b"2", has_key=has_key)),
+        "2": after(duplicate, entry=mpi.MpiEntry(mrn="2", chart=b"2", has_key=has_key)),
     }
 
-    effects = mpi.apply_mpi_event(entries, mpi.MrnsRelated("1", "2", how)).effects
+    effects = mpi.apply_mpi_event(entries, mpi.MrnRelationReported("1", "2", how)).effects
 
     assert [each.grade for each in effects if isinstance(each, mpi.LinkCharts)] == grades
 
 
 def test_a_merge_that_arrives_after_its_unlink_changes_nothing():
     unlinked, _ = mpi.apply_mpi_event(
-        {"1": after(IDA), "2": mpi.IndexEntry(mrn="2")}, mpi.MrnsRelated("2", "1", "unlink", 9)
+        {"1": after(IDA), "2": mpi.MpiEntry(mrn="2")}, mpi.MrnRelationReported("2", "1", "unlink", 9)
     )
 
-    assert mpi.apply_mpi_event({each.mrn: each for each in unlinked}, mpi.MrnsRelated("1", "2", "merge", 8)) == ((), ())
+    assert mpi.apply_mpi_event(
+        {each.mrn: each for each in unlinked}, mpi.MrnRelationReported("1", "2", "merge", 8)
+    ) == ((), ())
 
 
 @pytest.mark.parametrize(

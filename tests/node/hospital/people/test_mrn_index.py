@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from node.formats.fhir.patient_matching import traits_of
-from node.hospital.people.mrn_index import ChangeCause, MrnIndex
+from node.hospital.people.mrn_index import ChangeAttribution, MrnIndex
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.patient_match_cases import TUNDE, person
 from tests.support.small_ledger import Actor
@@ -28,26 +28,26 @@ async def test_a_patient_is_found_by_each_number_under_one_random_id(north: Memb
     await north.patient_numbers.link(PIA.key, numbers[:1])
     await north.patient_numbers.link(PIA.key, numbers)
 
-    by_number = [await north.patient_numbers.find_patient(number=number) for number in numbers]
+    by_number = [await north.patient_numbers.find_patient(mrn=number) for number in numbers]
 
     (found,) = set(by_number)
     assert found is not None
-    assert (found.did, found.numbers) == (PIA.key, tuple(numbers))
+    assert (found.did, found.mrns) == (PIA.key, tuple(numbers))
     assert await north.patient_numbers.find_patient(patient_id=found.id) == found
     assert await north.patient_numbers.find_patient(did=PIA.key) == found
-    assert await north.patient_numbers.find_patient(number="urn:oid:2.999.1|N-2") is None
+    assert await north.patient_numbers.find_patient(mrn="urn:oid:2.999.1|N-2") is None
     assert await north.patient_numbers.find_patient(did=PAT.key) is None
 
 
 async def test_a_number_that_was_confirmed_as_another_patients_is_no_longer_the_first_ones(north: MemberNode) -> None:
     await north.patient_numbers.link(PIA.key, ["urn:oid:2.999.1|N-1", "urn:oid:2.999.1|N-2"])
-    await north.patient_numbers.link(PAT.key, ["urn:oid:2.999.1|N-1"], ChangeCause(0, "kim", "typing error"))
+    await north.patient_numbers.link(PAT.key, ["urn:oid:2.999.1|N-1"], ChangeAttribution(0, "kim", "typing error"))
 
     pia, pat = [await north.patient_numbers.find_patient(did=each.key) for each in (PIA, PAT)]
 
     assert pia is not None
     assert pat is not None
-    assert (pia.numbers, pat.numbers) == (("urn:oid:2.999.1|N-2",), ("urn:oid:2.999.1|N-1",))
+    assert (pia.mrns, pat.mrns) == (("urn:oid:2.999.1|N-2",), ("urn:oid:2.999.1|N-1",))
 
 
 async def test_numbers_that_come_at_once_are_all_kept(north: MemberNode) -> None:
@@ -59,7 +59,7 @@ async def test_numbers_that_come_at_once_are_all_kept(north: MemberNode) -> None
     found = await north.patient_numbers.find_patient(did=PIA.key)
 
     assert found is not None
-    assert sorted(found.numbers) == sorted(numbers)
+    assert sorted(found.mrns) == sorted(numbers)
 
 
 async def test_names_and_birth_dates_are_stored_only_as_keyed_digests(

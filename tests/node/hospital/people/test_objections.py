@@ -11,10 +11,10 @@ from caretrace.protocol.consent import Grant
 from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.people import FinishRecovery
 from caretrace.protocol.transaction import derived_id
-from node.hospital.member.custodian import WithheldError
-from node.hospital.people.mrn_index import ChangeCause
-from node.hospital.people.unclaimed import Objection
-from node.hospital.records.read_messages import KeyRequest
+from node.hospital.member.custodian import ReleaseRefusedError
+from node.hospital.people.mrn_index import ChangeAttribution
+from node.hospital.people.unclaimed import ChartOptOut
+from node.hospital.records.read_messages import RecordKeyRequest
 from node.hospital.records.uploads import RecordMetadata
 from node.hospital.vault.tombstones import FILE
 from node.ledger.contracts.entries import PEOPLE
@@ -40,13 +40,13 @@ class Objector(Town):
         request = RequestAccess(self.record, purpose, self.case if purpose == "ETREAT" else None)
         try:
             await self.north.gatekeeper.key(
-                at, KeyRequest(derived_id(self.chain.do("access.request", request, [who], at).id), 0)
+                at, RecordKeyRequest(derived_id(self.chain.do("access.request", request, [who], at).id), 0)
             )
-        except WithheldError as error:
+        except ReleaseRefusedError as error:
             return error.code
         return "served"
 
-    def restore(self, *objections: Objection) -> None:
+    def restore(self, *objections: ChartOptOut) -> None:
         """North starts with the objections of a backup, and without any tombstone."""
         rows = self.north.data_keys.rows("objection")
         for name, _ in [*rows.items()]:
@@ -97,7 +97,7 @@ async def test_a_withdrawal_from_after_the_last_backup_opens_it(town: Objector) 
 
 async def test_an_objection_that_an_earlier_release_has_noted_goes_to_the_other_members(town: Objector) -> None:
     await town.with_record()
-    town.north.registrar.objections.add(Objection(NUMBER, ChangeCause(5, "Carla", "")))
+    town.north.registrar.objections.add(ChartOptOut(NUMBER, ChangeAttribution(5, "Carla", "")))
     await town.north.forgetting.step()
     town.restore()
 
@@ -108,7 +108,9 @@ async def test_an_objection_that_an_earlier_release_has_noted_goes_to_the_other_
 
 @pytest.mark.parametrize("order", [*permutations(range(3))])
 def test_the_order_in_which_tombstones_return_does_not_matter(town: Objector, order: tuple[int, ...]) -> None:
-    first, withdrawal, again = told = [Objection(NUMBER, ChangeCause(time_ms, "Carla", "")) for time_ms in (1, 2, 3)]
+    first, withdrawal, again = told = [
+        ChartOptOut(NUMBER, ChangeAttribution(time_ms, "Carla", "")) for time_ms in (1, 2, 3)
+    ]
     for count in (1, 2, 3):
         known = [told[place] for place in order[:count]]
         ends = [withdrawal] if withdrawal in known else []

@@ -13,7 +13,7 @@ from node.formats.fhir.patient_matching import Demographics
 from node.hospital.access_log.entries import Access, Line
 from node.hospital.access_log.store import Complaint
 from node.hospital.backup.backups import restore_home
-from node.hospital.mail.mailer import BlockScanProgress, Mailbox, MailStore, QueuedNotification, Subscriber
+from node.hospital.mail.mailer import BlockScanProgress, MailStore, NotificationAddress, QueuedNotification, Subscriber
 from node.hospital.people import demographics_store, patient_erasure, tombstone_exchange
 from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.hospital.people.patient_erasure import PatientErasureResult
@@ -40,12 +40,14 @@ class Town(Merger):
         await north.patient_numbers.link(PIA.key, [NUMBER])
         line = Line(time_ms=now_ms, who="u1", name="", act="read", what="chart", purpose="", outcome="ok", source="ehr")
         for number, person in ((NUMBER, FRIDA), (OTHER, OTTO)):
-            north.patient_search.names.store_typed(number, person)
+            north.patient_search.names.store_manually_entered(number, person)
             north.own_log.ingest([Access(number, line)], now_ms)
             await north.patient_search.find(PatientQuery(name=person.family, birth_date=person.birth_date), "desk")
         await north.patient_search.find(PatientQuery(name="Vergessen", birth_date="1972-07-08"), "desk")
         north.own_log.keep_complaint(NUMBER, Complaint("17", "a neighbour knew", "kim", now_ms))
-        to = Mailbox(id="m", address="f@example.org", language="en", names=False, key=PIA.key, code="", asked_ms=now_ms)
+        to = NotificationAddress(
+            id="m", address="f@example.org", language="en", names=False, key=PIA.key, code="", asked_ms=now_ms
+        )
         unsent = QueuedNotification(PIA.key, to, "key", now_ms, PIA.key)
         self.mail(north).keep(PIA.key, Subscriber(to), [unsent], BlockScanProgress(0), now_ms)
 
@@ -77,7 +79,7 @@ class Town(Merger):
 
     def known(self, node: MemberNode) -> set[str]:
         """What a node has of Frida. It must have all of Otto."""
-        names, searches = node.patient_search.names, str([*node.patient_search.notes.read(date.min, date.max)])
+        names, searches = node.patient_search.names, str([*node.patient_search.search_log.read(date.min, date.max)])
         assert names.by_birth_date(OTTO.birth_date)
         assert (searches.count("Bleibt"), searches.count("who='desk'")) == (1, 3)
         assert node.own_log.entries_of([OTHER]).lines
@@ -234,7 +236,7 @@ async def test_a_member_that_answers_late_still_makes_the_node_forget(town: Town
 async def test_a_patient_who_has_returned_keeps_the_new_name(town: Town) -> None:
     await town.fill()
     await town.forget()
-    town.north.patient_search.names.store_typed(NUMBER, Demographics("Frida", "Neu"))
+    town.north.patient_search.names.store_manually_entered(NUMBER, Demographics("Frida", "Neu"))
 
     town.restore(await backed_up(town))
     await town.start()
@@ -268,7 +270,7 @@ async def test_a_forget_that_was_interrupted_or_takes_long_is_finished_in_the_ba
         with pytest.raises(VaultFullError):
             await town.forget()
     monkeypatch.setattr(patient_erasure, "NOTES_WAIT_S", 0)
-    assert not (await town.north.forgetting.forget("log", PIA.key, [NUMBER])).are_notes_done
+    assert not (await town.north.forgetting.forget("log", PIA.key, [NUMBER])).is_search_log_redacted
     assert town.known(town.north) == {"name", "search"}
 
     await town.start()

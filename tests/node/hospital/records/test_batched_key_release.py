@@ -10,8 +10,13 @@ import trio
 from caretrace.keys.encryption import Release, decrypt_stream, open_data_key, open_descriptions
 from caretrace.protocol.access import RequestReads
 from caretrace.protocol.codec import encode
-from node.hospital.member.custodian import WithheldError
-from node.hospital.records.read_messages import CONTENTS_BYTES_MAX, KeysRequest, ReleasedKeys, ReleasedKeyWithContent
+from node.hospital.member.custodian import ReleaseRefusedError
+from node.hospital.records.read_messages import (
+    CONTENTS_BYTES_MAX,
+    RecordKeysRequest,
+    ReleasedKeys,
+    ReleasedKeyWithContent,
+)
 from node.hospital.records.uploads import RecordMetadata
 from node.ledger.contracts.entries import ACCESSES, RECORDS
 from tests.support.hospitals import BEN, PIA, Hospitals, blob_of, content_of, copied
@@ -150,7 +155,7 @@ async def test_after_a_revocation_no_key_leaves(ward: Ward) -> None:
 async def test_another_member_gets_nothing(ward: Ward) -> None:
     accesses = ward.ask(*ward.records)
 
-    payload = await ward.east.peers.request("north", "custody.keys", encode(KeysRequest(accesses, 1, True)), 1.0)
+    payload = await ward.east.peers.request("north", "custody.keys", encode(RecordKeysRequest(accesses, 1, True)), 1.0)
 
     assert b"access.not_found" in payload
 
@@ -189,7 +194,7 @@ async def test_nobody_is_told_what_another_reader_may_read(ward: Ward) -> None:
     for access in (own, others):
         await fetched(ward, (access,))
 
-    with pytest.raises(WithheldError) as withheld:
+    with pytest.raises(ReleaseRefusedError) as withheld:
         await fetched(ward, (others, own))
 
     assert withheld.value.code == "access.not_alike"

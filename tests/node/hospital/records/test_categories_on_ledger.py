@@ -11,7 +11,7 @@ from caretrace.protocol.codes import SENSITIVITIES
 from caretrace.protocol.consent import Exclude, Period
 from caretrace.protocol.record import Kinds
 from caretrace.protocol.transaction import derived_id
-from node.hospital.member.custodian import WithheldError
+from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import KINDS
@@ -53,7 +53,7 @@ async def reading(hospitals: Hospitals, record: bytes) -> tuple[str, str]:
         return asked.code, ""
     try:
         await hospitals.south.reader.fetch_key(derived_id(asked.id))
-    except WithheldError as error:
+    except ReleaseRefusedError as error:
         return asked.code, error.code
     return asked.code, "ok"
 

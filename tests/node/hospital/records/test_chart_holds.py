@@ -9,11 +9,11 @@ from msgspec.structs import replace
 
 from caretrace.protocol.consent import Provision
 from caretrace.protocol.record import HoldRecord
-from node.hospital.member.custodian import WithheldError
-from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.member.custodian import ReleaseRefusedError
+from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.chart_holds import HOLDS_SERVICE, HoldExchangeRequest
-from node.hospital.records.copies import CopyError
-from node.hospital.records.read_messages import KeyRequest
+from node.hospital.records.copies import RecordCopyError
+from node.hospital.records.read_messages import RecordKeyRequest
 from node.hospital.records.uploads import RecordMetadata
 from node.hospital.vault.store import ErasableRows
 from tests.support.hospitals import content_of
@@ -22,7 +22,7 @@ from tests.support.patience import PATIENCE_S
 from tests.support.small_ledger import Actor, service
 
 PIA, BEN = Actor("pia"), Actor("ben")
-WHY = ChangeCause(0, "Carla", "claim in doubt")
+WHY = ChangeAttribution(0, "Carla", "claim in doubt")
 
 
 class Town:
@@ -51,10 +51,10 @@ class Town:
         assert self.chain.do("record.hold", HoldRecord(record), [service("east")], "east").code == "ok"
 
     async def read(self, record: bytes, at: str) -> str:
-        request = KeyRequest(self.chain.request(BEN, record), self.chain.kept.head.height)
+        request = RecordKeyRequest(self.chain.request(BEN, record), self.chain.kept.head.height)
         try:
             await self.nodes[at].gatekeeper.key("south", request)
-        except WithheldError as error:
+        except ReleaseRefusedError as error:
             return error.code
         return "ok"
 
@@ -101,7 +101,7 @@ async def test_a_misfiled_record_closes_at_the_holder_of_a_copy_and_no_new_copy_
     await town.north.closures.step()
 
     assert await town.read(copied, "east") == "record.misfiled"
-    with pytest.raises(CopyError, match="another patient"):
+    with pytest.raises(RecordCopyError, match="another patient"):
         await town.east.copies.fetch(wanted)
 
 

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from caretrace.protocol.codec import encode
-from node.hospital.records.content_kinds import detect_content_kind
+from node.hospital.records.content_kinds import detect_type_and_title
 
 values = st.recursive(
     st.none() | st.integers() | st.text(st.characters(), max_size=3),
@@ -20,7 +20,7 @@ named = st.dictionaries(st.sampled_from(("title", "code", "type", "class", "desc
 
 @given(named)
 def test_a_resource_of_any_shape_has_a_title_that_can_be_sent(resource: dict[str, Any]) -> None:
-    encode(detect_content_kind(json.dumps({"resourceType": "Observation", **resource}).encode()))
+    encode(detect_type_and_title(json.dumps({"resourceType": "Observation", **resource}).encode()))
 
 
 @pytest.mark.parametrize(
@@ -32,10 +32,10 @@ def test_a_resource_of_any_shape_has_a_title_that_can_be_sent(resource: dict[str
     ],
 )
 def test_a_record_is_called_by_its_code(code: dict[str, Any], title: str) -> None:
-    assert detect_content_kind(json.dumps({"resourceType": "Observation", "code": code}).encode()).title == title
+    assert detect_type_and_title(json.dumps({"resourceType": "Observation", "code": code}).encode()).title == title
 
 
 @pytest.mark.parametrize(("begin", "end"), [(b"[", b"]"), (b'{"a":', b"}")])
 def test_a_resource_nested_nearly_too_deep_is_described_all_the_same(begin: bytes, end: bytes) -> None:
     for depth in range(600, 1000):
-        detect_content_kind(b'{"resourceType":"Observation","title":' + begin * depth + b"1" + end * depth + b"}")
+        detect_type_and_title(b'{"resourceType":"Observation","title":' + begin * depth + b"1" + end * depth + b"}")

@@ -8,7 +8,7 @@ import node.hospital.records.copies
 from caretrace.protocol.codec import encode
 from caretrace.protocol.consent import Period
 from caretrace.protocol.record import RequestErasure
-from node.hospital.records.copies import COPY_ANSWER, COPY_REQUEST, CopiedKey, CopyError
+from node.hospital.records.copies import COPY_ANSWER, COPY_REQUEST, RecordCopyError, RecordCopyKeyResponse
 from node.hospital.vault.data_keys import DataKey
 from tests.support.hospitals import BEN, CONTENT, PIA, Hospitals, blob_of, copied, hold, read, whole
 from tests.support.provisions import provision
@@ -28,7 +28,7 @@ async def test_a_reader_is_served_by_a_copy_when_the_custodian_is_away(hospitals
 
 
 async def test_nobody_gets_a_copy_whom_the_ledger_does_not_name(hospitals: Hospitals) -> None:
-    with pytest.raises(CopyError) as refused:
+    with pytest.raises(RecordCopyError) as refused:
         await hospitals.east.copies.fetch(hospitals.record)
     asked_all_the_same = await hospitals.north.copies.on_request(
         "east", b"\x93\xc4\x20" + hospitals.record + b"\x00\xc0"
@@ -42,7 +42,7 @@ async def test_nobody_gets_a_copy_of_a_day_that_the_patient_has_not_let_them_hav
     # Attack: the ledger knows the year of a record alone, and takes a member for a holder that asks for another day.
     hold(hospitals, hospitals.east, days=Period(2026_01_01, 2026_11_02))
 
-    with pytest.raises(CopyError) as refused:
+    with pytest.raises(RecordCopyError) as refused:
         await hospitals.east.copies.fetch(hospitals.record)
     hospitals.chain.grant(PIA, provision(members=("east",), purposes=("TREAT",), days=Period(2026_11_03, None)))
 
@@ -80,8 +80,8 @@ async def test_what_one_holder_has_begun_to_give_another_goes_on_with(
     del hospitals.east.peers.nodes["north"]
     ended = await hospitals.east.copies.fetch(hospitals.record)
 
-    assert 0 < begun.come_bytes < begun.size_bytes == ended.come_bytes
-    assert asked == [begun.come_bytes]
+    assert 0 < begun.received_bytes < begun.size_bytes == ended.received_bytes
+    assert asked == [begun.received_bytes]
 
 
 async def test_where_a_holder_gives_something_else_the_copy_comes_from_another(
@@ -114,7 +114,7 @@ async def test_where_a_holder_gives_another_key_or_day_they_come_from_another(
 
     async def changed(peer: str, payload: bytes) -> bytes:
         given = COPY_ANSWER.decode(await answer(peer, payload))
-        return encode(msgspec.structs.replace(given, **lie) if isinstance(given, CopiedKey) else given)
+        return encode(msgspec.structs.replace(given, **lie) if isinstance(given, RecordCopyKeyResponse) else given)
 
     monkeypatch.setattr(hospitals.north.copies, "on_request", changed)
 
@@ -133,16 +133,16 @@ async def test_who_gave_something_else_is_not_asked_for_ever_while_the_others_ar
 
     async def cut_short(peer: str, payload: bytes) -> bytes:
         given = COPY_ANSWER.decode(await answer(peer, payload))
-        return encode(given if isinstance(given, CopiedKey) else msgspec.structs.replace(given, data=b""))
+        return encode(given if isinstance(given, RecordCopyKeyResponse) else msgspec.structs.replace(given, data=b""))
 
     monkeypatch.setattr(hospitals.north.copies, "on_request", cut_short)
     del hospitals.east.peers.nodes["south"]
 
     first = await hospitals.east.copies.fetch(hospitals.record)
-    with pytest.raises(CopyError) as refused:
+    with pytest.raises(RecordCopyError) as refused:
         await hospitals.east.copies.fetch(hospitals.record)
 
-    assert first.come_bytes == 0
+    assert first.received_bytes == 0
     assert refused.value.code == "record.changed"
 
 
@@ -155,7 +155,7 @@ async def test_what_does_not_open_to_what_the_ledger_commits_to_is_not_kept(hosp
         file.write(changed)
         file.keep()
 
-    with pytest.raises(CopyError) as refused:
+    with pytest.raises(RecordCopyError) as refused:
         await copied(hospitals, hospitals.east)
 
     assert refused.value.code == "record.changed"
@@ -176,7 +176,7 @@ async def test_nothing_stays_of_a_copy_that_comes_while_the_patient_has_it_erase
         chain.do("record.request_erasure", RequestErasure(hospitals.record), [PIA])
 
     monkeypatch.setattr(keys, "keep", keep_late)
-    with pytest.raises(CopyError) as refused:
+    with pytest.raises(RecordCopyError) as refused:
         await copied(hospitals, hospitals.east)
 
     assert refused.value.code == "record.erased"

@@ -8,9 +8,9 @@ import trio
 from caretrace.protocol.people import Delegate, RevokePractitioner
 from caretrace.protocol.record import HoldRecord, release_preimage
 from caretrace.protocol.signatures import sign
-from node.hospital.member.custodian import WithheldError
+from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records.delayed_release import DelayedReleaseError
-from node.hospital.records.read_messages import KeyRequest
+from node.hospital.records.read_messages import RecordKeyRequest
 from node.hospital.records.uploads import RecordMetadata
 from tests.support.hospitals import BEN, PIA, Hospitals, content_of
 from tests.support.live_node import all_is_done
@@ -42,7 +42,7 @@ def read(hospitals: Hospitals, record: bytes, reader: Actor = PIA, member: str =
     access = hospitals.chain.request(reader, record, member)
     try:
         trio.run(getattr(hospitals, member).reader.fetch_key, access)
-    except WithheldError as withheld:
+    except ReleaseRefusedError as withheld:
         return withheld.code
     return ""
 
@@ -149,8 +149,8 @@ def test_a_copy_elsewhere_does_not_let_the_patient_read_earlier(hospitals: Hospi
     copied = trio.run(hospitals.east.copies.fetch, result)
     access = chain.request(PIA, result, "north")
 
-    with pytest.raises(WithheldError) as withheld:
-        trio.run(hospitals.east.gatekeeper.key, "north", KeyRequest(access, 0))
+    with pytest.raises(ReleaseRefusedError) as withheld:
+        trio.run(hospitals.east.gatekeeper.key, "north", RecordKeyRequest(access, 0))
 
-    assert copied.come_bytes == copied.size_bytes
+    assert copied.received_bytes == copied.size_bytes
     assert withheld.value.code == "record.waits"

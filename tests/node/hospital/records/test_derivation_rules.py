@@ -5,7 +5,7 @@ from itertools import permutations
 import pytest
 
 from node.formats.conversion.facts import StatementStage
-from node.hospital.records.derivation_rules import Statement, resolve_statements
+from node.hospital.records.derivation_rules import SourceFactStatement, resolve_fact_statements
 
 STAGES = {
     "P": StatementStage.PRELIMINARY,
@@ -19,7 +19,7 @@ STAGES = {
 def statement(text):
     """``1Fa`` is the final value "a" at the time 1."""
     value, stage = text[2:], STAGES[text[1]]
-    return Statement(
+    return SourceFactStatement(
         original=text.encode(), content=value and text[1:], value=value, stage=stage, issued_s=int(text[0]), sent_s=0
     )
 
@@ -40,10 +40,10 @@ def statement(text):
 )
 def test_the_order_of_arrival_changes_nothing(sent, current, disputed):
     for arrived in permutations(map(statement, sent.split())):
-        found = resolve_statements(arrived)
+        found = resolve_fact_statements(arrived)
 
         assert (found.current, found.disputed) == (statement(current), {*disputed.encode().split()})
 
 
 def test_of_two_different_statements_of_one_moment_the_second_is_disputed():
-    assert resolve_statements(map(statement, ("1Sa", "1Sb"))).disputed == {b"1Sb"}
+    assert resolve_fact_statements(map(statement, ("1Sa", "1Sb"))).disputed == {b"1Sb"}

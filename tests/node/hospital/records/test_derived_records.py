@@ -11,11 +11,11 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import HoldRecord
 from caretrace.protocol.transaction import encode_body
 from node.formats.fhir.elements import URI_SYSTEM
-from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.conversion import RecordConverter
 from node.hospital.records.derivation_table import DerivationTable
 from node.hospital.records.ingest import IngestService
-from node.hospital.records.misfiled import MixupReviewer, MrnMover, MrnMoveRequest
+from node.hospital.records.misfiled import IngestMistakeReviewer, MrnMover, MrnMoveRequest
 from node.hospital.records.release_policy import DERIVED
 from tests.support.api_server import operating, services_of
 from tests.support.clinical_files import ccd, cda_allergy, cda_medicine, encoded, hl7_message, letter, oru
@@ -61,7 +61,7 @@ async def test_a_search_returns_each_fact_once_and_names_a_document_only_for_wha
         ["gap"],
     ]
     assert IdKind.RECORD.id(first) in (await town.resources(ALLERGY))[0][0]["meta"]["source"]
-    assert await MixupReviewer(town.north.filing).find(PIA.key) == []
+    assert await IngestMistakeReviewer(town.north.filing).find(PIA.key) == []
 
 
 @slow
@@ -260,7 +260,7 @@ async def test_facts_follow_their_original_to_the_right_patient(town):
     await town.ingest(ccd(HEPARIN))
 
     request = MrnMoveRequest(numbers=(f"{SYSTEM}|4711",), only=False, records=(), all=False, dry_run=False)
-    moved = await MrnMover(town.north.filing).move(request, una.key, ChangeCause(0, "Carla", "mixed up"))
+    moved = await MrnMover(town.north.filing).move(request, una.key, ChangeAttribution(0, "Carla", "mixed up"))
     await town.settle()
 
     assert (len(moved.moved), moved.undecided) == (1, [])

@@ -8,7 +8,7 @@ import trio
 
 from caretrace.protocol.erasure_certificate import Holder
 from caretrace.protocol.record import RequestErasure, RetainRecord
-from node.hospital.records.erasure import ErasureWorker, is_destroyed_at
+from node.hospital.records.erasure import RecordErasureWorker, is_destroyed_at
 from node.hospital.records.store_maintenance import StaleKeyCleaner
 from node.hospital.vault.errors import DiskMissingError, VaultUnreachableError
 from node.ledger.contracts.entries import RECORDS
@@ -22,11 +22,11 @@ from tests.support.store_damage import files_with, key_of
 from tests.support.story import DAY_S
 
 
-def erasures(hospitals: Hospitals, node: MemberNode, retain_years: int = 0) -> ErasureWorker:
+def erasures(hospitals: Hospitals, node: MemberNode, retain_years: int = 0) -> RecordErasureWorker:
     return erasures_of(hospitals.chain, node, retain_years)
 
 
-async def settled(part: ErasureWorker) -> None:
+async def settled(part: RecordErasureWorker) -> None:
     """Let a node do what the ledger asks of it."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(part.run)

@@ -18,19 +18,19 @@ from caretrace.protocol.people import ChooseMember, Delegate
 from caretrace.protocol.record import HoldRecord
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import derived_id
-from node.hospital.member.custodian import WithheldError
+from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records.chart_view import IngestRecordLookup
-from node.hospital.records.label_rules import member_key_indexes
+from node.hospital.records.label_rules import member_label_key_indexes
 from node.hospital.records.label_tags import (
     TAGS_PER_LABEL,
-    derive_hospital_key,
-    hospital_key_marker,
-    is_hospital_key,
+    derive_hospital_label_key,
+    hospital_label_key_marker,
+    is_hospital_label_key,
     label_tags,
     rule_tags_by_sensitivity,
 )
-from node.hospital.records.labels import LABEL_ANSWER, LabelKeyError, LabelKeyRequest
-from node.hospital.records.read_messages import KeyRequest
+from node.hospital.records.labels import LABEL_ANSWER, LabelKeyRequest, LabelKeyUnavailableError
+from node.hospital.records.read_messages import RecordKeyRequest
 from node.hospital.records.uploads import RecordMetadata
 from node.ledger.contracts.access_decisions import applicable_consents, build_read_request
 from node.ledger.contracts.entries import PEOPLE, RECORDS
@@ -93,8 +93,8 @@ class Labelling(Hospitals):
             return False
         holder = holder or getattr(self, RECORDS.get(self.chain.kept.state, record).custodian)
         try:
-            await holder.gatekeeper.key(member, KeyRequest(derived_id(outcome.id), 0))
-        except WithheldError as withheld:
+            await holder.gatekeeper.key(member, RecordKeyRequest(derived_id(outcome.id), 0))
+        except ReleaseRefusedError as withheld:
             if withheld.code != "consent.denied":
                 raise
             return False
@@ -141,7 +141,7 @@ async def test_an_excluded_hospital_recognises_no_tag_and_reads_no_such_record_o
     assert [await ward.reads(BEN, record) for record in (*earlier, *later)] == [False] * 5
     assert [await ward.reads(BEN, record) for record in others] == [True] * 3
     assert [await ward.reads(EVE, record) for record in (*earlier, *later)] == [True] * 5
-    with pytest.raises(LabelKeyError) as refused:
+    with pytest.raises(LabelKeyUnavailableError) as refused:
         await ward.south.labels.for_rule(PIA.key, "BH")
     assert refused.value.code == "labels.not_permitted"
 
@@ -183,13 +183,15 @@ async def test_a_grant_by_label_opens_that_label_at_every_hospital_and_no_other(
 
 async def test_a_rule_covers_the_keys_of_hospitals_that_have_not_joined_and_numbers_stay(ward: Labelling) -> None:
     rule = await ward.hide("HIV")
-    before = member_key_indexes(ward.chain.kept.state)
+    before = member_label_key_indexes(ward.chain.kept.state)
     vote_for(ward.chain, card("abbey"), "north", "south", "east")
     vote_out(ward.chain, "east")
 
-    keys = [derive_hospital_key(key_at(ward.north), number) for number in range(len(before), KEYS_MAX)]
-    assert all(covers(rule.tags, hospital_key_marker(key)) and label_tags(key)["HIV"] in rule.tags for key in keys)
-    assert member_key_indexes(ward.chain.kept.state) == before | {"abbey": len(before)}
+    keys = [derive_hospital_label_key(key_at(ward.north), number) for number in range(len(before), KEYS_MAX)]
+    assert all(
+        covers(rule.tags, hospital_label_key_marker(key)) and label_tags(key)["HIV"] in rule.tags for key in keys
+    )
+    assert member_label_key_indexes(ward.chain.kept.state) == before | {"abbey": len(before)}
 
 
 @pytest.mark.parametrize("how", ["by an old program", "too many labels", "under a new key"])
@@ -222,7 +224,7 @@ async def test_under_an_old_rule_the_excluded_hospital_gets_its_own_key_and_othe
 
     records = [await ward.add(ward.south, "HIV"), await ward.add(ward.east, "HIV"), await ward.add(ward.east, "PSY")]
 
-    assert (is_hospital_key(key_at(ward.south)), key_at(ward.east)) == (True, key_at(ward.north))
+    assert (is_hospital_label_key(key_at(ward.south)), key_at(ward.east)) == (True, key_at(ward.north))
     assert [await ward.reads(BEN, record) for record in records] == [False, False, True]
 
 
@@ -275,7 +277,7 @@ async def test_under_a_hospitals_key_a_denial_names_exactly_the_labels_that_may_
     await ward.add(ward.east, "HIV")
     key = key_at(ward.east)
     stated = {
-        label: rule_tags_by_sensitivity((tag, hospital_key_marker(key)), key)[0]
+        label: rule_tags_by_sensitivity((tag, hospital_label_key_marker(key)), key)[0]
         for label, tag in label_tags(key).items()
     }
 
@@ -336,7 +338,7 @@ async def test_only_the_patient_and_a_delegate_get_tags_at_another_hospital(ward
     asked = draft("deny", "HIV", members=("south",))
 
     for signer in (None, BEN):
-        with pytest.raises(LabelKeyError) as refused:
+        with pytest.raises(LabelKeyUnavailableError) as refused:
             await ward.written(asked, ward.south, signer)
         assert refused.value.code == "labels.not_permitted"
     ward.chain.do("identity.delegate", Delegate(BEN.key, ("consent",), ward.chain.time_s + 1000), [PIA])
@@ -349,7 +351,7 @@ async def test_the_patients_hospital_writes_no_tags_for_a_delegate_whom_she_has_
     ward.chain.do("identity.delegate", Delegate(BEN.key, ("consent",), ward.chain.time_s + 1000), [PIA])
     ward.exclude(await ward.written(draft("deny", "HIV", practitioners=(BEN.key,))))
 
-    with pytest.raises(LabelKeyError, match="a delegate who is not excluded"):
+    with pytest.raises(LabelKeyUnavailableError, match="a delegate who is not excluded"):
         await ward.written(draft("deny", "HIV", members=("east",)), ward.south, BEN)
 
 
@@ -360,8 +362,8 @@ async def test_the_keys_stay_while_a_record_has_a_label_under_the_derived_one(wa
     await ward.hide("HIV")
     await ward.south.label_keys.work([PIA.key])
 
-    assert key_at(ward.south) == derive_hospital_key(
-        key_at(ward.north), member_key_indexes(ward.chain.kept.state)["south"]
+    assert key_at(ward.south) == derive_hospital_label_key(
+        key_at(ward.north), member_label_key_indexes(ward.chain.kept.state)["south"]
     )
 
 
@@ -380,7 +382,7 @@ async def test_a_key_leaves_only_after_its_line_is_committed(ward: Labelling, mo
     with monkeypatch.context() as no_quorum:
         no_quorum.setattr(node.hospital.records.key_release, "SERVED_TIMEOUT_S", 0)
         no_quorum.setattr(ward.chain, "is_holding", True)
-        with pytest.raises(LabelKeyError) as refused:
+        with pytest.raises(LabelKeyUnavailableError) as refused:
             await ward.add(ward.south, "HIV")
     without = (refused.value.code, ward.south.files(), ward.releases())
     ward.chain.held.clear()
@@ -409,7 +411,7 @@ async def test_before_version_3_the_ledger_alone_enforces_a_denial_and_only_one_
     to_old_release = LABEL_ANSWER.decode(
         await ward.north.labels.on_request("south", encode(LabelKeyRequest(PIA.key, 0)))
     )
-    with pytest.raises(LabelKeyError) as refused:
+    with pytest.raises(LabelKeyUnavailableError) as refused:
         await ward.south.labels.for_rule(PIA.key, "BH")
 
     assert ([each.code for each in asked], await ward.reads(BEN, other)) == (["consent.denied"] * 2, True)
@@ -422,10 +424,10 @@ async def test_a_rule_of_version_2_covers_the_keys_that_hospitals_get_later(ward
     rule = await ward.hide("HIV")
 
     own = {
-        name: derive_hospital_key(key_at(ward.north), n)
-        for name, n in member_key_indexes(ward.chain.kept.state).items()
+        name: derive_hospital_label_key(key_at(ward.north), n)
+        for name, n in member_label_key_indexes(ward.chain.kept.state).items()
     }
-    assert [covers(rule.tags, hospital_key_marker(own[name])) for name in ("east", "south")] == [True, False]
+    assert [covers(rule.tags, hospital_label_key_marker(own[name])) for name in ("east", "south")] == [True, False]
 
 
 @in_versions(2)
@@ -435,7 +437,7 @@ async def test_a_patients_hospital_of_an_old_release_gives_its_one_key(
     monkeypatch.setattr(node.hospital.records.labels, "NEWER_LABEL_REQUEST", node.hospital.records.labels.LABEL_REQUEST)
 
     await ward.add(ward.south, "HIV")
-    with pytest.raises(LabelKeyError) as refused:
+    with pytest.raises(LabelKeyUnavailableError) as refused:
         await ward.written(draft("deny", "HIV"), ward.south, PIA)
 
     assert (key_at(ward.south), refused.value.code) == (key_at(ward.north), "labels.old_release")

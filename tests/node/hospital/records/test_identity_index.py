@@ -8,8 +8,8 @@ import pytest
 from caretrace.protocol.ids import IdKind
 from node.formats.analysis.identity_keys import DeduplicationKeys, ResourceOrigin
 from node.hospital.records import identity_index
-from node.hospital.records.fact_store import RecordFactStore
-from node.hospital.records.identity_index import VersionFacts
+from node.hospital.records.fact_store import DeduplicationFactStore
+from node.hospital.records.identity_index import VersionDeduplicationFacts
 from node.hospital.records.ingest_request import as_chunks
 from node.hospital.records.uploads import RecordMetadata
 from node.hospital.vault.errors import VaultFullError
@@ -34,12 +34,12 @@ class File:
 
     def restart(self) -> None:
         node = self.node
-        self.known = RecordFactStore("north", self.chain.kept, node.data_keys, node.held, node.deposits)
+        self.known = DeduplicationFactStore("north", self.chain.kept, node.data_keys, node.held, node.deposits)
 
     def name(self, record: bytes, name: str) -> None:
         names = {*self.names.get(record, ()), name}
         facts = DeduplicationKeys(content=record.hex(), address=ResourceOrigin(system="lab"), names=frozenset(names))
-        self.known.keep(record, VersionFacts(PIA.key, IdKind.RECORD.id(record), facts))
+        self.known.keep(record, VersionDeduplicationFacts(PIA.key, IdKind.RECORD.id(record), facts))
         self.names[record] = names
 
     async def add(self, name: str) -> bytes:
@@ -112,7 +112,7 @@ async def test_a_lost_page_is_built_again(file: File, page: bytes | None, caplog
 
 async def test_an_index_from_a_backup_or_from_before_an_adoption_is_not_used(file: File, monkeypatch) -> None:
     with monkeypatch.context() as of_older_release:
-        of_older_release.setattr(identity_index.StoredFactIndex, "mark_changed", lambda *_: None)
+        of_older_release.setattr(identity_index.StoredDeduplicationIndex, "mark_changed", lambda *_: None)
         file.name(next(iter(file.names)), NAMES[-1])
 
     file.known.drop_indexes()

@@ -9,7 +9,7 @@ import trio
 from pyrage import x25519
 
 from node.hospital.backup.sets import BackupFolder
-from node.hospital.backup.store_copy import copy_store
+from node.hospital.backup.store_copy import back_up_custody_store
 from node.hospital.records.held_records import IntegrityReport
 from node.hospital.records.uploads import RecordMetadata
 from node.hospital.vault.folder import BlobFolder, PrivateFolder
@@ -128,7 +128,7 @@ def test_a_backup_that_is_damaged_itself_takes_the_place_of_nothing(hospitals: H
 @pytest.mark.parametrize("loss", ["key", "ciphertext", "database"])
 def test_rows_come_back_from_a_backup_without_its_key(hospitals: Hospitals, tmp_path: Path, loss: str) -> None:
     record, north, backups = added(hospitals), hospitals.north, BackupFolder(tmp_path / "backups")
-    copy_store(north.store.place, backups, [x25519.Identity.generate().to_public()])
+    back_up_custody_store(north.store.place, backups, [x25519.Identity.generate().to_public()])
     if loss == "database":
         north.store.place.remove_database()
     else:

@@ -11,10 +11,10 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.consent import Period, Revoke
 from caretrace.protocol.record import HoldRecord, RegisterRecord
 from caretrace.protocol.transaction import derived_id
-from node.hospital.member.custodian import PeerRefusal, WithheldError
-from node.hospital.records.copies import CopyError
+from node.hospital.member.custodian import PeerRefusal, ReleaseRefusedError
+from node.hospital.records.copies import RecordCopyError
 from node.hospital.records.fetcher import CustodianUnreachableError
-from node.hospital.records.read_messages import CONTENT_ANSWER, KEY_ANSWER, KeyRequest
+from node.hospital.records.read_messages import CONTENT_ANSWER, KEY_ANSWER, RecordKeyRequest
 from node.hospital.records.uploads import RecordMetadata
 from tests.support.hospitals import BEN, PIA, Hospitals, blob_of, content_of, refusal_of
 from tests.support.provisions import provision
@@ -27,7 +27,7 @@ NOT_YOURS = PeerRefusal("access.not_found", "the ledger has no such permit for a
 async def test_no_key_and_no_content_without_a_permit(hospitals: Hospitals) -> None:
     hospitals.grant()
 
-    key = await hospitals.north.gatekeeper.on_key_request("south", encode(KeyRequest(UNKNOWN, 0)))
+    key = await hospitals.north.gatekeeper.on_key_request("south", encode(RecordKeyRequest(UNKNOWN, 0)))
     content = await hospitals.north.gatekeeper.on_content_request("south", encode((UNKNOWN, 0, 0)))
 
     assert (KEY_ANSWER.decode(key), CONTENT_ANSWER.decode(content)) == (NOT_YOURS, NOT_YOURS)
@@ -42,7 +42,7 @@ async def test_nothing_leaves_a_node_that_does_not_know_yet_which_of_its_keys_we
     hospitals.chain.do("record.hold", HoldRecord(hospitals.record), [service("east")], "east")
     north.gatekeeper.checked = trio.Event()
 
-    with pytest.raises(CopyError) as no_copy:
+    with pytest.raises(RecordCopyError) as no_copy:
         await hospitals.east.copies.fetch(hospitals.record)
 
     assert no_copy.value.code == "custodian.unreachable"
@@ -55,7 +55,7 @@ async def test_nothing_leaves_a_node_that_does_not_know_yet_which_of_its_keys_we
 async def test_another_members_node_gets_nothing_for_an_access_that_is_not_its_own(hospitals: Hospitals) -> None:
     access = hospitals.permit()
 
-    key = await hospitals.north.gatekeeper.on_key_request("east", encode(KeyRequest(access, 0)))
+    key = await hospitals.north.gatekeeper.on_key_request("east", encode(RecordKeyRequest(access, 0)))
     content = await hospitals.north.gatekeeper.on_content_request("east", encode((access, 0, 0)))
 
     assert (KEY_ANSWER.decode(key), CONTENT_ANSWER.decode(content)) == (NOT_YOURS, NOT_YOURS)
@@ -70,7 +70,7 @@ async def test_after_a_revocation_neither_key_nor_content_leave_the_custodian(ho
     hospitals.chain.revoke(PIA, consent)
 
     assert await refusal_of(hospitals.south, access) == "consent.denied"
-    with pytest.raises(WithheldError):
+    with pytest.raises(ReleaseRefusedError):
         await blob_of(hospitals.south, access)
     assert hospitals.servings(access) == []
 
@@ -94,7 +94,7 @@ async def test_a_revocation_in_the_midst_of_the_content_stops_it(hospitals: Hosp
     hospitals.chain.revoke(PIA, consent)
 
     assert len(first.data) == 1 << 20
-    with pytest.raises(WithheldError):
+    with pytest.raises(ReleaseRefusedError):
         await hospitals.south.reader.fetch_chunk(access, len(first.data))
 
 
@@ -116,7 +116,9 @@ async def test_a_permit_that_ended_by_the_custodians_own_clock_is_withheld_altho
 async def test_only_the_custodian_of_a_record_serves_it(hospitals: Hospitals) -> None:
     access = hospitals.permit()
 
-    answer = KEY_ANSWER.decode(await hospitals.east.gatekeeper.on_key_request("south", encode(KeyRequest(access, 0))))
+    answer = KEY_ANSWER.decode(
+        await hospitals.east.gatekeeper.on_key_request("south", encode(RecordKeyRequest(access, 0)))
+    )
 
     assert isinstance(answer, PeerRefusal)
     assert answer.code == "access.not_custodian"
@@ -150,7 +152,7 @@ async def test_of_a_record_of_the_right_year_the_custodian_gives_the_key_on_the_
         access = hospitals.chain.request(BEN, deposited.record)
         try:
             released.append((day, await hospitals.south.reader.fetch_key(access)))
-        except WithheldError as error:
+        except ReleaseRefusedError as error:
             refused.append((day, error.code, hospitals.servings(access)))
 
     assert [day for day, _ in released] == [2019_06_15]
@@ -178,12 +180,12 @@ async def test_every_refusal_is_logged_with_its_code_and_nothing_secret(
     hospitals: Hospitals, caplog: pytest.LogCaptureFixture
 ) -> None:
     with caplog.at_level(logging.WARNING, logger="caretrace.custody"):
-        await hospitals.north.gatekeeper.on_key_request("east", encode(KeyRequest(UNKNOWN, 0)))
+        await hospitals.north.gatekeeper.on_key_request("east", encode(RecordKeyRequest(UNKNOWN, 0)))
 
     assert caplog.messages == [f"withheld from east, who asked for access {UNKNOWN.hex()}: access.not_found"]
 
 
-@given(payload=st.binary(max_size=80) | st.just(encode(KeyRequest(UNKNOWN, 0)) + b"\x00"))
+@given(payload=st.binary(max_size=80) | st.just(encode(RecordKeyRequest(UNKNOWN, 0)) + b"\x00"))
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=30)
 def test_bytes_that_are_no_request_are_answered_with_a_refusal(hospitals: Hospitals, payload: bytes) -> None:
     key = trio.run(hospitals.north.gatekeeper.on_key_request, "east", payload)

@@ -9,7 +9,7 @@ from caretrace.protocol.people import Delegate
 from caretrace.protocol.record import RegisterRecord, RequestErasure
 from caretrace.protocol.transaction import derived_id
 from node.hospital.records.label_tags import label_tag
-from node.hospital.records.labels import LabelKeyError
+from node.hospital.records.labels import LabelKeyUnavailableError
 from node.hospital.records.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
 from tests.support.hospitals import PIA, Hospitals, content_of
@@ -50,7 +50,7 @@ def exclude(hospitals: Hospitals, tag: bytes) -> bytes:
 
 async def refused(hospitals: Hospitals, node: MemberNode) -> str:
     """Ask a node for the tag of a label, which it may not have; the code."""
-    with pytest.raises(LabelKeyError) as error:
+    with pytest.raises(LabelKeyUnavailableError) as error:
         await node.labels.for_rule(PIA.key, "PSY")
     return error.value.code
 
@@ -110,7 +110,7 @@ async def test_without_anybody_who_has_the_key_no_labelled_record_is_taken_in(ho
     let_write(hospitals, "south")
     hospitals.south.peers.nodes = {}
 
-    with pytest.raises(LabelKeyError) as error:
+    with pytest.raises(LabelKeyUnavailableError) as error:
         await labelled(hospitals, hospitals.south, "PSY")
     await labelled(hospitals, hospitals.south)
 
@@ -136,7 +136,7 @@ async def test_a_key_of_a_custodians_own_making_is_not_taken_and_what_it_labelle
     monkeypatch.setattr(hospitals.south.labels, "_key_for", given)
     hospitals.east.peers.nodes = {"south": hospitals.south}
 
-    with pytest.raises(LabelKeyError) as error:
+    with pytest.raises(LabelKeyUnavailableError) as error:
         await labelled(hospitals, hospitals.east, "PSY")
 
     assert error.value.code == "labels.unreachable"

@@ -15,13 +15,18 @@ from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.people import FinishRecovery, LinkIdentity, UnlinkIdentity
 from caretrace.protocol.transaction import derived_id
 from node.formats.fhir.patient_matching import Demographics
-from node.hospital.member.custodian import PeerUnreachableError, WithheldError
-from node.hospital.people.linked_charts import ChartLink, ChartRelationStore, ProvenLink, copy_predecessor_relations
+from node.hospital.member.custodian import PeerUnreachableError, ReleaseRefusedError
+from node.hospital.people.linked_charts import (
+    ChartLink,
+    ChartRelationStore,
+    SignedChartLink,
+    copy_predecessor_relations,
+)
 from node.hospital.people.links import LINKS_SERVICE, ChartLinkNotice
-from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.patient_search import PatientQuery
-from node.hospital.records.read_messages import KeyRequest
-from node.hospital.records.record_search import SearchRequest
+from node.hospital.records.read_messages import RecordKeyRequest
+from node.hospital.records.record_search import RecordSearchRequest
 from node.hospital.records.uploads import RecordMetadata
 from node.ledger.network.peers import NO_SUCH_SERVICE
 from tests.support.api_server import operating, services_of
@@ -53,7 +58,7 @@ class Town:
 
     async def fill(self) -> None:
         await self.north.patient_numbers.link(VERA.key, ["urn:north|1"])
-        self.north.patient_search.names.store_typed("urn:north|1", PERSON)
+        self.north.patient_search.names.store_manually_entered("urn:north|1", PERSON)
         self.second = (await self.south.registrar.register(["urn:south|9"], PERSON)).did
         self.hiv, self.allergy = await self.add("condition", "HIV"), await self.add("allergy", "N")
 
@@ -89,9 +94,9 @@ class Town:
         for record in records:
             access = self.do("access.request", RequestAccess(record, "ETREAT", case), ELI, "east")
             try:
-                await self.nodes[at].gatekeeper.key("east", KeyRequest(access, self.chain.kept.head.height))
+                await self.nodes[at].gatekeeper.key("east", RecordKeyRequest(access, self.chain.kept.head.height))
                 codes.append("ok")
-            except WithheldError as error:
+            except ReleaseRefusedError as error:
                 codes.append(error.code)
         return codes
 
@@ -173,7 +178,7 @@ async def test_the_patient_is_told_once_of_the_hospital_and_of_nothing_in_its_fi
     assert [(each.kind, each.details.about) for each in notices] == [("other-file", "south")]
     assert encode_did(town.second) not in str(looks)
     assert "south" in {
-        each.member for each in town.north.patient_search.notes.read(*[town.north.patient_search.today] * 2)
+        each.member for each in town.north.patient_search.search_log.read(*[town.north.patient_search.today] * 2)
     }
 
 
@@ -183,7 +188,7 @@ async def test_a_patients_list_has_the_reads_of_an_unclaimed_chart_only_while_it
     assert await town.reads(record, patient=duplicate, at="north") + await town.reads(town.allergy) == ["ok", "ok"]
 
     async def charts_read_after(link: ChartLink) -> set[str]:
-        town.north.clearance.other_files.set_link(town.chain.kept.state, VERA.key, link)
+        town.north.clearance.relation_store.set_link(town.chain.kept.state, VERA.key, link)
         looks = (await town.ask("north", "GET", "/v1/looks", params={"patient": encode_did(VERA.key)}))["looks"]
         return {each["patient"] for each in looks if each["action"] == "read"}
 
@@ -202,7 +207,7 @@ async def test_sensitive_records_stay_closed_until_every_hospital_has_answered_o
     town.nodes["west"], town.south = west, town.start("south")
     await town.south.namesakes.step()
     assert await town.reads(town.hiv) == ["ok"]
-    assert town.south.clearance.other_files.relations(town.second).search is None, "the typed name is gone"
+    assert town.south.clearance.relation_store.relations(town.second).search is None, "the typed name is gone"
     del town.nodes["west"]
     await town.search()
     assert await town.reads(town.hiv) == ["ok"]
@@ -231,7 +236,7 @@ async def test_a_search_names_a_closed_record_without_its_dates_so_that_the_read
     about = {"patient": town.second, "reader": ELI.key, "height": 0, "category": "", "records": (), "dates": ()}
 
     found = await town.south.catalogue.select(
-        SearchRequest(**about, kind="Condition", order="-_lastUpdated", after=None, limit=9)
+        RecordSearchRequest(**about, kind="Condition", order="-_lastUpdated", after=None, limit=9)
     )
 
     assert [(each.record, each.kind) for each in found.found] == [(town.hiv, "Condition")]
@@ -262,7 +267,9 @@ async def test_a_restoration_does_not_undo_the_move_of_a_number(town: Town, hold
     await town.north.forgetting.step()
     shutil.copytree(town.folder / "north", town.folder / "backup" / "north")
     for time_ms, each in enumerate(holders):
-        await town.north.patient_numbers.link(each.key, ["urn:north|1"], ChangeCause(time_ms, "Carla", "false claim"))
+        await town.north.patient_numbers.link(
+            each.key, ["urn:north|1"], ChangeAttribution(time_ms, "Carla", "false claim")
+        )
     await town.north.forgetting.step()
 
     town.folder /= "backup"
@@ -311,7 +318,7 @@ async def test_after_a_link_each_exclusion_covers_both_files_until_the_link_ends
     own = await town.add("allergy", patient=VERA.key, at="north")
     town.claim()
     link = await town.link()
-    assert town.south.clearance.other_files.relations(town.second).links == (), "no exclusion needs it yet"
+    assert town.south.clearance.relation_store.relations(town.second).links == (), "no exclusion needs it yet"
 
     await town.keep_private()
     town.exclude(Provision(effect="deny", categories=("allergy",)), CLAIMED, "south")
@@ -367,13 +374,13 @@ async def test_a_holder_takes_a_link_only_from_the_patients_hospital_and_with_th
 ) -> None:
     town.claim()
     await town.link()
-    (true,) = town.north.clearance.other_files.relations(VERA.key).links
-    forged = ProvenLink(true.patient, true.link, true.said[:64] + bytes(64))
+    (true,) = town.north.clearance.relation_store.relations(VERA.key).links
+    forged = SignedChartLink(true.patient, true.link, true.said[:64] + bytes(64))
 
     for sender, link in ((town.north, forged), (town.east, true)):
         await LINKS_SERVICE.request(sender.peers, "south", ChartLinkNotice((link,), 0))
 
-    assert town.south.clearance.other_files.relations(town.second).links == ()
+    assert town.south.clearance.relation_store.relations(town.second).links == ()
 
 
 async def test_an_exclusion_after_a_claim_binds_the_other_file_that_the_same_search_had_found(empty_town):

@@ -11,7 +11,7 @@ import trio
 from caretrace.protocol.codec import encode
 from caretrace.protocol.record import DestroyedRecord, RequestErasure
 from node.hospital.member.custodian import PeerRefusal
-from node.hospital.records.copies import COPY_ANSWER, COPY_REQUEST, CopyError, CopyRequest
+from node.hospital.records.copies import COPY_ANSWER, COPY_REQUEST, RecordCopyError, RecordCopyRequest
 from node.hospital.records.held_records import IntegrityReport
 from node.hospital.vault.data_keys import DataKey
 from tests.support.hospitals import BEN, CONTENT, PIA, Hospitals, blob_of, change_record, copied, read, whole
@@ -52,7 +52,7 @@ def inspected(node: MemberNode) -> IntegrityReport:
 
 
 async def refused(hospitals: Hospitals, node: MemberNode) -> str:
-    with pytest.raises(CopyError) as error:
+    with pytest.raises(RecordCopyError) as error:
         await whole(hospitals, node, anew=True)
     return error.value.code
 
@@ -126,7 +126,7 @@ async def test_who_should_have_destroyed_a_record_gets_it_from_nobody(hospitals:
     chain, record = hospitals.chain, hospitals.record
     await copied(hospitals, hospitals.east)
     lose_all(hospitals.north, record)
-    asked = encode(CopyRequest(record, 0, None))
+    asked = encode(RecordCopyRequest(record, 0, None))
 
     chain.do("record.request_erasure", RequestErasure(record), [PIA])
     while_it_owes = await refused(hospitals, hospitals.north)

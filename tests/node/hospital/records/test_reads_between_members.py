@@ -9,8 +9,8 @@ from caretrace.keys.encryption import BlobChangedError, SealError, open_data_key
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.codec import encode
 from caretrace.protocol.transaction import derived_id
-from node.hospital.member.custodian import PeerRefusal, WithheldError
-from node.hospital.records.read_messages import KEY_ANSWER, KeyRequest, ReleasedKey
+from node.hospital.member.custodian import PeerRefusal, ReleaseRefusedError
+from node.hospital.records.read_messages import KEY_ANSWER, RecordKeyRequest, ReleasedKey
 from node.hospital.vault.vault import PIECE_BYTES
 from node.ledger.contracts.entries import ACCESSES
 from node.ledger.mempool import Mempool
@@ -177,7 +177,7 @@ async def test_a_serving_that_no_block_takes_is_told_by_its_reason(hospitals: Ho
 async def test_a_custodian_that_lags_waits_for_the_block_of_the_permit(hospitals: Hospitals) -> None:
     hospitals.grant()
     wish = hospitals.chain.sign("access.request", RequestAccess(hospitals.record, "TREAT"), [BEN], "south")
-    payload = encode(KeyRequest(derived_id(wish.id), hospitals.chain.kept.head.header.height + 1))
+    payload = encode(RecordKeyRequest(derived_id(wish.id), hospitals.chain.kept.head.header.height + 1))
     answers: list[bytes] = []
 
     async def ask() -> None:
@@ -196,7 +196,7 @@ async def test_a_custodian_that_lags_too_far_says_that_it_may_be_asked_again(
 ) -> None:
     access, height = hospitals.permit(), hospitals.chain.kept.head.header.height
 
-    answer = await hospitals.north.gatekeeper.on_key_request("south", encode(KeyRequest(access, height + 1)))
+    answer = await hospitals.north.gatekeeper.on_key_request("south", encode(RecordKeyRequest(access, height + 1)))
 
     withheld = KEY_ANSWER.decode(answer)
     assert isinstance(withheld, PeerRefusal)
@@ -217,7 +217,7 @@ async def test_a_byte_that_changed_in_the_vault_leaves_it_for_nobody(hospitals: 
     access = hospitals.permit()
     change_record(hospitals.north, hospitals.record, 1000)
 
-    with pytest.raises(WithheldError) as withheld:
+    with pytest.raises(ReleaseRefusedError) as withheld:
         await hospitals.south.reader.fetch_chunk(access, 0)
     undamaged = await hospitals.south.reader.fetch_chunk(access, PIECE_BYTES)
 

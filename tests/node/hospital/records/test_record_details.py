@@ -6,7 +6,7 @@ from caretrace.keys.encryption import Location, open_pointer
 from caretrace.protocol.codec import UINT_MAX
 from caretrace.protocol.codes import CATEGORIES
 from node.hospital.records.held_records import (
-    RecordDetails,
+    RecordCategoriesAndDates,
     format_record_date,
     pack_record_details,
     read_record_details,
@@ -19,7 +19,7 @@ from tests.support.hospitals import PIA, Hospitals, content_of
 days = st.dates().map(lambda day: day.year * 10_000 + day.month * 100 + day.day)
 
 
-def read_back(details: RecordDetails, year: int = 0) -> RecordDetails:
+def read_back(details: RecordCategoriesAndDates, year: int = 0) -> RecordCategoriesAndDates:
     """Pack details into a location, and read them from there beside what the ledger says."""
     record = RecordEntry(
         patient=PIA.key,
@@ -42,7 +42,7 @@ def read_back(details: RecordDetails, year: int = 0) -> RecordDetails:
 def test_a_location_keeps_all_categories_and_at_least_the_days_of_a_record(
     names: list[str], count: int, one: int, other: int
 ) -> None:
-    stated = RecordDetails(tuple(names[:count]), (min(one, other), max(one, other)))
+    stated = RecordCategoriesAndDates(tuple(names[:count]), (min(one, other), max(one, other)))
 
     known = read_back(stated)
 
@@ -56,13 +56,15 @@ def test_a_location_keeps_all_categories_and_at_least_the_days_of_a_record(
     "stated", [(2019_03_01, 2019_03_31), (2018_12_31, 2020_01_01), (2019_05_05, 2019_05_05), (2019_05_05, DAY_MAX)]
 )
 def test_a_range_of_days_is_kept_exactly(stated: tuple[int, int]) -> None:
-    assert read_back(RecordDetails(("note",), stated)).days == stated
+    assert read_back(RecordCategoriesAndDates(("note",), stated)).days == stated
 
 
 def test_a_location_without_details_says_what_the_ledger_says() -> None:
-    assert pack_record_details(RecordDetails(("note",), (2019_05_05, 2019_05_05))) == 0
-    assert read_back(RecordDetails(("note",), UNDATED)) == RecordDetails(("note",), UNDATED)
-    assert read_back(RecordDetails(("note",), UNDATED), 2019) == RecordDetails(("note",), (2019_01_01, 2019_12_31))
+    assert pack_record_details(RecordCategoriesAndDates(("note",), (2019_05_05, 2019_05_05))) == 0
+    assert read_back(RecordCategoriesAndDates(("note",), UNDATED)) == RecordCategoriesAndDates(("note",), UNDATED)
+    assert read_back(RecordCategoriesAndDates(("note",), UNDATED), 2019) == RecordCategoriesAndDates(
+        ("note",), (2019_01_01, 2019_12_31)
+    )
 
 
 def test_categories_keep_their_places_because_locations_name_them_by_place() -> None:
@@ -101,7 +103,11 @@ async def test_a_correction_keeps_the_categories_and_days_of_its_record_unless_a
         location = open_pointer(north.custodian.encryption_secrets, entry.pointer, entry.commitment)
         known.append((entry.category, entry.year, read_record_details(entry, location)))
 
-    assert known[0] == ("laboratory", 0, RecordDetails(("laboratory", "genetics"), (2018_11_01, 2019_02_28)))
+    assert known[0] == ("laboratory", 0, RecordCategoriesAndDates(("laboratory", "genetics"), (2018_11_01, 2019_02_28)))
     assert known[1] == known[0]
-    assert known[2] == ("genetics", 0, RecordDetails(("genetics", "laboratory", "imaging"), (2018_11_01, 2019_02_28)))
-    assert known[3] == ("genetics", 2019, RecordDetails(("genetics", "imaging"), (2019_02_01, 2019_02_01)))
+    assert known[2] == (
+        "genetics",
+        0,
+        RecordCategoriesAndDates(("genetics", "laboratory", "imaging"), (2018_11_01, 2019_02_28)),
+    )
+    assert known[3] == ("genetics", 2019, RecordCategoriesAndDates(("genetics", "imaging"), (2019_02_01, 2019_02_01)))

@@ -14,7 +14,7 @@ from caretrace.protocol.record import RequestErasure
 from node.formats.analysis.identity_keys import DeduplicationKeys
 from node.hospital.records.held_records import load_part_links
 from node.hospital.records.registrations import REFUSED_DAYS, load_pending_registrations
-from node.hospital.records.uploads import RecordMetadata, is_withdrawal
+from node.hospital.records.uploads import RecordMetadata, is_entered_in_error_version
 from node.hospital.vault.data_keys import DataKey
 from node.ledger.contracts.entries import PEOPLE, RECORDS
 from node.ledger.contracts.record_state import load_versions
@@ -111,7 +111,7 @@ async def test_a_correction_is_filed_again_and_its_old_id_leads_to_it(chain: Liv
     new = await north.deposits.current_id(old)
     assert load_versions(chain.kept.state, first) == (first, new) != (first, old)
     assert records_of_pia(chain, north) == [b"wrong", b"withdrawn"]
-    assert is_withdrawal(north.data_keys, new, first)
+    assert is_entered_in_error_version(north.data_keys, new, first)
     assert sorted(north.data_keys.records()) == sorted([first, new])
 
 

@@ -10,8 +10,8 @@ from caretrace.protocol.consent import Exclude, Grant, Period
 from caretrace.protocol.emergency import OpenEmergency
 from caretrace.protocol.people import Delegate
 from caretrace.protocol.transaction import derived_id
-from node.hospital.member.custodian import PeerRefusal, WithheldError
-from node.hospital.records.copies import COPY_ANSWER, CopyError, CopyRequest
+from node.hospital.member.custodian import PeerRefusal, ReleaseRefusedError
+from node.hospital.records.copies import COPY_ANSWER, RecordCopyError, RecordCopyRequest
 from node.hospital.records.uploads import RecordMetadata
 from tests.support.hospitals import BEN, PIA, Hospitals, blob_of, content_of, copied, hold, refusal_of, whole
 from tests.support.json_views import check_consent
@@ -40,7 +40,7 @@ async def is_served(hospitals: Hospitals, record: bytes) -> bool:
     access, code = hospitals.chain.request(BEN, record), "ok"
     try:
         await hospitals.south.reader.fetch_key(access)
-    except WithheldError as error:
+    except ReleaseRefusedError as error:
         code = error.code
     assert (code, bool(hospitals.servings(access))) in (("ok", True), ("consent.denied", False))
     return code == "ok"
@@ -56,7 +56,7 @@ async def test_an_exclusion_of_any_category_of_a_record_shuts_it_out(hospitals: 
 
     assert before
     assert await refusal_of(hospitals.south, access) == "consent.denied"
-    with pytest.raises(WithheldError):
+    with pytest.raises(ReleaseRefusedError):
         await blob_of(hospitals.south, access)
     assert await is_served(hospitals, hospitals.record)
 
@@ -147,7 +147,7 @@ async def test_who_may_not_read_a_record_gets_no_copy_of_it(hospitals: Hospitals
     exclude(hospitals, categories=("laboratory",), actions=("read",))
     hold(hospitals, hospitals.east)
 
-    with pytest.raises(CopyError) as refused:
+    with pytest.raises(RecordCopyError) as refused:
         await whole(hospitals, hospitals.east)
 
     assert refused.value.code == "record.not_permitted"
@@ -172,7 +172,7 @@ async def test_a_node_that_would_not_keep_the_details_of_a_record_gets_no_copy(h
     hold(hospitals, hospitals.east)
 
     # 0.1.0 asks for the data key at once.
-    asked = encode(CopyRequest(hospitals.record, 0, None))
+    asked = encode(RecordCopyRequest(hospitals.record, 0, None))
     answer = COPY_ANSWER.decode(await hospitals.north.copies.on_request("east", asked))
 
     assert isinstance(answer, PeerRefusal)
@@ -191,7 +191,7 @@ async def test_an_emergency_for_one_category_opens_no_record_that_has_others_too
         try:
             await hospitals.south.reader.fetch_key(derived_id(asked.id))
             codes.append("ok")
-        except WithheldError as error:
+        except ReleaseRefusedError as error:
             codes.append(error.code)
 
     assert codes == ["consent.denied", "ok"]
@@ -226,7 +226,7 @@ async def served_for(hospitals: Hospitals, purpose: str, reader: Actor = BEN) ->
     assert asked.code == "ok"
     try:
         await hospitals.south.reader.fetch_key(derived_id(asked.id))
-    except WithheldError as error:
+    except ReleaseRefusedError as error:
         return checked["code"], error.code
     return checked["code"], "ok"
 

@@ -13,9 +13,9 @@ from caretrace.protocol.consent import Exclude, Period, Revoke
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.people import Delegate
 from caretrace.protocol.record import DestroyedRecord, HoldRecord, RequestErasure, TakeBackCopy
-from node.hospital.member.custodian import WithheldError
-from node.hospital.records.copies import CopyError
-from node.hospital.records.read_messages import KeyRequest
+from node.hospital.member.custodian import ReleaseRefusedError
+from node.hospital.records.copies import RecordCopyError
+from node.hospital.records.read_messages import RecordKeyRequest
 from tests.support.governance_ledger import vote_out
 from tests.support.hospitals import BEN, PIA, Hospitals, change_record, erasing, whole
 from tests.support.json_views import audit, show_erasure, show_record
@@ -124,12 +124,12 @@ async def test_nothing_stays_of_a_copy_that_is_taken_back_while_it_is_fetched_an
         sharing.ends(how)
         await all_is_done()
         left = sharing.east.files()
-        with pytest.raises(CopyError):
+        with pytest.raises(RecordCopyError):
             await sharing.east.copies.fetch(sharing.record)
         sharing.share()
         await whole(sharing, sharing.east)
 
-    assert 0 < begun.come_bytes < begun.size_bytes
+    assert 0 < begun.received_bytes < begun.size_bytes
     assert (left, len(sharing.east.files())) == ([], 2)
     assert sharing.lines()[-2:] == ["destroy-record", "hold-record"]
 
@@ -142,8 +142,8 @@ async def test_a_copy_that_a_law_keeps_is_served_to_nobody_and_destroyed_afterwa
     async with sharing.east_runs(retain_years=10):
         sharing.ends(how)
     kept = sharing.east.files()
-    with pytest.raises(WithheldError) as withheld:
-        await sharing.east.gatekeeper.key("south", KeyRequest(access, 0))
+    with pytest.raises(ReleaseRefusedError) as withheld:
+        await sharing.east.gatekeeper.key("south", RecordKeyRequest(access, 0))
     sharing.chain.wait(12 * 366 * DAY_S)
     sharing.chain.register(Actor("in time"))
     async with sharing.east_runs(retain_years=10):
@@ -182,8 +182,8 @@ async def test_a_copy_stays_shut_until_the_custodian_confirms_that_it_has_the_re
     async with sharing.east_runs():
         sharing.ends(how)
     kept = sharing.east.files()
-    with pytest.raises(WithheldError):
-        await sharing.east.gatekeeper.key("south", KeyRequest(access, 0))
+    with pytest.raises(ReleaseRefusedError):
+        await sharing.east.gatekeeper.key("south", RecordKeyRequest(access, 0))
     sharing.east.peers.nodes = north.peers.nodes
     await whole(sharing, north, anew=True)
     async with sharing.east_runs():

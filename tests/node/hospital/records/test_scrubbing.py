@@ -10,9 +10,9 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
 from node.home import Home
 from node.hospital.backup.sets import restore_marker_file
-from node.hospital.member.custodian import WithheldError
+from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records import scrubbing
-from node.hospital.records.scrubbing import Scrubber
+from node.hospital.records.scrubbing import VaultScrubber
 from node.hospital.records.uploads import RecordMetadata
 from node.hospital.vault.errors import StoreMismatchError
 from node.hospital.vault.folder import PrivateFolder
@@ -36,12 +36,12 @@ async def add(node: MemberNode, count: int) -> list[bytes]:
     return [(await node.deposits.upload(content_of(b"note %d" % each), about)).record for each in range(count)]
 
 
-def started(node: MemberNode) -> Scrubber:
+def started(node: MemberNode) -> VaultScrubber:
     home = Home(node.folder)
-    return Scrubber(node.context, home, restore_marker_file(home), node.held, node.vault, node.data_keys)
+    return VaultScrubber(node.context, home, restore_marker_file(home), node.held, node.vault, node.data_keys)
 
 
-async def missing_after_a_round(watch: Scrubber) -> set[bytes]:
+async def missing_after_a_round(watch: VaultScrubber) -> set[bytes]:
     watch.rescan()
     await watch.step()
     return set(watch.missing)
@@ -66,7 +66,7 @@ async def test_a_round_finds_lost_keys_damaged_rows_and_lost_files_and_the_list_
 async def test_a_store_that_was_set_back_is_noticed_in_the_first_round(
     hospitals: Hospitals, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Scrubber, "_next_sample", lambda _: ([], 0))
+    monkeypatch.setattr(VaultScrubber, "_next_sample", lambda _: ([], 0))
     shutil.copytree(hospitals.north.folder, tmp_path / "copy")
     newer = await add(hospitals.north, 3)
 
@@ -77,7 +77,7 @@ async def test_rounds_continue_after_a_restart_until_all_records_were_checked(
     hospitals: Hospitals, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(scrubbing, "SAMPLED", 2)
-    monkeypatch.setattr(Scrubber, "_find_newest", lambda _: [])
+    monkeypatch.setattr(VaultScrubber, "_find_newest", lambda _: [])
     records = [hospitals.record, *await add(hospitals.north, 5)]
     for record in records:
         hospitals.north.data_keys.destroy(record)
@@ -90,7 +90,7 @@ async def test_rounds_continue_after_a_restart_until_all_records_were_checked(
 async def test_after_a_restoration_all_records_are_checked_although_their_blocks_are_not_stored(
     hospitals: Hospitals, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Scrubber, "_next_sample", lambda _: ([], 0))
+    monkeypatch.setattr(VaultScrubber, "_next_sample", lambda _: ([], 0))
     north, marker = hospitals.north, restore_marker_file(Home(hospitals.north.folder))
     old, _, _ = await add(north, 3)
     north.data_keys.destroy(old)
@@ -106,7 +106,7 @@ async def test_a_failed_read_counts_at_once_and_until_the_record_is_back(hospita
     shutil.copytree(north.folder / "vault", tmp_path / "backup")
     change_record(north, hospitals.record)
 
-    with pytest.raises(WithheldError):
+    with pytest.raises(ReleaseRefusedError):
         await hospitals.south.reader.fetch_chunk(hospitals.permit(), 0)
     at_once, later = set(watch.missing), await missing_after_a_round(watch)
     north.inspection.run(lambda *_: None, tmp_path / "backup")

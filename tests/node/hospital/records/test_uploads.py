@@ -7,7 +7,7 @@ import trio
 
 from caretrace.keys.encryption import decrypt_stream, open_pointer
 from caretrace.protocol.codes import CATEGORIES, LOINC, Category
-from node.hospital.records.labels import LabelError
+from node.hospital.records.labels import InvalidLabelError
 from node.hospital.records.registrations import load_pending_registrations
 from node.hospital.records.uploads import RecordMetadata, UploadError, UploadService
 from node.ledger.contracts.entries import RECORDS
@@ -151,7 +151,7 @@ async def test_records_of_a_category_that_the_network_lacks_are_filed_under_an_o
 
 
 async def test_an_unknown_sensitivity_is_refused_before_anything_is_stored(north: MemberNode) -> None:
-    with pytest.raises(LabelError):
+    with pytest.raises(InvalidLabelError):
         await north.deposits.upload(
             stream_of(b"x"), RecordMetadata(patient=PIA.key, categories=("note",), sensitivities=("NOSUCH",))
         )

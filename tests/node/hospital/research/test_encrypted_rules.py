@@ -36,7 +36,7 @@ from node.hospital.research.encrypted_rules import (
 )
 from node.hospital.research.study import (
     ParticipantCountWorker,
-    ParticipationRequest,
+    ParticipantLookupRequest,
     StudyMatcher,
     load_research_profile,
 )
@@ -268,9 +268,9 @@ async def test_hospitals_list_participants_after_a_pull_and_one_that_is_away_del
     assert world.pull(study).events[0].patients == ()
 
     assert await world.listed(study) == ({ana.key, eva.key}, [])
-    assert await world.hospitals["north"].on_request("west", encode(ParticipationRequest(study, 0, None, 0))) == encode(
-        None
-    )
+    assert await world.hospitals["north"].on_request(
+        "west", encode(ParticipantLookupRequest(study, 0, None, 0))
+    ) == encode(None)
     del world.hospitals["east"]
     assert await world.listed(study) == ({ana.key}, ["east"])
 

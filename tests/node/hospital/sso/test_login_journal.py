@@ -19,12 +19,12 @@ from node.hospital.access_log.login_journal import (
     staff_signing_entries_since,
 )
 from node.hospital.sso.schemas import FailureKind, SsoRequestError
-from node.hospital.sso.tokens import Login
+from node.hospital.sso.tokens import VerifiedUserLogin
 from node.hospital.sso.users import LoginJournal
 
 SECRETS = (b"s" * 32,)
 KEY = public_key("encryption", SECRETS[0])
-LOGIN = Login(
+LOGIN = VerifiedUserLogin(
     issuer="https://id.north.example",
     subject="ben",
     client="ehr",

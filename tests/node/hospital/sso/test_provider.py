@@ -20,7 +20,7 @@ from node.hospital.sso.provider import (
     ProviderMetadata,
     discover_provider,
     read_provider_ca,
-    request_provider,
+    send_provider_request,
 )
 from node.hospital.sso.tokens import TokenError
 from node.servers.token_socket.routes import error_to_problem
@@ -39,9 +39,9 @@ def test_a_private_authority_is_trusted_from_its_file_or_its_text(provider: Open
     with tls_front(certificate, int(provider.issuer.rpartition(":")[2])) as port:
         address, text = f"https://localhost:{port}/jwks", f"Our authority\n{certificate.read_text()}"
 
-        assert request_provider(address, read_provider_ca(certificate)) == request_provider(address, text)
+        assert send_provider_request(address, read_provider_ca(certificate)) == send_provider_request(address, text)
         with pytest.raises(ProviderError, match=r"not trusted .* gateway\.ca"):
-            request_provider(address, "")
+            send_provider_request(address, "")
 
 
 async def test_keys_are_fetched_once_for_many_tokens(provider: OpenIdProvider) -> None:

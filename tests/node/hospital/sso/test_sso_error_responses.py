@@ -2,7 +2,7 @@
 
 import pytest
 
-from node.hospital.member.custodian import WithheldError
+from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records.fetcher import CustodianUnreachableError
 from node.hospital.sso.access import record_unavailable_error
 from node.hospital.sso.schemas import FailureKind
@@ -26,11 +26,11 @@ def test_every_failure_has_a_status_of_its_own() -> None:
 
 @pytest.mark.parametrize(
     "error",
-    [*(WithheldError(code, "why") for code in CODES), CustodianUnreachableError("south", 0, "why")],
+    [*(ReleaseRefusedError(code, "why") for code in CODES), CustodianUnreachableError("south", 0, "why")],
     ids=lambda error: error.code,
 )
 def test_a_custodians_refusal_is_answered_alike_with_a_login_and_with_a_key(
-    error: WithheldError | CustodianUnreachableError,
+    error: ReleaseRefusedError | CustodianUnreachableError,
 ) -> None:
     with_login, with_key = (
         error_to_problem(record_unavailable_error(error)).response(),

@@ -12,7 +12,7 @@ from joserfc.jwk import KeySet, OctKey, OKPKey, RSAKey
 from node.config import GatewaySettings
 from node.hospital.sso.presets import user_token_rules
 from node.hospital.sso.schemas import scope_grants
-from node.hospital.sso.tokens import Login, TokenError, UserTokenRules, check_token, parse_jwks
+from node.hospital.sso.tokens import TokenError, UserTokenRules, VerifiedUserLogin, check_token, parse_jwks
 from testnet.openid_provider import KEY_ID, ROLES, OpenIdProvider, new_key
 from tests.support.sso_hospital import FHIR, URL, from_now
 
@@ -29,7 +29,7 @@ def rules_of(provider: OpenIdProvider, **settings: Any) -> UserTokenRules:
     return user_token_rules(GatewaySettings(**{"url": URL, "issuer": provider.issuer, "roles": ROLES} | settings))
 
 
-def checked(provider: OpenIdProvider, token: str) -> Login:
+def checked(provider: OpenIdProvider, token: str) -> VerifiedUserLogin:
     keys = parse_jwks(msgspec.json.encode(provider.key_set()))
     return check_token(token, keys, rules_of(provider), time.time())
 

@@ -11,7 +11,7 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.product import lot_id
 from node.hospital.supply_chain import implants
 from node.hospital.supply_chain.implants import IMPLANTS_SERVICE, NOTES_SERVICE, OPENINGS
-from node.hospital.supply_chain.stock import Pack, TradeError
+from node.hospital.supply_chain.stock import Pack, SupplyChainError
 from tests.support.api_server import until
 from tests.support.json_views import as_json, audit
 from tests.support.product_ledger import GTIN, LOT
@@ -53,7 +53,7 @@ def device(number: int) -> Pack:
     return Pack(GTIN, SERIALS[number], LOT)
 
 
-def refusal(error: pytest.ExceptionInfo[TradeError]) -> str:
+def refusal(error: pytest.ExceptionInfo[SupplyChainError]) -> str:
     return error.value.code
 
 
@@ -77,7 +77,7 @@ def test_a_recall_is_told_to_the_hospitals_whose_patients_have_the_device_and_to
         await hospitals.settled(west.implants.implant(device(10), QUINN.key))
         await hospitals.settled(west.implants.implant(device(11), QUINN.key))
         assert hospitals.recalled() == {}
-        await north.counter.recall(GTIN, LOT, [device(0), device(11), device(30)], 1)
+        await north.dispensing.recall(GTIN, LOT, [device(0), device(11), device(30)], 1)
 
     hospitals.run(story)
 
@@ -99,12 +99,12 @@ def test_a_hospital_that_missed_a_recall_logs_its_recalled_implants(
         await hospitals.supplied()
         await hospitals.settled(hospitals.houses["south"].implants.implant(device(0), PIA.key))
         await hospitals.houses["east"].implants.import_from_hospital(PIA.key, "south")
-        await until(lambda: hospitals.houses[member].book.answered_ms is not None)
+        await until(lambda: hospitals.houses[member].stock_store.answered_ms is not None)
 
     hospitals.run(implant)
     hospitals.leave("south")
     hospitals.leave("east")
-    hospitals.run(lambda: hospitals.houses["north"].counter.recall(GTIN, LOT, [], 1))
+    hospitals.run(lambda: hospitals.houses["north"].dispensing.recall(GTIN, LOT, [], 1))
     hospitals.come_back(member)
 
     hospitals.run(lambda: until(lambda: "1 recalled implants of lot" in caplog.text))
@@ -124,7 +124,7 @@ def test_no_device_is_linked_to_a_patient_who_has_not_let_the_hospital(hospitals
         for said in (None, *others):
             if said is not None:
                 hospitals.let(PIA, "south", **said)
-            with pytest.raises(TradeError) as refused:
+            with pytest.raises(SupplyChainError) as refused:
                 await south.implants.implant(device(0), PIA.key)
             assert refusal(refused) == "product.no_consent"
         assert south.stock.find(south.stock.unit(device(0))) is not None
@@ -141,14 +141,14 @@ def test_a_device_that_one_does_not_hold_or_that_is_in_somebody_or_recalled_or_e
 
     async def story() -> None:
         await hospitals.supplied()
-        with pytest.raises(TradeError) as refused:
+        with pytest.raises(SupplyChainError) as refused:
             await south.implants.implant(device(10), PIA.key)
         assert refusal(refused) == "product.not_holder"
         await hospitals.settled(south.implants.implant(device(0), PIA.key))
-        with pytest.raises(TradeError) as refused:
+        with pytest.raises(SupplyChainError) as refused:
             await south.implants.implant(device(0), QUINN.key)
         assert refusal(refused) == "product.already_dispensed"
-        await north.counter.recall(GTIN, LOT, [device(1)], 1)
+        await north.dispensing.recall(GTIN, LOT, [device(1)], 1)
         assert hospitals.outcome(await south.implants.implant(device(1), PIA.key)).code == "product.recalled"
         hospitals.chain.time_ms = hospitals.expiry_s * 1000 + 1000
         assert hospitals.outcome(await south.implants.implant(device(2), PIA.key)).code == "product.expired"
@@ -166,8 +166,8 @@ def test_a_device_that_is_taken_out_concerns_its_patient_no_more(hospitals: Hosp
     async def story() -> None:
         await hospitals.supplied()
         await hospitals.settled(south.implants.implant(device(0), PIA.key))
-        await hospitals.settled(south.counter.take_back(device(0)))
-        await north.counter.recall(GTIN, LOT, [], 1)
+        await hospitals.settled(south.dispensing.take_back(device(0)))
+        await north.dispensing.recall(GTIN, LOT, [], 1)
 
     hospitals.run(story)
 
@@ -185,7 +185,7 @@ def test_a_device_whose_serial_number_is_unknown_is_possibly_among_the_recalled_
             west.implants.record_by_lot(GTIN, LOT, None, PIA.key)
         assert await south.implants.import_from_hospital(PIA.key, "west")
         assert hospitals.recalled() == {}
-        await north.counter.recall(GTIN, LOT, [device(13)], 1)
+        await north.dispensing.recall(GTIN, LOT, [device(13)], 1)
 
     hospitals.run(story)
 
@@ -227,10 +227,10 @@ def test_each_recall_in_its_lot_lists_an_implant_whose_number_an_earlier_release
     async def story() -> None:
         await hospitals.supplied()
         with monkeypatch.context() as earlier:
-            earlier.setattr(west.book, "mark_scanned", lambda _: None)
+            earlier.setattr(west.stock_store, "mark_scanned", lambda _: None)
             await hospitals.settled(west.implants.implant(device(10), PIA.key))
         await hospitals.settled(west.implants.implant(device(11), QUINN.key))
-        await north.counter.recall(GTIN, LOT, [device(13)], 1)
+        await north.dispensing.recall(GTIN, LOT, [device(13)], 1)
 
     hospitals.run(story)
 
@@ -250,7 +250,7 @@ def test_a_followed_serial_number_is_certain_only_if_its_hospital_says_so(hospit
         await hospitals.supplied()
         await hospitals.settled(west.implants.implant(device(10), PIA.key))
         assert await south.implants.import_from_hospital(PIA.key, "west") is not is_older
-        await north.counter.recall(GTIN, LOT, [device(13)], 1)
+        await north.dispensing.recall(GTIN, LOT, [device(13)], 1)
 
     hospitals.run(story)
 
@@ -264,13 +264,13 @@ def test_a_patient_who_moves_lets_the_next_hospital_follow_and_the_last_one_forg
     async def story() -> None:
         await hospitals.supplied()
         await hospitals.settled(south.implants.implant(device(0), PIA.key))
-        with pytest.raises(TradeError) as refused:
+        with pytest.raises(SupplyChainError) as refused:
             await west.implants.import_from_hospital(PIA.key, "south")
         assert refusal(refused) == "product.no_consent"
         hospitals.let(PIA, "west")
         assert await west.implants.import_from_hospital(PIA.key, "south")
         hospitals.chain.revoke(PIA, first)
-        await north.counter.recall(GTIN, LOT, [], 2)
+        await north.dispensing.recall(GTIN, LOT, [], 2)
 
     hospitals.run(story)
 
@@ -327,7 +327,7 @@ def test_a_hospital_that_names_a_device_which_the_patient_never_got_is_not_belie
         assert len(OPENINGS.decode(openings)) == 1
         for answer in (openings, b"", encode("none")):
             south.services = {**south.services, IMPLANTS_SERVICE.name: saying(answer)}
-            with pytest.raises(TradeError) as refused:
+            with pytest.raises(SupplyChainError) as refused:
                 await west.implants.import_from_hospital(QUINN.key, "south")
             assert refusal(refused) == "product.not_told"
 

@@ -7,8 +7,8 @@ import pytest
 
 from node.hospital.supply_chain.operations import ShippingAgreement
 from node.hospital.supply_chain.sending import Submission
-from node.hospital.supply_chain.stock import TradeError
-from node.hospital.supply_chain.wiring import SupplyChain
+from node.hospital.supply_chain.stock import SupplyChainError
+from node.hospital.supply_chain.wiring import SupplyChainComponents
 from tests.support.api_server import until
 from tests.support.json_views import as_json
 from tests.support.story import DAY_S
@@ -32,12 +32,12 @@ async def shipped(traders: Traders) -> bytes:
     """Have north ship a case of ten packs and five single ones to south."""
     north, south = traders.houses["north"], traders.houses["south"]
     await traders.commission(SERIALS)
-    await traders.settled(north.desk.pack(packs(SERIALS[:10]), [], SSCC))
+    await traders.settled(north.shipping.pack(packs(SERIALS[:10]), [], SSCC))
     agreed = ShippingAgreement(("PO-1",), "12 EUR", traders.chain.time_s + 3 * DAY_S)
-    done = await traders.settled(north.desk.ship(packs(SERIALS[10:15]), [SSCC], "south", agreed))
+    done = await traders.settled(north.shipping.ship(packs(SERIALS[10:15]), [SSCC], "south", agreed))
     assert done.holding is not None
     shipment = done.holding
-    await until(lambda: south.book.terms_of(shipment) is not None and bool(south.book.labelled(SSCC)))
+    await until(lambda: south.stock_store.terms_of(shipment) is not None and bool(south.stock_store.labelled(SSCC)))
     return shipment
 
 
@@ -45,7 +45,7 @@ def accepted(traders: Traders, done: list[Submission]) -> None:
     assert [traders.outcome(each).code for each in done] == ["ok"] * len(done)
 
 
-def stock(house: SupplyChain) -> int:
+def stock(house: SupplyChainComponents) -> int:
     return sum(lot["packs"] for lot in as_json(house.inventory.held())["lots"])
 
 
@@ -58,7 +58,12 @@ def test_who_missed_the_list_of_serial_numbers_gets_it_with_the_shipment(traders
 
     async def story() -> None:
         shipment = await traders.ship("north", "south", packs(SERIALS[:5]), [])
-        accepted(traders, await south.answers.receive(shipment, south.answers.inside(shipment, packs(SERIALS[:2]), [])))
+        accepted(
+            traders,
+            await south.partial_shipments.receive(
+                shipment, south.partial_shipments.inside(shipment, packs(SERIALS[:2]), [])
+            ),
+        )
 
     traders.run(story)
 
@@ -70,18 +75,18 @@ def test_a_part_is_received_and_the_rest_stays_on_its_way_or_goes_back(traders: 
 
     async def story() -> None:
         shipment = await shipped(traders)
-        part = south.answers.inside(shipment, packs(SERIALS[10:13]), [SSCC])
-        done = await south.answers.receive(shipment, part)
+        part = south.partial_shipments.inside(shipment, packs(SERIALS[10:13]), [SSCC])
+        done = await south.partial_shipments.receive(shipment, part)
         accepted(traders, done)
         assert (stock(north), stock(south)) == (5, 13)
         rest, last = packs(SERIALS[13:14])[0], done[0].holding
         assert last is not None
         if is_newer(traders):
-            accepted(traders, [await south.desk.receive(shipment, accept=True)])
+            accepted(traders, [await south.shipping.receive(shipment, accept=True)])
             assert (stock(north), stock(south)) == (5, 15)
         else:
-            await until(lambda: north.book.terms_of(last) is not None)
-            accepted(traders, [await north.desk.receive(last, accept=True)])
+            await until(lambda: north.stock_store.terms_of(last) is not None)
+            accepted(traders, [await north.shipping.receive(last, accept=True)])
             assert (stock(north), stock(south)) == (7, 13)
         house = south if is_newer(traders) else north
         assert [step["action"] for step in as_json(house.trace.of(house.stock.unit(rest)))][:3] == [
@@ -100,17 +105,19 @@ def test_a_sender_cancels_what_never_left(traders: Traders) -> None:
 
     async def story() -> None:
         shipment = await shipped(traders)
-        done = await north.answers.cancel(shipment, north.answers.inside(shipment, packs(SERIALS[10:12]), []))
+        done = await north.partial_shipments.cancel(
+            shipment, north.partial_shipments.inside(shipment, packs(SERIALS[10:12]), [])
+        )
         accepted(traders, done)
         assert (stock(north), stock(south)) == (7, 0)
         rest = done[-1].holding
         assert rest is not None
-        await until(lambda: south.book.terms_of(rest) is not None)
-        everything = north.answers.inside(rest, [], [])
-        accepted(traders, await north.answers.cancel(rest, everything))
+        await until(lambda: south.stock_store.terms_of(rest) is not None)
+        everything = north.partial_shipments.inside(rest, [], [])
+        accepted(traders, await north.partial_shipments.cancel(rest, everything))
         assert (stock(north), stock(south)) == (20, 0)
-        for house, answer in ((south, south.answers.receive), (north, north.answers.cancel)):
-            with pytest.raises(TradeError) as refused:
+        for house, answer in ((south, south.partial_shipments.receive), (north, north.partial_shipments.cancel)):
+            with pytest.raises(SupplyChainError) as refused:
                 await answer(rest, everything)
             assert refused.value.code == ("product.not_receiver" if house is south else "product.not_holder")
 
@@ -123,15 +130,15 @@ def test_only_the_sender_cancels_a_shipment_and_only_while_the_receiver_answers(
 
     async def story() -> None:
         shipment = await shipped(traders)
-        assert await south.answers.on_cancel_request("west", shipment) == b""
-        assert await south.answers.on_cancel_request("north", b"?") == b""
+        assert await south.partial_shipments.on_cancel_request("west", shipment) == b""
+        assert await south.partial_shipments.on_cancel_request("north", b"?") == b""
         gone = traders.nodes.pop("south")
-        with pytest.raises(TradeError) as refused:
-            await north.answers.cancel(shipment, north.answers.inside(shipment, [], []))
+        with pytest.raises(SupplyChainError) as refused:
+            await north.partial_shipments.cancel(shipment, north.partial_shipments.inside(shipment, [], []))
         assert refused.value.code == "receiver.unreachable"
         traders.nodes["south"] = gone
-        accepted(traders, [await south.desk.receive(shipment, accept=True)])
-        assert await south.answers.on_cancel_request("north", shipment) == b""
+        accepted(traders, [await south.shipping.receive(shipment, accept=True)])
+        assert await south.partial_shipments.on_cancel_request("north", shipment) == b""
 
     traders.run(story)
     traders.close()

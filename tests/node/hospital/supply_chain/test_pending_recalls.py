@@ -9,7 +9,7 @@ import pytest
 from caretrace.protocol.product import lot_id
 from caretrace.protocol.product_state import LOTS
 from node.hospital.member.transaction_outbox import TransactionOutbox
-from node.hospital.supply_chain.stock import TradeError
+from node.hospital.supply_chain.stock import SupplyChainError
 from node.ledger.execution.includable import TransactionRejection
 from tests.support.api_server import until
 from tests.support.product_ledger import GTIN, LOT
@@ -30,7 +30,9 @@ def traders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Traders
 def test_a_recall_counts_once_after_a_restart_a_day_later(traders: Traders, is_lost: bool) -> None:
     chain, height = traders.chain, traders.chain.kept.head.header.height
     chain.is_holding = True
-    first, repeated = (traders.run(lambda: traders.houses["north"].counter.recall(GTIN, LOT, [], 1)) for _ in range(2))
+    first, repeated = (
+        traders.run(lambda: traders.houses["north"].dispensing.recall(GTIN, LOT, [], 1)) for _ in range(2)
+    )
     traders.leave("north")
     if is_lost:
         chain.held.clear()
@@ -53,13 +55,13 @@ def test_an_accepted_recall_stays_owed_if_a_full_node_refuses_its_repetition(
     async def full(_envelopes):
         return [TransactionRejection("mempool.full", "")]
 
-    counter = traders.houses["north"].counter
+    counter = traders.houses["north"].dispensing
     traders.chain.is_holding = True
     traders.run(lambda: counter.recall(GTIN, LOT, [], 1))
-    owed = traders.houses["north"].owed
+    owed = traders.houses["north"].outbox
     monkeypatch.setattr(owed, "_context", replace(owed._context, submit=full))
 
-    with pytest.RaisesGroup(pytest.RaisesExc(TradeError, check=lambda error: error.code == "mempool.full")):
+    with pytest.RaisesGroup(pytest.RaisesExc(SupplyChainError, check=lambda error: error.code == "mempool.full")):
         traders.run(lambda: counter.recall(GTIN, LOT, [], 1))
 
     assert len(list(traders.folder.glob("north/**/owed/*"))) == 1

@@ -11,8 +11,8 @@ import trio
 import trio.testing
 
 from node.hospital.supply_chain.sending import Submission
-from node.hospital.supply_chain.stock import TradeError
-from node.hospital.supply_chain.wiring import SupplyChain
+from node.hospital.supply_chain.stock import SupplyChainError
+from node.hospital.supply_chain.wiring import SupplyChainComponents
 from tests.support.json_views import as_json
 from tests.support.product_ledger import GTIN, LOT
 from tests.support.trading_members import OTHER_SSCC, SSCC, Traders, packs
@@ -31,7 +31,7 @@ def accepted(traders: Traders, done: list[Submission]) -> None:
     assert [traders.outcome(each).code for each in done] == ["ok"] * len(done)
 
 
-def containers(house: SupplyChain) -> dict[str, tuple[int, int]]:
+def containers(house: SupplyChainComponents) -> dict[str, tuple[int, int]]:
     """How many packs and containers lie right in each closed container."""
     held = as_json(house.inventory.held())["containers"]
     return {each["sscc"]: (each["packs"], each["containers"]) for each in held}
@@ -42,7 +42,7 @@ def test_one_pack_leaves_a_closed_container_and_the_rest_moves_on_as_one(traders
 
     async def story() -> None:
         await traders.commission(SERIALS)
-        await traders.settled(traders.houses["north"].desk.pack(packs(SERIALS[:10]), [], SSCC))
+        await traders.settled(traders.houses["north"].shipping.pack(packs(SERIALS[:10]), [], SSCC))
         await traders.deliver("north", "south", [], [SSCC])
         accepted(traders, await south.contents.take_out(packs(SERIALS[3:4]), [], SSCC))
         assert containers(south) == {SSCC: (9, 0)}
@@ -63,8 +63,8 @@ def test_a_container_leaves_another_and_the_last_to_leave_opens_it(traders: Trad
 
     async def story() -> None:
         await traders.commission(SERIALS)
-        await traders.settled(north.desk.pack(packs(SERIALS[:10]), [], SSCC))
-        await traders.settled(north.desk.pack(packs(SERIALS[10:12]), [SSCC], OTHER_SSCC))
+        await traders.settled(north.shipping.pack(packs(SERIALS[:10]), [], SSCC))
+        await traders.settled(north.shipping.pack(packs(SERIALS[10:12]), [SSCC], OTHER_SSCC))
         accepted(traders, await north.contents.take_out([], [SSCC], OTHER_SSCC))
         assert containers(north) == {SSCC: (10, 0), OTHER_SSCC: (2, 0)}
         accepted(traders, await north.contents.take_out(packs(SERIALS[10:12]), [], OTHER_SSCC))
@@ -90,20 +90,20 @@ def test_a_container_stays_closed_when_its_contents_cannot_change_so(traders: Tr
 
     async def refusal(put_in: bool, serials: list[str], labels: list[str], sscc: str) -> str:
         change = north.contents.put_in if put_in else north.contents.take_out
-        with pytest.raises(TradeError) as refused:
+        with pytest.raises(SupplyChainError) as refused:
             await change(packs(serials), labels, sscc)
         return refused.value.code
 
     async def story() -> None:
         await traders.commission(SERIALS)
-        await traders.settled(north.desk.pack(packs(SERIALS[:5]), [], SSCC))
-        await traders.settled(north.desk.pack(packs(SERIALS[5:9]), [], OTHER_SSCC))
+        await traders.settled(north.shipping.pack(packs(SERIALS[:5]), [], SSCC))
+        await traders.settled(north.shipping.pack(packs(SERIALS[5:9]), [], OTHER_SSCC))
         assert await refusal(False, SERIALS[5:6], [], SSCC) == "product.not_holder"
         assert await refusal(False, [], [OTHER_SSCC], SSCC) == "product.not_holder"
         assert await refusal(True, SERIALS[5:6], [], SSCC) == "product.in_container"
         assert await refusal(True, [], [SSCC], SSCC) == "request.invalid"
         assert containers(north) == {SSCC: (5, 0), OTHER_SSCC: (4, 0)}
-        await traders.settled(north.desk.unpack(OTHER_SSCC))
+        await traders.settled(north.shipping.unpack(OTHER_SSCC))
         assert await refusal(True, [], [OTHER_SSCC], SSCC) == "product.open"
         assert containers(north) == {SSCC: (5, 0)}
 
@@ -115,11 +115,11 @@ def test_a_container_stays_closed_when_too_many_deliveries_would_mix_in_it(trade
 
     async def story() -> None:
         await traders.commission(SERIALS)
-        await traders.settled(traders.houses["north"].desk.pack(packs(SERIALS[:5]), [], SSCC))
+        await traders.settled(traders.houses["north"].shipping.pack(packs(SERIALS[:5]), [], SSCC))
         await traders.deliver("north", "south", [], [SSCC])
         for serial in SERIALS[5:8]:
             await traders.deliver("north", "south", packs([serial]), [])
-        with pytest.raises(TradeError) as refused:
+        with pytest.raises(SupplyChainError) as refused:
             await south.contents.put_in(packs(SERIALS[5:8]), [], SSCC)
         assert refused.value.code == "product.too_many_keys"
         assert containers(south) == {SSCC: (5, 0)}
@@ -147,9 +147,9 @@ def test_other_tasks_go_on_while_a_long_list_is_looked_up(traders: Traders) -> N
         for act in (
             lambda: north.contents.put_in(packs(serials), [], SSCC),
             lambda: north.contents.take_out(packs(serials[1:]), [], SSCC),
-            lambda: north.counter.quarantine(packs(serials), "suspect"),
-            lambda: north.counter.recall(GTIN, LOT, packs(serials), 1),
-            lambda: north.counter.decommission(packs(serials[1:]), "destroyed"),
+            lambda: north.dispensing.quarantine(packs(serials), "suspect"),
+            lambda: north.dispensing.recall(GTIN, LOT, packs(serials), 1),
+            lambda: north.dispensing.decommission(packs(serials[1:]), "destroyed"),
         ):
             moments.clear()
             began_s = time.process_time()
@@ -172,8 +172,8 @@ def test_a_container_that_is_named_twice_is_packed_once(traders: Traders) -> Non
 
     async def story() -> None:
         await traders.commission(SERIALS)
-        await traders.settled(north.desk.pack(packs(SERIALS[:5]), [], SSCC))
-        await traders.settled(north.desk.pack(packs(SERIALS[5:9]), [], OTHER_SSCC))
+        await traders.settled(north.shipping.pack(packs(SERIALS[:5]), [], SSCC))
+        await traders.settled(north.shipping.pack(packs(SERIALS[5:9]), [], OTHER_SSCC))
         accepted(traders, await north.contents.put_in([], [OTHER_SSCC, OTHER_SSCC], SSCC))
         assert containers(north) == {SSCC: (5, 1), OTHER_SSCC: (4, 0)}
 

@@ -5,7 +5,7 @@ import pytest
 from caretrace.keys.did import encode_did
 from caretrace.protocol.product import lot_id
 from node.hospital.supply_chain.operations import ShippingAgreement
-from node.hospital.supply_chain.stock import TradeError
+from node.hospital.supply_chain.stock import SupplyChainError
 from tests.support.api_server import operating, services_of, until
 from tests.support.json_views import as_json
 from tests.support.product_ledger import GTIN, LOT
@@ -24,7 +24,7 @@ def traders(tmp_path, request):
 
 
 async def refusal(act):
-    with pytest.raises(TradeError) as refused:
+    with pytest.raises(SupplyChainError) as refused:
         await act
     return refused.value.code
 
@@ -32,7 +32,7 @@ async def refusal(act):
 async def supplied(traders):
     await traders.commission(SERIALS)
     await traders.deliver("north", "south", PACKS, [])
-    await traders.settled(traders.houses["south"].desk.pack(PACKS[:3], [], SSCC))
+    await traders.settled(traders.houses["south"].shipping.pack(PACKS[:3], [], SSCC))
     return traders.houses["north"], traders.houses["south"], traders.houses["west"]
 
 
@@ -40,7 +40,7 @@ async def supplied(traders):
 def test_a_case_with_a_recalled_pack_only_goes_back(traders):
     async def story():
         north, *_ = await supplied(traders)
-        await north.counter.recall(GTIN, LOT, PACKS[:1], 1)
+        await north.dispensing.recall(GTIN, LOT, PACKS[:1], 1)
         assert await refusal(traders.ship("south", "west", [], [SSCC])) == "product.only_back"
         await traders.deliver("south", "west", PACKS[3:], [])
         await traders.deliver("south", "north", [], [SSCC])
@@ -53,9 +53,11 @@ def test_a_case_with_a_recalled_pack_only_goes_back(traders):
 def test_a_maker_does_not_approve_a_return_to_the_key_of_another(traders):
     async def story():
         north, south, west = await supplied(traders)
-        await north.counter.recall(GTIN, LOT, [], 1)
+        await north.dispensing.recall(GTIN, LOT, [], 1)
         agreed = ShippingAgreement((), "", traders.chain.time_s + DAY_S)
-        selling = south.desk.send(south.stock.select([], [SSCC]), "north", agreed, west.book.new_key(), back=True)
+        selling = south.shipping.send(
+            south.stock.select([], [SSCC]), "north", agreed, west.stock_store.new_key(), back=True
+        )
         assert await refusal(selling) == "receiver.unreachable"
 
     traders.run(story)
@@ -65,11 +67,13 @@ def test_the_receiver_reports_one_pack_as_missing_and_the_sender_the_rest(trader
     async def story():
         north, south, west = await supplied(traders)
         shipment = await traders.ship("south", "west", PACKS[3:5], [SSCC])
-        assert await refusal(north.answers.report_loss(shipment)) == "product.not_holder"
-        await west.counter.quarantine(PACKS[:1], "missing")
-        await south.answers.report_loss(shipment)
-        assert sorted(serial for case in as_json(north.cases.waiting()) for serial in case["serials"]) == SERIALS[:5]
-        assert await refusal(west.answers.report_loss(shipment)) == "product.quarantined"
+        assert await refusal(north.partial_shipments.report_loss(shipment)) == "product.not_holder"
+        await west.dispensing.quarantine(PACKS[:1], "missing")
+        await south.partial_shipments.report_loss(shipment)
+        assert (
+            sorted(serial for case in as_json(north.quarantines.waiting()) for serial in case["serials"]) == SERIALS[:5]
+        )
+        assert await refusal(west.partial_shipments.report_loss(shipment)) == "product.quarantined"
 
     traders.run(story)
 
@@ -79,9 +83,9 @@ def test_a_recall_finds_the_patient_who_got_a_pack_while_the_node_was_cut_off(tr
 
     async def story():
         north, south, _ = await supplied(traders)
-        await north.counter.recall(GTIN, LOT, [], 1)
+        await north.dispensing.recall(GTIN, LOT, [], 1)
         await until(lambda: bool(as_json(north.inventory.of_lot(lot))["holders"]))
-        await traders.settled(south.counter.dispense(PACKS[5], pia, given_s=traders.chain.time_s - 60))
+        await traders.settled(south.dispensing.dispense(PACKS[5], pia, given_s=traders.chain.time_s - 60))
         await until(
             lambda: as_json(north.inventory.of_lot(lot))["holders"] == [{"member": "south", "held": 5, "dispensed": 1}]
         )

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from node.hospital.supply_chain.epcis.comparison import EventAttribution
+from node.hospital.supply_chain.epcis.comparison import EventActorResolver
 from node.hospital.supply_chain.operations import ShippingAgreement
 from tests.support.api_server import until
 from tests.support.governance_ledger import merge
@@ -28,10 +28,10 @@ def test_the_successor_receives_it(traders: Traders, was_announced: bool) -> Non
     async def ship() -> bytes:
         await traders.commission(["A1"])
         chain.is_holding = not was_announced
-        shipped = await north.desk.ship(
+        shipped = await north.shipping.ship(
             packs(["A1"]), [], "south", ShippingAgreement(("PO-1",), "", chain.time_s + DAY_S)
         )
-        await until(lambda: bool(south.trade.book.terms_of(shipped.holding)) == was_announced)
+        await until(lambda: bool(south.trade.stock_store.terms_of(shipped.holding)) == was_announced)
         return shipped.holding
 
     shipment = traders.run(ship)
@@ -43,13 +43,15 @@ def test_the_successor_receives_it(traders: Traders, was_announced: bool) -> Non
     traders.houses["west"].close()
     chain.followers = [each for each in chain.followers if each not in traders.houses["west"].followers]
     west = traders.houses["west"] = traders.nodes["west"].with_key_of(south).trade
-    west.book.adopt(south.folder / "trade" / "book.db")
+    west.stock_store.adopt(south.folder / "trade" / "book.db")
 
-    assert EventAttribution(north, chain.kept).is_shipped("west", packs(["A1"]), [])  # So its shipping event is known.
+    assert EventActorResolver(north, chain.kept).is_shipped(
+        "west", packs(["A1"]), []
+    )  # So its shipping event is known.
 
     async def receive() -> None:
-        await until(lambda: west.book.terms_of(shipment) is not None)
-        await traders.settled(west.desk.receive(shipment, accept=True))
+        await until(lambda: west.stock_store.terms_of(shipment) is not None)
+        await traders.settled(west.shipping.receive(shipment, accept=True))
 
     traders.run(receive)
 

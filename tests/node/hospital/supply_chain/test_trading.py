@@ -9,8 +9,8 @@ from caretrace.protocol.product import lot_id
 from caretrace.protocol.product_state import SERIES, verify_product_proof
 from node.hospital.supply_chain.operations import ShippingAgreement
 from node.hospital.supply_chain.serials import LIST_SERVICE
-from node.hospital.supply_chain.stock import Pack, TradeError
-from node.hospital.supply_chain.wiring import SupplyChain
+from node.hospital.supply_chain.stock import Pack, SupplyChainError
+from node.hospital.supply_chain.wiring import SupplyChainComponents
 from tests.support.api_server import until
 from tests.support.json_views import as_json
 from tests.support.product_ledger import GTIN, LOT
@@ -28,7 +28,7 @@ def traders(tmp_path: Path) -> Iterator[Traders]:
     traders.close()
 
 
-async def verdict(house: SupplyChain, serial: str, lot: str | None = None) -> str:
+async def verdict(house: SupplyChainComponents, serial: str, lot: str | None = None) -> str:
     return str((as_json(await house.verification.judge(Pack(GTIN, serial, lot))))["verdict"])
 
 
@@ -38,14 +38,14 @@ def test_packs_go_from_the_maker_to_the_patient_and_everybody_can_tell_what_they
 
     async def story() -> None:
         await traders.commission(SERIALS)
-        await traders.settled(north.desk.pack(packs(SERIALS[:20]), [], SSCC))
-        await traders.settled(north.desk.pack(packs(SERIALS[20:30]), [SSCC], OTHER_SSCC))
+        await traders.settled(north.shipping.pack(packs(SERIALS[:20]), [], SSCC))
+        await traders.settled(north.shipping.pack(packs(SERIALS[20:30]), [SSCC], OTHER_SSCC))
         await traders.deliver("north", "south", [], [OTHER_SSCC])
-        await traders.settled(south.desk.unpack(OTHER_SSCC))
+        await traders.settled(south.shipping.unpack(OTHER_SSCC))
         await traders.deliver("south", "west", packs(SERIALS[20:25]), [SSCC])
-        await traders.settled(west.desk.unpack(SSCC))
+        await traders.settled(west.shipping.unpack(SSCC))
         assert await verdict(east, SERIALS[3]) == "genuine"
-        await traders.settled(west.counter.dispense(Pack(GTIN, SERIALS[3], LOT), pia.key))
+        await traders.settled(west.dispensing.dispense(Pack(GTIN, SERIALS[3], LOT), pia.key))
         assert await verdict(east, SERIALS[3]) == "dispensed"
         assert await verdict(east, SERIALS[4], "B-1") == "wrong-lot"
         assert await verdict(east, "9999") == "unknown"
@@ -70,11 +70,11 @@ def test_a_label_is_used_again_after_its_container_was_opened(traders: Traders) 
     async def story() -> None:
         await traders.commission(SERIALS)
         for first in range(0, 12, 2):
-            await traders.settled(north.desk.pack(packs(SERIALS[first : first + 2]), [], SSCC))
-            await traders.settled(north.desk.unpack(SSCC))
-        await traders.settled(north.desk.pack(packs(SERIALS[:1]), [], SSCC))
+            await traders.settled(north.shipping.pack(packs(SERIALS[first : first + 2]), [], SSCC))
+            await traders.settled(north.shipping.unpack(SSCC))
+        await traders.settled(north.shipping.pack(packs(SERIALS[:1]), [], SSCC))
         await traders.deliver("north", "south", [], [SSCC])
-        await traders.settled(south.desk.unpack(SSCC))
+        await traders.settled(south.shipping.unpack(SSCC))
 
     traders.run(story)
 
@@ -88,13 +88,13 @@ def test_a_long_list_is_refused_with_the_pack_that_is_not_here(traders: Traders)
     async def story() -> None:
         await traders.commission(SERIALS)
         await traders.deliver("north", "south", packs(SERIALS[:10]), [])
-        with pytest.raises(TradeError, match=SERIALS[9]):
-            await north.desk.ship(packs(SERIALS[9:]), [], "south", agreed)
-        await traders.settled(south.counter.dispense(Pack(GTIN, SERIALS[4]), Actor("pia").key))
-        with pytest.raises(TradeError, match=f"pack {SERIALS[4]}"):
-            await south.desk.ship(packs(SERIALS[:9]), [], "north", agreed)
-        with pytest.raises(TradeError, match=SERIALS[12]):
-            south.answers.shipments(packs([SERIALS[0], SERIALS[12]]), [])
+        with pytest.raises(SupplyChainError, match=SERIALS[9]):
+            await north.shipping.ship(packs(SERIALS[9:]), [], "south", agreed)
+        await traders.settled(south.dispensing.dispense(Pack(GTIN, SERIALS[4]), Actor("pia").key))
+        with pytest.raises(SupplyChainError, match=f"pack {SERIALS[4]}"):
+            await south.shipping.ship(packs(SERIALS[:9]), [], "north", agreed)
+        with pytest.raises(SupplyChainError, match=SERIALS[12]):
+            south.partial_shipments.shipments(packs([SERIALS[0], SERIALS[12]]), [])
 
     traders.run(story)
 
@@ -110,14 +110,14 @@ def test_what_was_sent_back_has_not_changed_hands(traders: Traders) -> None:
     async def story() -> list[tuple[str, bool]]:
         await traders.commission(SERIALS)
         agreed = ShippingAgreement((), "", traders.chain.time_s + 3 * DAY_S)
-        shipped = await traders.settled(north.desk.ship([unit], [], "south", agreed))
+        shipped = await traders.settled(north.shipping.ship([unit], [], "south", agreed))
         assert shipped.holding is not None
-        await until(lambda: south.book.terms_of(shipped.holding) is not None)
+        await until(lambda: south.stock_store.terms_of(shipped.holding) is not None)
         await until(lambda: south.stock.find(south.stock.unit(unit), arriving=True))
-        with pytest.raises(TradeError, match="receive it first"):
+        with pytest.raises(SupplyChainError, match="receive it first"):
             south.stock.holding_of(south.stock.unit(unit))
-        await traders.settled(south.desk.receive(shipped.holding, accept=False))
-        await traders.settled(north.desk.ship([unit], [], "west", agreed))
+        await traders.settled(south.shipping.receive(shipped.holding, accept=False))
+        await traders.settled(north.shipping.ship([unit], [], "west", agreed))
         return transfers()
 
     # Its sender sees the way of a pack until it is received: its papers go with it.
@@ -131,12 +131,12 @@ def test_a_maker_sees_which_packs_wait_for_its_judgement(traders: Traders) -> No
 
     async def story() -> None:
         await traders.commission(SERIALS)
-        (aside,) = await north.counter.quarantine([Pack(GTIN, SERIALS[3]), Pack(GTIN, SERIALS[7])], "suspect")
+        (aside,) = await north.dispensing.quarantine([Pack(GTIN, SERIALS[3]), Pack(GTIN, SERIALS[7])], "suspect")
         assert traders.outcome(aside).code == "ok"
 
     traders.run(story)
 
-    (case,) = as_json(north.cases.waiting())
+    (case,) = as_json(north.quarantines.waiting())
     assert (case["units"], case["serials"]) == (2, [SERIALS[3], SERIALS[7]])
 
 
@@ -149,15 +149,15 @@ def test_many_packs_that_do_not_lie_together_are_stopped_at_once(traders: Trader
     async def story() -> None:
         await traders.commission(serials)
         for done in (
-            await north.counter.recall(GTIN, LOT, scattered, 2),
-            await north.counter.quarantine(scattered, "suspect"),
-            await north.counter.decommission(scattered, "destroyed"),
+            await north.dispensing.recall(GTIN, LOT, scattered, 2),
+            await north.dispensing.quarantine(scattered, "suspect"),
+            await north.dispensing.decommission(scattered, "destroyed"),
         ):
             assert [traders.outcome(each).code for each in done] == ["ok"] * 2
 
     traders.run(story)
 
-    assert sum(case["units"] for case in as_json(north.cases.waiting())) == len(scattered)
+    assert sum(case["units"] for case in as_json(north.quarantines.waiting())) == len(scattered)
     assert sum(lot["packs"] for lot in as_json(north.inventory.held())["lots"]) == len(scattered)
 
 
@@ -170,11 +170,11 @@ def test_packs_are_put_aside_with_others_that_already_are(traders: Traders) -> N
         return [
             traders.outcome(done).code
             for some in (packs[:1], packs, packs)
-            for done in await north.counter.quarantine(some, "suspect")
+            for done in await north.dispensing.quarantine(some, "suspect")
         ]
 
     assert traders.run(story) == ["ok", "ok", "product.quarantined"]
-    assert sum(case["units"] for case in as_json(north.cases.waiting())) == 3
+    assert sum(case["units"] for case in as_json(north.quarantines.waiting())) == 3
 
 
 def test_a_maker_puts_a_pack_aside_that_lies_in_a_case_on_its_pallet(traders: Traders) -> None:
@@ -182,21 +182,21 @@ def test_a_maker_puts_a_pack_aside_that_lies_in_a_case_on_its_pallet(traders: Tr
 
     async def story() -> str:
         await traders.commission(SERIALS)
-        await traders.settled(north.desk.pack(packs(SERIALS[:2]), [], SSCC))
-        await traders.settled(north.desk.pack([], [SSCC], OTHER_SSCC))
-        (done,) = await north.counter.quarantine(packs(SERIALS[:1]), "suspect")
+        await traders.settled(north.shipping.pack(packs(SERIALS[:2]), [], SSCC))
+        await traders.settled(north.shipping.pack([], [SSCC], OTHER_SSCC))
+        (done,) = await north.dispensing.quarantine(packs(SERIALS[:1]), "suspect")
         return traders.outcome(done).code
 
     assert traders.run(story) == "ok"
 
 
 def test_nothing_cannot_be_packed_or_shipped(traders: Traders) -> None:
-    desk = traders.houses["north"].desk
+    desk = traders.houses["north"].shipping
 
     async def story() -> list[str]:
         codes = []
         for act in (desk.pack([], [], SSCC), desk.ship([], [], "south", ShippingAgreement((), "", traders.expiry_s))):
-            with pytest.raises(TradeError) as refused:
+            with pytest.raises(SupplyChainError) as refused:
                 await act
             codes.append(refused.value.code)
         return codes
@@ -209,7 +209,7 @@ def test_whoever_pays_for_a_holders_call_is_somebody_else(traders: Traders) -> N
 
     async def story() -> set[str]:
         await traders.commission(SERIALS)
-        done = [await traders.settled(north.desk.pack(packs([serial]), [], SSCC)) for serial in SERIALS[:12]]
+        done = [await traders.settled(north.shipping.pack(packs([serial]), [], SSCC)) for serial in SERIALS[:12]]
         return {traders.payer(each) for each in done}
 
     payers = traders.run(story)
@@ -223,9 +223,9 @@ def test_a_second_dispensing_is_told_which_was_the_first(traders: Traders) -> No
 
     async def story() -> tuple[str, str]:
         await traders.commission(SERIALS)
-        first = await traders.settled(north.counter.dispense(Pack(GTIN, "0001"), pia.key))
-        with pytest.raises(TradeError) as refused:
-            await north.counter.dispense(Pack(GTIN, "0001"), pia.key)
+        first = await traders.settled(north.dispensing.dispense(Pack(GTIN, "0001"), pia.key))
+        with pytest.raises(SupplyChainError) as refused:
+            await north.dispensing.dispense(Pack(GTIN, "0001"), pia.key)
         assert first.transaction.hex() in str(refused.value)
         return refused.value.code, str(refused.value)
 
@@ -239,8 +239,8 @@ def test_a_recall_finds_who_has_the_lot_and_tells_only_recaller_and_regulator(tr
     async def story() -> None:
         await traders.commission(SERIALS)
         await traders.deliver("north", "west", packs(SERIALS[:10]), [])
-        await traders.settled(west.counter.dispense(Pack(GTIN, SERIALS[0]), pia.key))
-        (recalled,) = await north.counter.recall(GTIN, LOT, [], 1)
+        await traders.settled(west.dispensing.dispense(Pack(GTIN, SERIALS[0]), pia.key))
+        (recalled,) = await north.dispensing.recall(GTIN, LOT, [], 1)
         assert traders.outcome(recalled).code == "ok"
         await until(lambda: all(len(as_json(house.inventory.of_lot(lot))["holders"]) == 2 for house in (north, east)))
 
@@ -263,9 +263,9 @@ def test_a_receiver_sees_that_recalled_packs_are_on_their_way(traders: Traders) 
 
     async def story() -> None:
         await traders.commission(SERIALS)
-        await traders.settled(north.desk.pack(packs(SERIALS[:10]), [], SSCC))
-        await traders.settled(north.desk.ship(packs(SERIALS[10:12]), [SSCC], "west", agreed))
-        await north.counter.recall(GTIN, LOT, packs([SERIALS[3], SERIALS[11], SERIALS[20]]), 1)
+        await traders.settled(north.shipping.pack(packs(SERIALS[:10]), [], SSCC))
+        await traders.settled(north.shipping.ship(packs(SERIALS[10:12]), [SSCC], "west", agreed))
+        await north.dispensing.recall(GTIN, LOT, packs([SERIALS[3], SERIALS[11], SERIALS[20]]), 1)
         await until(lambda: [each["recalled_packs"] for each in as_json(west.inventory.shipments())] == [2])
 
     traders.run(story)
@@ -281,10 +281,10 @@ def test_a_recall_of_single_packs_names_only_the_patients_who_got_them(traders: 
     async def story() -> None:
         await traders.commission(SERIALS)
         for pack, patient in zip(packs(SERIALS[:2]), patients, strict=False):
-            await traders.settled(north.counter.dispense(pack, patient.key))
-        north.counter.dispense_partially(Pack(GTIN, SERIALS[2]), patients[2].key)
+            await traders.settled(north.dispensing.dispense(pack, patient.key))
+        north.dispensing.dispense_partially(Pack(GTIN, SERIALS[2]), patients[2].key)
         assert len(named()) == 3
-        await north.counter.recall(GTIN, LOT, packs(SERIALS[1:2]), 1)
+        await north.dispensing.recall(GTIN, LOT, packs(SERIALS[1:2]), 1)
 
     traders.run(story)
 
@@ -298,8 +298,8 @@ def test_recalled_packs_on_their_way_are_counted_at_their_sender(traders: Trader
         await traders.commission(SERIALS)
         await traders.deliver("north", "south", [Pack(GTIN, serial) for serial in SERIALS[:6]], [])
         agreed = ShippingAgreement((), "", traders.chain.time_s + DAY_S)
-        await traders.settled(south.desk.ship([Pack(GTIN, serial) for serial in SERIALS[:4]], [], "west", agreed))
-        await north.counter.recall(GTIN, LOT, [], 1)
+        await traders.settled(south.shipping.ship([Pack(GTIN, serial) for serial in SERIALS[:4]], [], "west", agreed))
+        await north.dispensing.recall(GTIN, LOT, [], 1)
         await until(lambda: len(as_json(north.inventory.of_lot(lot_id(GTIN, LOT)))["holders"]) == 2)
 
     traders.run(story)
@@ -320,7 +320,7 @@ def test_who_was_away_during_a_recall_reports_its_stock_when_it_is_back(
         await traders.deliver("north", "west", packs(SERIALS[:10]), [])
 
     async def recall() -> None:
-        (done,) = await north.counter.recall(GTIN, LOT, packs(recalled), 1)
+        (done,) = await north.dispensing.recall(GTIN, LOT, packs(recalled), 1)
         assert traders.outcome(done).code == "ok"
         await until(lambda: len(as_json(east.inventory.of_lot(lot))["holders"]) == 1)
 
@@ -346,14 +346,14 @@ def test_recalled_packs_that_move_are_reported_by_who_has_them_now(traders: Trad
     async def story() -> None:
         await traders.commission(SERIALS)
         await traders.deliver("north", "south", packs(SERIALS[:10]), [])
-        await traders.settled(south.desk.pack(packs(SERIALS[:4]), [], SSCC))
+        await traders.settled(south.shipping.pack(packs(SERIALS[:4]), [], SSCC))
         shipment = await traders.ship("south", "west", [], [SSCC])
-        await north.counter.recall(GTIN, LOT, [], 1)
+        await north.dispensing.recall(GTIN, LOT, [], 1)
         await until(lambda: held() == {"north": 30, "south": 10})
-        await traders.settled(west.desk.receive(shipment, accept=True))
+        await traders.settled(west.shipping.receive(shipment, accept=True))
         await until(lambda: held() == {"north": 30, "south": 6, "west": 4})
-        await traders.settled(west.desk.unpack(SSCC))
-        await west.counter.decommission(packs(SERIALS[:4]), "destroyed")
+        await traders.settled(west.shipping.unpack(SSCC))
+        await west.dispensing.decommission(packs(SERIALS[:4]), "destroyed")
         await until(lambda: held() == {"north": 30, "south": 6, "west": 0})
 
     traders.run(story)
@@ -367,9 +367,9 @@ def test_a_member_that_gets_single_recalled_packs_later_reports_them(traders: Tr
     async def story() -> None:
         await traders.commission(SERIALS)
         shipment = await traders.ship("north", "west", packs(SERIALS[:4]), [])
-        await north.counter.recall(GTIN, LOT, packs(SERIALS[3:5]), 1)
+        await north.dispensing.recall(GTIN, LOT, packs(SERIALS[3:5]), 1)
         await traders.deliver("north", "south", packs(SERIALS[10:20]), [])
-        await traders.settled(west.desk.receive(shipment, accept=True))
+        await traders.settled(west.shipping.receive(shipment, accept=True))
         await until(lambda: all(as_json(house.inventory.of_lot(lot))["holders"] == expected for house in (north, east)))
 
     traders.run(story)
@@ -386,7 +386,7 @@ def test_a_delivery_waits_until_its_receiver_is_there(traders: Traders) -> None:
         key = await traders.houses["west"].deliveries.on_key_request("north", b"")
         assert len(key) == 32
         gone = traders.nodes.pop("west")
-        with pytest.raises(TradeError) as refused:
+        with pytest.raises(SupplyChainError) as refused:
             await traders.deliver("north", "west", packs(SERIALS[:2]), [])
         assert refused.value.code == "receiver.unreachable"
         traders.nodes["west"] = gone
@@ -426,7 +426,7 @@ def test_a_serial_number_that_two_lots_share_is_exposed_by_whoever_has_both_list
 
     async def story() -> str:
         await traders.commission(SERIALS[:4])
-        with pytest.raises(TradeError):
+        with pytest.raises(SupplyChainError):
             await traders.commission(["x", SERIALS[2]], "B-1")
         # A maker whose node does not look.
         traders.houses["north"].serials.known = lambda _gtin, _serials: []  # type: ignore[method-assign]

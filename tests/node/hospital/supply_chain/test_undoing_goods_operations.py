@@ -7,8 +7,8 @@ import pytest
 import trio
 
 from node.hospital.supply_chain.serials import LIST_SERVICE
-from node.hospital.supply_chain.stock import Pack, TradeError
-from node.hospital.supply_chain.wiring import SupplyChain
+from node.hospital.supply_chain.stock import Pack, SupplyChainError
+from node.hospital.supply_chain.wiring import SupplyChainComponents
 from tests.support.api_server import until
 from tests.support.product_ledger import GTIN, LOT
 from tests.support.small_ledger import Actor
@@ -26,12 +26,12 @@ def traders(tmp_path: Path) -> Iterator[Traders]:
     traders.close()
 
 
-async def verdict(house: SupplyChain, number: int) -> str:
+async def verdict(house: SupplyChainComponents, number: int) -> str:
     return str((await house.verification.judge(Pack(GTIN, SERIALS[number]))).verdict)
 
 
 async def refusal(act: Awaitable[object]) -> str:
-    with pytest.raises(TradeError) as refused:
+    with pytest.raises(SupplyChainError) as refused:
         await act
     return refused.value.code
 
@@ -41,15 +41,15 @@ def test_packs_that_never_left_are_in_stock_again(traders: Traders) -> None:
 
     async def story() -> None:
         await traders.commission(SERIALS)
-        await traders.settled(north.counter.dispense(Pack(GTIN, SERIALS[0]), PIA.key))
-        await north.counter.decommission(packs(SERIALS[1:5]), "decommissioned")
-        await north.counter.decommission(packs(SERIALS[5:6]), "destroyed")
-        done = await north.mistakes.undo(packs(SERIALS[:3]))
+        await traders.settled(north.dispensing.dispense(Pack(GTIN, SERIALS[0]), PIA.key))
+        await north.dispensing.decommission(packs(SERIALS[1:5]), "decommissioned")
+        await north.dispensing.decommission(packs(SERIALS[5:6]), "destroyed")
+        done = await north.undo_service.undo(packs(SERIALS[:3]))
         assert [traders.outcome(each).code for each in done] == ["ok", "ok"]
         assert [await verdict(north, number) for number in range(4)] == [*["genuine"] * 3, "quarantined"]
-        assert await refusal(north.mistakes.undo(packs(SERIALS[5:6]))) == "product.not_dispensed"
-        assert await refusal(north.mistakes.undo(packs(SERIALS[6:7]))) == "product.not_dispensed"
-        await traders.settled(north.counter.dispense(Pack(GTIN, SERIALS[2]), PIA.key))
+        assert await refusal(north.undo_service.undo(packs(SERIALS[5:6]))) == "product.not_dispensed"
+        assert await refusal(north.undo_service.undo(packs(SERIALS[6:7]))) == "product.not_dispensed"
+        await traders.settled(north.dispensing.dispense(Pack(GTIN, SERIALS[2]), PIA.key))
 
     traders.run(story)
 
@@ -64,15 +64,15 @@ def test_a_pack_that_is_scanned_again_at_one_till_is_not_taken_for_a_copy(trader
 
     async def story() -> None:
         await traders.commission(SERIALS)
-        await north.counter.decommission(packs(SERIALS[1:2]), "decommissioned")
-        assert await refusal(north.counter.scan(Pack(GTIN, SERIALS[1]))) == "product.ended_here"
-        await traders.settled(north.counter.dispense(Pack(GTIN, SERIALS[0]), PIA.key))
-        assert await refusal(north.counter.dispense(Pack(GTIN, SERIALS[0]), PIA.key)) == "product.already_dispensed"
+        await north.dispensing.decommission(packs(SERIALS[1:2]), "decommissioned")
+        assert await refusal(north.dispensing.scan(Pack(GTIN, SERIALS[1]))) == "product.ended_here"
+        await traders.settled(north.dispensing.dispense(Pack(GTIN, SERIALS[0]), PIA.key))
+        assert await refusal(north.dispensing.dispense(Pack(GTIN, SERIALS[0]), PIA.key)) == "product.already_dispensed"
         for _ in range(2):
-            await traders.settled(north.counter.scan(Pack(GTIN, SERIALS[0])))
-        await north.mistakes.undo(packs(SERIALS[:2]))
+            await traders.settled(north.dispensing.scan(Pack(GTIN, SERIALS[0])))
+        await north.undo_service.undo(packs(SERIALS[:2]))
         for number in (0, 1):
-            await traders.settled(north.counter.scan(Pack(GTIN, SERIALS[number])))
+            await traders.settled(north.dispensing.scan(Pack(GTIN, SERIALS[number])))
             assert await verdict(north, number) == "genuine"
 
     traders.run(story)
@@ -84,13 +84,13 @@ def test_a_maker_undoes_a_commission_and_uses_the_serial_numbers_again(traders: 
     async def story() -> None:
         await traders.commission([*SERIALS, "Serial;Lot"])
         assert await verdict(west, 0) == "genuine"
-        await traders.settled(north.mistakes.uncommission(Pack(GTIN, SERIALS[0])))
+        await traders.settled(north.undo_service.uncommission(Pack(GTIN, SERIALS[0])))
         assert await verdict(west, 0) == "unknown"
         traders.expiry_s += DAY_S
         await traders.commission(SERIALS)
         assert (await verdict(west, 0), await verdict(north, 0)) == ("genuine", "genuine")
-        await traders.settled(north.counter.dispense(Pack(GTIN, SERIALS[0], LOT), PIA.key))
-        assert await refusal(north.mistakes.uncommission(Pack(GTIN, "Serial;Lot"))) == "product.no_series"
+        await traders.settled(north.dispensing.dispense(Pack(GTIN, SERIALS[0], LOT), PIA.key))
+        assert await refusal(north.undo_service.uncommission(Pack(GTIN, "Serial;Lot"))) == "product.no_series"
 
     traders.run(story)
 
@@ -111,7 +111,7 @@ def test_a_node_goes_on_if_a_commission_is_undone_while_it_asks_for_the_list(tra
     async def story() -> None:
         await traders.commission(SERIALS[:4])
         await is_asked.wait()
-        await traders.settled(north.mistakes.uncommission(Pack(GTIN, SERIALS[0])))
+        await traders.settled(north.undo_service.uncommission(Pack(GTIN, SERIALS[0])))
         is_undone.set()
         await traders.commission(SERIALS[4:], "B-1")
         await until(lambda: bool(south.serials.find(GTIN, SERIALS[4])))
@@ -120,7 +120,7 @@ def test_a_node_goes_on_if_a_commission_is_undone_while_it_asks_for_the_list(tra
 
 
 def test_serial_numbers_of_a_refused_commission_can_be_used(traders: Traders) -> None:
-    desk = traders.houses["north"].desk
+    desk = traders.houses["north"].shipping
 
     async def story() -> None:
         await traders.commission(SERIALS[:5])
@@ -142,11 +142,13 @@ def test_version_0_says_what_to_do_instead(tmp_path: Path) -> None:
 
     async def story() -> None:
         await traders.commission(SERIALS)
-        await traders.settled(north.counter.dispense(Pack(GTIN, SERIALS[0]), PIA.key))
-        await north.counter.decommission(packs(SERIALS[1:2]), "decommissioned")
+        await traders.settled(north.dispensing.dispense(Pack(GTIN, SERIALS[0]), PIA.key))
+        await north.dispensing.decommission(packs(SERIALS[1:2]), "decommissioned")
         for number in (0, 1):
-            assert await refusal(north.mistakes.undo(packs(SERIALS[number : number + 1]))) == "product.later_version"
-        assert await refusal(north.mistakes.uncommission(Pack(GTIN, SERIALS[2]))) == "product.later_version"
+            assert (
+                await refusal(north.undo_service.undo(packs(SERIALS[number : number + 1]))) == "product.later_version"
+            )
+        assert await refusal(north.undo_service.uncommission(Pack(GTIN, SERIALS[2]))) == "product.later_version"
 
     traders.run(story)
     traders.close()

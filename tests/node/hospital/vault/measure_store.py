@@ -23,7 +23,7 @@ from tempfile import TemporaryDirectory
 from pyrage import x25519
 
 from node.hospital.backup.sets import BackupFolder
-from node.hospital.backup.store_copy import copy_store, restore_store
+from node.hospital.backup.store_copy import back_up_custody_store, restore_store
 from node.hospital.vault.rows import RowKeyFile
 from node.hospital.vault.store import CustodyStore, deferred_sync
 from node.hospital.vault.store_files import StorePaths
@@ -109,7 +109,9 @@ def measure_reading(stores: dict[int, CustodyStore]) -> None:
 
 def measure_backup(place: StorePaths, folder: Path, size: int) -> None:
     backups, identity, copies = BackupFolder(folder / "backups"), x25519.Identity.generate(), []
-    copying = milliseconds(lambda: copies.append(copy_store(place, backups, [identity.to_public()]).copy), size)
+    copying = milliseconds(
+        lambda: copies.append(back_up_custody_store(place, backups, [identity.to_public()]).copy), size
+    )
     target = StorePaths.unpacked_in(folder / "restored")
     restoring = milliseconds(lambda: restore_store(backups, copies[0], [identity], target), size)
     print(f"first backup {copying:.2f} ms for each record, restoration {restoring:.2f} ms")  # noqa: T201

@@ -16,7 +16,7 @@ from node.ledger.contracts.emergency import (
     NOTICES_MAX,
     OPEN_CASE_COUNTS,
     OPEN_CASES_MAX,
-    load_emergency_id_at,
+    load_nth_emergency_id,
 )
 from node.ledger.contracts.entries import CUSTODIANS, MemberEntry
 from node.ledger.contracts.members import new_member_writes
@@ -94,7 +94,7 @@ def test_an_emergency_is_listed_with_all_whom_it_concerns() -> None:
     state = story.ledger.state
     for subject in (story.pia.key, story.ben.key, *(of_member(m, "organisation").key for m in ("south", "north"))):
         assert CASE_COUNTS.get(state, subject) == 2
-        assert [load_emergency_id_at(state, subject, number) for number in (0, 1)] == [first, second]
+        assert [load_nth_emergency_id(state, subject, number) for number in (0, 1)] == [first, second]
 
 
 def test_what_cites_an_emergency_is_permitted_without_any_consent_and_served() -> None:

@@ -5,7 +5,7 @@ from caretrace.protocol.block import Outcome
 from caretrace.protocol.people import LINK_READERS, SEALED_LINK_BYTES, LinkIdentity, UnlinkIdentity
 from caretrace.protocol.transaction import derived_id
 from node.ledger.contracts import people as rules
-from node.ledger.contracts.people import LINKS, LinkEntry
+from node.ledger.contracts.people import LINKS, IdentityLinkEntry
 from tests.support.small_ledger import Actor, of_member
 from tests.support.story import Story
 
@@ -23,7 +23,7 @@ def test_a_patient_keeps_a_sealed_link_until_they_end_it() -> None:
     standing = LINKS.get(story.ledger.state, story.pia.key)
     ended = [story.do("identity.unlink", UnlinkIdentity(made), [story.pia]).code for _ in range(2)]
 
-    assert standing == (LinkEntry(made, SEALED, story.time_ms - 2000),)
+    assert standing == (IdentityLinkEntry(made, SEALED, story.time_ms - 2000),)
     assert ended == ["ok", "link.not_found"]
     assert LINKS.get(story.ledger.state, story.pia.key) == ()
 

@@ -18,7 +18,7 @@ from caretrace.protocol.members import (
     ValidatorsChanged,
 )
 from node.ledger.contracts.entries import MEMBER_KEYS, MEMBER_NAMES, MEMBERS
-from node.ledger.contracts.members import OBJECTION_MS, VALIDATOR_OFFER_MS, check_reopened_members
+from node.ledger.contracts.members import OBJECTION_MS, VALIDATOR_OFFER_MS, check_members_of_network_reopening
 from node.ledger.execution.includable import BlockInvalidError
 from node.runtime.alerts import officer_appointment_alerts, pending_proposal_alerts
 from tests.support.governance_ledger import Council, card, organisation
@@ -189,7 +189,7 @@ def test_the_week_ends_without_a_quorum_and_the_others_reopen_the_ledger(council
     )
     council.wait(WEEK_S)
 
-    check_reopened_members(named, council.ledger.state)
+    check_members_of_network_reopening(named, council.ledger.state)
     council.ledger.reopenings, council.ledger.validators = (named,), named.validators
     council.ledger.append([], council.time_ms)
     council.ledger.reopenings = ()

@@ -145,7 +145,7 @@ def test_a_grant_without_limit_of_uses_answers_before_a_limited_one() -> None:
 def test_a_grant_whose_uses_are_spent_does_not_permit() -> None:
     limited = consent(provision(), uses=3)
 
-    decision = evaluate_consents([(CONSENT, limited)], ask(), spent=(CONSENT,))
+    decision = evaluate_consents([(CONSENT, limited)], ask(), exhausted=(CONSENT,))
 
     assert decision == PolicyDecision(False, "spent", CONSENT, ())
 

@@ -88,7 +88,7 @@ class NewestState:
 
 def holders_decision(chart: RandomChart, state: StateOverlay, record: bytes, counts: Counter[str]) -> object:
     about = (state, chart.ben.key, record, "TREAT", chart.time_s)
-    checked = check_consent(*about, known=chart.known[record], is_for_patient=True)
+    checked = check_consent(*about, facts=chart.known[record], is_for_patient=True)
     counts[checked.code] += 1
     return checked.code, checked.consent
 
@@ -104,7 +104,7 @@ def test_a_holder_decides_by_class_as_about_each_record_alone() -> None:
         for record, known in chart.known.items():
             decide = partial(holders_decision, chart, state, record)
 
-            decision = classes.decide(record, RECORDS.get(state, record), partial(decide, by_class), known=known)
+            decision = classes.decide(record, RECORDS.get(state, record), partial(decide, by_class), facts=known)
 
             assert decision == decide(alone), f"seed {seed}"
     assert min(alone[code] - by_class[code] for code in ("ok", "consent.denied")) > 50, "many decisions were shared"

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from caretrace.protocol.epochs import Reopening, ReopeningError
 from caretrace.protocol.members import VoteOn
 from node.ledger.contracts.entries import MEMBER_KEYS, MEMBERS, load_validators
-from node.ledger.contracts.members import check_reopened_members
+from node.ledger.contracts.members import check_members_of_network_reopening
 from node.ledger.execution.includable import BlockInvalidError
 from tests.support.governance_ledger import Council
 from tests.support.recoveries import new_keys, next_set
@@ -113,6 +113,6 @@ Change = Callable[[Reopening], Reopening]
 def test_what_the_state_contradicts_is_refused(change: Change, why: str) -> None:
     council = Council()
 
-    check_reopened_members(stated(council), council.ledger.state)
+    check_members_of_network_reopening(stated(council), council.ledger.state)
     with pytest.raises(ReopeningError, match=why):
-        check_reopened_members(change(stated(council)), council.ledger.state)
+        check_members_of_network_reopening(change(stated(council)), council.ledger.state)

@@ -27,7 +27,7 @@ from caretrace.protocol.record import (
     TakeBackCopy,
 )
 from caretrace.protocol.treatment import DeclareTreatment, EndTreatment
-from node.hospital.records.label_rules import member_key_indexes
+from node.hospital.records.label_rules import member_label_key_indexes
 from node.ledger.contracts.emergency import CASES, reviewers_of
 from node.ledger.contracts.entries import PEOPLE, PREDECESSORS, RECORDS, current_member_name
 from node.ledger.contracts.record_state import ERASURE_COUNTS
@@ -109,7 +109,7 @@ def test_one_vote_hands_over_and_rewrites_no_entry_of_a_person_or_a_record(world
     before = (
         PEOPLE.get(world.state, world.pia.key),
         RECORDS.get(world.state, world.record),
-        member_key_indexes(world.state),
+        member_label_key_indexes(world.state),
     )
     proposal = world.proposed(Succeed("north", "east", True), "east")
     world.vote(proposal, "south")
@@ -118,7 +118,11 @@ def test_one_vote_hands_over_and_rewrites_no_entry_of_a_person_or_a_record(world
 
     assert outcome.events[-1] == MemberSucceeded("north", organisation("north").key, "east", organisation("east").key)
     state = world.state
-    assert (PEOPLE.get(state, world.pia.key), RECORDS.get(state, world.record), member_key_indexes(state)) == before
+    assert (
+        PEOPLE.get(state, world.pia.key),
+        RECORDS.get(state, world.record),
+        member_label_key_indexes(state),
+    ) == before
     assert [each.member for each in COMPANY_PREFIXES.get(state)] == ["east"]
     assert "east" not in REGULATORS.get(state)
     assert "north" not in world.names()

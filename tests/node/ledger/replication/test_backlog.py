@@ -143,4 +143,4 @@ async def test_the_sweep_waits_while_the_oldest_transactions_leave_and_then_drop
         await trio.sleep(SWEEP_EVERY_S)
 
     assert [each.id for each in while_moving] == [stuck.id]
-    assert (east.mempool.why_dropped(stuck.id), stuck.id in east.accepted.calls) == ("tx.expired", False)
+    assert (east.mempool.why_dropped(stuck.id), stuck.id in east.accepted.envelopes) == ("tx.expired", False)

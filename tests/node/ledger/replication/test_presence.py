@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from node.ledger.network.peers import PeerMessaging, PeerStatus
-from node.ledger.replication.peer_info import PresenceMonitor
+from node.ledger.replication.peer_info import PeerVotingAndClockMonitor
 
 Answer = Callable[[str, bytes], Awaitable[bytes]]
 
@@ -41,9 +41,9 @@ async def test_a_clock_is_compared_with_the_median_of_the_others(
 ) -> None:
     services: dict[str, Answer] = {}
 
-    def node(name: str, off_ms: int, *, votes: bool = True) -> PresenceMonitor:
+    def node(name: str, off_ms: int, *, votes: bool = True) -> PeerVotingAndClockMonitor:
         clock = lambda: 1_800_000_000_000 + off_ms  # noqa: E731
-        return PresenceMonitor(
+        return PeerVotingAndClockMonitor(
             lambda: votes, clock, cast(PeerMessaging, Cable(name, services)), lambda: frozenset(services)
         )
 
@@ -68,10 +68,10 @@ async def test_a_peer_that_does_not_vote_is_asked_often_only_if_it_is_a_validato
 ) -> None:
     services: dict[str, Answer] = {}
     questions = []
-    PresenceMonitor(
+    PeerVotingAndClockMonitor(
         lambda: bool(questions.append("asked")), int, cast(PeerMessaging, Cable("north", services)), frozenset
     )
-    east = PresenceMonitor(
+    east = PeerVotingAndClockMonitor(
         lambda: True, int, cast(PeerMessaging, Cable("east", services)), lambda: frozenset(validators)
     )
 
@@ -89,8 +89,8 @@ async def test_in_a_large_network_only_the_validators_are_asked(
     questions = []
     for number in range(peers):
         cable = cast(PeerMessaging, Cable(f"m{number}", services))
-        PresenceMonitor(lambda: not questions.append("asked"), int, cable, frozenset)
-    east = PresenceMonitor(
+        PeerVotingAndClockMonitor(lambda: not questions.append("asked"), int, cable, frozenset)
+    east = PeerVotingAndClockMonitor(
         lambda: True, int, cast(PeerMessaging, Cable("east", services)), lambda: frozenset({"m0", "m1"})
     )
 

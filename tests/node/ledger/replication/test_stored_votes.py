@@ -55,13 +55,13 @@ def test_the_engine_starts_from_the_head_and_what_the_log_holds(vote_log: VoteLo
 
     assert (stored.header, stored.certificate, stored.result) == (head.header, None, head.result_digest)
     assert stored.records == ()
-    assert stored.log_whole
+    assert stored.is_log_intact
 
 
 def test_without_a_log_nothing_is_known_and_nothing_may_be_promised(head: ChainHead) -> None:
     stored_votes = StoredVotes(None)
 
-    assert not stored_votes.on_disk(head).log_whole
+    assert not stored_votes.on_disk(head).is_log_intact
     assert stored_votes.bodies() == ()
     stored_votes.truncate([], 1)
     with pytest.raises(AssertionError):

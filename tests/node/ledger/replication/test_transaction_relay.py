@@ -217,7 +217,7 @@ async def test_a_stored_call_is_forgotten_once_a_block_shows_that_it_has_expired
     nodes = [make(name, clock_ms=3_600_000) for name in NAMES]
     async with running(*nodes):
         await nodes[0].submit(registration(genesis, 2, lifetime_s=7200))
-        await until(lambda: is_registered(nodes[-1], 2) and not nodes[-1].accepted.calls)
+        await until(lambda: is_registered(nodes[-1], 2) and not nodes[-1].accepted.envelopes)
 
     assert not is_registered(nodes[-1], 1)
 
@@ -246,7 +246,7 @@ async def test_what_can_no_longer_be_included_is_swept_out(genesis: Genesis, mak
         await trio.sleep(transaction_relay.SWEEP_EVERY_S)  # The sweep writes after it has emptied the pool.
 
     assert lasting.id in east.mempool
-    assert list(make("east").accepted.calls) == [lasting.id]
+    assert list(make("east").accepted.envelopes) == [lasting.id]
 
 
 @pytest.mark.parametrize("is_client", [True, False])

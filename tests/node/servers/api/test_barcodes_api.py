@@ -32,7 +32,7 @@ def asked(traders: Traders, folder: Path, work: Callable[[Client], Awaitable[Non
     """Ask south's node once north has made packs of two lots."""
 
     async def main() -> None:
-        desk = traders.houses["north"].desk
+        desk = traders.houses["north"].shipping
         for lot, serials in (
             (LOT, ["0042", "AB12", "XY/7"]),
             ("B-18", ["0043", "AB1210A-17"]),
@@ -173,7 +173,7 @@ def test_a_german_pack_is_known_by_its_national_number_if_a_member_makes_it(trad
     traders.decide(AssignPrefix("south", "4150012", True))
 
     async def work() -> None:
-        await traders.settled(traders.houses["south"].desk.commission(ntin, LOT, EXPIRY_S, ["0042"]))
+        await traders.settled(traders.houses["south"].shipping.commission(ntin, LOT, EXPIRY_S, ["0042"]))
         async with operating(services_of(traders.nodes["west"], traders.chain), tmp_path / "s") as client:
             for separator in (GS, ""):
                 parts = ("9N110123456224", "1TA-17", "D280630", "S0042")

@@ -11,7 +11,7 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.erasure_certificate import HOLDERS
 from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.versions import NEWEST, OWN_VERSION, PROTOCOL_HEADER, RELEASED, named_version
-from node.hospital.member.older_clients import OlderClientCounter
+from node.hospital.member.older_clients import OutdatedClientCounter
 from node.servers.api.authorization import Caller
 from node.servers.api.client_versions import record_client_version
 from tests.caretrace.protocol.test_erasure_certificate import PIA as READ_PATIENT
@@ -53,12 +53,12 @@ def test_a_person_counts_once_for_30_days_or_until_they_upgrade_also_after_a_res
         request = Request({"type": "http", "headers": headers, "caller": Caller(person.key, None)})
         record_client_version(programs, request, 0)
 
-    programs = OlderClientCounter(tmp_path / "older.json")
+    programs = OutdatedClientCounter(tmp_path / "older.json")
     for person in (PIA, PIA, NEW):
         write(person, "2")
-    programs.saving(0)()
-    assert programs.saving(0) is None
-    programs = OlderClientCounter(tmp_path / "older.json")
+    programs.prepare_save(0)()
+    assert programs.prepare_save(0) is None
+    programs = OutdatedClientCounter(tmp_path / "older.json")
     assert (programs.count(3, 29 * DAY_MS), programs.count(3, 30 * DAY_MS), programs.count(2, 0)) == (2, 0, 0)
 
     write(PIA, OWN_VERSION)
@@ -78,7 +78,7 @@ def test_a_person_counts_once_for_30_days_or_until_they_upgrade_also_after_a_res
 )
 def test_only_our_own_older_programs_are_counted(headers: dict[str, str], is_counted: bool) -> None:
     request = Request({"type": "http", "headers": [(k.lower().encode(), v.encode()) for k, v in headers.items()]})
-    programs = OlderClientCounter()
+    programs = OutdatedClientCounter()
     record_client_version(programs, request, 0)
 
     assert programs.count(3, 0) == programs.count(4, 0) == is_counted

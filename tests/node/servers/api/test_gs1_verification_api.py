@@ -49,7 +49,7 @@ def test_packs_are_verified_in_the_words_of_gs1s_messaging_standard(traders: Tra
                 }
             assert (await client.get("/checkConnectivity", params={"gtin": GTIN})).status_code == 200
             assert (await client.get("/checkConnectivity", params={"gtin": "09506000134352"})).status_code == 404
-            counter = traders.houses["north"].counter
+            counter = traders.houses["north"].dispensing
             await counter.dispense(Pack(GTIN, "0003"), PIA)
             await counter.quarantine([Pack(GTIN, "0002")], "suspect")
             no_sale = {"verified": False, "verificationFailureReason": "Not_for_re-distribution"}

@@ -16,10 +16,10 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.people import AppointGuardian
 from caretrace.protocol.transaction import derived_id
 from node.formats.fhir.patient_matching import Demographics
-from node.hospital.member.custodian import WithheldError
+from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records.classification import classify_with_metadata
 from node.hospital.records.guardian_limits import age_on
-from node.hospital.records.read_messages import KeyRequest
+from node.hospital.records.read_messages import RecordKeyRequest
 from node.hospital.records.uploads import RecordMetadata
 from tests.node.servers.api.test_unclaimed_charts_api import BEN, Town
 from tests.support.api_server import services_of
@@ -56,8 +56,8 @@ class Family(Town):
         permit = self.chain.do("access.request", RequestAccess(record, purpose), [who], "south")
         assert permit.code == "ok"
         try:
-            await self.north.gatekeeper.key("south", KeyRequest(derived_id(permit.id), 0))
-        except WithheldError as error:
+            await self.north.gatekeeper.key("south", RecordKeyRequest(derived_id(permit.id), 0))
+        except ReleaseRefusedError as error:
             return {"consent.denied": False}[error.code]
         return True
 

@@ -23,9 +23,9 @@ from caretrace.protocol.transaction import decode_transaction
 from node.hospital.messages import exchange
 from node.hospital.messages.notices import build_notice
 from node.hospital.messages.store import MessageDetails
-from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.uploads import RecordMetadata
-from node.hospital.supply_chain.stock import TradeError
+from node.hospital.supply_chain.stock import SupplyChainError
 from node.ledger.contracts.entries import MEMBERS
 from node.ledger.views.record import show_correction
 from tests.node.hospital.mail.test_mailer import HERS
@@ -278,7 +278,7 @@ async def test_an_exclusion_in_the_persons_other_chart_hides_a_recall(office: Of
     office.chain.grant(PIA, provision(practitioners=(DORA.key,), purposes=("TREAT",)))
     await office.record()
     await office.north.messages.store.add(PIA.key, build_notice("recall", MessageDetails(reference=LOT), 0))
-    office.north.clearance.other_files.add_source(PIA.key, other.key)
+    office.north.clearance.relation_store.add_source(PIA.key, other.key)
     assert (await office.people["south"].get(path, auth=By(DORA))).json()["recalls"]
 
     office.chain.do("consent.exclude", Exclude(provision("deny", categories=("medication",)), False, None), [other])
@@ -340,7 +340,7 @@ async def test_a_guardian_at_another_hospital_gets_answers_and_notices_unless_to
 
 
 async def test_a_frozen_file_shows_no_notice(office: Office) -> None:
-    await office.north.closures.freeze(PIA.key, ChangeCause(1, "Ruth", "claimed by the wrong person"))
+    await office.north.closures.freeze(PIA.key, ChangeAttribution(1, "Ruth", "claimed by the wrong person"))
 
     assert (await office.officer("notice", "north", patient=HERSELF, look_time="2026-03-01"))["readers"] == 0
     assert await office.messages() == []
@@ -382,7 +382,7 @@ async def test_a_notice_gives_one_mail_that_says_nothing_of_its_content(tmp_path
 
 def test_only_who_got_a_recalled_pack_is_told(tmp_path: Path) -> None:
     world = Traders(tmp_path, version=3)
-    north, counter = world.nodes["north"].messages, world.houses["north"].counter
+    north, counter = world.nodes["north"].messages, world.houses["north"].dispensing
     world.chain.followers.append(north.recall_notices)
 
     async def story() -> list[list[Any]]:
@@ -409,7 +409,7 @@ def test_only_who_got_a_recalled_pack_is_told(tmp_path: Path) -> None:
 
 def test_a_recall_notice_has_the_stated_reason(tmp_path: Path) -> None:
     world = Traders(tmp_path, version=6)
-    north, counter = world.nodes["north"].messages, world.houses["north"].counter
+    north, counter = world.nodes["north"].messages, world.houses["north"].dispensing
 
     async def story() -> list[tuple[str, ...]]:
         await world.commission(["1"])
@@ -426,5 +426,5 @@ def test_a_recall_notice_has_the_stated_reason(tmp_path: Path) -> None:
 def test_before_version_6_a_recall_with_a_reason_says_that_nothing_was_recalled(tmp_path: Path) -> None:
     world = Traders(tmp_path, version=5)
 
-    with closing(world), pytest.RaisesGroup(pytest.RaisesExc(TradeError, match="nothing was recalled")):
-        world.run(lambda: world.houses["north"].counter.recall(GTIN, LOT, [], 2, "impurity"))
+    with closing(world), pytest.RaisesGroup(pytest.RaisesExc(SupplyChainError, match="nothing was recalled")):
+        world.run(lambda: world.houses["north"].dispensing.recall(GTIN, LOT, [], 2, "impurity"))

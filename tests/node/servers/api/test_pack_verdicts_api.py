@@ -37,12 +37,12 @@ async def make_packs(traders: Traders) -> int:
     north, south, west = (traders.houses[name] for name in ("north", "south", "west"))
 
     async def make(lot: str, serials: list[str], to: str = "west", expiry_s: int = JUNE_2028_S) -> None:
-        await traders.settled(north.desk.commission(GTIN, lot, expiry_s, serials))
+        await traders.settled(north.shipping.commission(GTIN, lot, expiry_s, serials))
         if to != "north":
             await traders.deliver("north", to, packs(serials), [])
 
     await make("A-17", ["3008"])
-    await west.counter.dispense(Pack(GTIN, "3008"), PIA)
+    await west.dispensing.dispense(Pack(GTIN, "3008"), PIA)
     traders.chain.time_ms += 11 * DAY_S * 1000
     await make(
         "A-17", ["0042", "AB12", "660001", "XY/7", "3002", "3003", "3004", "3005", "3007", "3009", "4001", "vw42"]
@@ -57,18 +57,18 @@ async def make_packs(traders: Traders) -> int:
         ("RS", "5101", "5102"),
     ):
         await make(lot, serials)
-    await west.counter.quarantine(packs(["3002"]), "suspect")
+    await west.dispensing.quarantine(packs(["3002"]), "suspect")
     for serial, finding in (("3003", "illegitimate"), ("3009", "cleared")):
-        (done,) = await west.counter.quarantine(packs([serial]), "suspect")
-        await north.counter.resolve(done.quarantine, finding)
+        (done,) = await west.dispensing.quarantine(packs([serial]), "suspect")
+        await north.dispensing.resolve(done.quarantine, finding)
     for house, serial in ((west, "3005"), (south, "3006")):
-        await house.counter.scan(Pack(GTIN, "3004"))
-        await house.counter.dispense(Pack(GTIN, serial), PIA)
-    await west.counter.decommission(packs(["3007"]), "decommissioned")
-    await west.desk.pack(packs(["4001"]), [], SSCC)
+        await house.dispensing.scan(Pack(GTIN, "3004"))
+        await house.dispensing.dispense(Pack(GTIN, serial), PIA)
+    await west.dispensing.decommission(packs(["3007"]), "decommissioned")
+    await west.shipping.pack(packs(["4001"]), [], SSCC)
     for lot, some in (("LOT-9", []), ("RC", []), ("RS", ["5101"])):
-        await north.counter.recall(GTIN, lot, packs(some), 1)
-    await south.desk.ship(packs(["2001"]), [], "west", ShippingAgreement((), "", traders.chain.time_s + 5 * DAY_S))
+        await north.dispensing.recall(GTIN, lot, packs(some), 1)
+    await south.shipping.ship(packs(["2001"]), [], "west", ShippingAgreement((), "", traders.chain.time_s + 5 * DAY_S))
     expiry_s = traders.chain.time_s + 120
     await make("EX", ["6001"], expiry_s=expiry_s)
     return expiry_s

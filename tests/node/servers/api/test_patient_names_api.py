@@ -65,7 +65,7 @@ class Hospitals:
             yield Desk(client)
 
     def notes(self, at: str) -> list[Any]:
-        return list(self.nodes[at].patient_search.notes.read(date.min, date.max))
+        return list(self.nodes[at].patient_search.search_log.read(date.min, date.max))
 
 
 class Desk:
@@ -337,7 +337,7 @@ async def test_a_search_for_a_consent_request_has_a_quota_and_omits_who_has_bloc
 
 def block_in_another_chart(hospitals: Hospitals, name: str, *, in_emergencies: bool) -> None:
     hospitals.chain.register(other := Actor(name))
-    hospitals.nodes["north"].clearance.other_files.add_source(OTTO.key, other.key)
+    hospitals.nodes["north"].clearance.relation_store.add_source(OTTO.key, other.key)
     rule = Exclude(provision("deny", practitioners=(BEN.key,)), in_emergencies, None)
     assert hospitals.chain.do("consent.exclude", rule, [other]).code == "ok"
 

@@ -13,7 +13,7 @@ import trio
 from caretrace.answers.product import Product
 from caretrace.keys.did import encode_did
 from node.formats.fhir.patient_matching import demographics_of
-from node.hospital.access_log.store import AccessLogError
+from node.hospital.access_log.store import AccessLogStorageError
 from node.hospital.supply_chain.serials import placeholder_serials
 from testnet.openid_provider import OpenIdProvider
 from tests.support.api_server import services_of
@@ -63,7 +63,7 @@ class Pharmacy:
         return await self.ask("notices")
 
     async def recall(self, *serials: str) -> None:
-        await self.traders.houses["north"].counter.recall(GTIN, LOT, packs(list(serials)), 1)
+        await self.traders.houses["north"].dispensing.recall(GTIN, LOT, packs(list(serials)), 1)
 
 
 def at_the_counter(folder: Path, work: Callable[[Pharmacy], Awaitable[None]], version: int = 2) -> None:
@@ -124,7 +124,7 @@ def test_a_recall_shows_telephone_numbers_only_with_an_entry_in_the_patients_acc
         await pharmacy.act("give", "0001", **FOR_PIA)
         await pharmacy.recall()
 
-        with patch.object(services.own_log, "ingest", side_effect=AccessLogError("the disk is full")):
+        with patch.object(services.own_log, "ingest", side_effect=AccessLogStorageError("the disk is full")):
             assert "555-0100" not in str((await pharmacy.notices())["recalls"])
         for _ in range(2):
             pharmacy.traders.chain.time_ms += 1000
@@ -226,7 +226,7 @@ def test_a_recall_finds_the_patient_of_an_unreported_pack_that_was_booked_out_to
         trade, pharmacy.is_connected = pharmacy.services.trade, False
         assert await pharmacy.act("give", "0001", unchecked=True, **FOR_PIA) == "given-here"
         pharmacy.is_connected = True
-        await trade.counter.issue(packs(["0001"]), "Ward 3")
+        await trade.dispensing.issue(packs(["0001"]), "Ward 3")
         await trade.handovers.step()
         await pharmacy.recall("0001")
 
@@ -252,7 +252,7 @@ def test_packs_without_serial_numbers_are_given_out_and_undone_one_by_one(tmp_pa
         assert not (await pharmacy.post("give", **SCREW, **FOR_PIA, unchecked=True))["reported"]
         assert (await pharmacy.post("give", **SCREW, unchecked=True))["code"] == "product.not_usable"
         assert (await pharmacy.post("undo", **SCREW, handover=second["handover"]))["code"] == "product.not_dispensed"
-        await pharmacy.traders.houses["north"].counter.recall(GTIN, "S-9", [], 1)
+        await pharmacy.traders.houses["north"].dispensing.recall(GTIN, "S-9", [], 1)
         notices = await pharmacy.notices()
         assert [(each["serial"], each["lot"]) for each in notices["unreported"]] == [(None, "S-9")]
         assert [(task["kind"], task["who"]) for task in notices["recalls"][0]["tasks"]] == [*FOR_PIA.items()]
@@ -267,12 +267,12 @@ def test_pharmacists_receive_in_parts_unpack_and_see_each_way_on_which_a_lot_cam
             return sorted([f"{step['action']} {step['member']}" for step in way] for way in found)
 
         traders, screw = pharmacy.traders, Product(gtin=GTIN, name="Screw")
-        pharmacy.services.trade.book.change_products(put=[screw], remove=[])
+        pharmacy.services.trade.stock_store.change_products(put=[screw], remove=[])
         await traders.commission(placeholder_serials(20), "S-9")
         assert await ways(**SCREW) == []
         await traders.deliver("north", "south", await pharmacy.screws("north", 9), [])
         await traders.deliver("north", "west", await pharmacy.screws("north", 1), [])
-        await traders.settled(traders.houses["south"].desk.pack(await pharmacy.screws("south", 4), [], SSCC))
+        await traders.settled(traders.houses["south"].shipping.pack(await pharmacy.screws("south", 4), [], SSCC))
         await traders.ship("south", "west", await pharmacy.screws("south", 5), [SSCC])
         direct = ["made north", "received west"]
         assert await ways(**SCREW) == [["made north", "received south", "on-its-way west"], direct]
@@ -326,9 +326,11 @@ def test_a_serial_number_that_an_older_release_may_have_chosen_for_an_implant_is
         trade = pharmacy.services.trade
         pharmacy.traders.chain.grant(PIA, provision(members=("west",), actions=("share",), purposes=("PATSFTY",)))
         await trade.implants.implant(*packs(["0002"]), PIA.key)
-        await trade.counter.dispense(*packs(["0001"]), PIA.key)
+        await trade.dispensing.dispense(*packs(["0001"]), PIA.key)
         series = trade.stock.unit(*packs(["0001"])).series
-        trade.book.record_implants("west", trade.book.recipients_of_series(series))  # 0.5.0 noted no scan.
+        trade.stock_store.record_implants(
+            "west", trade.stock_store.recipients_of_series(series)
+        )  # 0.5.0 noted no scan.
 
         seen = [await pharmacy.scan(serial) for serial in ("0001", "0002")]
         await pharmacy.recall("0003")

@@ -238,7 +238,7 @@ def test_packs_that_wait_to_be_judged_are_listed_and_overdue_after_a_day(traders
         assert await listed(overdue="true") == [("overdue", "suspect", 2)]
         case = answer.json()["calls"][0]["quarantine"]
         assert (await client.get(f"/v1/products/quarantines/{case}")).json()["maker"] == "north"
-        await traders.houses["north"].counter.resolve(parse_typed_id("q", case), "illegitimate")
+        await traders.houses["north"].dispensing.resolve(parse_typed_id("q", case), "illegitimate")
         assert await listed() == [("overdue", "suspect", 2)]
 
     asked(traders, tmp_path, "west", work)

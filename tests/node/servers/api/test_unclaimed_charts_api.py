@@ -18,10 +18,10 @@ from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.people import AppointGuardian, FinishRecovery
 from caretrace.protocol.transaction import derived_id, encode_body, encode_envelope, sign_body
 from node.formats.fhir.patient_matching import Demographics
-from node.hospital.member.custodian import WithheldError
+from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.people.patient_search import PatientQuery
-from node.hospital.people.unclaimed import CHECK_LASTS_MS, RegistrationError
-from node.hospital.records.read_messages import KeyRequest
+from node.hospital.people.unclaimed import CHECK_LASTS_MS, PatientRegistrationError
+from node.hospital.records.read_messages import RecordKeyRequest
 from node.hospital.records.uploads import RecordMetadata
 from node.ledger.contracts.signers import is_unclaimed
 from tests.support.api_server import operating, services_of, until
@@ -61,7 +61,7 @@ class Town:
     async def register(self, *numbers: str, person: Demographics = UNA) -> bytes | str:
         try:
             return (await self.north.registrar.register(numbers or [NUMBER], person)).did
-        except RegistrationError as error:
+        except PatientRegistrationError as error:
             return error.code
 
     async def desk(self, path: str, at: str = "north", **request: Any) -> Any:
@@ -323,8 +323,8 @@ async def test_an_objection_closes_a_file_that_exists_and_a_claim_does_not_open_
             chain.do("access.request", RequestAccess(deposit.record, "ETREAT", case), [BEN], "south").id
         )
         try:
-            await town.north.gatekeeper.key("south", KeyRequest(access, 0))
-        except WithheldError as error:
+            await town.north.gatekeeper.key("south", RecordKeyRequest(access, 0))
+        except ReleaseRefusedError as error:
             return error.code
         return "served"
 

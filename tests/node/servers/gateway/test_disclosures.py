@@ -16,7 +16,7 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.record import HoldRecord
 from node.hospital.member.batching import run_both
-from node.hospital.member.custodian import PeerUnreachableError, WithheldError
+from node.hospital.member.custodian import PeerUnreachableError, ReleaseRefusedError
 from node.hospital.records.read_messages import DisclosedContent, DisclosureRequest, DisclosureResponse
 from node.hospital.records.release_policy import RecordReleasePolicy
 from node.hospital.vault.vault import blob_row_name
@@ -95,7 +95,7 @@ async def test_a_damaged_record_is_named_as_a_gap_and_does_not_count_as_read(nam
 
 async def test_the_trail_shows_a_read_that_the_ledger_or_the_holder_refuses(names, south, chain, nodes) -> None:
     async def refuse(*_: object) -> None:
-        raise WithheldError("registration.objected", "the patient has objected")
+        raise ReleaseRefusedError("registration.objected", "the patient has objected")
 
     get = await login(south)
     denied = await get(names[0])
@@ -171,7 +171,7 @@ async def test_a_large_record_is_downloaded_under_its_disclosure_until_a_revocat
     assert json.loads(read.content)["note"] == large["note"]
     assert blocks_after(chain, height) == [["access.disclose"]]
     chain.revoke(PIA, consent)
-    with pytest.raises(WithheldError, match="no longer valid"):
+    with pytest.raises(ReleaseRefusedError, match="no longer valid"):
         await nodes["south"].reader.fetch_chunk(IdKind.ACCESS.parse(reads_in(chain)[0]["access"]), 0)
 
 
@@ -186,7 +186,7 @@ async def test_a_holder_signs_only_a_fresh_disclosure_that_its_reader_has_signed
         return DisclosureRequest(transaction.body_bytes, transaction.signatures[0], height)
 
     async def refusal(peer: str, request: DisclosureRequest) -> str:
-        with pytest.raises(WithheldError) as raised:
+        with pytest.raises(ReleaseRefusedError) as raised:
             await nodes["north"].disclosures.disclose(peer, request)
         return raised.value.code
 

@@ -30,7 +30,7 @@ from caretrace.protocol.transaction import derived_id
 from node.hospital.access_log.entries import OFFICES_SOURCE, OWN_SOURCE
 from node.hospital.records.uploads import RecordMetadata
 from node.servers.api.app import DOCUMENTATION, create_app, declared_routes
-from node.servers.api.authorization import researcher_of_study
+from node.servers.api.authorization import allow_study_researcher
 from node.servers.api.routes import Reveals, Route, routes_of
 from node.servers.gateway.app import FhirGateway, declare_fhir_routes
 from node.servers.token_socket.routes import OWN_ROUTES
@@ -183,7 +183,7 @@ class Clinic:
         self._counted = ledger.head.header.height
         sources = [each.line.source for each in self.node.own_log.entries_of([DID], limit=10_000).lines]
         reads = self._served + sources.count(OWN_SOURCE)
-        notes = search.notes._folder.glob("*")
+        notes = search.search_log._folder.glob("*")
         return reads, sources.count(OFFICES_SOURCE), sum(each.stat().st_size for each in notes)
 
     async def sweep(self, client: httpx.AsyncClient, routes: list[Route], callers: list[Caller]) -> Result:
@@ -316,7 +316,7 @@ async def test_each_look_of_an_office_is_in_the_patients_list(clinic: Clinic) ->
 @pytest.mark.slow
 async def test_no_signer_gets_planted_data_without_their_right_and_its_trace(clinic: Clinic) -> None:
     def by_rule(route: Route) -> object:
-        return route.people not in (None, researcher_of_study)
+        return route.people not in (None, allow_study_researcher)
 
     callers = [
         Caller("no signature"),
@@ -487,7 +487,7 @@ async def test_no_token_gets_planted_data_from_the_gateway_without_its_right_and
             "POST /v1/patient-names: leaves no line in the patient's",
         ),
         (
-            "node.hospital.sso.users.UserEnrolment.require_not_revoked",
+            "node.hospital.sso.users.UserEnrolmentService.require_not_revoked",
             "revoked nurse",
             "GET /v1/patient-numbers: reveals",
         ),

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.ids import IdKind
-from node.hospital.member.custodian import WithheldError
+from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records.key_release import KeyReleaseService
 from node.servers.api.app import create_app
 from node.servers.api.responses import ProblemError
@@ -57,7 +57,7 @@ async def test_a_refusal_that_this_release_does_not_know_is_a_gap(north, south, 
     def refuse(*arguments, **options):
         held = permitted(*arguments, **options)
         if IdKind.RECORD.id(held.access.record) == refused:
-            raise WithheldError("record.of_the_future", "a later release refuses it")
+            raise ReleaseRefusedError("record.of_the_future", "a later release refuses it")
         return held
 
     monkeypatch.setattr(KeyReleaseService, "_permitted", refuse)

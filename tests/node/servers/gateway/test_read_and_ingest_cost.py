@@ -15,8 +15,8 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import Transaction, derived_id
 from node.formats.analysis import classification
 from node.hospital.member.batching import run_both, run_concurrently
-from node.hospital.member.custodian import PeerUnreachableError, WithheldError
-from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.member.custodian import PeerUnreachableError, ReleaseRefusedError
+from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records import fact_store, fetcher, identity_index, ingest_request, read_messages
 from node.hospital.records import key_release as custody
 from node.hospital.records.held_records import transactions_at
@@ -198,7 +198,7 @@ async def test_a_file_whose_patient_has_objected_is_not_served_early(owed, north
     get, height = await login(south), chain.kept.head.height
 
     async def refuse(*_: object) -> None:
-        raise WithheldError("registration.objected", "the patient has objected")
+        raise ReleaseRefusedError("registration.objected", "the patient has objected")
 
     nodes["north"].clearance.permit_checks.append(refuse)
     refused = await get(record)
@@ -605,7 +605,7 @@ async def test_a_result_is_classified_once_and_filed_as_if_the_gateway_had_done_
         scans.clear()
         sent = result(patient, number) | {"code": {"text": code}, "effectiveDateTime": f"2020-01-01T0{number}:00:00Z"}
         made = await north.ask(LABORATORY, "POST", "/Observation", 201, json=sent)
-        return len(scans), nodes["north"].held.kept(IdKind.RECORD.parse(made["id"])).known
+        return len(scans), nodes["north"].held.kept(IdKind.RECORD.parse(made["id"])).facts
 
     count, known = await post(1)
     monkeypatch.setattr(gateway_record, "_node_classifies", lambda *_: False)
@@ -661,7 +661,7 @@ async def test_a_post_follows_a_number_that_was_moved_since_the_last_one(north, 
         return RECORDS.get(chain.kept.state, IdKind.RECORD.parse(made["id"])).patient
 
     first = await patient_of_post(0)
-    await numbers.link(other.key, [number], ChangeCause(chain.time_ms, "desk", "mixed up"))
+    await numbers.link(other.key, [number], ChangeAttribution(chain.time_ms, "desk", "mixed up"))
 
     assert (first, await patient_of_post(1)) == (PIA.key, other.key)
 

@@ -123,7 +123,7 @@ async def test_an_erasure_destroys_the_type_and_the_dates_in_the_index(records, 
 
     await erasures_of(chain, node).step()
     after_erasure = stored_pages(node)
-    node.catalogue.index._file_of(PIA.key).tried = 0
+    node.catalogue.index._chart_index_of(PIA.key).tried = 0
     await node.catalogue.index.work([PIA.key])
 
     again = b"".join(stored_pages(node).values())

@@ -9,7 +9,7 @@ from caretrace.keys.did import parse_did
 from caretrace.protocol.codec import encode, parse_typed_id
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.records import record_search
-from node.hospital.records.record_search import RELEVANCE_SERVICE, SEARCH_ANSWER, RelevanceRequest, SearchRequest
+from node.hospital.records.record_search import RELEVANCE_SERVICE, SEARCH_ANSWER, RecordSearchRequest, RelevanceRequest
 from node.ledger.contracts.entries import PEOPLE
 from node.servers.gateway import searches
 from tests.support.fhir_gateways import DID, LABORATORY, PIA, Hospital, code_of, observation
@@ -323,7 +323,7 @@ async def test_a_custodian_tells_dates_only_to_the_readers_hospital_once_the_tra
     await south.ask("ito", "GET", f"/Consent?patient={DID['value']}&status=active", 403)
     reader = parse_did((await south.ask("ito", "GET", "/Practitioner/17"))["identifier"][0]["value"])
     request = encode(
-        SearchRequest(
+        RecordSearchRequest(
             patient=PIA.key,
             reader=reader,
             height=0,
@@ -362,7 +362,9 @@ async def test_a_custodian_names_paperwork_only_to_the_readers_hospital_once_the
     monkeypatch.setattr(record_search, "REQUEST_TIMEOUT_S", 0.01)
 
     async def told(peer: str) -> Any:
-        return RELEVANCE_SERVICE.answer_form.decode(await nodes["north"].catalogue.on_relevance_request(peer, request))
+        return RELEVANCE_SERVICE.response_codec.decode(
+            await nodes["north"].catalogue.on_relevance_request(peer, request)
+        )
 
     unnoted = await told("south")
     await values(south)

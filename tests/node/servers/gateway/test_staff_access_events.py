@@ -10,7 +10,7 @@ import trio
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import parse_typed_id
 from caretrace.protocol.emergency import ReviewCase
-from node.hospital.access_log.store import AccessLogError
+from node.hospital.access_log.store import AccessLogStorageError
 from testnet.openid_provider import OFFICES
 from tests.support.api_server import operating, services_of
 from tests.support.required_programs import require_nodejs
@@ -108,7 +108,7 @@ async def test_a_patient_without_a_key_gets_the_line_under_their_number(ward: Wa
 
 async def test_without_the_line_there_is_no_answer_and_the_next_try_writes_it(ward: Ward) -> None:
     def fail(*_: object, **__: object) -> None:
-        raise AccessLogError("the disk is full")
+        raise AccessLogStorageError("the disk is full")
 
     await register(ward)
     async with ward.running():

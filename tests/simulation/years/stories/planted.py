@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from cli.commands.patient import export
 from node.hospital.ehr import client
 from node.hospital.ehr.coverage import SyncGapReporter
-from node.hospital.ehr.merges import MergeReconciler
+from node.hospital.ehr.merges import PatientMergeReconciler
 from node.hospital.people import unclaimed
 from node.hospital.people.linked_charts import ChartRelationStore, RelatedCharts
 from node.hospital.people.tombstone_exchange import TombstoneExchange
@@ -46,11 +46,11 @@ def _answering(answer: object) -> Callable:
 def unmerged(patch: pytest.MonkeyPatch) -> None:
     """A file is filled from all patients whom its numbers find, and an undone merge changes nothing."""
 
-    async def identify(_self: MergeReconciler, _patient: bytes, found: object) -> tuple:
+    async def identify(_self: PatientMergeReconciler, _patient: bytes, found: object) -> tuple:
         return found, []
 
-    patch.setattr(MergeReconciler, "identify", identify)
-    patch.setattr(MergeReconciler, "separate", _answering(False))
+    patch.setattr(PatientMergeReconciler, "identify", identify)
+    patch.setattr(PatientMergeReconciler, "separate", _answering(False))
 
 
 @_bug

@@ -291,8 +291,8 @@ def test_a_new_label_is_judged_by_what_an_earlier_document_says_was_used(partner
         await partners.captured("south", damaged)
         used, new = in_two_documents(5)
         assert [await code(partners, "south", event) for event in (used, new)] == ["product.quarantined"] * 2
-        (case,) = as_json(partners.houses["north"].cases.waiting())
-        cleared = partners.houses["north"].counter.resolve(parse_typed_id("q", case["quarantine"]), "cleared")
+        (case,) = as_json(partners.houses["north"].quarantines.waiting())
+        cleared = partners.houses["north"].dispensing.resolve(parse_typed_id("q", case["quarantine"]), "cleared")
         await partners.settled(cleared)
         assert [await code(partners, "south", event) for event in (used, new)] == ["captured"] * 2
         used, new = in_two_documents(6, ilmd=later)
@@ -330,10 +330,10 @@ def test_a_recall_finds_the_patient_who_has_a_relabelled_pack(partners: Partners
         await partners.captured("south", repackaged(5), repackaged(6))
         await partners.deliver("south", "west", [relabelled], [])
         await west.lists.fetch_missing(SOUTHS_GTIN)
-        await partners.settled(west.counter.dispense(relabelled, Actor("pia").key))
+        await partners.settled(west.dispensing.dispense(relabelled, Actor("pia").key))
 
     async def recall() -> None:
-        await partners.houses["north"].counter.recall(GTIN, LOT, [], 1)
+        await partners.houses["north"].dispensing.recall(GTIN, LOT, [], 1)
         lot = lot_id(SOUTHS_GTIN, "S-1")
         report = {"member": "west", "held": 0, "dispensed": 1}
         await until(lambda: report in as_json(partners.houses["east"].inventory.of_lot(lot))["holders"])
@@ -347,7 +347,7 @@ def test_a_recall_finds_the_patient_who_has_a_relabelled_pack(partners: Partners
 
 def test_a_recall_puts_packs_aside_that_were_made_from_recalled_ones(partners: Partners) -> None:
     lot = [{"epcClass": "urn:epc:class:lgtin:0614141.012345.A-17", "quantity": 3}]
-    cases = partners.houses["south"].cases
+    cases = partners.houses["south"].quarantines
 
     async def story() -> None:
         await delivered(partners)
@@ -388,11 +388,11 @@ def test_who_was_away_during_a_recall_puts_packs_aside_when_it_is_back_and_only_
 
     async def clear() -> None:
         south = partners.houses["south"]
-        await until(lambda: len(as_json(south.cases.waiting())) == 1)
+        await until(lambda: len(as_json(south.quarantines.waiting())) == 1)
         await has_answered(partners, recalled_ms)  # A node that stops before it has noted its answer gives it again.
         await until(lambda: not south.recalls.pending_count())
-        case = parse_typed_id("q", as_json(south.cases.waiting())[0]["quarantine"])
-        await partners.settled(south.counter.resolve(case, "cleared"))
+        case = parse_typed_id("q", as_json(south.quarantines.waiting())[0]["quarantine"])
+        await partners.settled(south.dispensing.resolve(case, "cleared"))
 
     async def wait() -> None:
         await has_answered(partners, partners.chain.kept.head.header.time_ms)
@@ -406,20 +406,20 @@ def test_who_was_away_during_a_recall_puts_packs_aside_when_it_is_back_and_only_
     partners.come_back("south")
     partners.run(wait)
 
-    assert as_json(partners.houses["south"].cases.waiting()) == []
+    assert as_json(partners.houses["south"].quarantines.waiting()) == []
 
 
 async def recall_pack(partners: Partners, number: int) -> None:
-    await partners.houses["north"].counter.recall(GTIN, LOT, [Pack(GTIN, f"{number:04}")], 1)
+    await partners.houses["north"].dispensing.recall(GTIN, LOT, [Pack(GTIN, f"{number:04}")], 1)
 
 
 async def has_answered(partners: Partners, time_ms: int = 0, member: str = "south") -> None:
-    book = partners.houses[member].book
+    book = partners.houses[member].stock_store
     await until(lambda: book.answered_ms is not None and book.answered_ms >= time_ms)
 
 
 async def has_cases(partners: Partners, count: int) -> None:
-    await until(lambda: len(as_json(partners.houses["south"].cases.waiting())) == count)
+    await until(lambda: len(as_json(partners.houses["south"].quarantines.waiting())) == count)
 
 
 def test_packs_made_from_recalled_ones_are_put_aside_although_the_ledger_refuses_the_first_call(
@@ -437,7 +437,7 @@ def test_packs_made_from_recalled_ones_are_put_aside_although_the_ledger_refuses
         chain.order_held()
         await until(lambda: bool(chain.held))
         late, chain.held, chain.is_holding = chain.held, [], False
-        await partners.houses["south"].counter.quarantine([Pack(SOUTHS_GTIN, "0006")], "suspect")
+        await partners.houses["south"].dispensing.quarantine([Pack(SOUTHS_GTIN, "0006")], "suspect")
         assert [outcome.code for outcome in chain.order(*late)] == ["product.quarantined"]
         await has_cases(partners, 2)
         assert not await is_souths(partners, 7)
@@ -457,7 +457,7 @@ def test_a_node_that_stops_before_its_quarantine_is_committed_submits_it_again(p
         chain.order_held()
         await until(lambda: bool(chain.held))
         # Reports do not wait for the quarantine.
-        await partners.houses["north"].counter.recall(GTIN, LOT, [], 1)
+        await partners.houses["north"].dispensing.recall(GTIN, LOT, [], 1)
         chain.order(chain.held.pop())
         report = {"member": "south", "held": 9, "dispensed": 0}
         await until(lambda: report in as_json(east.inventory.of_lot(lot_id(GTIN, LOT)))["holders"])
@@ -479,7 +479,7 @@ def test_a_recall_during_a_capture_puts_the_packs_aside_that_the_document_makes(
 
     async def recall() -> None:
         await recall_pack(partners, 5)
-        await until(lambda: south.book.answered_ms == partners.chain.kept.head.header.time_ms)
+        await until(lambda: south.stock_store.answered_ms == partners.chain.kept.head.header.time_ms)
 
     def add_after_recall(*arguments: Any) -> None:
         trio.from_thread.run(recall)
@@ -527,8 +527,8 @@ async def recall_and_clear(partners: Partners) -> int:
     height = ledger.head.height + 1
     await recall_pack(partners, 5)
     await has_answered(partners, ledger.header(height).time_ms)
-    (case,) = as_json(south.cases.waiting())
-    await partners.settled(south.counter.resolve(parse_typed_id("q", case["quarantine"]), "cleared"))
+    (case,) = as_json(south.quarantines.waiting())
+    await partners.settled(south.dispensing.resolve(parse_typed_id("q", case["quarantine"]), "cleared"))
     return height
 
 
@@ -536,7 +536,7 @@ def test_a_node_that_executes_old_blocks_again_leaves_cleared_packs_in_use(partn
     ledger = partners.chain.kept
     partners.run(lambda: relabelled(partners))
     height = partners.run(lambda: recall_and_clear(partners))
-    partners.houses["south"].book.mark_recalls_handled(0)  # As a node does that starts with a new ledger.
+    partners.houses["south"].stock_store.mark_recalls_handled(0)  # As a node does that starts with a new ledger.
     partners.leave("south")
     partners.come_back("south")
     transactions = [decode_transaction(each) for each in ledger.block(height).envelopes]
@@ -546,12 +546,12 @@ def test_a_node_that_executes_old_blocks_again_leaves_cleared_packs_in_use(partn
 
     async def recall_another_lot() -> None:
         await partners.commission(["B1"], "B-1")
-        await partners.houses["north"].counter.recall(GTIN, "B-1", [], 1)
+        await partners.houses["north"].dispensing.recall(GTIN, "B-1", [], 1)
         await has_answered(partners, ledger.head.header.time_ms)
 
     partners.run(recall_another_lot)
 
-    assert as_json(partners.houses["south"].cases.waiting()) == []
+    assert as_json(partners.houses["south"].quarantines.waiting()) == []
 
 
 @pytest.mark.parametrize("partners", [3], indirect=True)
@@ -569,18 +569,18 @@ def test_a_successor_answers_the_recalls_that_its_predecessor_has_missed(partner
 
     async def adopt() -> None:
         await has_answered(partners, chain.kept.head.header.time_ms, "west")
-        west.book.adopt(south.folder / "trade" / "book.db")
+        west.stock_store.adopt(south.folder / "trade" / "book.db")
         capture.store.adopt(south.folder / "trade" / "events.db")
         if not is_killed:
             west.recalls.rescan()
-            await until(lambda: len(as_json(west.cases.waiting())) == 1)
+            await until(lambda: len(as_json(west.quarantines.waiting())) == 1)
 
     partners.run(adopt)
     partners.leave("west")
     node = partners.nodes["west"] = old.with_key_of(south)
     west = partners.houses["west"] = node.trade
     partners.captures["west"] = node.capture
-    partners.run(lambda: until(lambda: len(as_json(west.cases.waiting())) == 1))
+    partners.run(lambda: until(lambda: len(as_json(west.quarantines.waiting())) == 1))
 
 
 def test_a_node_that_starts_from_a_snapshot_answers_a_missed_recall_when_it_has_fetched_the_block(
@@ -639,7 +639,7 @@ def test_a_recall_follows_packs_through_every_new_label(partners: Partners) -> N
         judge = partners.houses["west"].verification.judge
         lot = [{"epcClass": "urn:epc:class:lgtin:0614141.012345.A-17", "quantity": 3}]
         await partners.captured("north", object_event(epcList=None, quantityList=lot, **HELD))
-        await until(lambda: len(as_json(partners.houses["south"].cases.waiting())) == 2)
+        await until(lambda: len(as_json(partners.houses["south"].quarantines.waiting())) == 2)
         shown = [(await judge(Pack(SOUTHS_GTIN, serial))).verdict for serial in ("C", "D", "other")]
         assert shown == ["quarantined", "quarantined", "genuine"]
 
@@ -656,12 +656,12 @@ def test_the_recall_of_another_lot_leaves_packs_alone_that_their_maker_cleared(p
         await partners.captured("north", made(range(20, 21), ilmd=ilmd))
         await partners.captured("south", repackaged(5), repackaged(6, inputEPCList=None, inputQuantityList=other))
         await partners.captured("north", object_event(epcList=units(range(5, 6)), **HELD))
-        await until(lambda: len(as_json(south.cases.waiting())) == 1)
-        case = parse_typed_id("q", as_json(south.cases.waiting())[0]["quarantine"])
-        await partners.settled(south.counter.resolve(case, "cleared"))
+        await until(lambda: len(as_json(south.quarantines.waiting())) == 1)
+        case = parse_typed_id("q", as_json(south.quarantines.waiting())[0]["quarantine"])
+        await partners.settled(south.dispensing.resolve(case, "cleared"))
         assert await is_souths(partners, 5)
         await partners.captured("north", object_event(epcList=None, quantityList=other, **HELD))
-        await until(lambda: len(as_json(south.cases.waiting())) == 1)
+        await until(lambda: len(as_json(south.quarantines.waiting())) == 1)
         assert (await is_souths(partners, 5), await is_souths(partners, 6)) == (True, False)
 
     partners.run(story)

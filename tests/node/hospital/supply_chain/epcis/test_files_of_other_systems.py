@@ -136,7 +136,7 @@ def test_packing_with_an_unknown_disposition_puts_nothing_into_quarantine(partne
 
     partners.run(lambda: partners.captured("north", *events))
 
-    assert as_json(partners.houses["north"].cases.waiting()) == []
+    assert as_json(partners.houses["north"].quarantines.waiting()) == []
 
 
 @pytest.mark.parametrize(

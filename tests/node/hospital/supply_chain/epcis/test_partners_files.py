@@ -72,10 +72,10 @@ def test_what_was_done_by_commands_is_known_when_the_file_comes(partners: Partne
 
     async def story() -> None:
         await partners.captured("north", events[0])
-        await partners.settled(partners.houses["north"].desk.pack(packs, [], SSCC))
+        await partners.settled(partners.houses["north"].shipping.pack(packs, [], SSCC))
         assert await statuses(partners, "north", [events[1]]) == ["known"]
         agreed = ShippingAgreement((), "", partners.chain.time_s + DAY_S)
-        await partners.settled(partners.houses["north"].desk.ship([], [SSCC], "south", agreed))
+        await partners.settled(partners.houses["north"].shipping.ship([], [SSCC], "south", agreed))
         shipped = object_event(epcList=[CASE], destinationList=SOUTH)
         assert await statuses(partners, "north", [shipped]) == ["known"]
         await partners.captured("south", object_event(epcList=[CASE], **RECEIVED))
