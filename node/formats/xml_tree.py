@@ -26,7 +26,8 @@ def parse_xml(content: bytes) -> Element:
         ValueError: it is no XML, or not safe to read.
     """
     # Counting takes milliseconds, and parsing that many elements takes seconds.
-    if content.count(b"<") - sum(map(content.count, (b"</", b"<\0/", b"<!", b"<?"))) > ELEMENTS_MAX:
+    tags = content.count(b"<")
+    if tags > ELEMENTS_MAX and tags - sum(map(content.count, (b"</", b"<\0/", b"<!", b"<?"))) > ELEMENTS_MAX:
         raise ValueError(f"it has more than {ELEMENTS_MAX} elements")
     builder = TreeBuilder()
     parser = expat.ParserCreate("utf-8", namespace_separator="}")

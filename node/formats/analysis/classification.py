@@ -565,7 +565,7 @@ def _categories_of(resource: dict[str, Any]) -> _Categories:
 
 def _names_genetic_test(names: Iterable[str]) -> bool:
     """Tell whether one of these names, titles or results is that of a human genetic test."""
-    return any(_is_genetic(name) for name in names)
+    return any(map(_is_genetic, set(names)))
 
 
 def _is_genetic(name: str) -> bool:

@@ -481,7 +481,8 @@ GENETICS = "genetics"
 
 _KEY_LETTERS = 4
 _ACCENTS = re.compile("[\u0300-\u036f]")
-_CAPITALS = re.compile(rf"\b(?:{'|'.join(CAPITALS.split())})\b")
+# A pattern that begins with letters is found much faster than one that begins with a word boundary.
+_CAPITALS = re.compile("|".join(rf"{word}\b(?<!\w{word})" for word in CAPITALS.split()))
 # Pictures within a text: among so many random letters any short word can be found.
 _ENCODED = re.compile(r"(?<![A-Za-z0-9+/=])[A-Za-z0-9+/=]{200,}")
 # After a short word, a point may mark an abbreviation, as in "Lig. falciforme".
@@ -513,6 +514,7 @@ def find_sensitive_topics(text: str, codes: Iterable[tuple[str, str]]) -> set[st
 
 def _sentences(text: str) -> list[str]:
     """Return the sentences of a text in lower case, without accents, and with only blanks between words."""
+    text = BETWEEN_ELEMENTS.join(" ".join(each.split()) for each in dict.fromkeys(text.split(BETWEEN_ELEMENTS)))
     text = _ENCODED.sub(" ", text).replace("_", " ")
     return _BETWEEN_WORDS.sub(" ", _SENTENCE_END.sub(BETWEEN_ELEMENTS, _folded(text))).split(BETWEEN_ELEMENTS)
 

@@ -94,7 +94,10 @@ class _CdaMapper:
         custodian = "custodian/assignedCustodian/representedCustodianOrganization"
         sender = f"{read_id(document, f'{custodian}/id')} {document.findtext(f'{custodian}/name', '').strip()}"
         self._found = Conversion("ccda", sender, self._written.seconds)
-        self._mappers: dict[sections.SectionType, _EntryMapper] = {
+
+    def _find_mapper(self, kind: sections.SectionType) -> _EntryMapper | None:
+        # Not an attribute: that cycle would leave the whole document to the garbage collector.
+        mappers: dict[sections.SectionType, _EntryMapper] = {
             sections.ALLERGIES: self._map_allergy,
             sections.MEDICINES: self._map_medicine,
             sections.PROBLEMS: self._map_problem,
@@ -107,6 +110,7 @@ class _CdaMapper:
             sections.PROCEDURES: self._map_procedure,
             sections.ENCOUNTERS: self._map_encounter,
         }
+        return mappers.get(kind)
 
     def convert(self) -> Conversion:
         if len(self._document.findall("recordTarget")) > 1:
@@ -126,7 +130,7 @@ class _CdaMapper:
         kinds = sections.match_section_types([code], section.findtext("title", ""))
         types = [each for kind in kinds for each in kind.types]
         entries = [each for each in section.iterfind("entry/*") if each.tag in _STATEMENTS]
-        mapper = self._mappers.get(kinds[0]) if code in sections.SECTION_BY_CODE else None
+        mapper = self._find_mapper(kinds[0]) if code in sections.SECTION_BY_CODE else None
         if not entries:
             for text in () if section.get("nullFlavor") else filter(render_text, section.findall("text")):
                 self._found.add_gap("a section has only narrative", *types)

@@ -23,8 +23,19 @@ _NULL_FLAVORS = "2.16.840.1.113883.5.1008"
 
 def read_attribute(element: Element, path: str, name: str) -> str:
     """Return an attribute of the first element at a path; empty if that has a ``nullFlavor``."""
-    found = element if path == "." else element.find(path)
+    found = element if path == "." else _find_first(element, path)
     return "" if found is None or found.get("nullFlavor") else found.get(name, "").strip()
+
+
+def _find_first(element: Element, path: str) -> Element | None:
+    """Do what ``Element.find`` does. That is fast only for a single name, so follow a path name by name."""
+    name, _, rest = path.partition("/")
+    if not (name.isalpha() and rest[:1].isalpha()):
+        return element.find(path)
+    for child in element.findall(name):
+        if (found := _find_first(child, rest)) is not None:
+            return found
+    return None
 
 
 def read_time(element: Element, *paths: str) -> Hl7Time:

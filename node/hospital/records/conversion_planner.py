@@ -78,6 +78,7 @@ class ConversionCache:
     def __init__(self) -> None:
         """Begin empty. Use it for one original only."""
         self.convert = lru_cache(1)(convert_cda_or_hl7v2)
+        self.guessed_labels = dict[bytes, set[str]]()
         self.keys_by_content = dict[bytes, DeduplicationKeys]()
 
 
@@ -177,11 +178,13 @@ class ConversionPlanner:
             return False
         if not self._labels:
             return True
-        about, version = RecordMetadata(patient=self._chart.patient, categories=()), version_in_force(self._state)
-        _, found = classify_with_metadata(
-            read_file_as_resource(content) or {}, about, self._components.wall_ms(), version
-        )
-        return self._labels <= {*found.guessed_labels}
+        if content not in (guessed := self._cache.guessed_labels):
+            about, version = RecordMetadata(patient=self._chart.patient, categories=()), version_in_force(self._state)
+            _, found = classify_with_metadata(
+                read_file_as_resource(content) or {}, about, self._components.wall_ms(), version
+            )
+            guessed[content] = {*found.guessed_labels}
+        return self._labels <= guessed[content]
 
     # --- Statements ---------------------------------------------------------------------------------------------------
 
