@@ -8,7 +8,7 @@ from unittest.mock import MagicMock
 
 from caretrace.protocol.refusals import AT_THE_NODE
 from node.servers.api.app import create_app
-from node.servers.token_socket.routes import create_sso_routes_app
+from node.servers.token_socket.routes import create_own_app
 
 Json = dict[str, Any]
 
@@ -57,9 +57,7 @@ def paragraphs() -> Iterator[str]:
     """Yield the whole page."""
     node = create_app(MagicMock()).openapi()
     # Some of its structs have the names of the node's, with other fields.
-    tokens = json.loads(
-        json.dumps(create_sso_routes_app(MagicMock()).openapi()).replace("/schemas/", "/schemas/Token-")
-    )
+    tokens = json.loads(json.dumps(create_own_app(MagicMock()).openapi()).replace("/schemas/", "/schemas/Token-"))
     yield from ("# Routes and their answers", "[The HTTP interface](../http.md) is the guide.")
     yield "`?` means optional. Bodies and answers are JSON, unless another media type is named."
     yield from ("## The node", *routes(node), "## The token socket", *routes(tokens), "## Refusals of a node")

@@ -140,7 +140,7 @@ def test_every_path_in_the_sources_that_a_page_names_exists() -> None:
 
 
 def test_the_specification_names_every_service_channel_and_topic_between_nodes() -> None:
-    declared = re.compile(r'(?:PeerService\(\s*|^\w*(?:SERVICE|CHANNEL|TOPIC) = )"([^"]+)"', re.MULTILINE)
+    declared = re.compile(r'(?:PeerRpcMethod\(\s*|^\w*(?:SERVICE|CHANNEL|TOPIC) = )"([^"]+)"', re.MULTILINE)
     names = {name for file in (ROOT / "node").rglob("*.py") for name in declared.findall(file.read_text("utf-8"))}
     specification = "".join(page.read_text("utf-8") for page in (ROOT / "docs" / "spec").glob("*.md"))
 

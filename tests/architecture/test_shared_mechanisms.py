@@ -40,7 +40,7 @@ BELOW_THE_FEATURES = (
             {"node/http_client.py"},
             id="an HTTP client: use node.http_client",
         ),
-        pytest.param(r"peers\.request\(", set(), id="a request by hand: use a PeerService"),
+        pytest.param(r"peers\.request\(", set(), id="a request by hand: use a PeerRpcMethod"),
         pytest.param(
             r"sqlite3\.connect\(",
             # Backups copy and check files of any kind.

@@ -80,7 +80,7 @@ def test_one_key_is_replaced_and_the_others_stay(network: Operated, home: Home) 
     assert "epoch" not in answer
 
 
-@pytest.mark.parametrize("step", ["submit_member_transaction", "install_appointed_keys"])
+@pytest.mark.parametrize("step", ["submit_member_transaction", "install_rotated_node_keys"])
 def test_a_command_that_is_interrupted_changes_nothing_and_the_next_one_finishes_it(
     network: Operated, home: Home, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
@@ -133,7 +133,7 @@ def test_a_node_that_never_heard_of_its_new_keys_takes_another_members_proof_tha
 
     network.chain.register(Actor("pia"))
     prove()
-    for step in ("submit_member_transaction", "install_appointed_keys"):
+    for step in ("submit_member_transaction", "install_rotated_node_keys"):
         with monkeypatch.context() as patched:
             patched.setattr(cli.commands.members.key_rotation, step, cut_off)
             rekey(network, exit_code=1)

@@ -14,7 +14,7 @@ from unittest.mock import MagicMock
 import msgspec
 
 from node.servers.api.app import create_app
-from node.servers.token_socket.routes import create_sso_routes_app
+from node.servers.token_socket.routes import create_own_app
 from tests.support.source_tree import PACKAGES, ROOT, python_files
 
 OPERATIONS = Path(__file__).with_name("operations.txt")
@@ -51,7 +51,7 @@ class StructLayout(NamedTuple):
 @cache
 def openapi_documents() -> tuple[dict[str, Any], ...]:
     """Return the documents of the node's API and of its token socket."""
-    return create_app(MagicMock()).openapi(), create_sso_routes_app(MagicMock()).openapi()
+    return create_app(MagicMock()).openapi(), create_own_app(MagicMock()).openapi()
 
 
 def operations() -> set[str]:

@@ -222,7 +222,7 @@ class EhrClient:
         self._probe_url = f"{self.base}/metadata"
 
     def search(self, query: str) -> EhrSearchResult:
-        """Return all results of a search, such as ``Condition?patient=17``. A missing later page sets ``doubt``.
+        """Return all results of a search, such as ``Condition?patient=17``. A missing later page sets ``warning``.
 
         Raises:
             EhrError: the first page is missing, or the EHR is down.

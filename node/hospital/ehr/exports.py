@@ -78,7 +78,7 @@ class BulkImporter:
         With an ``inventory``, also find the records that the export no longer has.
 
         Raises:
-            EhrError, FilingError, LabelKeyError, RegistrationError, VaultError: try again later.
+            EhrError, FilingError, LabelKeyUnavailableError, PatientRegistrationError, VaultError: try again later.
         """
         nothing = SyncResult({}, [])
         try:
@@ -125,7 +125,7 @@ class BulkImporter:
         ``system`` names imports or a service client whose records came from the same EHR.
 
         Raises:
-            FilingError, LabelKeyError, VaultError: try again later.
+            FilingError, LabelKeyUnavailableError, VaultError: try again later.
         """
         origins, count = [(each, EHR_SYSTEM) for each in (self._ehr.base, UNKNOWN_SERVER) if each], 0
         for name in names:

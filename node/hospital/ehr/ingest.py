@@ -102,7 +102,7 @@ class EhrIngester:
         Binaries and Medications go into the resources that refer to them.
 
         Raises:
-            FilingError, LabelKeyError, VaultError: nothing is wrong with the resources; try again later.
+            FilingError, LabelKeyUnavailableError, VaultError: nothing is wrong with the resources; try again later.
         """
         sync_result = SyncResult({}, [])
         denied = {

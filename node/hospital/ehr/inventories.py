@@ -105,7 +105,7 @@ class ExportReconciler:
         """Find the current records of a chart that an export no longer has. Types with a newer export are skipped.
 
         Raises:
-            FilingError, LabelKeyError, VaultError: try again later.
+            FilingError, LabelKeyUnavailableError, VaultError: try again later.
         """
         await self._mark_imported()
         async with self._chart_locks.lock(patient, person, is_live=False) as target:

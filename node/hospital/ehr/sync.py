@@ -195,7 +195,7 @@ class ChartSynchroniser:
         """Ingest resources of a Bulk Data export.
 
         Raises:
-            EhrError, FilingError, LabelKeyError, VaultError: try again later.
+            EhrError, FilingError, LabelKeyUnavailableError, VaultError: try again later.
         """
         async with self._chart_locks.lock(patient, person, is_live=False) as target:
             try:

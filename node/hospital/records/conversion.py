@@ -67,7 +67,7 @@ class RecordConverter:
         """Convert a record unless that is done, and wait for the commits. Return None if it is no original.
 
         Raises:
-            IngestError, UploadError, LabelKeyError, VaultError: try again later.
+            IngestError, UploadError, LabelKeyUnavailableError, VaultError: try again later.
             One of ``UNREADABLE``: the original is lost or damaged.
         """
         state = self._components.ledger.state

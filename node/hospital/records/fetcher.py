@@ -109,7 +109,7 @@ class RecordFetcher:
         """Have a holder disclose ``records``. Return its response, and the disclosure on this node's ledger, if any.
 
         Raises:
-            WithheldError, CustodianUnreachableError: as for ``fetch_key``.
+            ReleaseRefusedError, CustodianUnreachableError: as for ``fetch_key``.
         """
         response: DisclosureResponse | PeerRefusal
         if holder == self._context.member:
@@ -239,7 +239,7 @@ class RecordFetcher:
         others.
 
         Raises:
-            WithheldError, CustodianUnreachableError: as for ``fetch_key``.
+            ReleaseRefusedError, CustodianUnreachableError: as for ``fetch_key``.
         """
         held_by: dict[tuple[str, ...], list[bytes]] = {}
         height = 0

@@ -107,7 +107,8 @@ class IngestService:
         Raises:
             IngestError: an entry is unclear, erased, or about another patient.
             FhirError: different programs could read a resource differently.
-            DeliveryError, DepositError, LabelError, LabelKeyError, VaultFullError: an entry is refused.
+            DeliveryError, DepositError, InvalidLabelError, LabelKeyUnavailableError, VaultFullError: an entry is
+                refused.
         """
         largest = max(len(entry.delivery.content) for entry in entries)
         # Always take the limit for large contents before the lock. Otherwise two requests could wait for each other.

@@ -68,7 +68,7 @@ class IngestExecutor:
 
         Raises:
             IngestError: the ledger has not registered a record in time that is to be corrected.
-            DepositError, LabelError, LabelKeyError, VaultError: as for ``UploadService.upload``.
+            DepositError, InvalidLabelError, LabelKeyUnavailableError, VaultError: as for ``UploadService.upload``.
         """
         ids, made = Ids(), dict[int, UploadedRecord]()
         if streamed and streamed.transaction:

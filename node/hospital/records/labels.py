@@ -219,7 +219,7 @@ class LabelService:
         """Return the tag of a label under the patient's key, for clients that write rules themselves.
 
         Raises:
-            LabelError, LabelKeyError: as for ``for_record``.
+            InvalidLabelError, LabelKeyUnavailableError: as for ``for_record``.
         """
         _require_sensitivities((sensitivity,))
         self.key_owner(patient)

@@ -280,7 +280,7 @@ class UploadService:
         """Decide which new records of a patient one transaction registers together, and give them their ids.
 
         Raises:
-            LabelError, LabelKeyError: as for ``upload``.
+            InvalidLabelError, LabelKeyUnavailableError: as for ``upload``.
         """
         distinct = dict.fromkeys(metadata.sensitivities for metadata in metadata_list)
         tags = {labels: await self._labels.for_record(patient, labels) for labels in distinct}

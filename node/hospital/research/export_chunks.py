@@ -83,7 +83,7 @@ class ExportChunkBuilder:
         """Return the extracts of the next patients after a pseudonym. ``patients`` are sorted.
 
         Raises:
-            VaultUnreachableError, WithheldError: the records or the hospital's table of codes cannot be read now.
+            VaultUnreachableError, ReleaseRefusedError: the records or the hospital's table of codes cannot be read now.
         """
         locked, names, until_ms = (
             list[EncryptedExtracts](),

@@ -15,7 +15,7 @@ from node.hospital.research.deidentify import CODED_BY, Resource, values_at_path
 _CONCEPTS = (*CODED_BY, "valueCodeableConcept", "conclusionCode", "component.code", "component.valueCodeableConcept")
 
 
-def may_have_sensitive_code(source: Resource) -> bool:
+def has_unclassifiable_code(source: Resource) -> bool:
     """Tell whether a resource has a code without a name, of which no table says that it is harmless."""
     concepts = (
         each for each in values_at_paths(with_contained_medication_code(source), *_CONCEPTS) if isinstance(each, dict)

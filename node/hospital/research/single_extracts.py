@@ -53,7 +53,8 @@ class RecordExtractService:
         """Return the extract for a permit, from the record's custodian or another holder.
 
         Raises:
-            WithheldError, CustodianUnreachableError: as for ``RecordFetcher.fetch_key``, or the record has no extract.
+            ReleaseRefusedError, CustodianUnreachableError: as for ``RecordFetcher.fetch_key``, or the record has no
+                extract.
         """
         return await self._reader.fetch_served(access, VIEW_SERVICE, self._release)
 

@@ -24,7 +24,7 @@ from node.hospital.research.deidentify import (
     with_medication_code,
 )
 from node.hospital.research.loinc_map import LoincMap, LoincMapError
-from node.hospital.research.private_topics import may_have_sensitive_code
+from node.hospital.research.private_topics import has_unclassifiable_code
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.ledger.contracts.access import STUDY_PURPOSE
 from node.ledger.contracts.access_decisions import applicable_consents, build_read_request
@@ -123,7 +123,7 @@ class StudyRecordReader:
         self, state: StateReader, study_id: bytes, record: bytes, entry: RecordEntry, source: Resource
     ) -> bool:
         """Tell whether a record's codes cannot be judged, and its patient would exclude it if it had some label."""
-        if not may_have_sensitive_code(source):
+        if not has_unclassifiable_code(source):
             return False
         asked, release_policy = (
             self._request(state, study_id, record, entry),

@@ -593,7 +593,7 @@ class VerificationRoutes:
         With `discard`, destroy the remains of damaged records that were sent again, or are in `lost-records.txt`.
         """
         if backup is not None and not await trio.Path(backup).is_dir():
-            raise ProblemError(400, "request.invalid", "there is no such folder", field="backup")
+            raise ProblemError(400, "request.invalid", "the node has no such backup folder", field="backup")
         return self._answer("vault", partial(self._tell_vault, FilePath(backup) if backup else None, discard))
 
     @route(VERIFY_LOG.name, reveals=Reveals.NETWORK)

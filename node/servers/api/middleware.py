@@ -136,7 +136,7 @@ class AccessControlMiddleware:
             is_token = status == 401 and code.startswith(("token.", "signature."))
             events.write("token.refused" if is_token else "request.refused", scope, **facts)
         elif route and "office" in scope and (route.method != "GET" or route.reveals.noted_as):
-            events.write("office.act", scope, office=scope["office"].office, **facts)
+            events.write("office.act", scope, office=scope["office"].staff_role, **facts)
         else:
             events.count_dropped()
 

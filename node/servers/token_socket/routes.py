@@ -400,7 +400,7 @@ def _person(request: Request) -> VerifiedUserLogin:
     return login
 
 
-def create_sso_routes_app(logins: SsoComponents) -> FastAPI:
+def create_own_app(logins: SsoComponents) -> FastAPI:
     """Return the routes that only the token socket has."""
     app = OpenApiApp(
         title="CareTrace's token socket",
@@ -431,7 +431,7 @@ class _Dispatcher:
     def __init__(self, logins: SsoComponents, for_people: ASGIApp, for_operator: ASGIApp) -> None:
         """``for_people`` answers requests that concern the ``caller`` in the scope; ``for_operator`` the others."""
         self._staff_roles = logins.staff_roles
-        self._own = create_sso_routes_app(logins)
+        self._own = create_own_app(logins)
         self._for_people = for_people
         self._for_operator = for_operator
 
@@ -456,7 +456,7 @@ class _Dispatcher:
             await self._for_operator(scope, BodyReplay(body, receive), hold)
             return bool(answer[0]["status"] == 200)
 
-        await self._staff_roles.authorise_signature(scope["login"], scope["office"].office, body, sign)
+        await self._staff_roles.authorise_signature(scope["login"], scope["office"].staff_role, body, sign)
         for message in answer:
             await send(message)
 

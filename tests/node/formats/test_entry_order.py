@@ -12,7 +12,7 @@ def resource(name: str, *references: str, source: str | None = None) -> Classifi
     return ClassifiedResource(
         type="Basic",
         title=name,
-        filed=Classification(categories=("document",)),
+        classification=Classification(categories=("document",)),
         content=content,
         source=source or name,
         name=name,

@@ -16,7 +16,7 @@ from node.hospital.research.deidentify import (
     to_json,
 )
 from node.hospital.research.encrypted_extracts import PatientExtracts
-from node.hospital.research.private_topics import may_have_sensitive_code
+from node.hospital.research.private_topics import has_unclassifiable_code
 from tests.support.source_tree import ROOT
 from tests.support.studies import HL7, ICD, LOINC, concept, diagnosis, result
 
@@ -275,7 +275,7 @@ def test_an_exact_date_does_not_pass_if_it_is_the_birthday():
     ],
 )
 def test_a_code_without_a_name_may_hide_a_topic_unless_a_table_knows_it(code, is_doubtful):
-    assert may_have_sensitive_code(result("a", code=code)) is is_doubtful
+    assert has_unclassifiable_code(result("a", code=code)) is is_doubtful
 
 
 def test_programs_of_0_6_0_get_only_codes_that_they_know_and_are_told_of_the_rest():

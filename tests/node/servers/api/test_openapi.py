@@ -10,7 +10,7 @@ import pytest
 
 from node.servers.api.app import ROUTE_GROUPS, create_app
 from node.servers.api.routes import routes_of
-from node.servers.token_socket.routes import TokenSocketRoutes, create_sso_routes_app
+from node.servers.token_socket.routes import TokenSocketRoutes, create_own_app
 from tests.compatibility.answer_fields import ABSENT
 from tests.compatibility.recorded_interface import EVERY_COMMAND, SLOW_COMMANDS, load
 
@@ -97,7 +97,7 @@ def node() -> Document:
 
 @pytest.fixture(scope="module", params=["node", "token socket"])
 def document(request: pytest.FixtureRequest, node: Document) -> Document:
-    return node if request.param == "node" else Document(create_sso_routes_app(MagicMock()).openapi())
+    return node if request.param == "node" else Document(create_own_app(MagicMock()).openapi())
 
 
 def test_every_operation_describes_its_answer(document: Document) -> None:
