@@ -451,8 +451,8 @@ class NodeComponents(ReplicaComponents):
         self.forgetting = PatientErasureService(self.context, TombstoneFile(home.path), data, is_restored=is_restored)
         self.network.on_connected(self.forgetting.exchange.enqueue)
         self.registrar.tombstones_replayed = self.forgetting.replayed
-        self.protections.on_change = self.forgetting.announce_protections_soon
-        self.chart_matcher.on_found = self.forgetting.replay_soon
+        self.protections.on_change = self.forgetting.announce_changes_soon
+        self.chart_matcher.on_found = self.forgetting.announce_changes_soon
         self.encryption = EncryptionMigration(self.context, home, self.own_log, self.store)
 
     def _recalls(self) -> Sequence[RecallNotice]:

@@ -299,8 +299,8 @@ class MemberNode:
             context, TombstoneFile(folder), data, is_restored=(folder / "restored").exists()
         )
         self.tombstones = self.forgetting.exchange
-        self.protections.on_change = self.forgetting.announce_protections_soon
-        self.namesakes.on_found = self.forgetting.replay_soon
+        self.protections.on_change = self.forgetting.announce_changes_soon
+        self.namesakes.on_found = self.forgetting.announce_changes_soon
         self.deposits.registrations.on_new_ids = partial(copy_metadata_to_new_ids, self.known, self.wholes)
         chain.followers.append(self.deposits.registrations)
 

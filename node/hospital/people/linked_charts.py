@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 from threading import RLock
 from typing import Annotated, Literal, NamedTuple
+from weakref import WeakKeyDictionary
 
 import msgspec
 
@@ -171,6 +172,8 @@ class RelatedCharts(NamedTuple):
 _JOINED_SETS = ("told_of", "former", "to_ask", "discovered_at", "too_old", "extended_to")
 _NONE = ChartRelations()
 _CHANGING = RLock()
+# Shared like the lock, because a home has several ``ChartRelationStore`` objects.
+_NEW_MATCHES = WeakKeyDictionary[DataKeyStore, set[tuple[bytes, bytes]]]()
 
 
 class ChartRelationStore:
@@ -181,6 +184,7 @@ class ChartRelationStore:
         self._rows, self._unsettled = data_keys.rows("otherfiles"), data_keys.rows("unsettled")
         # Most admitted patients have no other chart. Their rows are kept apart, so that ``all`` stays short.
         self._unrelated = data_keys.rows("unrelated")
+        self._new_matches = _NEW_MATCHES.setdefault(data_keys, set())
 
     def relations(self, patient: bytes) -> ChartRelations:
         """Return what is stored about one chart."""
@@ -209,6 +213,14 @@ class ChartRelationStore:
                 self._unsettled.put(patient, b"\x01")
             elif before.is_unsettled and not after.is_unsettled:
                 self._unsettled.remove(patient)
+            self._new_matches.update((patient, other) for other in {*after.namesakes} - {*before.namesakes})
+
+    def take_new_matches(self) -> list[tuple[bytes, bytes]]:
+        """Return this run's new pairs of a chart and its possible match that no method has returned yet."""
+        with _CHANGING:
+            new = sorted(self._new_matches)
+            self._new_matches.clear()
+        return [(did, other) for did, other in new if other in self.relations(did).namesakes]
 
     def set_link(self, state: StateReader, chart: bytes, link: ChartLink) -> list[tuple[bytes, bytes]]:
         """Store a link of the index under both charts. It restricts only a chart that began without a key.
@@ -222,6 +234,7 @@ class ChartRelationStore:
                 if restricts and each.chart not in self.relations(did).namesakes:
                     restricted.append((did, each.chart))
                 self.change(did, partial(ChartRelations.with_link, link=each, restricts=restricts))
+            self._new_matches.difference_update(restricted)
         return restricted
 
     def unsettled_charts(self) -> list[bytes]:
@@ -277,6 +290,8 @@ class ChartRelationStore:
             # A damaged row blocks its own chart, and must not cost the others their possible matches.
             with suppress(RowDamagedError, DataKeyDamagedError):
                 self.add_source(did, other)
+        with _CHANGING:
+            self._new_matches.difference_update(given, stored)
         return sorted(stored - given)
 
     def linked(self, state: StateReader, patient: bytes) -> tuple[list[bytes], list[SignedChartLink]]:

@@ -131,6 +131,7 @@ class MrnIndex:
         self._changing = RLock()
         self._moved = data_keys.rows("moved")
         self._move_count = 0
+        self._new_moves: set[MrnMoveInTombstone] = set()
         self.on_move: Callable[[], None] = lambda: None
 
     def may_identify(self, mrn: str) -> bool:
@@ -254,7 +255,14 @@ class MrnIndex:
                     )
                 else:
                     self._note_move(move)
+            self._new_moves -= given | stored
         return sorted(stored - given)
+
+    def take_new_moves(self) -> list[MrnMoveInTombstone]:
+        """Return the moves of this run that neither this method nor ``merge_moves`` has seen."""
+        with self._changing:
+            new, self._new_moves = self._new_moves, set()
+        return sorted(new)
 
     def _repeat_registration(self, move: MrnMoveInTombstone) -> None:
         if not (self.owner(move.mrn) or self._is_linked(move.target)):
@@ -269,6 +277,7 @@ class MrnIndex:
     def _note_move(self, move: MrnMoveInTombstone) -> None:
         row = msgspec.msgpack.encode(move)
         self._moved.put(bytes.fromhex(self._data_keys.digest(row.hex())), row)
+        self._new_moves.add(move)
         self._move_count += 1
 
     def digests(self, mrns: Collection[str]) -> frozenset[str]:

@@ -38,15 +38,18 @@ from node.hospital.people.unclaimed import ChartOptOut, ChartOptOutStore
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.tombstones import TombstoneFile, tombstone_id
+from node.ledger.contracts.protocol import version_in_force
 
 NOTES_WAIT_S = 3.0
 """How long a request works on the search log. The rest is done in the background."""
 ROUTINE_BYTES_MAX = MEMBER_BYTES_MAX * 3 // 4
 """Above this, matches and registrations get no tombstone, so that the other members have space for erasures."""
+EARLIER_ROUTINE_BYTES_MAX, LARGE_QUOTA_VERSION = 48 << 20, 6
+"""The limit before this protocol version: a member may still run release 0.7.0, which keeps only 64 MiB."""
 _NUMBERS_MAX = 5
 _PADDED_BYTES = 256
 _PURPOSE = b"CARETRACE/tombstone/1"
-_REPLAY, _ANNOUNCE, _PROTECT = "replay", "announce", "protect"
+_REPLAY, _ANNOUNCE, _CHANGES = "replay", "announce", "changes"
 
 TombstoneKind = Literal["names", "log", "objection", "withdrawal", "protection", "release", "namesake", "move"]
 """``names``: name, birth date, address and e-mail address. ``log``: the patient's ids in the access log."""
@@ -121,6 +124,14 @@ def _restrictions_among(tombstones: Iterable[Tombstone]) -> list[Tombstone]:
     return [each for each in tombstones if each.subject in (*_OF_OBJECTIONS, *_OF_PROTECTIONS)]
 
 
+def _move_tombstone(move: MrnMoveInTombstone) -> Tombstone:
+    return Tombstone("move", move.time_ms, move.target, (move.mrn,), move.by, encode_did(move.source))
+
+
+def _match_tombstone(chart: bytes, other: bytes) -> Tombstone:
+    return Tombstone("namesake", 0, chart, (encode_did(other),))
+
+
 class _Eraser:
     """Carries out the tombstones of one member in one home. Each step can be repeated."""
 
@@ -192,15 +203,20 @@ class _Eraser:
             for each in tombstones
             if each.subject == "move"
         )
-        return [
-            Tombstone("move", each.time_ms, each.target, (each.mrn,), each.by, encode_did(each.source))
-            for each in lacking
-        ]
+        return [*map(_move_tombstone, lacking)]
+
+    def take_new_changes(self) -> list[Tombstone]:
+        """Return tombstones for the moves and matches since the last call or ``merge``, without reading the others."""
+        moves, matches = (
+            self._data.mrn_index.take_new_moves(),
+            ChartRelationStore(self._data.data_keys).take_new_matches(),
+        )
+        return [*map(_move_tombstone, moves), *(_match_tombstone(*each) for each in matches)]
 
     def _merge_possible_matches(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
         told = ((each.did, parse_did(each.numbers[0])) for each in tombstones if each.subject == "namesake")
         lacking = ChartRelationStore(self._data.data_keys).merge_possible_matches(told)
-        return [Tombstone("namesake", 0, did, (encode_did(other),)) for did, other in lacking]
+        return [_match_tombstone(did, other) for did, other in lacking]
 
     def _merge_protections(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
         lacking = self._protections.merge(
@@ -313,9 +329,10 @@ class PatientErasureService(Worker[str]):
         self._removing = trio.Lock()
         self._unannounced: list[bytes] = []
         self._has_warned_of_quota = False
+        self._has_large_quota = False
         self.replayed = trio.Event()
         data.names.are_withheld = is_restored
-        data.mrn_index.on_move = self.replay_soon
+        data.mrn_index.on_move = self.announce_changes_soon
         self.exchange = TombstoneExchange(
             context, tombstone_file, lambda each: bool(self._eraser.decrypt(each)), self.replay_soon
         )
@@ -368,16 +385,23 @@ class PatientErasureService(Worker[str]):
 
     async def record_possible_match(self, chart: bytes, other: bytes) -> None:
         """Have the other members keep that a chart is under another one's exclusions. This reads no other tombstone."""
-        await self._store_and_announce(Tombstone("namesake", 0, chart, (encode_did(other),)))
+        await self._store_and_announce(_match_tombstone(chart, other))
 
     async def record_registration(self, chart: bytes, mrn: str) -> None:
         """Have the other members keep a new chart's MRN. It is written as a move, which release 0.7.0 can read."""
         await self._store_and_announce(Tombstone("move", self._context.wall_ms(), chart, (mrn,), "", encode_did(chart)))
 
     async def _store_and_announce(self, tombstone: Tombstone) -> None:
+        self._update_quota()
         made = await in_thread(self._store, [tombstone])
         self._unannounced += made
         self.enqueue(_ANNOUNCE)
+
+    def _update_quota(self) -> None:
+        self._has_large_quota = version_in_force(self._context.state) >= LARGE_QUOTA_VERSION
+
+    def _store_changes(self) -> list[bytes]:
+        return self._merge_restrictions() + self._store(self._eraser.take_new_changes())
 
     def _merge(self) -> list[bytes]:
         """Carry out the tombstones that need no row. Return the tombstones that were missing."""
@@ -399,7 +423,7 @@ class PatientErasureService(Worker[str]):
         size_bytes = self._tombstone_file.size_bytes(self._context.member)
         for encrypted in map(self._eraser.encrypt, routine):
             size_bytes += len(encrypted)
-            if size_bytes > ROUTINE_BYTES_MAX:
+            if size_bytes > (ROUTINE_BYTES_MAX if self._has_large_quota else EARLIER_ROUTINE_BYTES_MAX):
                 if not self._has_warned_of_quota:
                     log.warning(
                         "the space for tombstones of matches and registrations is full: "
@@ -419,9 +443,9 @@ class PatientErasureService(Worker[str]):
             await eraser.remove(*each)
         await eraser.redact_search_log(tombstones)
 
-    def announce_protections_soon(self) -> None:
-        """Have the other members keep the protections that have changed."""
-        self.enqueue(_PROTECT)
+    def announce_changes_soon(self) -> None:
+        """Have the other members keep the new matches, MRN moves and protections."""
+        self.enqueue(_CHANGES)
 
     def replay_soon(self) -> None:
         """Have the tombstones compared with the store."""
@@ -436,9 +460,15 @@ class PatientErasureService(Worker[str]):
     @override
     async def work(self, keys: Sequence[str]) -> Iterable[str]:
         """Carry out all tombstones that are not done."""
-        if _PROTECT in keys and _REPLAY not in keys:
-            async with self._removing:
-                made = await in_thread(self._merge_restrictions)
+        self._update_quota()
+        if _CHANGES in keys and _REPLAY not in keys:
+            try:
+                async with self._removing:
+                    made = await in_thread(self._store_changes)
+            except VaultError:
+                # Only a replay finds the changes again.
+                self.replay_soon()
+                raise
             self._unannounced += made
         if new := self._unannounced:
             self._unannounced = []

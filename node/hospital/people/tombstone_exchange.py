@@ -4,28 +4,41 @@ The others cannot read them. They learn how many there are, and when each one ca
 """
 
 import logging
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
+from hashlib import sha256
 from typing import Annotated
 
 import msgspec
 import trio
 from typing_extensions import override
 
-from caretrace.protocol.codec import Bytes32, Form, MemberName, Value
+from caretrace.protocol.codec import Bytes32, DecodeError, Form, MemberName, Value
 from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.member.peer_service import PeerRpcMethod, optional_codec
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker, run_jobs_concurrently
 from node.hospital.vault.errors import VaultError
-from node.hospital.vault.tombstones import TombstoneFile, tombstone_id
+from node.hospital.vault.tombstones import (
+    BUCKETS,
+    DIGEST_BYTES,
+    TombstoneFile,
+    bucket_of,
+    bucket_start,
+    digest_slice,
+    tombstone_id,
+)
 from node.ledger.contracts.entries import MEMBER_NAMES, is_member_or_successor
+from node.ledger.network.peers import NO_SUCH_SERVICE
 
 TOMBSTONE_BYTES_MAX = 1 << 15
 _TOMBSTONE_BYTES_MIN = 512
-MEMBER_BYTES_MAX = 64 << 20
-"""How much a node keeps for another member: about 100,000 tombstones."""
+MEMBER_BYTES_MAX = 320 << 20
+"""How much a node keeps for another member: about 560,000 tombstones."""
 PAGE = 50
-FETCH_S = 120.0
+FETCH_S, PAGE_S = 120.0, 0.05
+"""How long a fetch may take, and how much each full page adds to that."""
 
 _Page = Annotated[
     tuple[Annotated[bytes, msgspec.Meta(max_length=TOMBSTONE_BYTES_MAX)], ...], msgspec.Meta(max_length=PAGE)
@@ -50,6 +63,17 @@ class _Answer(Value, frozen=True):
 _BYTES_MAX = (PAGE + 1) * TOMBSTONE_BYTES_MAX
 TOMBSTONES_SERVICE: PeerRpcMethod[_Request, _Answer | None] = PeerRpcMethod(
     "custody.tombstones", Form(_Request, _BYTES_MAX), optional_codec(Form(_Answer, _BYTES_MAX)), timeout_s=5.0
+)
+
+
+class _Digests(Value, frozen=True):
+    """A request has the SHA-256 of the asker's bucket digests. The response has the other's, unless they are equal."""
+
+    content: Annotated[bytes, msgspec.Meta(max_length=BUCKETS * DIGEST_BYTES)]
+
+
+BUCKETS_SERVICE: PeerRpcMethod[_Digests, _Digests | None] = PeerRpcMethod(
+    "custody.buckets", Form(_Digests, 64), optional_codec(Form(_Digests, BUCKETS * DIGEST_BYTES + 64)), timeout_s=5.0
 )
 
 
@@ -89,15 +113,21 @@ class TombstoneExchange(Worker[str]):
     async def work(self, keys: Sequence[str]) -> Iterable[str]:
         """Compare with these members at once."""
         member, returned = self._context.member, set[bytes]()
-        summary = await in_thread(self._tombstone_file.summary, member)
+        digests, shared = await in_thread(self._tombstone_file.bucket_digests, member), dict[bytes, bytes]()
+
+        def read_own(buckets: Sequence[int]) -> set[bytes]:
+            stored = (
+                self._tombstone_file.in_bucket(member, each) for each in buckets if any(digests[digest_slice(each)])
+            )
+            return {shared.setdefault(each, each) for bucket in stored for each in bucket}
 
         async def compare(peer: str) -> bool:
-            if (response := await self._ask(peer, member)) is None or response.summary == summary:
-                return response is not None
-            if (theirs := await self._all_at(peer, member)) is None:
+            if not (buckets := await self._find_differing_buckets(peer, digests)):
+                return buckets is not None
+            if (theirs := await self._fetch_buckets(peer, member, buckets, shared)) is None:
                 log.warning("%s did not send all tombstones of this member, and is asked again later", peer)
                 return False
-            own = {*await in_thread(self._tombstone_file.of, member)}
+            own = await in_thread(read_own, buckets)
             returned.update({*theirs} - own)
             return await self._offer(peer, [*own - {*theirs}])
 
@@ -107,6 +137,31 @@ class TombstoneExchange(Worker[str]):
             self.has_asked_all |= member in keys
             self._on_round()
         return ()
+
+    async def _find_differing_buckets(self, peer: str, digests: bytes) -> Sequence[int] | None:
+        """Return the buckets in which a peer's copy may differ; None if it does not answer."""
+        member = self._context.member
+        try:
+            theirs = await BUCKETS_SERVICE.request(self._context.peers, peer, _Digests(sha256(digests).digest()))
+        except (PeerUnreachableError, DecodeError) as error:
+            # Release 0.7.0 has only one summary of all ids.
+            if str(error) != NO_SUCH_SERVICE or (response := await self._ask(peer, member)) is None:
+                return None
+            return () if response.summary == await in_thread(self._tombstone_file.summary, member) else range(BUCKETS)
+        if theirs is None:
+            return None
+        slices = map(digest_slice, range(BUCKETS) if theirs.content else ())
+        return [bucket for bucket, at in enumerate(slices) if theirs.content[at] != digests[at]]
+
+    @BUCKETS_SERVICE.handler
+    async def on_comparison(self, peer: str, request: _Digests) -> _Digests | None:
+        """Return the digests of the asking member's tombstones, unless it has the same."""
+        try:
+            digests = await in_thread(self._tombstone_file.bucket_digests, peer)
+        except VaultError as error:
+            log.error("the tombstones of %s cannot be read: %s", peer, error)
+            return None
+        return _Digests(b"" if sha256(digests).digest() == request.content else digests)
 
     def _keep_own(self, returned: set[bytes]) -> bool:
         # Attack: a member invents a tombstone, so that this hospital forgets a patient.
@@ -124,9 +179,10 @@ class TombstoneExchange(Worker[str]):
     async def fetch(self, predecessor: str) -> set[bytes]:
         """Return what this node and all reachable members have as tombstones of a predecessor."""
         found = {*await in_thread(self._tombstone_file.of, predecessor)}
+        shared = {each: each for each in found}
 
         async def ask(peer: str) -> bool:
-            theirs = await self._all_at(peer, predecessor)
+            theirs = await self._fetch_buckets(peer, predecessor, range(BUCKETS), shared)
             found.update(theirs or ())
             return theirs is not None
 
@@ -177,17 +233,29 @@ class TombstoneExchange(Worker[str]):
                 return False
         return True
 
-    async def _all_at(self, peer: str, member: str) -> list[bytes] | None:
-        """Return all tombstones that a peer has of a member; None if it does not answer."""
-        found, size_bytes = list[bytes](), 0
+    async def _fetch_buckets(
+        self, peer: str, member: str, buckets: Sequence[int], shared: dict[bytes, bytes]
+    ) -> list[bytes] | None:
+        """Return a peer's tombstones of a member in these ascending buckets; None if it does not answer.
+
+        Through ``shared``, a tombstone that many peers send is in memory once.
+        """
+        found, size_bytes, wanted, after = list[bytes](), 0, {*buckets}, bucket_start(buckets[0])
         # Attack: a member sends pages without end, or slowly, so that this node never serves names again.
-        with trio.move_on_after(FETCH_S):
+        with trio.move_on_after(FETCH_S) as fetching:
             while size_bytes <= MEMBER_BYTES_MAX + _BYTES_MAX:
-                response = await self._ask(peer, member, after=tombstone_id(found[-1]) if found else bytes(32))
+                response = await self._ask(peer, member, after=after)
                 if response is None:
                     break
-                found += response.page
+                found += [
+                    shared.setdefault(each, each) for each in response.page if bucket_of(tombstone_id(each)) in wanted
+                ]
                 size_bytes += sum(max(len(each), _TOMBSTONE_BYTES_MIN) for each in response.page)
                 if len(response.page) < PAGE:
                     return found
+                last = tombstone_id(response.page[-1])
+                if (place := bisect_left(buckets, bucket_of(last))) == len(buckets):
+                    return found
+                after = max(last, bucket_start(buckets[place]))
+                fetching.deadline += PAGE_S
         return None

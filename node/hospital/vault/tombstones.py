@@ -17,6 +17,8 @@ from node.hospital.vault.errors import VaultFullError, VaultUnreachableError
 from storage.sqlite import FileSchema
 
 FILE = "tombstones.db"
+BUCKETS, DIGEST_BYTES = 4096, 16
+"""Tombstones are compared in buckets, by the first 12 bits of their ids."""
 _SCHEMA = FileSchema(
     "CREATE TABLE IF NOT EXISTS tombstones (member TEXT, id BLOB, content BLOB NOT NULL, PRIMARY KEY (member, id));",
     journal="DELETE",
@@ -28,6 +30,21 @@ def tombstone_id(tombstone: bytes) -> bytes:
     return sha256(tombstone).digest()
 
 
+def bucket_start(bucket: int) -> bytes:
+    """Return the bound between the ids of a bucket and those of the one before it."""
+    return max((bucket << 244) - 1, 0).to_bytes(32)
+
+
+def digest_slice(bucket: int) -> slice:
+    """Return where ``bucket_digests`` has a bucket."""
+    return slice(bucket * DIGEST_BYTES, (bucket + 1) * DIGEST_BYTES)
+
+
+def bucket_of(name: bytes) -> int:
+    """Return the bucket of a tombstone's id."""
+    return int.from_bytes(name[:2]) >> 4
+
+
 class TombstoneFile:
     """The tombstones in one folder. None is ever removed. All methods may raise ``VaultUnreachableError``."""
 
@@ -35,6 +52,8 @@ class TombstoneFile:
         """Use a folder. The file is created with the first tombstone."""
         self._path = folder / FILE
         self._sizes: dict[str, int] = {}
+        self._digests: dict[str, tuple[int, list[bytes], bytes]] = {}
+        """By member: the number and the id of the file's last row, and the digests up to it."""
         self._counting = Lock()
 
     def add(self, member: str, tombstones: Iterable[bytes]) -> None:
@@ -59,6 +78,29 @@ class TombstoneFile:
     def summary(self, member: str) -> bytes:
         """Return a digest that is equal for two files if they have the same tombstones of a member."""
         return sha256(b"".join(self._select("SELECT id FROM tombstones WHERE member = ? ORDER BY id", member))).digest()
+
+    def in_bucket(self, member: str, bucket: int) -> list[bytes]:
+        """Return a member's tombstones in one bucket."""
+        query = "SELECT content FROM tombstones WHERE member = ? AND id > ? AND id <= ?"
+        return self._select(query, member, bucket_start(bucket), bucket_start(bucket + 1))
+
+    def bucket_digests(self, member: str) -> bytes:
+        """Return the XOR of the ends of the ids in each bucket. Only the rows since the last call are read."""
+        id_at = "SELECT id FROM tombstones WHERE rowid = ?"
+        row, row_id, known = self._digests.get(member, (0, [], b""))
+        last = sum(self._select("SELECT rowid FROM tombstones ORDER BY rowid DESC LIMIT 1"))
+        # The file may have been lost or replaced. A plus keeps SQLite from searching by that column.
+        if row and self._select(id_at, row) == row_id:
+            digests = bytearray(known)
+            query = "SELECT id FROM tombstones WHERE +member = ? AND rowid BETWEEN ? AND ?"
+        else:
+            row, digests = 0, bytearray(BUCKETS * DIGEST_BYTES)
+            query = "SELECT id FROM tombstones WHERE member = ? AND +rowid BETWEEN ? AND ?"
+        for name in self._select(query, member, row + 1, last):
+            at = digest_slice(bucket_of(name))
+            digests[at] = (int.from_bytes(digests[at]) ^ int.from_bytes(name[-DIGEST_BYTES:])).to_bytes(DIGEST_BYTES)
+        self._digests[member] = (last, self._select(id_at, last), bytes(digests))
+        return bytes(digests)
 
     def size_bytes(self, member: str) -> int:
         """Return how much space a member's tombstones take. Only the first call reads them: ``add`` keeps count."""

@@ -14,13 +14,18 @@ from node.hospital.access_log.entries import Access, Line
 from node.hospital.access_log.store import Complaint
 from node.hospital.backup.backups import restore_home
 from node.hospital.mail.mailer import BlockScanProgress, MailStore, NotificationAddress, QueuedNotification, Subscriber
+from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.people import demographics_store, patient_erasure, tombstone_exchange
 from node.hospital.people.key_backups import WrappedKeyBackupStore
+from node.hospital.people.linked_charts import ChartRelationStore
+from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.patient_erasure import PatientErasureResult
 from node.hospital.people.patient_search import PatientQuery
+from node.hospital.vault import tombstones
 from node.hospital.vault.errors import VaultFullError, VaultUnreachableError
 from node.hospital.vault.rows import row_kind
 from node.hospital.vault.tombstones import TombstoneFile
+from node.ledger.network.peers import NO_SUCH_SERVICE
 from tests.node.hospital.backup.test_adoption import Merger, ignored
 from tests.support.hospitals import PIA
 from tests.support.live_node import MemberNode
@@ -121,11 +126,80 @@ async def test_an_objection_or_a_protection_reaches_the_other_members_without_a_
     assert len(TombstoneFile(town.south.folder).of("north")) == 3
 
 
-async def test_matches_and_registrations_leave_space_for_an_erasure(
-    town: Town, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+async def test_a_match_and_a_move_get_one_tombstone_each_without_a_replay(
+    town: Town, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    town.connect()
+    await town.start()
+    with monkeypatch.context() as patch:
+        patch.setattr(TombstoneFile, "of", lambda *_: pytest.fail("a replay"))
+        ChartRelationStore(town.north.data_keys).add_source(PIA.key, bytes(32))
+        town.north.namesakes.on_found()
+        for chart in (bytes(32), PIA.key):
+            await town.north.patient_numbers.link(chart, [NUMBER], ChangeAttribution(1, "desk", ""))
+            await town.north.forgetting.step()
+    kept = TombstoneFile(town.south.folder).of("north")
+
+    town.north.forgetting.replay_soon()
+    await town.north.forgetting.step()
+
+    assert (len(kept), TombstoneFile(town.old.path).of("north")) == (2, kept)
+
+
+@pytest.mark.parametrize("has_buckets", [True, False])
+async def test_a_comparison_repairs_both_copies_and_fetches_only_differing_buckets(
+    town: Town, monkeypatch: pytest.MonkeyPatch, has_buckets: bool
+) -> None:
+    stored, pages, read = [number.to_bytes(8) for number in range(200)], [], TombstoneFile.of
+    own, theirs, request = TombstoneFile(town.old.path), TombstoneFile(town.south.folder), town.north.peers.request
+    own.add("north", stored[2:])
+    theirs.add("north", stored[:-2])
+
+    async def request_of_release(peer, service, *rest, **named):
+        if service == "custody.buckets" and not has_buckets:
+            raise PeerUnreachableError(NO_SUCH_SERVICE)
+        return await request(peer, service, *rest, **named)
+
+    town.connect()
+    monkeypatch.setattr(town.north.peers, "request", request_of_release)
+    monkeypatch.setattr(town.north.tombstones, "_is_own", bool)
+    monkeypatch.setattr(tombstone_exchange, "PAGE", 5)
+    monkeypatch.setattr(TombstoneFile, "of", lambda *given: pages.append(given) or read(*given))
+
+    await town.north.tombstones.work(["south"])
+
+    assert (len(pages) <= 4) == has_buckets
+    assert sorted(own.of("north")) == sorted(theirs.of("north")) == stored
+
+
+def test_digests_read_only_new_rows_and_notice_a_lost_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    file, read, bucket_of = TombstoneFile(tmp_path), [], tombstones.bucket_of
+    monkeypatch.setattr(tombstones, "bucket_of", lambda name: read.append(name) or bucket_of(name))
+    for each in (b"a", b"b", b"b", b"c"):
+        for member in ("south", "north"):
+            TombstoneFile(tmp_path).add(member, [each])
+        digests = file.bucket_digests("north")
+
+    assert len(read) == 3
+    assert digests == TombstoneFile(tmp_path).bucket_digests("north")
+    (tmp_path / tombstones.FILE).unlink()
+    assert not any(file.bucket_digests("north"))
+
+
+async def test_the_quota_holds_five_years_of_200_matches_or_registrations_a_day(town: Town) -> None:
+    await town.north.forgetting.record_possible_match(PIA.key, bytes(32))
+    await town.north.forgetting.record_registration(PIA.key, NUMBER)
+
+    assert 5 * 366 * 200 * max(map(len, TombstoneFile(town.old.path).of("north"))) < patient_erasure.ROUTINE_BYTES_MAX
+
+
+@pytest.mark.parametrize(("version", "limit"), [(5, "EARLIER_ROUTINE_BYTES_MAX"), (6, "ROUTINE_BYTES_MAX")])
+async def test_matches_and_registrations_leave_space_for_an_erasure(
+    town: Town, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, version: int, limit: str
+) -> None:
+    monkeypatch.setattr(patient_erasure, "version_in_force", lambda _: version)
     monkeypatch.setattr(tombstone_exchange, "MEMBER_BYTES_MAX", 4000)
-    monkeypatch.setattr(patient_erasure, "ROUTINE_BYTES_MAX", 3000)
+    monkeypatch.setattr(patient_erasure, limit, 3000)
     town.connect()
     await town.start()
     for number in range(5):
