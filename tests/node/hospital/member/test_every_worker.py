@@ -226,7 +226,7 @@ async def link_notices(world, trial):
     await trial.begin(world.north, lambda node: [node.link_notices])
     same, readers = Same(world.chain.genesis.chain_id, PIA.key, other.key), [world.north.custodian.encryption_key]
     world.chain.do("identity.link", LinkIdentity(make_link(same, other.seed, other.key, readers)), [PIA])
-    return lambda: len(trial.node.clearance.other_files.relations(other.key).links)
+    return lambda: len(trial.node.clearance.relation_store.relations(other.key).links)
 
 
 @case(hospitals)
