@@ -13,7 +13,7 @@ def resource(category: str, *labels: str) -> ClassifiedResource:
     return ClassifiedResource(
         type="Observation",
         title=category,
-        filed=Classification(categories=(category,), labels=labels),
+        classification=Classification(categories=(category,), labels=labels),
         content=category.encode(),
     )
 
