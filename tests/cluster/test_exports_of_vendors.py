@@ -30,8 +30,26 @@ FACTS = re.compile(
     r"|interpretation|conclusion|(effective|onset|occurrence|performed)[A-Z].*"
 )
 STATUS_WORDS = {"active": "current", "completed": "done", "final": "", "confirmed": "", "refuted": "ruled out"}
-STATUS_WORDS |= {"recurrence": "came back", "inactive": "resolved", "resolved": "resolved"}
+STATUS_WORDS |= {"recurrence": "came back"}
 STATUS_WORDS |= dict.fromkeys(("unconfirmed", "provisional", "differential"), "suspected")
+IN_ATTACHED_CDA = {
+    ("Epic", "Immunization"): 5 * [("DTaP", "")] + 2 * [("MMR", "")],
+    ("Epic", "Observation"): [
+        ("Tobacco smoking status NHIS", "Tobacco smoking consumption unknown"),
+        ("Pregnancy status", "Possible pregnancy"),
+        ("Sex assigned at birth", "Not on file"),
+        ("Sex", "Female"),
+        ("Systolic blood pressure", 123),
+        ("Diastolic blood pressure", 95),
+        ("Heart rate", 83),
+        ("Body height", 197),
+        ("Body temperature", 36.61),
+        ("Body weight", 22),
+        ("BMI", 25.77),
+        ("Body mass index (BMI) [Percentile] Per age and sex", 99.87),
+    ],
+}
+"""The name and value of each entry of the C-CDA that an export has as a Binary."""
 SHOW_MORE = """
     const more = [...document.querySelectorAll('button.show')].filter((each) => !each.hidden);
     if (!document.querySelector('progress')) more[0]?.click();
@@ -60,6 +78,14 @@ def statuses_of(resource):
 def facts_of(resource, source):
     facts = {name: value for name, value in resource.items() if FACTS.fullmatch(name)}
     return json.dumps([title_of(resource, source), facts], sort_keys=True)
+
+
+def value_of(resource):
+    return resource.get("valueQuantity", {}).get("value", name_of(resource.get("valueCodeableConcept", {})))
+
+
+def is_derived(resource):
+    return any(each.get("system") == "urn:caretrace:derived" for each in resource["meta"].get("tag", ()))
 
 
 def search(node, kind, did):
@@ -121,7 +147,10 @@ def test_each_fact_arrives_with_its_status_and_dose_or_is_named_by_the_import(ne
     assert Counter(each["title"] for each in report["withdrawn"]) == Counter(title_of(each, source) for each in wrong)
     for kind in TYPES:
         sent = Counter(facts_of(each, source) for each in valid if each["resourceType"] == kind)
-        assert Counter(facts_of(each, ()) for each in search(south, kind, did)) == sent
+        found = search(south, kind, did)
+        assert Counter(facts_of(each, ()) for each in found if not is_derived(each)) == sent
+        derived = Counter((title_of(each, ()), value_of(each)) for each in filter(is_derived, found))
+        assert derived == Counter(IN_ATTACHED_CDA.get((vendor, kind), ()))
     rows = rows_on_the_page(south, did)
     for resource in (each for each in valid if each["resourceType"] in ON_THE_PAGE):
         words = words_of(resource, source)

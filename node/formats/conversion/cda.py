@@ -46,6 +46,7 @@ _ANNOTATIONS = (_COMMENT, "33999-4", "225773000", "SEV")
 """Comment, status, priority and severity describe another entry."""
 _REFERENCE_TEMPLATE = "templateId[@root='2.16.840.1.113883.10.20.22.4.122']"
 _PROBLEM_TEMPLATE = "templateId[@root='2.16.840.1.113883.10.20.22.4.4']"
+_PREGNANCY_TEMPLATE = "templateId[@root='2.16.840.1.113883.10.20.15.3.8']"
 _ANY_PROBLEM, _ANY_DRUG = ("55607006", "64572001"), "410942007"
 _ANY_ALLERGEN = {
     **dict.fromkeys(("105590001", "160244002", "716186003"), ""),
@@ -418,6 +419,8 @@ class _CdaMapper:
         code, values = self._name(entry, "code"), [*filter(None, map(self._values.read_value, entry.findall("value")))]
         if len(values) > 1:
             raise UnconvertibleError("an observation has several values")
+        if _code(entry) == "ASSERTION" and entry.find(_PREGNANCY_TEMPLATE) is not None:
+            code = {"text": "Pregnancy status"} | code
         time, status = read_time(entry), _RESULT_STATUSES.get(_status(entry), "unknown")
         time = time if time.value else read_time(organizer)
         period = build_period(time, read_time(entry, "effectiveTime/high"))

@@ -88,6 +88,13 @@ test('the results inside a panel are shown, and so is the coded conclusion besid
   assert.deepEqual(await linesOf('results', { ...panel, status: 'entered-in-error' }), []);
 });
 
+test('a dose that a letter repeats is counted once', async () => {
+  const dose = (occurrenceDateTime, index) => ({ resourceType: 'Immunization', id: `${index}`, status: 'completed', vaccineCode: { text: 'MMR' }, occurrenceDateTime });
+  const lineOf = async (...times) => (await linesOf('immunisations', ...times.map(dose))).join();
+  assert.match(await lineOf('2016-01-20', '2016-01-20', '2019-05-28', '2019-05-28T12:00:00Z', '2019-05-28T07:00:00-05:00'), /2 doses/);
+  assert.match(await lineOf('2016', '2016'), /2 doses/);
+});
+
 test('the banner has a pregnancy that is written as a result, until a newer one denies it', async () => {
   const status = (value, effectiveDateTime) => result(coded('82810-3', 'Pregnancy status'), { category: [coded('social-history')], valueCodeableConcept: value, effectiveDateTime });
   const pregnant = status(coded('77386006', 'Pregnant'), '2026-11-02');

@@ -1,6 +1,6 @@
 // Implants, operations and vaccinations.
 import { words } from '../../words/words.js';
-import { alike, line, list, named, notesOf, qualifiersOf, Section, statusWords, string } from './entries.js';
+import { alike, day, grouped, line, list, named, notesOf, qualifiersOf, Section, statusWords, string } from './entries.js';
 
 // These words only decide the order of the lines, and their signs on the timeline.
 const SURGERY = /e[ck]tom|plast[yi]|otom|ostom|surg|implant|replacement|bypass|transplant|graft|ca?esarean|stent|pacemaker|amputat|excision|repair|insertion|[ck]atheter|dialys|chemotherap|radiotherap|transfusion|operation|prothese|resektion|schrittmacher/i;
@@ -10,8 +10,16 @@ export const isOperation = (title) => SURGERY.test(title);
 export const isRoutine = (title) => !isOperation(title) && ROUTINE.test(title);
 
 const hasStatus = (...statuses) => ({ resource }) => statuses.includes(resource.status);
+
+/** A letter repeats what the EHR has. So entries of one day are one event, unless their clock times differ. */
+function countEvents(same) {
+  const days = grouped(same, (entry) => (entry.when.length < 'YYYY-MM-DD'.length ? entry : day(entry.when)));
+  const countTimes = (ofDay) => new Set(ofDay.filter(({ when }) => when.includes('T')).map(({ at }) => at)).size;
+  return [...days.values()].reduce((sum, ofDay) => sum + (countTimes(ofDay) || 1), 0);
+}
+
 // A count from a part of the records would be too low.
-const counted = (key, same) => same.length > 1 && !same.some(({ isPartial }) => isPartial) && words(key, { count: same.length });
+const counted = (key, same) => countEvents(same) > 1 && !same.some(({ isPartial }) => isPartial) && words(key, { count: countEvents(same) });
 const remarksOf = ({ resource }) => [resource.status === 'stopped' ? words('chart.brokenOff') : !['completed', 'active'].includes(resource.status) && statusWords(resource.status),
   ...qualifiersOf(resource.code), ...list(resource.bodySite).map(named), ...notesOf(resource)];
 
