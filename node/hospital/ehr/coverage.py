@@ -102,7 +102,10 @@ class SyncGapReporter:
             progress = await self._progress.of(patient)
         await self._request_sync(patient, wanted, progress)
         deadline = trio.current_time() + WAIT_S
-        while self._awaits_refresh(patient, wanted, progress, query) and trio.current_time() < deadline:
+        while trio.current_time() < deadline and (
+            self._awaits_refresh(patient, wanted, progress, query)
+            or await self._is_retrying(patient, wanted.keys() & query.fresh, progress)
+        ):
             await trio.sleep(STALE_POLL_S)
             progress = await self._progress.of(patient)
         old = self.rereads.outdated(patient, self._to_reread(wanted, progress, query.fresh), progress)
@@ -168,6 +171,12 @@ class SyncGapReporter:
     def _is_interrupted(self, patient: bytes) -> bool:
         """Tell whether a chart waits for its worker's retry."""
         return patient in self._full_sync.turns.interruptions
+
+    async def _is_retrying(self, patient: bytes, kinds: set[str], progress: ChartSyncState) -> bool:
+        """Tell whether a failed search is being repeated for a reader. The EHR may have recovered."""
+        if self._ehr.outage or self._is_interrupted(patient) or not (failed := kinds & progress.failed_searches()):
+            return False
+        return bool(failed - await self._synchroniser.just_failed_types(patient))
 
     def _awaits_refresh(
         self,

@@ -5,6 +5,7 @@ from itertools import count
 
 import pytest
 
+from node.hospital.ehr import coverage
 from node.hospital.ehr.demographic_search import search_ehr_by_birth_date
 from node.hospital.ehr.gap_messages import SyncCoverageQuery
 from node.hospital.people.protections import protection_flags_from_ehr
@@ -14,6 +15,7 @@ from tests.node.hospital.ehr.test_ehr_sync import ALLERGY, MEDICINE, PENICILLIN,
 from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
 from tests.support.mock_ehr import SYSTEM, entry, outcome, patient
+from tests.support.patience import PATIENCE_S
 from tests.support.small_ledger import Actor
 
 LETTER, REPORT, HOUR_S = "DocumentReference", "DiagnosticReport", 3600
@@ -255,3 +257,15 @@ async def test_only_the_type_with_a_problem_is_searched_again_each_day(town):
     assert searched(town) == []
     await pass_time(town, 2 * HOUR_S)
     assert (searched(town), await town.problems()) == (["Device"], [])
+
+
+async def test_the_first_reader_after_a_repair_gets_no_gap(town, monkeypatch):
+    monkeypatch.setattr(coverage, "WAIT_S", PATIENCE_S)
+    town.ehr.intercept = lambda path: outcome(500, "broken") if path.startswith(ALLERGY) else None
+    await copy(town, PENICILLIN)
+    assert await gap_types(town, PIA, ALLERGY) == {ALLERGY}
+
+    town.ehr.intercept = lambda _: None
+    town.ahead_s += 11
+    async with working(town):
+        assert await gap_types(town, PIA, ALLERGY) == set()
