@@ -114,6 +114,7 @@ async def _start_from_the_past(s: Scene) -> None:
         is_newer = fact.hospital == s.at and fact.now.since_s > s.world.backed_up_s[s.at]
         is_resent = fact.is_from_feed and fact.now.owner.lets_add_records(s.at)
         fact.is_lost |= is_newer and fact.is_imported and not (fact.is_erased or is_resent)
+        fact.awaits_move_review |= is_newer and len({each.owner for each in fact.versions}) > 1
         fact.was_restored |= fact.hospital == s.at
     s.judge.lose_log(s.at, s.world.backed_up_s[s.at])
     site.start()

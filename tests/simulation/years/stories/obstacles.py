@@ -34,6 +34,8 @@ def obstacles_to_fact(world: World, fact: Fact, asker: Asker) -> Iterator[str]:
         yield "it is in a second chart, and the permission names only the first"
     if fact.hospital in person.objections and not fact.is_imported:
         yield "the person has stopped the copying"
+    if fact.awaits_move_review:
+        yield "staff have to confirm that it has moved from another chart"
     if fact.is_lost:
         yield "it is newer than the backup that was restored"
     if asker is not Asker.PATIENT and any(each.record and each.record.was_restored for each in person.exclusions):

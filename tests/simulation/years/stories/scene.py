@@ -10,7 +10,7 @@ from random import Random
 from typing import NamedTuple
 
 from caretrace.client.http import Json
-from tests.simulation.years.stories.ehr import Ehr
+from tests.simulation.years.stories.ehr import Ehr, resource_of
 from tests.simulation.years.stories.laws import Answer, Judge
 from tests.simulation.years.stories.model import Asker, Fact, Key, Person, World
 from tests.simulation.years.stories.town import RefusedError, Town
@@ -163,6 +163,19 @@ class Scene:
             await self.town.run(f"patient worklist --{decision} {task['task']}", self.at)
         for person in concerned:
             person.reviews.remove(self.at)
+        for fact in self.world.facts:
+            if fact.hospital == self.at and fact.awaits_move_review:
+                await self._confirm_move(fact)
+
+    async def _confirm_move(self, fact: Fact) -> None:
+        """Tell the node that the EHR has moved an entry, if it asks."""
+        entry = f"{fact.kind}/{resource_of(fact, '')['id']}"
+        _, listed = await self.town.run("source problems", self.at)
+        for problem in listed.get("problems", ()):
+            if problem["entry"] == entry and "was it moved?" in problem["detail"]:
+                answer = f"{entry}={problem['candidates'][0]}"
+                await self.town.run(f"source pull '{problem['number']}' --answer {answer}", self.at)
+                fact.awaits_move_review = False
 
     @contextmanager
     def importing(self, kind: str) -> Iterator[Fact]:
@@ -180,7 +193,7 @@ class Scene:
         for served in answer.served:
             fact = self.world.fact_with(served.marker)
             if served.is_current and served.record and fact.now.owner is answer.about:
-                fact.record, fact.is_lost = served.record, False
+                fact.record, fact.is_lost, fact.awaits_move_review = served.record, False, False
 
 
 class Event(NamedTuple):
