@@ -16,7 +16,7 @@ from node.hospital.ehr.chart_locks import NOBODY, ChartLocks
 from node.hospital.ehr.ingest import NO_FILE, ChartSyncTarget, EhrIngester
 from node.hospital.ehr.merged_restrictions import MrnRestrictionCopier
 from node.hospital.ehr.patient_index import MasterPatientIndex
-from node.hospital.ehr.patients import EhrPerson, PatientIdentityError, is_replaced
+from node.hospital.ehr.patients import EhrPerson, PatientIdentityError, is_replaced, merge_survivor_of
 from node.hospital.ehr.progress import WHOLE_CHART, SyncProblem, SyncStateStore
 from node.hospital.member.threads import in_thread
 from node.hospital.people.mpi import MrnRelationReported
@@ -100,11 +100,19 @@ class PatientMergeReconciler:
         if survivor in own:
             is_alone = len(own) == len(found.resources) == 1
             await index.apply(replace(index.store.report_of(survivor, resource), is_read=True, may_hold=is_alone))
-        chart = await index.chart_of(survivor)
-        for duplicate in {found.mrn_of(each, self._system) for each in found.ids} - {survivor}:
-            other = await index.chart_of(duplicate)
-            is_pair = chart and other and other != chart and len(found.groups()) == 1
-            if chart and other and is_pair and not (await in_thread(index.relations.relations, chart)).link_to(other):
+        if len(found.groups()) == 1 and (chart := await index.chart_of(survivor)):
+            await self._report_merges(chart, survivor, found)
+
+    async def _report_merges(self, chart: bytes, survivor: str, found: EhrPerson) -> None:
+        """Report the survivor's new duplicates. A duplicate's own duplicate waits until that one is matched."""
+        index = self._index
+        for each in found.resources:
+            duplicate = found.mrn_of(str(each["id"]), self._system)
+            if (other := await index.chart_of(duplicate)) is None or other == chart:
+                continue
+            merged_into = await index.chart_of(found.mrn_of(merge_survivor_of(each).partition("/")[2], self._system))
+            relations = await in_thread(index.relations.relations, chart)
+            if not relations.link_to(other) and merged_into in (None, other, chart, *relations.matched):
                 await index.apply(MrnRelationReported(survivor, duplicate, "merge"))
 
     async def _require_no_hold(self, patient: bytes) -> None:

@@ -283,9 +283,21 @@ class MasterPatientIndex:
             own, treatment = await in_thread(self.store.mrns_of, chart), self.treatments.current(chart)
             staying = min((each for each in own if each in (one, other)), key=misfits.__contains__, default=one)
             leaving = other if staying == one else one
-            await self.separate_records(chart, [leaving])
-            await self.undo_merge(chart, [leaving], ())
-            await self.resync(chart)
+            for each in (chart, *await in_thread(self._charts_staying_with, chart, await self.chart_of(leaving))):
+                await self.separate_records(each, [leaving])
+                await self.undo_merge(each, [leaving], ())
+                await self.resync(each)
             has_visit_left = leaving in own and await self.open_visit_reason([leaving])
             if treatment and has_visit_left and not await self.open_visit_reason([*{*own} - {leaving}]):
                 await self.treatments.end(chart, treatment.reason)
+
+    def _charts_staying_with(self, chart: bytes, leaving: bytes | None) -> list[bytes]:
+        """Return this hospital's matches of a chart, except those that matched the ``leaving`` one first. Blocking."""
+
+        def first_match_of(other: bytes) -> bytes | None:
+            return next((each for each in self.relations.relations(other).matched if each in (chart, leaving)), None)
+
+        matched = self.relations.relations(chart).matched
+        return [
+            each for each in matched if each != leaving and self.store.mrns_of(each) and first_match_of(each) == chart
+        ]

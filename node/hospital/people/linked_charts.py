@@ -93,7 +93,7 @@ class ChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
         told_of: the hospitals whose unclaimed chart this patient's list names already.
         former: the charts whose MRN has moved to this one, each with a hospital that has it as a possible match.
         announced: those of them whose hospital has learned of the move.
-        graded: the links of the master patient index. Each is stored under both of its charts.
+        graded: the links of the master patient index, oldest first. Each is stored under both of its charts.
         to_ask, discovered_at: the hospitals that must compare the chart, and those that have done so once.
         too_old: those of them whose release could not compare it.
         revision: counts the requests for that, so that an outdated response settles none.
@@ -139,7 +139,8 @@ class ChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
 
     def with_link(self, link: ChartLink, *, restricts: bool) -> "ChartRelations":
         """Return them with a new or changed link. If it ``restricts``, the other chart's exclusions apply."""
-        graded = (*(each for each in self.graded if each.chart != link.chart), link)
+        others = (each for each in self.graded if each.chart != link.chart)
+        graded = self.graded if link in self.graded else (*others, link)
         if not restricts:
             return msgspec.structs.replace(self, graded=graded)
         possible_matches = tuple(dict.fromkeys((*self.namesakes, link.chart)))

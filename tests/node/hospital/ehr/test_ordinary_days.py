@@ -27,7 +27,7 @@ async def test_an_emergency_visit_becomes_a_stay_that_a_ward_transfer_prolongs(n
     await north.report("A02", "101")
     north.region.chain.time_ms += 6 * DAY_MS
 
-    assert north.node.ehr.index.treatments.current(north.chart("101")).reason == "inpatient"
+    assert north.node.source.index.treatments.current(north.chart("101")).reason == "inpatient"
 
 
 @in_region
@@ -108,3 +108,20 @@ async def test_a_duplicate_that_the_first_hospital_merges_later_is_read_at_the_s
     assert (await south.see("901"), await south.tasks()) == (["Contrast", "Latex", "Penicillin"], [])
     await north.unmerge("101", "102")
     assert await south.see("901") == [*BOTH, "source.identity"]
+
+
+@pytest.mark.parametrize("unmerged", [("101", "103"), ("103", "101")])
+@in_region
+async def test_a_duplicate_stays_with_its_patient_when_her_wrong_merge_is_undone(north, unmerged):
+    await north.admit("101", "Ada Berg", allergy="Penicillin")
+    await north.admit("102", "Unknown Female", "", allergy="Latex")
+    await north.admit("103", "Ada Burg", allergy="Iodine")
+    for pair in (("102", "101"), ("101", "103")):
+        await north.region.settle()
+        await north.merge(*pair)
+    assert {"Iodine", "Latex", "Penicillin"} <= {*await north.see("103")}
+
+    await north.unmerge(*unmerged)
+
+    assert north.node.source.index.relations.relations(north.chart("102")).matched == [north.chart("101")]
+    assert {"Iodine", "Latex", "Penicillin"} & {*await north.see("103")} == {"Iodine"}
