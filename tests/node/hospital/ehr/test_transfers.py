@@ -266,7 +266,7 @@ async def test_a_chart_with_only_a_national_identifier_gets_a_task_for_its_possi
     await south.decide("match", "same")
 
     assert await south.tasks() == []
-    assert [*map(encode_did, north.node.ehr.matches.known_matches(north.chart("101")))] == [chart]
+    assert [*map(encode_did, north.node.source.matches.known_matches(north.chart("101")))] == [chart]
 
 
 @pytest.mark.parametrize("unclaimed_at", ["north", "south"])
