@@ -15,7 +15,8 @@ GAP_EXTENSION = "urn:caretrace:gap"
 COPY_EXTENSION = "urn:caretrace:ehr-copy"
 
 _ERASED = "record.erased"
-_NOT_PERMITTED = ("consent.denied", "record.misfiled", "registration.objected")
+_OBJECTED = "registration.objected"
+_NOT_PERMITTED = ("consent.denied", "record.misfiled", _OBJECTED)
 _CAUSES = {
     "consent.denied": "not_permitted",
     "custodian.unreachable": "unreachable",
@@ -47,7 +48,6 @@ class SearchGaps:
 
     Attributes:
         as_of: when each hospital has last asked its EHR.
-        refusal: the error to return if the search has found nothing.
         is_counted: the matches can be counted, although something is missing.
     """
 
@@ -56,8 +56,16 @@ class SearchGaps:
         self._kind = kind
         self._issues: dict[tuple[str, str], _Issue] = {}
         self.as_of: dict[str, str] = {}
-        self.refusal: ProblemError | None = None
+        self._refusal: ProblemError | None = None
         self.is_counted = True
+
+    @property
+    def refusal(self) -> ProblemError | None:
+        """The error for a search that has found nothing. An objection at one hospital must not hide another's gap."""
+        if self._refusal and self._refusal.code == _OBJECTED:
+            hides_gap = any((_OBJECTED, member) not in self._issues for _, member in self._issues)
+            return None if hides_gap else self._refusal
+        return self._refusal
 
     def add_ehr_gaps(self, gaps: Iterable[RecordGap], copies: Iterable[EhrCopy]) -> None:
         """Add those gaps of the hospitals' EHRs that may hide a match. Every record has a DocumentReference."""
@@ -78,7 +86,7 @@ class SearchGaps:
         self.is_counted &= self._kind == DOCUMENT
         # A client would take "not found" for an empty result.
         if problem.status not in (404, 410):
-            self.refusal = self.refusal or problem
+            self._refusal = self._refusal or problem
 
     def add_unsearched(self, member: str, record: str) -> None:
         """Add a record of another type that may hold facts of the wanted one."""

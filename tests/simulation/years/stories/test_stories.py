@@ -180,6 +180,21 @@ def test_neither_a_guardian_nor_an_undone_merge_gets_in_a_physicians_way(events:
     assert (len(report.steps), report.breaches) == (len(events.split()), {}), str(report)
 
 
+@pytest.mark.slow
+def test_an_objection_at_one_hospital_hides_no_gap_of_another() -> None:
+    steps = [
+        ("fail_for_type", "south"),
+        ("admit", "north"),
+        ("declare_treatment", "north"),
+        ("object_to_file", "north"),
+    ]
+
+    report = live(ASKING_AT_THE_END, [Step(event, "annie", at, 1) for event, at in steps])
+
+    assert not report.breaches, str(report)
+    assert any("registration.objected" in each and "source.unreachable" in each for each in report.trace)
+
+
 def test_a_planted_fault_is_told_in_sentences() -> None:
     report = short_story("get_key", "own_file")
 
