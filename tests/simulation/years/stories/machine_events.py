@@ -116,6 +116,8 @@ async def _start_from_the_past(s: Scene) -> None:
         fact.is_lost |= is_newer and fact.is_imported and not (fact.is_erased or is_resent)
         fact.awaits_move_review |= is_newer and len({each.owner for each in fact.versions}) > 1
         fact.was_restored |= fact.hospital == s.at
+        if fact.hospital == s.at and fact.now.labels and any(each.label for each in fact.now.owner.exclusions):
+            fact.embargoed_until_s = s.now_s + 72 * 3600
     s.judge.lose_log(s.at, s.world.backed_up_s[s.at])
     site.start()
     await network.settle()

@@ -58,6 +58,8 @@ class Fact:
     """Its hospital has gone back to a backup, which may lack a record of it."""
     unseen_moves: list["Person"] = field(default_factory=list)
     """Those from whom the EHR has moved it, until the node reads it by its id."""
+    embargoed_until_s: float = 0
+    """Its label key was lost while an exclusion needed it, so the label may be one that delays a patient's access."""
     awaits_move_review: bool = False
     """The EHR has moved it, and staff have not confirmed that. The node asks while the former chart has it."""
     record: str = ""

@@ -1,5 +1,6 @@
 """Law 6: the causes for which a permitted reader may lack a fact, or be warned. They come from the model alone."""
 
+import time
 from collections.abc import Iterator
 
 from tests.simulation.years.stories.model import Asker, Fact, Person, World
@@ -36,6 +37,8 @@ def obstacles_to_fact(world: World, fact: Fact, asker: Asker) -> Iterator[str]:
         yield "the person has stopped the copying"
     if fact.awaits_move_review:
         yield "staff have to confirm that it has moved from another chart"
+    if asker in (Asker.PATIENT, Asker.RELATIVE) and time.time() < fact.embargoed_until_s:
+        yield "a label that the restored node cannot read may be TBOO"
     if fact.is_lost:
         yield "it is newer than the backup that was restored"
     if asker is not Asker.PATIENT and any(each.record and each.record.was_restored for each in person.exclusions):
