@@ -45,7 +45,7 @@ class _OldPaths(MetaPathFinder, Loader):
 _FINDER = _OldPaths()
 
 
-def keep_importable(package: str) -> None:
+def alias_moved_package(package: str) -> None:
     """Make the module of this name stand for the package that has moved, and warn the program that imports it."""
     warnings.warn(f"{package} has moved to {PACKAGES[package]}", DeprecationWarning, stacklevel=3)
     sys.modules[package].__path__ = []

@@ -15,7 +15,7 @@ from caretrace.answers.access_log import EhrLook, LogCoverage, LogLook, LookPage
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, convert_response, split_off_raw_list
 from caretrace.client.session import Session
-from caretrace.client.times import rfc3339
+from caretrace.client.times import rfc3339_from_ms
 from caretrace.client.trail import Query
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did
@@ -24,14 +24,14 @@ from caretrace.protocol.signatures import sign
 from caretrace.protocol.study import EXPORT_ACTION, name_export
 from cli.command import CommandResult
 from cli.layout import format_purpose, format_table, format_timestamp, short_id
-from cli.local_time import Zone, format_time_cell, hospital_zone, local_time, with_local_times, zone_title
+from cli.local_time import Zone, format_time_cell, format_zone_for_heading, hospital_zone, local_time, with_local_times
 from cli.lookup import format_actor, format_entry_actor, format_hospital_contacts
 from cli.summary import Summary, format_count
 from cli.trail_formats import (
     GROUNDS,
     AnnotatedTrailEntry,
     as_csv,
-    as_spreadsheet,
+    as_excel_tsv,
     format_outcome,
     parse_trail_entry,
     select_output_format,
@@ -45,10 +45,10 @@ from node.hospital.access_log.entries import (
     OTHER_FILE,
     OWN_SOURCE,
     REPEAT,
-    DailyAccessGroup,
     Line,
     LogMismatchError,
     LogPage,
+    PersonDayAccesses,
     VerifiedLog,
     group_by_person_and_day,
     is_patient_data_access,
@@ -81,7 +81,10 @@ class PermitReuseReport(NamedTuple):
     @property
     def fields(self) -> Json:
         """The whole result as JSON."""
-        first, closed = self.pages[0], None if self.checked.closed_ms is None else rfc3339(self.checked.closed_ms)
+        first, closed = (
+            self.pages[0],
+            None if self.checked.closed_ms is None else rfc3339_from_ms(self.checked.closed_ms),
+        )
         return {"member": first.member, "entries": self.entries, "closed": closed, "lost_seals": first.lost}
 
 
@@ -99,8 +102,8 @@ def show_permit_reuse(session: Session, did: str, query: Query, output_format: s
     if output_format == "csv":
         return CommandResult(fields, as_csv(with_local_times(entries, zone), _REPEAT_FIELDS))
     if output_format == "excel":
-        return CommandResult(fields, data=as_spreadsheet(with_local_times(entries, zone), _REPEAT_FIELDS))
-    titles = (*(f"{each} ({zone_title(zone)})" for each in ("FIRST", "LAST")), *_REPEAT_COLUMNS)
+        return CommandResult(fields, data=as_excel_tsv(with_local_times(entries, zone), _REPEAT_FIELDS))
+    titles = (*(f"{each} ({format_zone_for_heading(zone)})" for each in ("FIRST", "LAST")), *_REPEAT_COLUMNS)
     listed = format_table(titles, _repeat_rows(session, found), f"{found.pages[0].member} lists no repeated openings")
     return CommandResult(
         fields, "\n".join([listed, "", *_repeat_findings(found)]) + format_hospital_contacts(entries)
@@ -120,7 +123,7 @@ def fetch_permit_reuse_report(session: Session, did: str, query: Query) -> Permi
     openings = [
         (line, checkpoint)
         for line, checkpoint in (*lines, *((line, None) for line in first.waiting))
-        if line.source == OWN_SOURCE and _is_within(rfc3339(line.time_ms), query)
+        if line.source == OWN_SOURCE and _is_within(rfc3339_from_ms(line.time_ms), query)
     ]
     return PermitReuseReport(pages, checked, openings)
 
@@ -166,7 +169,7 @@ def _mismatch(member: str, why: str) -> CareTraceError:
 
 def _repeat_entry(line: Line, checkpoint: int | None) -> Json:
     record, _, access = line.what.partition(" ")
-    shown = {"time": rfc3339(line.time_ms), "actor": line.who, "record": record, "access": access}
+    shown = {"time": rfc3339_from_ms(line.time_ms), "actor": line.who, "record": record, "access": access}
     return shown | {"purpose": line.purpose, "seal": checkpoint}
 
 
@@ -183,7 +186,9 @@ def _repeat_rows(session: Session, found: PermitReuseReport) -> Iterator[list[ob
     people = {who: about for page in found.pages for who, about in page.people.items()}
     for (reader, what, purpose), same in permits.items():
         about, sealed = people.get(reader, {}), sum(checkpoint is not None for _, checkpoint in same)
-        times = [format_time_cell(rfc3339(time_ms), hospital_zone(session)) for time_ms, _ in (same[0], same[-1])]
+        times = [
+            format_time_cell(rfc3339_from_ms(time_ms), hospital_zone(session)) for time_ms, _ in (same[0], same[-1])
+        ]
         who = [
             format_entry_actor(session.wallet, {**about, "actor": reader}),
             about.get("hospital") or about.get("member"),
@@ -202,7 +207,7 @@ def _repeat_findings(found: PermitReuseReport) -> Iterator[str]:
     if checked.closed_ms is None:
         yield "Not checked: whether the newest openings are missing."
     else:
-        closed = format_timestamp(rfc3339(checked.closed_ms))
+        closed = format_timestamp(rfc3339_from_ms(checked.closed_ms))
         yield f"The seal of {closed} UTC names no opening that {member} has left out here."
     for first, last in page.lost:
         yield f"{member} no longer has its seals {first} to {last}. Any openings in them are missing here."
@@ -303,7 +308,7 @@ class PatientAccessReport:
         return f"Found {format_count(sum(len(row.entries) for row in self.rows), 'access', 'accesses')}."
 
     @property
-    def rows(self) -> list[DailyAccessGroup]:
+    def rows(self) -> list[PersonDayAccesses]:
         """One row for each person and day in ``zone``."""
         return group_by_person_and_day(self.entries, lambda time: local_time(time, self.zone)[:10])
 
@@ -447,7 +452,9 @@ class AccessReportFetcher:
         roles = {access_event.actor: access_event.actor_role or "" for access_event, _ in listed}
         whose = {"member": member, "hospital": about.hospital, "ask": about.ask, "patient": about.patient, "log": log}
         parts = [(None, pages[0].waiting), *((part.seal.number, part.lines) for part in checked.checkpointed)]
-        lines = [(line, seal) for seal, some in parts for line in some if _is_within(rfc3339(line.time_ms), query)]
+        lines = [
+            (line, seal) for seal, some in parts for line in some if _is_within(rfc3339_from_ms(line.time_ms), query)
+        ]
         entries = [to_access_item(line, seal, names.get(line.who), roles.get(line.who, "")) for line, seal in lines]
         entries = [said.get(each["line"], {}) | whose | each for each in entries]
         # Attack: a member adds an entry later, and lists it with the serial of an old checkpoint.
@@ -457,7 +464,9 @@ class AccessReportFetcher:
         found.entries = [each for each in found.entries if (each.get("log"), each["member"]) != (log, member)] + entries
         found.proofs[member, log] = pages
         sealed = sum(seal is not None for _, seal in lines)
-        closed, kept = (rfc3339(time_ms) if time_ms else None for time_ms in (checked.closed_ms, checked.kept_ms))
+        closed, kept = (
+            rfc3339_from_ms(time_ms) if time_ms else None for time_ms in (checked.closed_ms, checked.kept_ms)
+        )
         return _CheckpointComparison(
             closed=closed, kept_from=kept, sealed=sealed, waiting=len(lines) - sealed, lost_seals=pages[0].lost
         )
@@ -484,7 +493,7 @@ def build_access_report_output(
         return CommandResult(report.fields, text).with_summary(lambda: Summary(report.sentence, body=text, mark=None))
     note, entries = "\n".join(_coverage(session, report)), with_local_times(entries, report.zone)
     if output_format == "excel":
-        return CommandResult(report.fields, note=note, data=as_spreadsheet(entries, _LIST_FIELDS))
+        return CommandResult(report.fields, note=note, data=as_excel_tsv(entries, _LIST_FIELDS))
     return CommandResult(report.fields, as_csv(entries, _LIST_FIELDS), note)
 
 
@@ -501,7 +510,7 @@ def format_access_report(session: Session, report: PatientAccessReport, *, is_un
     return "\n\n".join([*parts, "\n".join(_coverage(session, report))])
 
 
-def _cells(session: Session, row: DailyAccessGroup, zone: Zone, *, is_unfolded: bool) -> Iterator[list[object]]:
+def _cells(session: Session, row: PersonDayAccesses, zone: Zone, *, is_unfolded: bool) -> Iterator[list[object]]:
     looks = [(parse_access_event(each), each) for each in row.entries]
     head, fields = min(looks, key=lambda each: not isinstance(each[0], AnnotatedTrailEntry))
     deeds = Counter(_describe_action(access_event, each) for access_event, each in looks if "same_as" not in each)

@@ -88,9 +88,9 @@ def _priority() -> str:
     if not stream:
         return ""
     # Imported late, because only services need it.
-    from node.runtime.logs import is_journal
+    from node.runtime.logs import is_journald_stream
 
-    return "<3>" if is_journal(stream, _STANDARD_ERROR) else ""
+    return "<3>" if is_journald_stream(stream, _STANDARD_ERROR) else ""
 
 
 def describe_path_owner(path: Path) -> str:
@@ -455,7 +455,7 @@ _PROGRAMS = {
 }
 
 
-def read_input(path: Path, size_bytes_max: int) -> bytes:
+def read_file_bounded(path: Path, size_bytes_max: int) -> bytes:
     """Read a file, at most one byte more than its limit, so that the caller notices that it is too long.
 
     Raises:
@@ -474,7 +474,7 @@ def read_text(path: Path, size_bytes_max: int) -> str:
         CareTraceError: it is too large, or not a text.
         OSError: it cannot be read.
     """
-    data = read_input(path, size_bytes_max)
+    data = read_file_bounded(path, size_bytes_max)
     if len(data) > size_bytes_max:
         raise _unreadable(path, f"larger than {size_bytes_max >> 20} MiB", "split it into several files")
     for start, what in _PROGRAMS.items():

@@ -33,7 +33,7 @@ class _Clause(NamedTuple):
     path: tuple[Provision, ...]
 
 
-def status_of(consent: Consent) -> str:
+def consent_status_text(consent: Consent) -> str:
     """Return the status of a consent, or ``paused``."""
     return "paused" if consent.paused else consent.status
 
@@ -46,7 +46,7 @@ def consent_row(wallet: Wallet, consent: Consent) -> list[object]:
     limits += _other_limits(wallet, consent)
     return [
         consent.consent,
-        status_of(consent),
+        consent_status_text(consent),
         "permit" if is_grant else "deny",
         _named_people(wallet, root) or "everyone",
         root.purposes or "all",
@@ -60,12 +60,12 @@ def consent_row(wallet: Wallet, consent: Consent) -> list[object]:
 def fetch_consent_sentence(session: Session, consent: str) -> str:
     """Fetch a consent or an exclusion by its whole id, and say what it does."""
     found, _ = call_operation(session, CONSENT, OneConsent(consent))
-    return consent_sentence(
+    return format_consent_sentence(
         wallet_with_display_names(session, [found.patient, *practitioners_in(found.provision)]), found
     )
 
 
-def consent_sentence(wallet: Wallet, consent: Consent) -> str:
+def format_consent_sentence(wallet: Wallet, consent: Consent) -> str:
     """Say what a consent or an exclusion does. It has all that the row has, except the id and the status."""
     is_grant = consent.kind == "consent"
     root, clauses = _root_and_clauses(consent)

@@ -16,7 +16,7 @@ from caretrace.client.errors import CareTraceError, Exit, hint_for
 from caretrace.client.http import Json, from_hex, response_field
 from caretrace.client.lookup import call_operation, fetch_state_receipt, resolve_id_prefix, stale_proof_warning
 from caretrace.client.session import Session
-from caretrace.client.times import rfc3339
+from caretrace.client.times import rfc3339_from_ms
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.operations.consent import CHECK_READ, Check
@@ -144,7 +144,9 @@ def decrypt_research_choices(
     readers = [profile.patient, *profile.delegates]
     keys = sorted((key for key in session.wallet.keys() if key.did in readers), key=lambda key: readers.index(key.did))  # noqa: SIM118
     key = next(filter(session.unlock_without_prompt, keys), keys[0] if may_ask and keys else None)
-    return ResearchProfileView(profile, None if key is None else _decrypt_choices(session, key, profile), rfc3339)
+    return ResearchProfileView(
+        profile, None if key is None else _decrypt_choices(session, key, profile), rfc3339_from_ms
+    )
 
 
 def _decrypt_choices(
@@ -246,7 +248,7 @@ def _prove(session: Session, key: Key) -> _Proven:
     return _Proven(hospital.encryption_key, studies)
 
 
-def fetch_participation(session: Session, study: str, patient: str) -> StudyTicket:
+def fetch_participation_ticket(session: Session, study: str, patient: str) -> StudyTicket:
     """Ask whether a patient takes part in a study, as its researcher."""
     return call_operation(session, TICKET, OneParticipant(study, patient))[0]
 
@@ -275,7 +277,7 @@ def fetch_study_ticket_for_read(session: Session, key: Key, record: str, study: 
     if not checked.sealed:
         return None
     try:
-        standing = fetch_participation(session, study, checked.sealed.patient)
+        standing = fetch_participation_ticket(session, study, checked.sealed.patient)
     except CareTraceError as error:
         # A consent that names the study permits the read without the patient's hospital.
         if error.code == "research.unreachable" and checked.decision == "permit":
@@ -310,7 +312,9 @@ def _takes_part(session: Session, patient: str, request: Check) -> bool | None:
     for key in session.wallet.keys():  # noqa: SIM118
         if encode_did(key.did) == request.requester and session.caller in (None, request.requester):
             return (
-                decrypt_participation_ticket(session, key, fetch_participation(session, study, patient), study, patient)
+                decrypt_participation_ticket(
+                    session, key, fetch_participation_ticket(session, study, patient), study, patient
+                )
                 is not None
             )
     return None

@@ -20,7 +20,7 @@ _NOTE = "# Written by caretrace setup, which keeps options that you add to the c
 _FIRST_FREE_PORT = 1024
 
 
-class GatewayCommand:
+class GatewayCommandOptions:
     """The options of ``caretrace gateway`` on this machine."""
 
     def __init__(self, home: Home, node: SystemdService | None, node_socket: Path) -> None:

@@ -23,7 +23,7 @@ from caretrace.keys.keyfile import KeyFile, create_key_file, load_key_file, new_
 from caretrace.keys.private_file import sync_folder, write_private
 from caretrace.protocol.codec import MemberName
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX, Genesis, GenesisError, Member, load_file
-from cli.command import read_input, user_name_of_uid
+from cli.command import read_file_bounded, user_name_of_uid
 from node.config import format_multiaddr, parse_config
 from node.home import Home
 
@@ -386,7 +386,7 @@ def load_genesis(home: Home) -> Genesis:
     """
     hint = "copy it there from any member; it is public"
     try:
-        return load_file(read_input(home.genesis_file, GENESIS_BYTES_MAX))
+        return load_file(read_file_bounded(home.genesis_file, GENESIS_BYTES_MAX))
     except FileNotFoundError:
         hint += ", or --genesis FILE; a new network: caretrace found"
         raise CareTraceError("genesis.not_found", f"there is no {home.genesis_file}", hint=hint) from None
@@ -447,7 +447,7 @@ def load_card(path: Path) -> MemberCard:
         CareTraceError: it is not a card.
     """
     # Editors on Windows put a mark before the text when somebody saves a card from a mail.
-    data = read_input(path, _CARD_BYTES_MAX).removeprefix(BOM_UTF8)
+    data = read_file_bounded(path, _CARD_BYTES_MAX).removeprefix(BOM_UTF8)
     try:
         return msgspec.json.decode(data, type=MemberCard)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:

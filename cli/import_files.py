@@ -108,7 +108,7 @@ def _reader(lines: Iterator[str]) -> Callable[[int], bytes]:
     return read
 
 
-def mrn_variants_warning(shortened: Collection[str]) -> str:
+def mrn_format_mismatch_warning(shortened: Collection[str]) -> str:
     """Warn of MRNs that the access log also has in another form; empty if there are none."""
     if not shortened:
         return ""

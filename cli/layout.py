@@ -130,7 +130,7 @@ def format_field_name(name: str) -> str:
     return re.sub(r"_|(?<=[a-z])(?=[A-Z])", " ", name).lower() if is_brief() else name
 
 
-def format_code(code: str) -> str:
+def format_action_or_status(code: str) -> str:
     """Write an action or a status, such as ``add-record``, as words if ``is_brief``."""
     return code.replace("-", " ") if is_brief() else code
 

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError
-from cli.gateway_command import GatewayCommand
+from cli.gateway_command import GatewayCommandOptions
 from cli.home import format_home_option, running_pid
 from cli.preflight import fetch_local_status
 from cli.running import last_node_failure
@@ -65,16 +65,16 @@ def await_node(home: Home, service: SystemdService | None, patience_s: float, *,
     raise CareTraceError("service.failed", f"the node in {home.path} has not started", hint=hint)
 
 
-def find_gateway(home: Home, service: SystemdService | None) -> GatewayCommand | None:
+def find_gateway(home: Home, service: SystemdService | None) -> GatewayCommandOptions | None:
     """Return the gateway that is set up for a home on this machine; None if there is none."""
     config = load_config(home, os.environ)
     if not config.gateway.url:
         return None
-    gateway = GatewayCommand(home, service, home.gateway_socket(config))
+    gateway = GatewayCommandOptions(home, service, home.gateway_socket(config))
     return gateway if gateway.service or gateway.script.exists() else None
 
 
-def restart_gateway(gateway: GatewayCommand) -> None:
+def restart_gateway(gateway: GatewayCommandOptions) -> None:
     """Start a gateway, after stopping it if it runs, and wait until its port answers.
 
     Raises:

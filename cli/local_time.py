@@ -29,7 +29,7 @@ def hospital_zone(session: Session) -> Zone:
         raise CareTraceError("node.bad_answer", detail, hint="update its package tzdata") from None
 
 
-def zone_title(zone: Zone) -> str:
+def format_zone_for_heading(zone: Zone) -> str:
     """Name a zone for the title of a column."""
     return str(zone) if zone else "UTC" if set(time.tzname) == {"UTC"} else "LOCAL"
 
@@ -57,7 +57,7 @@ def format_time_cell(text: object, zone: Zone) -> str:
 
 def with_local_times(rows: Iterable[Json], zone: Zone) -> list[Json]:
     """Add ``local_time`` to rows with a ``time`` in UTC, and so on. Where the hospital's time is UTC, add nothing."""
-    names = () if zone_title(zone) == "UTC" else _TIME_FIELDS
+    names = () if format_zone_for_heading(zone) == "UTC" else _TIME_FIELDS
     return [
         row | {f"local_{name}": format_time_cell(row[name], zone) for name in names if row.get(name)} for row in rows
     ]

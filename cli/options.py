@@ -48,7 +48,7 @@ class NodeResolvedArgument(NamedTuple):
     read: Callable[[Session], Any]
 
 
-def normalise_case(text: str) -> str:
+def normalise_id_or_member_name(text: str) -> str:
     """Return an id or a hospital's name as the ledger has it. People also type capitals."""
     return text.strip().lower()
 
@@ -175,7 +175,7 @@ def with_outbox_session(function: Function) -> Function:
     return with_options(_session(function, sends_first=False), _node, _home, _folder, _wallet, _passphrase, _timeout)
 
 
-def wallet_command(function: Function) -> Function:
+def with_offline_wallet(function: Function) -> Function:
     """Give a command its wallet; it contacts no node."""
 
     @wraps(function)

@@ -21,7 +21,7 @@ class RecordFile(NamedTuple):
     commitment_key: str
 
 
-class MissingRecord(NamedTuple):
+class FailedRecordFetch(NamedTuple):
     """A record that was not read."""
 
     file: None
@@ -31,12 +31,12 @@ class MissingRecord(NamedTuple):
 
 def add_file_extensions(
     folder: Path, results: Iterable[tuple[str, Result]]
-) -> Iterator[tuple[str, RecordFile | MissingRecord]]:
+) -> Iterator[tuple[str, RecordFile | FailedRecordFetch]]:
     """Add a file extension to each record that was fetched into a folder. Yield its file, or why it is missing."""
     for record, result in results:
         if isinstance(result, CareTraceError):
             try_again = result.exit_code in _EXITS_TO_RETRY or result.code == "record.waits"
-            yield record, MissingRecord(None, f"{result.code}: {result.message}", try_again)
+            yield record, FailedRecordFetch(None, f"{result.code}: {result.message}", try_again)
             continue
         with (folder / record).open("rb") as file:
             beginning = file.read(8)

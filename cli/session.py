@@ -46,7 +46,7 @@ def load_config_in_force(home: Home) -> Config:
     return (running and running.config) or load_config(home, os.environ)
 
 
-def load_usable_config(home: Home) -> Config:
+def load_config_file_or_running(home: Home) -> Config:
     """Return the settings in a home's ``config.toml``. If they are invalid, warn, and return the running node's.
 
     Raises:

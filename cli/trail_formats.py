@@ -21,8 +21,16 @@ from caretrace.client.trail_lines import NEWER
 from caretrace.client.wallet import Wallet
 from caretrace.protocol.study import EXPORT_ACTION, name_export
 from cli.command import CommandResult, wants_json
-from cli.layout import format_code, format_purpose, format_refusal, format_table, is_brief, printable, short_id
-from cli.local_time import Zone, format_time_cell, hospital_zone, with_local_times, zone_title
+from cli.layout import (
+    format_action_or_status,
+    format_purpose,
+    format_refusal,
+    format_table,
+    is_brief,
+    printable,
+    short_id,
+)
+from cli.local_time import Zone, format_time_cell, format_zone_for_heading, hospital_zone, with_local_times
 from cli.lookup import format_entry_actor, format_hospital_contacts
 from cli.options import with_options
 from cli.summary import Summary
@@ -77,11 +85,11 @@ _OTHER_MEMBER = {
 _FORMULA = ("=", "+", "-", "@", "\n", "\uff1d", "\uff0b", "\uff0d", "\uff20")
 _NUMBER = re.compile(r"[0-9][0-9.,:/eE+-]*")
 _COLUMNS: dict[str, Callable[[Session, AnnotatedTrailEntry], object]] = {
-    "WHAT": lambda _, line: format_code(line.finding or ""),
+    "WHAT": lambda _, line: format_action_or_status(line.finding or ""),
     "TIME": lambda session, line: format_time_cell(line.time, hospital_zone(session)),
     "ACTOR": lambda session, line: format_entry_actor(session.wallet, line),
     "MEMBER": lambda _, line: line.hospital or line.member,
-    "ACTION": lambda _, line: format_code(line.action),
+    "ACTION": lambda _, line: format_action_or_status(line.action),
     "PATIENT": lambda session, line: line.patient and session.wallet.shown(line.patient),
     "RECORD": lambda _, line: short_id(line.record),
     "CATEGORY": lambda _, line: line.category,
@@ -137,15 +145,17 @@ def build_trail_output(
     if output_format == "csv":
         return CommandResult(fields, as_csv(with_local_times(lines, zone), FIELDS))
     if output_format == "excel":
-        return CommandResult(fields, data=as_spreadsheet(with_local_times(lines, zone), FIELDS))
+        return CommandResult(fields, data=as_excel_tsv(with_local_times(lines, zone), FIELDS))
     if output_format == "fhir":
         return CommandResult(fields, json.dumps(audit_event_bundle(lines, session.genesis, session.members())))
     rows = [[_COLUMNS[column](session, line) for column in columns] for line in map(parse_trail_entry, lines)]
-    titles = [f"TIME ({zone_title(zone)})" if each == "TIME" else each for each in columns]
+    titles = [f"TIME ({format_zone_for_heading(zone)})" if each == "TIME" else each for each in columns]
 
     def summary() -> Summary:
         brief = [_brief_row(dict(zip(columns, row, strict=True))) for row in rows]
-        return Summary(body=format_table([f"TIME ({zone_title(zone)})", "WHO", "WHAT", "TX"], brief, empty))
+        return Summary(
+            body=format_table([f"TIME ({format_zone_for_heading(zone)})", "WHO", "WHAT", "TX"], brief, empty)
+        )
 
     listed = CommandResult(fields, format_table(titles, rows, empty)).with_summary(summary)
     return replace(listed, text=listed.text + format_hospital_contacts(lines))
@@ -183,7 +193,7 @@ def as_csv(rows: Iterable[Json], first: Sequence[str]) -> str:
     return _delimited(rows, first, ",", "\n", _cell).rstrip("\n")
 
 
-def as_spreadsheet(rows: Iterable[Json], first: Sequence[str]) -> bytes:
+def as_excel_tsv(rows: Iterable[Json], first: Sequence[str]) -> bytes:
     """Write rows in a form that Excel opens with a click in every country.
 
     Excel accepts commas as separators only in some countries, and misreads UTF-8 without a mark. It reads UTF-16 with a

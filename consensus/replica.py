@@ -154,7 +154,7 @@ class ProposedBlock:
 
 
 @dataclass(frozen=True, slots=True)
-class PendingCheck:
+class PendingBlockCheck:
     """A check that the host was asked for and has not answered."""
 
     digest: bytes
@@ -184,7 +184,7 @@ class Slot:
     bodies_logged: set[bytes] = field(default_factory=set)
     decided: Certificate | None = None
     drafting: tuple[int, int] | None = None
-    checking: PendingCheck | None = None
+    checking: PendingBlockCheck | None = None
     executing: bytes | None = None
     executed: tuple[bytes, bytes] | None = None
     commit_token: int | None = None
@@ -422,7 +422,7 @@ def set_block_to_vote_on(state: ReplicaState[SlotT], block: ProposedBlock) -> No
     block.refused = False
 
 
-def on_drafted(state: ReplicaState[SlotT], drafted: BlockDrafted) -> None:
+def on_block_drafted(state: ReplicaState[SlotT], drafted: BlockDrafted) -> None:
     """As the primary: propose the block that the host has built. It needs no check."""
     header = drafted.header
     if state.slot.drafting != (drafted.view, header.height) or state.slot.block is not None:
@@ -447,14 +447,14 @@ def request_execution(state: ReplicaState[SlotT]) -> None:
         state.effects.append(ExecuteBlock(block.header, block.leaves))
 
 
-def on_executed(state: ReplicaState[SlotT], digest: bytes, result: bytes) -> None:
+def on_block_executed(state: ReplicaState[SlotT], digest: bytes, result: bytes) -> None:
     """Store the result of the outstanding execution."""
     if state.slot.executing == digest:
         state.slot.executing = None
         state.slot.executed = (digest, result)
 
 
-def deliver_decided(state: ReplicaState[SlotT]) -> tuple[Certificate, int | None] | None:
+def deliver_decided_block(state: ReplicaState[SlotT]) -> tuple[Certificate, int | None] | None:
     """Deliver the block that a quorum of COMMITs has decided, once it was executed here with the same result.
 
     Return its certificate, and the milliseconds since it was adopted. If this replica lacks the block, ask the host to

@@ -1,5 +1,5 @@
 """The path of ``caretrace.keys`` in release 0.5.0."""
 
-from caretrace.old_paths import keep_importable
+from caretrace.old_paths import alias_moved_package
 
-keep_importable(__name__)
+alias_moved_package(__name__)

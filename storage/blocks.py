@@ -38,7 +38,7 @@ from storage.database import (
     DatabaseCorruptError,
     DatabaseReader,
     HistoryIncompleteError,
-    stage_all,
+    add_entries_to_batch,
 )
 
 T = TypeVar("T")
@@ -138,7 +138,7 @@ class BlockReader:
         return _ARRAY_OF_FOUR + b"".join(parts)
 
     def encoded_whole_block(self, height: int) -> bytes:
-        """Return a block above height 0 as an encoded ``PastBlock``, for a node that lacks its history."""
+        """Return a block above height 0 as an encoded ``BackfillBlock``, for a node that lacks its history."""
         parts = (self._stored(area, height) for area in (HEADER, CERTIFICATE, RESULT, BODY))
         return _ARRAY_OF_FIVE + b"".join(parts) + encode(self.outcomes(height))
 
@@ -384,8 +384,8 @@ class LedgerIndexes:
         """Add a block's entries to the batch that commits it."""
         place = height.to_bytes(8, "big")
         places = [place + index.to_bytes(4, "big") for index in range(len(ids))]
-        stage_all(batch, TX_INDEX, [dict(zip(ids, places, strict=True))])
-        stage_all(batch, TRAIL, trail, places)
+        add_entries_to_batch(batch, TX_INDEX, [dict(zip(ids, places, strict=True))])
+        add_entries_to_batch(batch, TRAIL, trail, places)
         for minute, minute_ids in seen.items():
             batch.put(SEEN + minute.to_bytes(8, "big") + place, b"".join(minute_ids))
             if self._expiries is not None:

@@ -99,7 +99,7 @@ class DatabaseLockedError(DatabaseError):
     code = "database.locked"
 
 
-class DatabaseLostError(DatabaseError):
+class DatabaseMissingError(DatabaseError):
     """The database is missing."""
 
     code = "database.lost"
@@ -140,7 +140,7 @@ def translate_leveldb_error(error: plyvel.Error, area: str) -> DatabaseError:
     if "already held" in detail or "/LOCK: Resource temporarily unavailable" in detail:
         return DatabaseLockedError(detail)
     if "does not exist" in detail:
-        return DatabaseLostError(detail)
+        return DatabaseMissingError(detail)
     if "No space left on device" in detail:
         return DiskFullError(detail)
     if any(message in detail for message in _DISK_ERRORS):
@@ -309,7 +309,7 @@ class Database(DatabaseReader):
         Raises:
             DatabaseCorruptError: its files are damaged.
             DatabaseLockedError: another process uses it.
-            DatabaseLostError: it is missing.
+            DatabaseMissingError: it is missing.
             DiskFullError: there is no space to open it.
         """
         return cls(_open(path, create=create), path)
@@ -362,7 +362,7 @@ class Database(DatabaseReader):
         self._source.close()
 
 
-def stage_all(
+def add_entries_to_batch(
     batch: Any, area: bytes, groups: Sequence[Mapping[bytes, bytes | None]], endings: Sequence[bytes] = (b"",)
 ) -> None:
     """Add dictionaries of entries to a batch, each with a suffix for its keys. None deletes an entry.
@@ -512,7 +512,7 @@ def _read_file(path: Path, *, last_block_only: bool = False) -> bytes:
         return b""  # The open database has deleted it since we listed the folder.
 
 
-def check_logs(folder: Path) -> None:
+def check_wal_and_manifest(folder: Path) -> None:
     """Check every byte of the logs and of the manifest. Takes about a second for 16 MiB.
 
     Raises:
@@ -523,7 +523,7 @@ def check_logs(folder: Path) -> None:
         _check_log(path.name, _read_file(path))
 
 
-def check_tables(folder: Path, names: Iterable[str]) -> None:
+def check_sstables(folder: Path, names: Iterable[str]) -> None:
     """Check the parts of these tables that reading all entries does not. Takes about a second for ten million entries.
 
     Other tables in the folder are left over from an interrupted compaction. LevelDB deletes them later.
@@ -558,7 +558,7 @@ def _check_log(name: str, data: bytes) -> None:
 def _check_table(name: str, data: bytes) -> None:
     footer = data[-_FOOTER_BYTES:]
     if len(footer) < _FOOTER_BYTES or footer[_HANDLES_BYTES_MAX:] != _TABLE_MAGIC:
-        raise LevelDbFileDamagedError(f"{name}: not a table")
+        raise LevelDbFileDamagedError(f"{name}: not a LevelDB table file")
     meta, at = _handle(footer, 0)
     index, at = _handle(footer, at)
     if (

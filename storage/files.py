@@ -29,7 +29,7 @@ The node then stops, and its operator must check the disk.
 _WHY, _VOTES = "why", "votes"
 
 
-class QuarantineFullError(Exception):
+class LedgerQuarantineFullError(Exception):
     """The quarantine holds the maximum number of damaged ledgers. Check the disk, then empty the folder."""
 
     code = "quarantine.full"
@@ -45,17 +45,17 @@ class QuarantinedLedger:
     """The name of the vote log that belonged to it, which must still exist."""
 
 
-def created_marker(ledger: Path) -> Path:
+def ledger_created_marker_file(ledger: Path) -> Path:
     """Return the path of the file that says that a ledger was created."""
     return ledger.with_name(ledger.name + ".created")
 
 
 def mark_created(ledger: Path, text: str) -> None:
     """Record durably that a ledger was created, so that its loss is noticed."""
-    _write(created_marker(ledger), text)
+    _write(ledger_created_marker_file(ledger), text)
 
 
-def votes_file(data: Path, node_key: bytes) -> Path:
+def vote_log_file(data: Path, node_key: bytes) -> Path:
     """Return the path of a key's vote log. Each key has its own, because a new key has promised nothing."""
     return data / f"votes-{node_key.hex()[:16]}.log"
 
@@ -72,7 +72,7 @@ def are_votes_lost(data: Path, node_key: bytes) -> bool:
 
 
 def _lost_marker(data: Path, node_key: bytes) -> Path:
-    return votes_file(data, node_key).with_suffix(".lost")
+    return vote_log_file(data, node_key).with_suffix(".lost")
 
 
 def pending_transactions_file(ledger: Path) -> Path:
@@ -91,19 +91,19 @@ def move_to_quarantine(ledger: Path, name: str, why: str, votes: str) -> Path:
     ``votes`` is the name of the vote log that belonged to it. The next ledger must remember it too.
 
     Raises:
-        QuarantineFullError: the quarantine is full.
+        LedgerQuarantineFullError: the quarantine is full.
     """
     folder = ledger.with_name("quarantine")
     taken = {kept.name for kept in quarantined_ledgers(ledger)}
     if len(taken) >= QUARANTINES_MAX:
-        raise QuarantineFullError(f"{len(taken)} damaged ledgers are in {folder}")
+        raise LedgerQuarantineFullError(f"{len(taken)} damaged ledgers are in {folder}")
     place = folder / next(each for each in (name, *(f"{name}-{n}" for n in range(2, 99))) if each not in taken)
     make_folder(place)
     _write(place / _VOTES, votes)
     _write(place / _WHY, why)
     if ledger.exists():
         rename_durably(ledger, place / ledger.name)
-    created_marker(ledger).unlink(missing_ok=True)
+    ledger_created_marker_file(ledger).unlink(missing_ok=True)
     sync_folder(ledger.parent)
     return place
 
@@ -115,7 +115,7 @@ def quarantined_ledgers(ledger: Path) -> tuple[QuarantinedLedger, ...]:
     return tuple(QuarantinedLedger(place.name, _read(place / _WHY), _read(place / _VOTES)) for place in places)
 
 
-def replace_ledger(ledger: Path) -> None:
+def replace_ledger_with_snapshot(ledger: Path) -> None:
     """Replace the ledger by the fetched snapshot. The old one is kept until its history is stored again."""
     before = ledger.with_name(ledger.name + ".before")
     if ledger.exists() and before.exists():

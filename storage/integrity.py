@@ -49,22 +49,22 @@ from storage.database import (
     DatabaseCorruptError,
     DatabaseReader,
     LevelDbFileDamagedError,
-    check_logs,
-    check_tables,
+    check_sstables,
+    check_wal_and_manifest,
 )
-from storage.files import created_marker
+from storage.files import ledger_created_marker_file
 from storage.ledger import (
     VOTES,
     BlockCommit,
     ChainHead,
     Ledger,
     LedgerError,
-    check_network,
+    check_ledger_format_and_network,
     check_parent_link,
     head_height,
     load_certified_header,
     load_history_tree,
-    load_state,
+    rebuild_and_verify_state,
 )
 from storage.state import PreparedState
 from storage.vote_log import VoteLog, VoteLogError
@@ -196,7 +196,7 @@ def verify_ledger(
         _check_tables(database)
         reader = database.snapshot()
         _read_everything(reader)
-        check_network(reader, genesis)
+        check_ledger_format_and_network(reader, genesis)
         _check_mark(database.path, genesis)
         height = head_height(reader)
         lowest = load_lowest_height(reader)
@@ -234,20 +234,20 @@ def _finding(error: DatabaseCorruptError) -> IntegrityFinding:
 
 def _check_logs(path: Path) -> None:
     try:
-        check_logs(path)
+        check_wal_and_manifest(path)
     except LevelDbFileDamagedError as error:
         raise DatabaseCorruptError(FILES_AREA, str(error)) from None
 
 
 def _check_mark(path: Path, genesis: Genesis) -> None:
-    created = created_marker(path)  # A copy of the ledger folder alone has no such file.
+    created = ledger_created_marker_file(path)  # A copy of the ledger folder alone has no such file.
     if created.exists() and created.read_bytes() != genesis.chain_id.hex().encode() + b"\n":
         raise DatabaseCorruptError(created.name, "it does not name the network of the ledger")
 
 
 def _check_tables(database: Database) -> None:
     try:
-        check_tables(database.path, database.table_names())
+        check_sstables(database.path, database.table_names())
     except LevelDbFileDamagedError as error:
         raise DatabaseCorruptError(FILES_AREA, str(error)) from None
 
@@ -456,7 +456,7 @@ class SnapshotLedgerVerifier:
         if self._epochs.named_by(height).digest() != head.result.next_validators_hash:
             raise DatabaseCorruptError(AREAS[EPOCH], "the newest validator set differs from the one in the head")
         load_history_tree(self._reader, head)
-        state = load_state(self._reader, self._genesis, head)
+        state = rebuild_and_verify_state(self._reader, self._genesis, head)
         if any(state.get(TRAIL_HEADS.key(patient)) != encode(reached) for patient, reached in self._heads.items()):
             raise DatabaseCorruptError(
                 AREAS[TRAIL], "the audit trail's hash chain does not match its head in the state"

@@ -75,7 +75,7 @@ from storage.database import (
     DatabaseReader,
     HistoryIncompleteError,
 )
-from storage.files import created_marker, make_folder, mark_created
+from storage.files import ledger_created_marker_file, make_folder, mark_created
 from storage.index_store import IndexStore
 from storage.state import PreparedState, State
 from storage.tree_files import BucketHashFile
@@ -160,7 +160,7 @@ class Ledger:
         try:
             _check_beginning(database, genesis, genesis_state)
             head, epochs = _load_head(database, genesis)
-            history, state = load_history_tree(database, head), open_state(database, genesis, head)
+            history, state = load_history_tree(database, head), resume_or_rebuild_state(database, genesis, head)
             return cls(database, head, epochs, history, state)
         except BaseException:
             database.close()
@@ -318,7 +318,7 @@ class Ledger:
         return self._held(height).encoded_block(height)
 
     def encoded_whole_block(self, height: int) -> bytes:
-        """Return a block above height 0 as an encoded ``PastBlock``, for a node that lacks its history."""
+        """Return a block above height 0 as an encoded ``BackfillBlock``, for a node that lacks its history."""
         return self._held(height).encoded_whole_block(height)
 
     def outcome(self, height: int, index: int) -> Outcome:
@@ -454,7 +454,7 @@ def _open_database(path: Path, genesis: Genesis, genesis_state: Mapping[bytes, b
         LedgerFormatError: another version of this program wrote it.
         DatabaseError: it is damaged, in use or lost.
     """
-    created = created_marker(path)
+    created = ledger_created_marker_file(path)
     make_folder(path.parent)
     database = Database.open(path, create=not created.exists())
     try:
@@ -462,7 +462,7 @@ def _open_database(path: Path, genesis: Genesis, genesis_state: Mapping[bytes, b
             if database.get(META + b"format") is None:
                 _begin(database, genesis, genesis_state)
             mark_created(path, genesis.chain_id.hex())
-        check_network(database, genesis)
+        check_ledger_format_and_network(database, genesis)
     except BaseException:
         database.close()
         raise
@@ -489,7 +489,7 @@ def stage_genesis(batch: Any, genesis: Genesis, state_root: bytes) -> None:
     batch.put(META + b"network", encode(_Network(genesis.body.name, genesis.chain_id)))
 
 
-def check_network(reader: DatabaseReader, genesis: Genesis) -> None:
+def check_ledger_format_and_network(reader: DatabaseReader, genesis: Genesis) -> None:
     """Check that a ledger has this layout and belongs to this network.
 
     Raises:
@@ -623,7 +623,7 @@ def load_history_tree(reader: DatabaseReader, head: ChainHead) -> Frontier:
     return history
 
 
-def load_state(reader: DatabaseReader, genesis: Genesis, head: ChainHead) -> State:
+def rebuild_and_verify_state(reader: DatabaseReader, genesis: Genesis, head: ChainHead) -> State:
     """Build the tree of the state from all stored entries, and compare it with the certified root.
 
     Raises:
@@ -635,7 +635,7 @@ def load_state(reader: DatabaseReader, genesis: Genesis, head: ChainHead) -> Sta
     return state
 
 
-def open_state(database: Database, genesis: Genesis, head: ChainHead) -> State:
+def resume_or_rebuild_state(database: Database, genesis: Genesis, head: ChainHead) -> State:
     """Continue with the saved bucket hashes if the head's certificate covers them. Otherwise read the whole state.
 
     Raises:
@@ -644,7 +644,7 @@ def open_state(database: Database, genesis: Genesis, head: ChainHead) -> State:
     kept = BucketHashFile(database.path)
     state = State.resume(database, genesis.body.tree_depth, kept, head.result.state_root, head.header.version)
     if state is None:
-        state = load_state(database, genesis, head)
+        state = rebuild_and_verify_state(database, genesis, head)
         state.keep_hashes(kept)
         if head.height:
             # All of the state was read. Little of that is needed again soon.

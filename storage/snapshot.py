@@ -70,9 +70,9 @@ from storage.database import (
     TX_INDEX,
     Database,
     DatabaseCorruptError,
-    DatabaseLostError,
+    DatabaseMissingError,
 )
-from storage.ledger import VOTES, Ledger, LedgerError, check_network, genesis_root, stage_genesis
+from storage.ledger import VOTES, Ledger, LedgerError, check_ledger_format_and_network, genesis_root, stage_genesis
 
 PARTS_MAX = 4096
 VALUE_BYTES_MAX = 1 << 20
@@ -86,7 +86,7 @@ _FOUNDATION_BYTES_MAX = (
 )
 
 
-class SnapshotError(Exception):
+class SnapshotVerificationError(Exception):
     """Data of a snapshot does not match its certificate."""
 
     code = "snapshot.invalid"
@@ -129,26 +129,26 @@ def verify_manifest(manifest: SnapshotManifest, genesis: Genesis) -> Epochs:
     """Verify a manifest by its certificate. Return the chain of epochs, verified from genesis on.
 
     Raises:
-        SnapshotError: names the wrong part.
+        SnapshotVerificationError: names the wrong part.
     """
     header, result, certificate = manifest.header, manifest.result, manifest.certificate
     try:
         epochs = load_epochs(manifest.epochs, genesis)
         verify_certificate(certificate, VoteType.COMMIT, genesis.chain_id, epochs.of(certificate.epoch))
     except (CertificateError, EpochError) as error:
-        raise SnapshotError(str(error)) from None
+        raise SnapshotVerificationError(str(error)) from None
     if not certified(header, result, certificate):
-        raise SnapshotError("the certificate belongs to another block or result")
+        raise SnapshotVerificationError("the certificate belongs to another block or result")
     if epochs.newest.digest() != result.next_validators_hash:
-        raise SnapshotError("the chain of epochs does not lead to the next validators")
+        raise SnapshotVerificationError("the chain of epochs does not lead to the next validators")
     if len(manifest.peaks) != header.height.bit_count():
-        raise SnapshotError("the history does not reach the block")
+        raise SnapshotVerificationError("the history does not reach the block")
     if Frontier(header.height, manifest.peaks).root() != header.history_root:
-        raise SnapshotError("the history is not what the header covers")
+        raise SnapshotVerificationError("the history is not what the header covers")
     if len(manifest.parts) != part_count(genesis.body.tree_depth) * HASH_BYTES:
-        raise SnapshotError("the number of chunks is wrong for this network")
+        raise SnapshotVerificationError("the number of chunks is wrong for this network")
     if root_of_parts(manifest.parts) != result.state_root:
-        raise SnapshotError("the chunks are not those of the certified state")
+        raise SnapshotVerificationError("the chunks are not those of the certified state")
     return epochs
 
 
@@ -286,7 +286,7 @@ class IncomingSnapshot:
         """Verify chunks by their hashes and write them.
 
         Raises:
-            SnapshotError: a chunk does not match the manifest. Nothing was written.
+            SnapshotVerificationError: a chunk does not match the manifest. Nothing was written.
         """
         foundation, batch = self._foundation(), self._database.batch()
         for part, entries in parts.items():
@@ -318,14 +318,14 @@ class IncomingSnapshot:
         """Verify lists of seen ids with the complete state, and write them.
 
         Raises:
-            SnapshotError: a list does not match the state, or the lists are not in order. Nothing was written.
+            SnapshotVerificationError: a list does not match the state, or lists are out of order. Nothing was written.
         """
         batch, last = self._database.batch(), self.last_seen
         for each in lists:
             ids = [each.ids[at : at + ID_BYTES] for at in range(0, len(each.ids), ID_BYTES)]
             stated = self._database.get(STATE + sha256(seen_key(each.minute, each.height)).digest())
             if (each.minute, each.height) <= last or stated != seen_digest(ids):
-                raise SnapshotError("a list of seen ids does not match its digest in the state")
+                raise SnapshotVerificationError("a list of seen ids does not match its digest in the state")
             last = (each.minute, each.height)
             batch.put(SEEN + each.minute.to_bytes(8, "big") + height_key(each.height), each.ids)
             for tx_id in ids:
@@ -381,9 +381,9 @@ def is_snapshot_complete(path: Path, genesis: Genesis) -> bool:
         with closing(Database.open(path)) as database:
             if database.get(META + b"format") is None:
                 return False
-            check_network(database, genesis)
+            check_ledger_format_and_network(database, genesis)
             return True
-    except (DatabaseCorruptError, DatabaseLostError, LedgerError):
+    except (DatabaseCorruptError, DatabaseMissingError, LedgerError):
         shutil.rmtree(path)
         return False
 
@@ -397,11 +397,11 @@ def _check_part(part: int, entries: Iterable[tuple[bytes, bytes]], manifest: Sna
     leaves: dict[bytes, bytes] = {}
     for key_hash, value in entries:
         if key_hash <= last or int.from_bytes(key_hash[:3], "big") >> shift != part:
-            raise SnapshotError("the entries of a chunk are not in order, or belong to another chunk")
+            raise SnapshotVerificationError("the entries of a chunk are not in order, or belong to another chunk")
         leaves[key_hash] = entry_leaf(key_hash, sha256(value).digest())
         last = key_hash
     if part_root(leaves, depth, splits=manifest.header.version >= SPLITS_SINCE) != manifest.part_hash(part):
-        raise SnapshotError("a chunk does not match its certified hash")
+        raise SnapshotVerificationError("a chunk does not match its certified hash")
 
 
 # --- Adding and pruning the blocks below a snapshot -------------------------------------------------------------------
@@ -418,7 +418,7 @@ _Envelope = Annotated[bytes, msgspec.Meta(max_length=ENVELOPE_BYTES_MAX)]
 _Outcome = Annotated[bytes, msgspec.Meta(max_length=OUTCOME_BYTES_MAX)]
 
 
-class PastBlock(Value, frozen=True):
+class BackfillBlock(Value, frozen=True):
     """A committed block with its outcomes, as it is sent to a node that cannot execute it."""
 
     header: Header
@@ -428,7 +428,7 @@ class PastBlock(Value, frozen=True):
     outcomes: Annotated[tuple[_Outcome, ...], msgspec.Meta(max_length=2 * BLOCK_TX_MAX)]
 
 
-PAST_BLOCK: Form[PastBlock] = Form(PastBlock, PAST_BLOCK_BYTES_MAX)
+PAST_BLOCK: Form[BackfillBlock] = Form(BackfillBlock, PAST_BLOCK_BYTES_MAX)
 
 
 class HistoryMismatchError(Exception):
@@ -438,7 +438,7 @@ class HistoryMismatchError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class VerifiedBlock:
+class VerifiedBackfillBlock:
     """A verified past block, with its transactions and outcomes decoded."""
 
     block: Block
@@ -446,7 +446,7 @@ class VerifiedBlock:
     outcomes: tuple[Outcome, ...]
 
 
-def check_past_block(data: bytes, link: tuple[bytes, bytes] | None, epochs: Epochs) -> VerifiedBlock:
+def verify_backfill_block(data: bytes, link: tuple[bytes, bytes] | None, epochs: Epochs) -> VerifiedBackfillBlock:
     """Verify untrusted bytes. ``link`` contains the digests of header and result that the block above names.
 
     Without it, any block that a quorum has certified is accepted.
@@ -472,7 +472,9 @@ def check_past_block(data: bytes, link: tuple[bytes, bytes] | None, epochs: Epoc
         outcomes = tuple(OUTCOME.decode(outcome) for outcome in past.outcomes)
     except (DecodeError, CertificateError, EpochError) as error:
         raise HistoryMismatchError(str(error)) from None
-    return VerifiedBlock(Block(header, past.envelopes, certificate, result, past.outcomes), transactions, outcomes)
+    return VerifiedBackfillBlock(
+        Block(header, past.envelopes, certificate, result, past.outcomes), transactions, outcomes
+    )
 
 
 def backfill_block(ledger: Ledger, block: Block, ids: Sequence[bytes], trail: Sequence[tuple[bytes, int]]) -> None:

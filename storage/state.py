@@ -30,7 +30,7 @@ from caretrace.merkle.state_tree import (
 )
 from caretrace.protocol.declaring import Layer
 from caretrace.protocol.receipt import StateEntry, StateProof
-from storage.database import AREAS, STATE, DatabaseCorruptError, DatabaseReader, stage_all
+from storage.database import AREAS, STATE, DatabaseCorruptError, DatabaseReader, add_entries_to_batch
 from storage.subtrees import SubtreeStore, TreeUpgradeHashCache, check_subtree_hash, compute_subtrees
 from storage.tree_files import BucketHashFile
 
@@ -301,7 +301,7 @@ class State:
             changed = prepared.tree.levels[0]
             changed = changed if prepared.base is self._tree else {**prepared.base.hashes(), **changed}
             self._kept.append(changed, sync=self._subtrees.is_large)
-        stage_all(batch, STATE, [dict(zip(prepared.key_hashes, prepared.writes.values(), strict=True))])
+        add_entries_to_batch(batch, STATE, [dict(zip(prepared.key_hashes, prepared.writes.values(), strict=True))])
 
     def apply(self, prepared: PreparedState) -> None:
         """Make the prepared state the current one, after its batch was written."""

@@ -42,7 +42,7 @@ from testnet.machine import (
     MachineProfile,
     cpu_seconds,
     describe_machine,
-    disk_bytes,
+    mean_ledger_size_bytes,
     measure_signature_rate,
     memory_mib,
 )
@@ -429,7 +429,7 @@ def _measure(cluster: Cluster, machine: MachineProfile, plan: LoadPlan) -> dict[
     load = LoadState(people=_populate(nodes, genesis, plan.signers), genesis=genesis, nodes=nodes)
     speed = f" at {plan.rate:g} a second" if plan.rate else ", as fast as possible"
     _tell(f"warming up for {plan.warm_up_s:g} s, then measuring for {plan.seconds:g} s{speed}")
-    before, disk_before = list(map(_read_usage, nodes, cluster.places)), disk_bytes(cluster)
+    before, disk_before = list(map(_read_usage, nodes, cluster.places)), mean_ledger_size_bytes(cluster)
     rate_before = measure_signature_rate()
     run = partial(run_paced_load, load, plan.rate) if plan.rate else partial(run_saturating_load, load)
     window, latencies_ms = measure_under_load(load, cluster.places, run, plan.warm_up_s, plan.seconds)
@@ -445,7 +445,7 @@ def _measure(cluster: Cluster, machine: MachineProfile, plan: LoadPlan) -> dict[
         "offered": load.offered,
         "latency_ms": _quantiles(latencies_ms),
         "rss_mib": max(memory_mib(place.pid, "VmRSS") for place in cluster.places),
-        "disk_bytes_per_tx": int(whole[0].per_tx(disk_bytes(cluster) - disk_before)),
+        "disk_bytes_per_tx": int(whole[0].per_tx(mean_ledger_size_bytes(cluster) - disk_before)),
         "verify_per_second_one_core": rate_before,
         "verify_per_second_after": rate_after,
         "share_of_verify_bound": round(fields["committed_per_second"] / verify_bound, 3),

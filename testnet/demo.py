@@ -333,7 +333,7 @@ class DemoStory:
 
     def kill_the_primary(self) -> Path:
         """Kill the primary while transactions are sent; the others continue, and nothing is missing afterwards."""
-        flow = BackgroundGrants(
+        flow = ConsentGrantLoadGenerator(
             genesis=self.genesis, patients=[self._person(name) for name in self.names], nodes=self.nodes
         )
         flow.start()
@@ -451,7 +451,7 @@ _ROLES = ("physician", "nurse", "pharmacist")
 
 
 @dataclass(slots=True, kw_only=True)
-class BackgroundGrants:
+class ConsentGrantLoadGenerator:
     """Submits grants in the background until it is stopped; nodes that do not answer are skipped."""
 
     genesis: Genesis

@@ -100,7 +100,7 @@ def memory_mib(pid: int | None, kind: str) -> int:
     return int(Path(f"/proc/{pid}/status").read_text().partition(f"{kind}:")[2].split()[0]) // 1024
 
 
-def disk_bytes(cluster: Cluster) -> int:
+def mean_ledger_size_bytes(cluster: Cluster) -> int:
     """Return the size of a node's ledger on disk, on average."""
     sizes = [
         sum(file.stat().st_size for file in (place.home / "data" / "ledger").rglob("*") if file.is_file())

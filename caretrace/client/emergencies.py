@@ -13,7 +13,7 @@ from caretrace.client.lookup import current_members, fetch_person
 from caretrace.client.provisions import parse_category
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
-from caretrace.client.times import datetime_from_ms, rfc3339
+from caretrace.client.times import datetime_from_ms, rfc3339_from_ms
 from caretrace.client.wallet import Key
 from caretrace.client.writing import PreparedTransaction
 from caretrace.keys.did import encode_did
@@ -41,7 +41,7 @@ def find_open_emergency(
     """
     query = {"practitioner": encode_did(practitioner), "open": "true"}
     # The ledger's time does not advance while nobody writes to it.
-    wanted, now = set(categories or EMERGENCY_CATEGORIES), rfc3339(int(time.time() * 1000))
+    wanted, now = set(categories or EMERGENCY_CATEGORIES), rfc3339_from_ms(int(time.time() * 1000))
     for emergency in session.node.get(EMERGENCIES.path(), EmergencyPage, **query).cases:
         is_live = now < min(emergency.until, emergency.review_by)
         if is_live and emergency.patient == encode_did(patient) and wanted <= set(emergency.categories):

@@ -29,7 +29,7 @@ from caretrace.client.reading import (
     ReadRequest,
     Writable,
     build_unconfirmed_reading,
-    decrypt_to,
+    decrypt_and_verify_record,
     fetch_record_commitment,
     read_record,
     require_creating_transaction_id,
@@ -217,11 +217,11 @@ class BatchRecordReader:
         wrapped_key = from_hex(read.sealed_key)
         data_key = unwrap_record_key(session, sealing_secret, wrapped_key, permit, commitment, self._key)
         if read.content is not None:
-            done = decrypt_to(session.feedback, BytesIO(read.content), data_key, commitment, out)
+            done = decrypt_and_verify_record(session.feedback, BytesIO(read.content), data_key, commitment, out)
         else:
             with open_resumable_download(read.record, out if isinstance(out, Path) else None) as ciphertext:
                 fetch_ciphertext(session.node, read.access, ciphertext, session.timeout_s)
-                done = decrypt_to(session.feedback, ciphertext, data_key, commitment, out)
+                done = decrypt_and_verify_record(session.feedback, ciphertext, data_key, commitment, out)
         return done, commitment_key(data_key)
 
 

@@ -18,7 +18,7 @@ from caretrace.client.outbox import Outbox, OutboxEntry
 from caretrace.client.receipts import fetch_receipt
 from caretrace.client.sending import LIFETIME_S, adding_transaction_id_to_errors, send, sign
 from caretrace.client.session import Session
-from caretrace.client.times import rfc3339
+from caretrace.client.times import rfc3339_from_ms
 from caretrace.client.wallet import Key, Wallet
 from caretrace.keys.did import encode_did
 from caretrace.keys.keyfile import KeyFileError
@@ -354,7 +354,7 @@ def _status_sentence(session: Session, entry: OutboxEntry) -> str:
 
 def format_retry_advice(entry: OutboxEntry) -> str:
     """Say what becomes of a transaction that was not committed in time."""
-    until = rfc3339(entry.transaction.body.not_after_s * 1000)
+    until = rfc3339_from_ms(entry.transaction.body.not_after_s * 1000)
     kept_here = "Your wallet keeps it, and your next command sends it again."
     if is_lasting(entry.call) or isinstance(entry.call, Grant):
         kept_here += " Repeating this command does no harm."
@@ -455,7 +455,7 @@ def outbox_entry_fields(wallet: Wallet, entry: OutboxEntry) -> dict[str, Any]:
         "method": entry.transaction.method.name,
         "what": _what(wallet, entry),
         "signer": entry.signer or None,
-        "asked": rfc3339(entry.asked_s * 1000),
-        "valid_until": rfc3339(entry.transaction.body.not_after_s * 1000),
+        "asked": rfc3339_from_ms(entry.asked_s * 1000),
+        "valid_until": rfc3339_from_ms(entry.transaction.body.not_after_s * 1000),
         "reason": entry.reason or None,
     }

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 _LAST_S = 253_402_300_799
 
 
-def rfc3339(time_ms: int) -> str:
+def rfc3339_from_ms(time_ms: int) -> str:
     """Write a time in milliseconds since 1970 as RFC 3339 UTC, at most the end of the year 9999."""
     return format_rfc3339(datetime_from_ms(time_ms))
 

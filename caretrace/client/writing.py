@@ -24,7 +24,7 @@ from caretrace.client.resending import (
 )
 from caretrace.client.sending import adding_transaction_id_to_errors, encode_transaction_body, send, sign
 from caretrace.client.session import Session
-from caretrace.client.times import rfc3339
+from caretrace.client.times import rfc3339_from_ms
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import Value
@@ -167,7 +167,7 @@ def _send_or_resend(session: Session, resending: OutboxSender, new: OutboxEntry,
         if earlier.state == "waiting" and earlier.reason:
             raise CareTraceError("tx.not_committed", earlier.reason, transaction=earlier.id)
         if earlier.state == "waiting" or (earlier.state == "done" and resending.still_counts(earlier)):
-            asked = rfc3339(earlier.asked_s * 1000)
+            asked = rfc3339_from_ms(earlier.asked_s * 1000)
             session.feedback.note(f"this repeats your command of {asked}, and makes no second transaction")
             return earlier
         resending.outbox.remove(earlier)

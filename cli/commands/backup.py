@@ -21,7 +21,7 @@ from cli.layout import format_fields, format_table
 from cli.options import FILE, FOLDER, INPUT_FOLDER, new_passphrase_options, passphrase_option
 from cli.passphrases import CliPassphraseSource
 from cli.progress import Progress
-from cli.session import load_usable_config, resolve_home
+from cli.session import load_config_file_or_running, resolve_home
 from cli.summary import StatusMark, format_count, format_size
 from cli.times import AGO
 from node.config import BucketSettings, Config, ConfigError
@@ -35,7 +35,7 @@ from node.hospital.backup.sets import (
     BackupError,
     BackupFolder,
     archive_name_to_home_path,
-    time_of_set,
+    backup_set_start_time,
     write_backup_status,
 )
 from node.hospital.vault.errors import VaultError
@@ -120,7 +120,7 @@ def back_up_node(
     pause or a jump of the clock counts as one day, or as the usual time between your backups if that is longer.
     """
     place = resolve_home(home)
-    config = load_usable_config(place)
+    config = load_config_file_or_running(place)
     if upload and not config.backup_bucket:
         raise usage_error(f"--upload requires the setting backup_bucket in {place.config_file}")
     now = datetime.now(UTC)
@@ -289,13 +289,13 @@ def list_backups(folder: Path | None, home: Path | None) -> CommandResult:
 
 
 def _configured_folder(home: Home) -> Path:
-    if not (folder := load_usable_config(home).backup_folder):
+    if not (folder := load_config_file_or_running(home).backup_folder):
         raise usage_error(f"{home.config_file} has no backup_folder", "name the folder: caretrace backup list FOLDER")
     return home.resolve(folder)
 
 
 def _describe_set(backups: BackupFolder, name: str, later: Sequence[str]) -> dict[str, Any]:
-    fields = {"backup": name, "time": f"{time_of_set(name):%Y-%m-%dT%H:%M:%SZ}"}
+    fields = {"backup": name, "time": f"{backup_set_start_time(name):%Y-%m-%dT%H:%M:%SZ}"}
     try:
         content, missing = backups.load(name), backups.missing_files(name)
     except BackupError as error:

@@ -24,7 +24,7 @@ from caretrace.answers.status import Peer, ProtocolVersions, Status
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json, convert_response
 from caretrace.client.session import Session
-from caretrace.client.times import rfc3339
+from caretrace.client.times import rfc3339_from_ms
 from caretrace.hosts import is_loopback
 from caretrace.keys.keyfile import KeyFileError, KeyFileNotPrivateError, load_key_file
 from caretrace.keys.private_file import rights_of_others
@@ -461,7 +461,7 @@ def _stopped(home: Home) -> DiagnosticFinding:
     ending = last_node_failure(home)
     if ending is None:
         return DiagnosticFinding("node", "doubtful", "it does not run", start)
-    found = f"it stopped at {rfc3339(ending.time_ms)}: {ending.code}: {ending.message}"
+    found = f"it stopped at {rfc3339_from_ms(ending.time_ms)}: {ending.code}: {ending.message}"
     return DiagnosticFinding("node", "bad", found, ending.hint or start)
 
 
@@ -476,7 +476,7 @@ def _missed_upgrade(home: Home, config: Config) -> Iterator[DiagnosticFinding]:
         yield DiagnosticFinding("ledger", "bad", str(error), "start the node: it fetches a damaged ledger again")
         return
     if upgrade is not None:
-        since = f"the network follows protocol version {upgrade.version} since {rfc3339(upgrade.at_ms)}"
+        since = f"the network follows protocol version {upgrade.version} since {rfc3339_from_ms(upgrade.at_ms)}"
         found = f"{since}, and this node has no block of it: an older release stops there"
         yield DiagnosticFinding("protocol", "doubtful", found, how_to_support(upgrade.version))
 
@@ -575,11 +575,13 @@ def check_log_source_states(config: Config, states: Sequence[SourceState], now_m
         usual = SILENT_HOURS_OF_TABLES if settings.columns else SILENT_HOURS
         hours = usual if settings.silent_hours is None else settings.silent_hours
         if state and state.refused_ms and now_ms - state.refused_ms < 24 * _HOUR_MS:
-            found = f"an event of {name} was refused at {rfc3339(state.refused_ms)} ({state.refused} so far)"
+            found = f"an event of {name} was refused at {rfc3339_from_ms(state.refused_ms)} ({state.refused} so far)"
             yield "doubtful", f"{found}: {state.refusal}", f"patients do not see these accesses: {page}"
         gaps = [each for each in state.gaps if now_ms - each.to_ms < 24 * _HOUR_MS] if state else []
         for gap in gaps[:_GAPS_SHOWN]:
-            found = f"events of {name} from {rfc3339(gap.from_ms)} to {rfc3339(gap.to_ms)} may be missing"
+            found = (
+                f"events of {name} from {rfc3339_from_ms(gap.from_ms)} to {rfc3339_from_ms(gap.to_ms)} may be missing"
+            )
             yield "doubtful", f"{found}: {GAP_CAUSES[gap.cause]}", f"unless it has sent them later, import them: {page}"
         if len(gaps) > _GAPS_SHOWN:
             yield "doubtful", f"{name} had {len(gaps)} gaps within a day", f"GET {SOURCES} lists them"
@@ -589,4 +591,4 @@ def check_log_source_states(config: Config, states: Sequence[SourceState], now_m
             found = f"{name} has been silent for {(now_ms - state.delivered_ms) // _HOUR_MS} hours"
             yield "doubtful", found, "check that system and the gateway; if this is normal, raise its silent_hours"
         else:
-            yield "good", f"{name} last delivered at {rfc3339(state.delivered_ms)}", ""
+            yield "good", f"{name} last delivered at {rfc3339_from_ms(state.delivered_ms)}", ""

@@ -9,7 +9,7 @@ from caretrace.operations.operation import NoQuestion
 from cli.command import CommandGroup, CommandResult
 from cli.layout import format_fields, format_table, short_id
 from cli.lookup import find_equivocation_evidence
-from cli.options import normalise_case, with_read_only_session
+from cli.options import normalise_id_or_member_name, with_read_only_session
 from cli.summary import StatusMark, Summary, format_count, format_local_time
 
 
@@ -30,7 +30,7 @@ def list_equivocation_evidence(session: Session) -> CommandResult:
 
 
 @evidence.command("show", example="caretrace evidence show e-5f3a --node north")
-@click.argument("which", metavar="EVIDENCE", type=normalise_case)
+@click.argument("which", metavar="EVIDENCE", type=normalise_id_or_member_name)
 @with_read_only_session
 def show_equivocation_evidence(session: Session, which: str) -> CommandResult:
     """Show the evidence against a member.

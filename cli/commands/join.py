@@ -17,7 +17,7 @@ from caretrace.protocol.invite import (
     load_invite,
 )
 from caretrace.protocol.versions import RELEASED
-from cli.command import CliCommand, CommandResult, read_input
+from cli.command import CliCommand, CommandResult, read_file_bounded
 from cli.commands.members.invite import format_invite_fingerprint, invite_fields
 from cli.founding.admission import await_invite
 from cli.founding.ceremony import join_founding
@@ -63,7 +63,7 @@ def join_network(invite_file: Path | None, waits: bool, options: NewHospitalOpti
     if invite_file is None:
         return _join_later(options)
     is_typed = is_invitation(str(invite_file)) and not os.path.exists(invite_file)
-    data = str(invite_file).encode() if is_typed else read_input(invite_file, INVITE_BYTES_MAX)
+    data = str(invite_file).encode() if is_typed else read_file_bounded(invite_file, INVITE_BYTES_MAX)
     if not is_invitation(text := data.decode(errors="replace")):
         return _join_with_file(data, options)
     invitation = read_invitation(text, "founding")

@@ -22,7 +22,7 @@ from caretrace.protocol.people import (
 from cli.command import CommandGroup, CommandResult
 from cli.layout import format_fields, format_table
 from cli.lookup import with_remaining_delegations
-from cli.options import FILE, new_passphrase_options, wallet_command, with_signing_session
+from cli.options import FILE, new_passphrase_options, with_offline_wallet, with_signing_session
 from cli.passphrases import CliPassphraseSource
 from cli.summary import format_count
 
@@ -43,7 +43,7 @@ def key() -> None:
     show_default=True,
     help="The person's role.",
 )
-@wallet_command
+@with_offline_wallet
 @new_passphrase_options
 def create_personal_keys(
     wallet: Wallet, name: str, kind: Kind, passphrases: CliPassphraseSource, no_passphrase: bool
@@ -79,7 +79,7 @@ def create_signing_officer_key(path: Path, passphrases: CliPassphraseSource, no_
 
 
 @key.command("list", example="caretrace key list")
-@wallet_command
+@with_offline_wallet
 def list_keys(wallet: Wallet) -> CommandResult:
     """List the keys in the wallet, and the names it has for others."""
     rows: list[dict[str, str | None]] = []
@@ -102,7 +102,7 @@ def list_keys(wallet: Wallet) -> CommandResult:
 
 @key.command("show", example="caretrace key show pia")
 @click.argument("who", metavar="NAME")
-@wallet_command
+@with_offline_wallet
 def show_public_key(wallet: Wallet, who: str) -> CommandResult:
     """Show the public part of a key, or the DID for a name."""
     if is_did(who) or wallet.knows_keys(who):
@@ -114,7 +114,7 @@ def show_public_key(wallet: Wallet, who: str) -> CommandResult:
 @key.command("export", example="caretrace key export pia --out /media/stick/pia.key")
 @click.argument("who", metavar="NAME")
 @click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [NAME.key]")
-@wallet_command
+@with_offline_wallet
 def export_key_file(wallet: Wallet, who: str, out: Path | None) -> CommandResult:
     """Copy a key file out of the wallet. It stays encrypted."""
     found = wallet.key(who)
@@ -130,7 +130,7 @@ def export_key_file(wallet: Wallet, who: str, out: Path | None) -> CommandResult
 )
 @click.argument("source", metavar="FILE|DID")
 @click.option("--name", help="Its name in the wallet.  [the file's]")
-@wallet_command
+@with_offline_wallet
 def import_key(wallet: Wallet, source: str, name: str | None) -> CommandResult:
     """Add a key file to the wallet, or a name for somebody's DID."""
     if is_did(source):

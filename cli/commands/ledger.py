@@ -20,7 +20,7 @@ from caretrace.operations.ledger import BLOCK, PRUNE_LEDGER, TRANSACTION, VERIFY
 from caretrace.operations.node import STATUS
 from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX
-from cli.command import CommandGroup, CommandResult, print_result, read_input, wants_json
+from cli.command import CommandGroup, CommandResult, print_result, read_file_bounded, wants_json
 from cli.home import chown_new_files_to_owner
 from cli.layout import format_fields, format_table, is_brief, printable, short_id
 from cli.options import FILE, INPUT, INPUT_FOLDER, with_read_only_session
@@ -197,7 +197,7 @@ def verify_ledger_folder(data: Path, genesis: Path) -> LedgerReport:
     Raises:
         CareTraceError: there is no ledger, it is another network's, or its node runs.
     """
-    content = read_input(genesis, GENESIS_BYTES_MAX)
+    content = read_file_bounded(genesis, GENESIS_BYTES_MAX)
     # Imported late: it loads the contracts and LevelDB, which no other command needs.
     from node.runtime import ledger as stored_ledger
 

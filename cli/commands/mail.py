@@ -16,7 +16,7 @@ from caretrace.operations.people import OfPerson
 from cli.command import CommandGroup, CommandResult
 from cli.layout import format_fields, printable
 from cli.options import with_read_only_session, with_signing_session
-from cli.session import home_of_node, load_usable_config
+from cli.session import home_of_node, load_config_file_or_running
 from node.hospital.mail.messages import (
     MailError,
     MessageRefusedError,
@@ -117,7 +117,7 @@ def _shown(found: MailAddresses) -> CommandResult:
 @with_read_only_session
 def send_test(session: Session, address: str) -> CommandResult:
     """Send a test message with the settings in a node's home. The node need not be running."""
-    config = load_usable_config(home_of_node(session))
+    config = load_config_file_or_running(home_of_node(session))
     server = SmtpMailSender(home_of_node(session), config.mail, session.timeout_s)
     try:
         to = parse_email_address(address)

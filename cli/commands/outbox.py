@@ -15,11 +15,11 @@ from caretrace.client.resending import (
     unfinished_outbox_entries,
 )
 from caretrace.client.session import Session
-from caretrace.client.times import rfc3339
+from caretrace.client.times import rfc3339_from_ms
 from caretrace.client.wallet import Wallet
 from cli.command import CommandGroup, CommandResult
 from cli.layout import format_table, shorten_ids_and_times
-from cli.options import normalise_case, wallet_command, with_outbox_session
+from cli.options import normalise_id_or_member_name, with_offline_wallet, with_outbox_session
 from cli.summary import format_count
 
 _STATUSES = {"waiting": NOT_YET, "done": "in force", "failed": "failed"}
@@ -32,7 +32,13 @@ def format_outbox_table(wallet: Wallet, entries: Sequence[OutboxEntry]) -> str:
         return "sent, not confirmed" if kept.state == "waiting" and not kept.is_late else _STATUSES[kept.state]
 
     rows = [
-        [kept.id[:16], status(kept), describe_outbox_entry(wallet, kept), rfc3339(kept.asked_s * 1000), kept.reason]
+        [
+            kept.id[:16],
+            status(kept),
+            describe_outbox_entry(wallet, kept),
+            rfc3339_from_ms(kept.asked_s * 1000),
+            kept.reason,
+        ]
         for kept in entries
     ]
     return format_table(["TRANSACTION", "STATUS", "WHAT", "SINCE", "WHY"], rows, "nothing is pending")
@@ -44,14 +50,14 @@ def outbox() -> None:
 
 
 @outbox.command("list", example="caretrace outbox list")
-@wallet_command
+@with_offline_wallet
 def list_outbox_transactions(wallet: Wallet) -> CommandResult:
     """List pending transactions, and those that failed in the last week. This needs no node."""
     return _outbox_output(wallet, unfinished_outbox_entries(wallet))
 
 
 @outbox.command("send", example="caretrace outbox send --node north\ncaretrace outbox send 3fa9 --node south")
-@click.argument("call_id", metavar="[TXID]", required=False, type=normalise_case)
+@click.argument("call_id", metavar="[TXID]", required=False, type=normalise_id_or_member_name)
 @with_outbox_session
 def submit_pending_transactions(session: Session, call_id: str | None) -> CommandResult:
     """Submit the pending transactions, and wait until they are committed.
@@ -69,8 +75,8 @@ def submit_pending_transactions(session: Session, call_id: str | None) -> Comman
 
 
 @outbox.command("drop", example="caretrace outbox drop 3fa9")
-@click.argument("call_id", metavar="TXID", type=normalise_case)
-@wallet_command
+@click.argument("call_id", metavar="TXID", type=normalise_id_or_member_name)
+@with_offline_wallet
 def drop_transaction(wallet: Wallet, call_id: str) -> CommandResult:
     """Drop a transaction: this wallet no longer sends it, and does not sign it again.
 
@@ -80,7 +86,7 @@ def drop_transaction(wallet: Wallet, call_id: str) -> CommandResult:
     Outbox(wallet.outbox).remove(kept)
     call, text, not_after_s = describe_outbox_entry(wallet, kept), "", kept.transaction.body.not_after_s
     if kept.state == "waiting":
-        until = f", or until {rfc3339(not_after_s * 1000)}" if not_after_s >= time.time() else ""
+        until = f", or until {rfc3339_from_ms(not_after_s * 1000)}" if not_after_s >= time.time() else ""
         text += f"\nIf a node has received it, it may have come into force already{until}."
         text += f" To find out: caretrace ledger tx {kept.id[:16]}"
     done = CommandResult(outbox_entry_fields(wallet, kept) | {"status": "dropped"}, f"dropped: {call}{text}")

@@ -16,9 +16,9 @@ from caretrace.protocol.people import (
 )
 from cli.command import CommandGroup, CommandResult
 from cli.commands.patient.patient import show_person
-from cli.commands.staff import change_staff, check_staff_text
+from cli.commands.staff import change_staff, check_staff_name_or_contact
 from cli.layout import format_table
-from cli.options import normalise_case, scoped_to_member, with_read_only_session, with_transaction_session
+from cli.options import normalise_id_or_member_name, scoped_to_member, with_read_only_session, with_transaction_session
 from cli.summary import format_count
 from cli.times import END, MOMENT
 from cli.writing import submit_payload, submit_prepared
@@ -46,7 +46,7 @@ def enrol_practitioner(
     if name is not None and not session.waits:
         raise usage_error("--name cannot be combined with --no-wait", "name them later: caretrace staff name")
     if name is not None:
-        check_staff_text(name)  # Before the enrolment, which would stay without the name.
+        check_staff_name_or_contact(name)  # Before the enrolment, which would stay without the name.
     call = prepare_enrolment(session, who, role, from_s, until_s)
     enrolled = submit_prepared(session, call, lambda made: {"practitioner": made.did})
     if name is not None:
@@ -74,7 +74,9 @@ def revoke_enrolment(session: Session, who: str) -> CommandResult:
 
 
 @practitioner.command("list", example="caretrace practitioner list --node south")
-@click.option("--member", metavar="NAME", type=normalise_case, help="Who enrolled them.  [the node's member]")
+@click.option(
+    "--member", metavar="NAME", type=normalise_id_or_member_name, help="Who enrolled them.  [the node's member]"
+)
 @with_read_only_session
 def list_practitioners(session: Session, member: str | None) -> CommandResult:
     """List a member's practitioners, the newest first."""

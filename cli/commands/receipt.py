@@ -18,7 +18,7 @@ from caretrace.client.lookup import (
 )
 from caretrace.client.receipts import fetch_receipt
 from caretrace.client.session import Session
-from caretrace.client.times import rfc3339
+from caretrace.client.times import rfc3339_from_ms
 from caretrace.keys.did import parse_did
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.block import EvidenceError, VoteType, verify_evidence
@@ -39,10 +39,10 @@ from caretrace.protocol.receipt import (
     verify_state_receipt,
 )
 from caretrace.protocol.study import SEALED_SINCE
-from cli.command import CommandGroup, CommandResult, read_input
+from cli.command import CommandGroup, CommandResult, read_file_bounded
 from cli.layout import format_field_name, format_fields, short_id
 from cli.lookup import find_equivocation_evidence
-from cli.options import FILE, INPUT, normalise_case, with_read_only_session
+from cli.options import FILE, INPUT, normalise_id_or_member_name, with_read_only_session
 from node.hospital.access_log.entries import (
     ENTRY_PROOF,
     Line,
@@ -83,7 +83,7 @@ def receipt() -> None:
 
 
 @receipt.command("get", example="caretrace receipt get 5f3a9c --out read.receipt --node north")
-@click.argument("transaction", metavar="TXID", type=normalise_case)
+@click.argument("transaction", metavar="TXID", type=normalise_id_or_member_name)
 @click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [TXID.receipt]")
 @with_read_only_session
 def save_transaction_receipt(session: Session, transaction: str, out: Path | None) -> CommandResult:
@@ -103,7 +103,7 @@ def save_transaction_receipt(session: Session, transaction: str, out: Path | Non
 
 @receipt.command("line", example="caretrace receipt line pia 5f3a9c --out look.proof --node north")
 @click.argument("who", metavar="PATIENT")
-@click.argument("line", metavar="ENTRY", type=normalise_case)
+@click.argument("line", metavar="ENTRY", type=normalise_id_or_member_name)
 @click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [ENTRY.proof]")
 @with_read_only_session
 def save_log_entry_proof(session: Session, who: str, line: str, out: Path | None) -> CommandResult:
@@ -193,7 +193,7 @@ def _state_key(session: Session, what: str, names: Sequence[str]) -> bytes:
 def _key_part(session: Session, form: IdKind | str, name: str) -> bytes:
     if isinstance(form, IdKind):
         return form.parse(resolve_id_prefix(session, form, name))
-    return parse_did(find_did(session, name)) if form == _PERSON else normalise_case(name).encode()
+    return parse_did(find_did(session, name)) if form == _PERSON else normalise_id_or_member_name(name).encode()
 
 
 @receipt.command(
@@ -216,9 +216,9 @@ def verify_receipt_file(session: Session, path: Path, genesis: Path | None, epoc
     or with --node from the hospitals' staff lists.
     """
     try:
-        founded = load_file(read_input(genesis, GENESIS_BYTES_MAX) if genesis else _genesis_of(session))
-        known = load_epochs(read_input(epochs, EPOCHS_BYTES_MAX), founded) if epochs else None
-        data = read_input(path, max(CERTIFICATE_BYTES_MAX, PRODUCT_PROOF_BYTES_MAX))
+        founded = load_file(read_file_bounded(genesis, GENESIS_BYTES_MAX) if genesis else _genesis_of(session))
+        known = load_epochs(read_file_bounded(epochs, EPOCHS_BYTES_MAX), founded) if epochs else None
+        data = read_file_bounded(path, max(CERTIFICATE_BYTES_MAX, PRODUCT_PROOF_BYTES_MAX))
         if is_erasure_certificate(data):
             # Imported late: only an erasure certificate needs it.
             from cli.commands.record.erasure import build_erasure_report, erasure_certificate_fields, with_reader_names
@@ -278,7 +278,7 @@ def _proven(proven: Proven) -> dict[str, Any]:
         "transaction": proven.transaction.id.hex(),
         "method": proven.transaction.body.method,
         "height": proven.header.height,
-        "time": rfc3339(proven.header.time_ms),
+        "time": rfc3339_from_ms(proven.header.time_ms),
         "status": proven.outcome.code,
         "signers": list(proven.signers),
         "quorum": proven.quorum,
@@ -312,7 +312,7 @@ def _proven_log_entry(data: bytes, verify: Callable[[bytes], Proven]) -> dict[st
         raise CareTraceError(code, str(error), exit_code=Exit.UNVERIFIED, hint=hint, facts={"valid": False}) from None
     entry = to_access_item(Line.of_row(proof.line), proof.seal, proof.name.text if proof.name else None, "")
     entry.pop("actor_role", None)
-    about = {"number": proof.patient.text if proof.patient else None, "sealed": rfc3339(sealed_ms)}
+    about = {"number": proof.patient.text if proof.patient else None, "sealed": rfc3339_from_ms(sealed_ms)}
     return {"valid": True, "member": proof.member, **entry, **about}
 
 
@@ -325,7 +325,7 @@ def _proven_state(proven: StateProven) -> dict[str, Any]:
         "value": None if value is None else value.hex(),
         "fields": _fields(value),
         "height": proven.header.height,
-        "time": rfc3339(proven.header.time_ms),
+        "time": rfc3339_from_ms(proven.header.time_ms),
         "signers": list(proven.signers),
         "quorum": proven.quorum,
         "epoch": proven.header.epoch,
@@ -338,13 +338,13 @@ def _proven_pack(proven: ProvenPack) -> dict[str, Any]:
         "gtin": proven.gtin,
         "serial": proven.serial,
         "lot": proven.lot,
-        "expiry": rfc3339(proven.expiry_s * 1000),
+        "expiry": rfc3339_from_ms(proven.expiry_s * 1000),
         "maker": proven.maker,
         "verdict": proven.verdict,
         "reason": proven.reason,
         "container": None if proven.container is None else IdKind.HOLDING.id(proven.container),
         "height": proven.height,
-        "time": rfc3339(proven.time_ms),
+        "time": rfc3339_from_ms(proven.time_ms),
     }
 
 

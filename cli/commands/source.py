@@ -116,11 +116,11 @@ def print_ehr_client_jwks(session: Session) -> CommandResult:
 
 def ensure_ehr_client_keys(home: Home) -> tuple[dict[str, Any], str]:
     """Return the node's public keys for the EHR, and the files that had to be created."""
-    from node.hospital.ehr.smart import create_keys, load_keys, public_jwks
+    from node.hospital.ehr.smart import create_missing_client_keys, load_keys, public_jwks
 
     path = home.ehr_key_file
     with run_as_home_owner(home.path):
-        created = " and ".join(map(str, create_keys(path)))
+        created = " and ".join(map(str, create_missing_client_keys(path)))
     try:
         return public_jwks(load_keys(path)), created
     except ValueError as error:

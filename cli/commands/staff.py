@@ -12,7 +12,7 @@ from caretrace.client.session import Session
 from caretrace.operations.people import CHANGE_STAFF, STAFF, OfMember, StaffChange
 from cli.command import CommandGroup, CommandResult
 from cli.layout import format_fields, format_table
-from cli.options import normalise_case, scoped_to_member, with_read_only_session
+from cli.options import normalise_id_or_member_name, scoped_to_member, with_read_only_session
 
 # What nodes accept (docs/spec/staff.md): control characters, and separators of lines and paragraphs, are refused.
 _STAFF_TEXT_MAX = 200
@@ -34,7 +34,7 @@ def set_staff_display_name(session: Session, who: str, name: str) -> CommandResu
     The node signs the list and sends it to the nodes of the other members. Everybody who has a key on this network can
     ask for the name that belongs to a practitioner's code.
     """
-    done = change_staff(session, StaffChange(names={find_did(session, who): check_staff_text(name)}))
+    done = change_staff(session, StaffChange(names={find_did(session, who): check_staff_name_or_contact(name)}))
     return done.with_sentence(
         f"Patients now see {who} as {name}." if name.strip() else f"Patients see no name for {who}."
     )
@@ -52,12 +52,12 @@ def set_hospital_name_and_contact(session: Session, name: str | None, contact: s
     if name is None and contact is None:
         raise usage_error("there is nothing to set", "NAME, --ask TEXT, or both")
     for text in filter(None, (name, contact)):
-        check_staff_text(text)
+        check_staff_name_or_contact(text)
     return change_staff(session, StaffChange(hospital=name, contact=contact))
 
 
 @staff.command("list", example="caretrace staff list --node south\ncaretrace staff list north --node south")
-@click.argument("member", type=normalise_case, required=False)
+@click.argument("member", type=normalise_id_or_member_name, required=False)
 @with_read_only_session
 @scoped_to_member
 def list_staff(session: Session, member: str | None) -> CommandResult:
@@ -77,7 +77,7 @@ def change_staff(session: Session, change: StaffChange) -> CommandResult:
     return _staff_output(session, *call_operation(session, CHANGE_STAFF, change))
 
 
-def check_staff_text(text: str) -> str:
+def check_staff_name_or_contact(text: str) -> str:
     """Validate a name or a contact for the staff list, and return it.
 
     Raises:

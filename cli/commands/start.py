@@ -8,7 +8,7 @@ from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX, as_rendered, load_file
-from cli.command import CliCommand, CommandResult, read_input
+from cli.command import CliCommand, CommandResult, read_file_bounded
 from cli.home import (
     refuse_root_in_others_home,
     run_as_home_owner,
@@ -76,7 +76,7 @@ def _start_in_background(home: Home, passphrase_file: Path | None, *, heals: boo
 
 
 def _place_genesis(home: Home, source: Path) -> None:
-    data = as_rendered(read_input(source, GENESIS_BYTES_MAX))
+    data = as_rendered(read_file_bounded(source, GENESIS_BYTES_MAX))
     load_file(data)
     try:
         with run_as_home_owner(home.path):

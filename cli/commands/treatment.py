@@ -7,7 +7,7 @@ import click
 
 from caretrace.client.lookup import call_operation, find_did, find_signing_key_for_patient
 from caretrace.client.session import Session
-from caretrace.client.times import rfc3339
+from caretrace.client.times import rfc3339_from_ms
 from caretrace.keys.did import parse_did
 from caretrace.operations.operation import OfPatient
 from caretrace.operations.treatment import (
@@ -24,7 +24,7 @@ from cli.command import CommandGroup, CommandResult
 from cli.layout import format_fields, format_table, is_terminal
 from cli.options import (
     SinglePatientOption,
-    normalise_case,
+    normalise_id_or_member_name,
     scoped_to_member,
     with_read_only_session,
     with_revocation_session,
@@ -58,8 +58,8 @@ def declare_treatment(session: Session, who: str, reason: Reason, from_s: int | 
     patient's trail shows the declaration and each read. This requires a vote of the members:
     caretrace members propose treatment-ground.
     """
-    start = None if from_s is None else rfc3339(from_s * 1000)
-    request = TreatmentToDeclare(find_did(session, who), reason, rfc3339(until_s * 1000), start)
+    start = None if from_s is None else rfc3339_from_ms(from_s * 1000)
+    request = TreatmentToDeclare(find_did(session, who), reason, rfc3339_from_ms(until_s * 1000), start)
     done, fields = call_operation(session, DECLARE_TREATMENT, request)
 
     def summary() -> Summary:
@@ -101,7 +101,7 @@ def list_treatments(session: Session, who: str) -> CommandResult:
 
 
 @treatment.command("object", example="caretrace treatment object south --patient pia --node north")
-@click.argument("member", metavar="MEMBER", type=normalise_case)
+@click.argument("member", metavar="MEMBER", type=normalise_id_or_member_name)
 @_patient
 @with_revocation_session
 def object_to_treatment_access(session: Session, member: str, who: str) -> CommandResult:

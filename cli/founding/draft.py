@@ -29,7 +29,7 @@ from caretrace.protocol.genesis import (
 )
 from caretrace.protocol.signatures import SignatureError, sign, verify_signature
 from caretrace.protocol.versions import FOUNDING, LIMITS_OF_OLDER_PROGRAMS, RELEASED
-from cli.command import read_input
+from cli.command import read_file_bounded
 from cli.home import (
     MemberCard,
 )
@@ -134,7 +134,7 @@ def load_draft(path: Path) -> GenesisDraft:
     Raises:
         GenesisError: it is damaged, or a signature is invalid.
     """
-    data = read_input(path, GENESIS_BYTES_MAX)
+    data = read_file_bounded(path, GENESIS_BYTES_MAX)
     try:
         content = json.loads(data)
         body = bytes.fromhex(content["body"])

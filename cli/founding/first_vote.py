@@ -85,7 +85,7 @@ def _vote(me: JoiningMember, voters: Sequence[str], versions: Sequence[int]) -> 
     accepted: dict[int, Proposal] = {}
     with _reporting_failure():
         for version in versions:
-            require_support_of_founders(fetch_current_status(session), version)
+            require_founders_support_version(fetch_current_status(session), version)
             if proposes:
                 _send(session, me, Propose(Upgrade(version, at_s * 1000).proposed_by(name), None))
             accepted[version] = _await_decision(session, me, version, votes=votes and not proposes)
@@ -97,7 +97,7 @@ def _vote(me: JoiningMember, voters: Sequence[str], versions: Sequence[int]) -> 
     return in_force
 
 
-def require_support_of_founders(status: Status, version: int) -> None:
+def require_founders_support_version(status: Status, version: int) -> None:
     """Keep the automatic vote from stopping the node of a founder with an older release.
 
     Raises:

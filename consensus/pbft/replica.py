@@ -52,10 +52,10 @@ from consensus.pbft.state import (
     ViewRecord,
     epoch_of,
     make_status,
+    own_votes_to_resend,
     request_retransmission,
-    send_missing,
+    send_view_catch_up_messages,
     view_and_height_of,
-    votes_in_flight,
 )
 from consensus.replica import (
     BLOCK,
@@ -68,14 +68,14 @@ from consensus.replica import (
     STATUS_IDLE_MS,
     VOTE_MISSING,
     CommittedBlock,
-    PendingCheck,
+    PendingBlockCheck,
     ProposedBlock,
     Replica,
     broadcast_hello,
-    deliver_decided,
+    deliver_decided_block,
     find_header_error,
-    on_drafted,
-    on_executed,
+    on_block_drafted,
+    on_block_executed,
     read_vote_log,
     request_execution,
     set_block_to_vote_on,
@@ -137,11 +137,11 @@ class PbftReplica(Replica[PbftState]):
                 if primary == self.primary:
                     complain_about_primary(self.state)
             case BlockDrafted():
-                on_drafted(self.state, event)
+                on_block_drafted(self.state, event)
             case BlockChecked(digest, refusal):
-                on_checked(self.state, digest, refusal)
+                on_block_checked(self.state, digest, refusal)
             case BlockExecuted(digest, result):
-                on_executed(self.state, digest, result)
+                on_block_executed(self.state, digest, result)
             case CaughtUp():
                 on_caught_up(self.state, event)
             case PeerConnected(peer):
@@ -191,7 +191,7 @@ class PbftReplica(Replica[PbftState]):
             case NewView():
                 on_new_view(state, validator, message)
             case Hello():
-                on_hello(state, validator, message)
+                answer_with_peers_last_votes(state, validator, message)
             case HelloResponse():
                 on_hello_response(state, validator, message)
             case Complaint():
@@ -316,7 +316,7 @@ def request_block_check(state: PbftState) -> None:
         return
     if slot.checking is None or slot.checking.digest != block.digest:
         certified = _is_certified(state, block)
-        slot.checking = PendingCheck(block.digest, certified)
+        slot.checking = PendingBlockCheck(block.digest, certified)
         voters = [voter for voter in state.ballots.voters(block.digest) if voter != state.members.position]
         if slot.prepared is not None and slot.prepared.certificate.digest == block.digest:
             voters += slot.prepared.certificate.signers
@@ -330,7 +330,7 @@ def _is_certified(state: PbftState, block: ProposedBlock) -> bool:
     return block.digest == state.required or (prepared is not None and prepared.certificate.digest == block.digest)
 
 
-def on_checked(state: PbftState, digest: bytes, refusal: str | None) -> None:
+def on_block_checked(state: PbftState, digest: bytes, refusal: str | None) -> None:
     """Store the host's verdict. If it refuses the block, leave the view."""
     slot = state.slot
     asked = slot.checking
@@ -400,7 +400,7 @@ def commit(state: PbftState) -> None:
 
 def decide(state: PbftState) -> bool:
     """Commit the block that a quorum of COMMITs names, if our result is the same. Return True if it was committed."""
-    delivered = deliver_decided(state)
+    delivered = deliver_decided_block(state)
     if delivered is None:
         return False
     record_absent_validators(state, delivered[0].digest)
@@ -538,7 +538,7 @@ def on_view_change(state: PbftState, validator: int, message: ViewChange) -> Non
     # Two replicas that wait for the same view do not answer each other, because that would never end.
     is_behind = change.view < state.view or (change.view == state.view and state.entered)
     if is_behind and change.height == state.head.height:
-        send_missing(state, validator, change.view, False, ZERO_DIGEST)
+        send_view_catch_up_messages(state, validator, change.view, False, ZERO_DIGEST)
 
 
 def _leaves_objection(message: ViewChange) -> str | None:
@@ -571,7 +571,7 @@ def on_new_view(state: PbftState, validator: int, message: NewView) -> None:
     if objection is not None:
         state.fault(validator, objection)
         return
-    enter_view(state, message.view, base, selected_digest(prepared), message)
+    enter_view(state, message.view, base, digest_to_repropose(prepared), message)
     state.persist(state.view_record())
     for signed in message.changes:
         _learn_from(state, signed)
@@ -632,7 +632,7 @@ def _open_view(state: PbftState) -> None:
     unsigned = NewView(members.epoch, members.position, state.view, changes, NO_SIGNATURE)
     signature = members.sign(unsigned.preimage(members.chain_id))
     new_view = NewView(members.epoch, members.position, state.view, changes, signature)
-    enter_view(state, state.view, base, selected_digest(prepared), new_view)
+    enter_view(state, state.view, base, digest_to_repropose(prepared), new_view)
     token = state.persist(state.view_record())
     state.broadcast(new_view, after=token)
 
@@ -673,7 +673,7 @@ def select_reproposal(changes: Iterable[SignedViewChange]) -> tuple[int, Prepare
     return base, max(prepared, key=lambda candidate: (candidate.certificate.view, candidate.certificate.digest))
 
 
-def selected_digest(prepared: PreparedBlock | None) -> bytes:
+def digest_to_repropose(prepared: PreparedBlock | None) -> bytes:
     """Return the digest of the block that must be proposed again, or zero."""
     return ZERO_DIGEST if prepared is None else prepared.certificate.digest
 
@@ -883,7 +883,7 @@ def answer_status(state: PbftState, validator: int, message: Status) -> None:
     if message.height < state.head.height or message.ask is StatusResponders.EVERYBODY:
         state.send(validator, make_status(state, StatusResponders.NOBODY))
     if message.height == state.head.height and message.view <= state.view:
-        send_missing(state, validator, message.view, message.entered, message.proposal)
+        send_view_catch_up_messages(state, validator, message.view, message.entered, message.proposal)
 
 
 def on_caught_up(state: PbftState, event: CaughtUp) -> None:
@@ -972,7 +972,7 @@ def _epoch_of(record: Record) -> int | None:
     return None
 
 
-def on_hello(state: PbftState, validator: int, message: Hello) -> None:
+def answer_with_peers_last_votes(state: PbftState, validator: int, message: Hello) -> None:
     """Tell a replica that starts which of its statements we hold, and send our STATUS."""
     change = state.changes.get(validator)
     state.send(
@@ -1014,6 +1014,6 @@ def resend_logged_votes(state: PbftState) -> None:
     state.review_due = True
     if not state.entered:
         send_view_change(state)
-    for message in votes_in_flight(state):
+    for message in own_votes_to_resend(state):
         state.broadcast(message)
     state.broadcast(make_status(state, StatusResponders.HELPERS))

@@ -41,8 +41,8 @@ from consensus.raft.state import (
     Record,
     RequestVote,
     Status,
-    TakeOver,
     TermRecord,
+    TimeoutNow,
     VoteGranted,
     epoch_of,
     make_status,
@@ -61,15 +61,15 @@ from consensus.replica import (
     STATUS_IDLE_MS,
     VOTE_MISSING,
     CommittedBlock,
-    PendingCheck,
+    PendingBlockCheck,
     ProposedBlock,
     Replica,
     Slot,
     broadcast_hello,
-    deliver_decided,
+    deliver_decided_block,
     find_header_error,
-    on_drafted,
-    on_executed,
+    on_block_drafted,
+    on_block_executed,
     read_vote_log,
     request_execution,
     set_block_to_vote_on,
@@ -127,11 +127,11 @@ class RaftReplica(Replica[RaftState]):
             case TransactionsPending(waiting):
                 state.work_waiting = waiting
             case BlockDrafted():
-                on_drafted(state, event)
+                on_block_drafted(state, event)
             case BlockChecked(digest, refusal):
-                on_checked(state, digest, refusal)
+                on_block_checked(state, digest, refusal)
             case BlockExecuted(digest, result):
-                on_executed(state, digest, result)
+                on_block_executed(state, digest, result)
             case CaughtUp():
                 on_caught_up(state, event)
             case PeerConnected(peer):
@@ -187,15 +187,15 @@ class RaftReplica(Replica[RaftState]):
             case VoteGranted():
                 on_vote_granted(state, validator, message)
             case Hello():
-                on_hello(state, validator, message)
+                answer_with_peers_last_votes(state, validator, message)
             case HelloResponse():
                 on_hello_response(state, validator, message)
-            case TakeOver():
+            case TimeoutNow():
                 on_take_over(state, validator, message)
             case ReadIndexRequest():
-                on_read(state, validator, message)
+                on_read_index_request(state, validator, message)
             case ReadIndexResponse():
-                on_read_response(state, validator, message)
+                on_read_index_response(state, validator, message)
 
     def _on_vote(self, validator: int, vote: Vote) -> None:
         if vote.signer != validator or vote.kind is not VoteType.COMMIT or vote.result == ZERO_DIGEST:
@@ -244,7 +244,7 @@ def apply_rules(state: RaftState) -> None:
         request_block_check(state)
         propose(state)
         request_execution(state)
-        commit(state)
+        send_commit_vote(state)
         if not decide(state):
             break
     transfer_leadership(state)
@@ -296,7 +296,7 @@ def request_block_check(state: RaftState) -> None:
         # it first arrived and must not be checked again.
         accepted = state.accepted
         is_known = accepted is not None and accepted.digest == block.digest
-        slot.checking = PendingCheck(block.digest, certified=is_known or block.header.first_view != state.view)
+        slot.checking = PendingBlockCheck(block.digest, certified=is_known or block.header.first_view != state.view)
         voters = [voter for voter in state.ballots.voters(block.digest) if voter != state.members.position]
         holders = dict.fromkeys(state.members.names[voter] for voter in [state.primary, *voters])
         holders.pop(state.members.name, None)
@@ -305,7 +305,7 @@ def request_block_check(state: RaftState) -> None:
         )
 
 
-def on_checked(state: RaftState, digest: bytes, refusal: str | None) -> None:
+def on_block_checked(state: RaftState, digest: bytes, refusal: str | None) -> None:
     """Store the host's verdict. If it refuses the block, do not wait any longer for this leader."""
     asked = state.slot.checking
     if asked is None or asked.digest != digest:
@@ -333,7 +333,7 @@ def propose(state: RaftState) -> None:
     state.broadcast(Proposal(state.view, block.header, block.leaves, block.bodies, vote.signature), after=token)
 
 
-def commit(state: RaftState) -> None:
+def send_commit_vote(state: RaftState) -> None:
     """Accept the block of this term once it is executed. It is logged with its bodies before the COMMIT is sent."""
     block, executed = state.slot.block, state.slot.executed
     if block is None or executed is None or executed[0] != block.digest or not state.may_vote or not state.entered:
@@ -357,7 +357,7 @@ def _promise(state: RaftState, block: ProposedBlock, kind: VoteType, result: byt
 
 def decide(state: RaftState) -> bool:
     """Commit the block that a majority of COMMITs of one term names. Return True if a height was committed."""
-    delivered = deliver_decided(state)
+    delivered = deliver_decided_block(state)
     if delivered is not None:
         finish_height(state, *delivered)
     return delivered is not None
@@ -385,7 +385,7 @@ def transfer_leadership(state: RaftState) -> None:
     level = [other for other in others if state.heights.get(other, 0) >= state.head.height]
     for successor in (level or others)[:1]:
         state.send(successor, make_status(state, StatusResponders.NOBODY))
-        state.send(successor, TakeOver(state.members.epoch, state.view))
+        state.send(successor, TimeoutNow(state.members.epoch, state.view))
     state.stop_leading("this node is about to stop")
 
 
@@ -413,13 +413,13 @@ def _voted_height(state: RaftState) -> int:
     return state.head.height if state.accepted is None else state.height
 
 
-def on_read(state: RaftState, validator: int, message: ReadIndexRequest) -> None:
+def on_read_index_request(state: RaftState, validator: int, message: ReadIndexRequest) -> None:
     """Answer how far we have voted. A replica that may have forgotten its votes does not answer."""
     if state.may_vote:
         state.send(validator, ReadIndexResponse(state.members.epoch, message.number, _voted_height(state)))
 
 
-def on_read_response(state: RaftState, validator: int, message: ReadIndexResponse) -> None:
+def on_read_index_response(state: RaftState, validator: int, message: ReadIndexResponse) -> None:
     """Count a response towards the majority that confirms a read."""
     if message.number in state.reads:
         answered, height = state.reads[message.number]
@@ -540,7 +540,7 @@ def _count_supporters(state: RaftState) -> None:
         state.broadcast(make_status(state, StatusResponders.HELPERS), after=token)
 
 
-def stand_above_peer_term(state: RaftState) -> None:
+def start_election_above_peer_term(state: RaftState) -> None:
     """As the leader: stand for election again, above the term that a member is bound to. Called before each STATUS.
 
     That member lost its election, and cannot come back to our term. Each term first commits a block if one is due.
@@ -549,7 +549,7 @@ def stand_above_peer_term(state: RaftState) -> None:
         stand_for_election(state, next_own_term(state), "a member waits alone in a later term")
 
 
-def on_take_over(state: RaftState, validator: int, message: TakeOver) -> None:
+def on_take_over(state: RaftState, validator: int, message: TimeoutNow) -> None:
     """Stand for election at once, because our leader is about to stop."""
     if message.view == state.view and validator == state.primary and state.may_vote and state.entered:
         stand_for_election(state, next_own_term(state), "the leader is about to stop")
@@ -600,7 +600,7 @@ def on_timer(state: RaftState, name: str) -> None:
     if not state.timers.is_due(name, state.now_ms):
         return
     if name == STATUS:
-        stand_above_peer_term(state)
+        start_election_above_peer_term(state)
         send_status(state)
     elif name == HELLO and not state.started and not state.halted:
         broadcast_hello(state)
@@ -759,7 +759,7 @@ def _restore_vote(state: RaftState, record: VoteRecord) -> None:
         state.slot.bodies_logged.add(vote.digest)
 
 
-def on_hello(state: RaftState, validator: int, message: Hello) -> None:
+def answer_with_peers_last_votes(state: RaftState, validator: int, message: Hello) -> None:
     """Tell a replica that starts which of its votes we hold, and send our STATUS."""
     state.send(validator, HelloResponse(message.start, state.ballots.newest(validator), state.view))
     if state.members.position is not None:

@@ -68,7 +68,7 @@ class HelloResponse(Value, frozen=True, tag=7):
     view: Uint
 
 
-class TakeOver(Value, frozen=True, tag=8):
+class TimeoutNow(Value, frozen=True, tag=8):
     """The leader of ``view`` is about to stop and asks one replica to stand for election at once."""
 
     epoch: Uint
@@ -98,7 +98,7 @@ Message = (
     | Status
     | Hello
     | HelloResponse
-    | TakeOver
+    | TimeoutNow
     | ReadIndexRequest
     | ReadIndexResponse
 )

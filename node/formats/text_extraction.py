@@ -25,14 +25,14 @@ _URL_SAFE = str.maketrans("-_", "+/")
 _RUNS = re.compile(rb"[\x20-\x7e\xa0-\xff]{4,}|(?:[\x20-\x7e\xa0-\xff]\x00){4,}")
 
 
-def is_text(beginning: bytes) -> bool:
+def starts_like_text(beginning: bytes) -> bool:
     """Say whether a file begins with characters, in any usual encoding."""
     return bool(_WIDE.match(beginning)) or not _CONTROLS.search(beginning)
 
 
 def is_plain_text(content: bytes) -> bool:
     """Say whether a file is plain text, which includes XML, JSON and HL7 version 2."""
-    return is_text(content[:64]) and not content[:64].lstrip().startswith((PDF, ZIP, OLD_WORD, _RTF))
+    return starts_like_text(content[:64]) and not content[:64].lstrip().startswith((PDF, ZIP, OLD_WORD, _RTF))
 
 
 class ExtractedText(NamedTuple):
@@ -57,9 +57,9 @@ def extract_text(content: bytes) -> ExtractedText:
     if content[:64].lstrip(b"\xef\xbb\xbf \r\n\t").startswith(_RTF):
         words, is_all_text = extract_rtf_text(beginning)
         return ExtractedText(words, is_whole and is_all_text)
-    if not is_text(content[:64]):
+    if not starts_like_text(content[:64]):
         return NOTHING
-    return ExtractedText(extract_field_text(decode_text(beginning)), is_whole and is_text(content[:4096]))
+    return ExtractedText(extract_field_text(decode_text(beginning)), is_whole and starts_like_text(content[:4096]))
 
 
 def decode_text(content: bytes) -> str:

@@ -21,7 +21,7 @@ from caretrace.protocol.transaction import decode_transaction
 from node.config import LogSourceSettings
 from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.patient_queries import PatientLogService
-from node.hospital.ehr.gaps import ChartCoverageExchange
+from node.hospital.ehr.gaps import ChartGapExchange
 from node.hospital.ehr.wiring import EhrConnector
 from node.hospital.mail.mailer import Mailer
 from node.hospital.member.context import MemberContext
@@ -43,11 +43,11 @@ from node.hospital.records.delayed_release import DelayedReleases
 from node.hospital.records.derivation_table import ConversionRoleFlags
 from node.hospital.records.fact_store import DeduplicationFactStore
 from node.hospital.records.fetcher import RecordFetcher
-from node.hospital.records.guardian_limits import GuardianLimits
-from node.hospital.records.held_records import HeldRecords, IntegrityReport, PartLinkService
-from node.hospital.records.ingest_request import IngestComponents, PatientLocks
+from node.hospital.records.guardian_limits import GuardianRecordFilter
+from node.hospital.records.held_records import HeldRecords, IntegrityReport, WholePartLinkService
+from node.hospital.records.ingest_request import IngestComponents, PatientIngestLocks
 from node.hospital.records.key_release import KeyReleaseService
-from node.hospital.records.labels import LabelService
+from node.hospital.records.labels import LabelTagService
 from node.hospital.records.record_search import ChartListingLogger, RecordSearchService
 from node.hospital.records.release_policy import ReleasePolicyFactory
 from node.hospital.records.uploads import UploadService
@@ -191,7 +191,7 @@ class NodeServices:
     commits: CommitNotifier
     submit: Submit
     deposits: UploadService
-    labels: LabelService
+    labels: LabelTagService
     reader: RecordFetcher
     known: DeduplicationFactStore
     patient_numbers: MrnIndex
@@ -200,7 +200,7 @@ class NodeServices:
     forgetting: PatientErasureService
     held: HeldRecords
     gatekeeper: KeyReleaseService
-    guardian_limits: GuardianLimits
+    guardian_limits: GuardianRecordFilter
     misfiled: ClassificationReviewer
     staff: StaffListService
     key_boxes: KeyBackupService
@@ -212,7 +212,7 @@ class NodeServices:
     study_data: ResearchComponents
     catalogue: RecordSearchService
     listings: ChartListingLogger
-    gaps: ChartCoverageExchange
+    gaps: ChartGapExchange
     source: EhrConnector
     logins_folder: Path
     own_log: AccessLog
@@ -235,7 +235,7 @@ class NodeServices:
     record_bytes_max: int
     gln: str
     catch_up: Callable[[], Awaitable[int | None]]
-    turns: PatientLocks = field(default_factory=PatientLocks)
+    turns: PatientIngestLocks = field(default_factory=PatientIngestLocks)
     older_programs: OutdatedClientCounter = field(default_factory=OutdatedClientCounter)
     log_sources: Mapping[str, LogSourceSettings] = field(default_factory=dict)
     patient_notice: str = ""
@@ -257,7 +257,7 @@ class NodeServices:
         return self.gatekeeper.waiting
 
     @property
-    def wholes(self) -> PartLinkService:
+    def wholes(self) -> WholePartLinkService:
         """The links between wholes and their parts, which copies need too."""
         return self.copies.wholes
 

@@ -41,7 +41,7 @@ from node.hospital.people.unclaimed import inherit_opt_outs_and_id_checks
 from node.hospital.records.classification import RuledOutLabelStore
 from node.hospital.records.delayed_release import inherit_clinician_release
 from node.hospital.records.derivation_table import DerivationTable
-from node.hospital.records.held_records import load_part_links
+from node.hospital.records.held_records import load_whole_part_links
 from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
 from node.hospital.records.misfiled import link_related_records
 from node.hospital.records.registrations import current_record_id, load_pending_registrations
@@ -214,7 +214,7 @@ class _Adoption:
         for patient in patients:
             if key := await in_thread(self._keys.find_label_key, patient):
                 await parts.label_keys.adopt(patient, key)
-            await parts.wholes.add(patient, set((await in_thread(load_part_links, self._keys, patient)).all))
+            await parts.wholes.add(patient, set((await in_thread(load_whole_part_links, self._keys, patient)).all))
             await in_thread(self._take_derivations, patient)
         pending = {
             record

@@ -125,7 +125,7 @@ def data_loss_alerts(losses: Sequence[DataLoss]) -> Iterator[Duty]:
         yield Duty("files_damaged", f"{rest} more are missing or damaged", f"see {MISSING} in the home, and the log")
 
 
-def fail_closed_alerts(with_lost_record: Sequence[bytes], with_lost_key: Sequence[bytes]) -> Iterator[Duty]:
+def overbroad_exclusion_alerts(with_lost_record: Sequence[bytes], with_lost_key: Sequence[bytes]) -> Iterator[Duty]:
     """Yield alerts about patients whose exclusions deny more than intended, because this hospital has lost data."""
     if with_lost_record:
         what = "an excluded record is lost, so all possibly related records are denied, for " + _named(with_lost_record)
@@ -174,7 +174,7 @@ class OperatorAlertMonitor:
             what = f"{_counted(missing, 'record is', 'records are')} missing or damaged"
             alerts.append(Duty("records_missing", what, "caretrace vault verify --fetch (docs/operating/repair.md)"))
         alerts += data_loss_alerts(self.home_watch.losses)
-        alerts += fail_closed_alerts(self.sampling.closed_in_doubt, sorted(self._label_keys.outdated_rules))
+        alerts += overbroad_exclusion_alerts(self.sampling.closed_in_doubt, sorted(self._label_keys.outdated_rules))
         if lost := self._lost_mrns.warning():
             alerts.append(Duty("mrns_lost", lost, "have the desk enter each MRN, or close its task"))
         version = min(_version_to_support(state, now_ms), FORM)

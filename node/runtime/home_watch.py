@@ -28,7 +28,7 @@ from node.hospital.vault.line_files import read_lines
 from node.hospital.vault.mounts import required_writable_folders
 from node.hospital.vault.store import ROWS_AT_ONCE
 from node.runtime.file_check_schedule import IntegrityCheckSchedule
-from node.runtime.store_watch import CHECK_EVERY_S, StoreWatch
+from node.runtime.store_watch import CHECK_EVERY_S, StoreIntegrityWatch
 from node.runtime.wiring import NodeComponents, wall_ms
 
 log = logging.getLogger("caretrace.custody")
@@ -58,7 +58,7 @@ class HomeIntegrityWatch:
         self._searches = PatientSearchLog(home.logins_folder, components.custodian)
         self._damaged_lines = Counter[str]()
         listed = (line.removeprefix("row ") for line in self._inventory.published())
-        self.store_watch = StoreWatch(
+        self.store_watch = StoreIntegrityWatch(
             components.store, [int(slot) for slot in listed if slot.isdecimal() and len(slot) < 16]
         )
         self._damaged_files: dict[str, DataLoss] = {}

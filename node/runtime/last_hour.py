@@ -13,7 +13,7 @@ from caretrace.protocol.block import OUTCOME, Event
 from caretrace.protocol.members import EquivocationProven, ProposalEnded, ProposalMade, ProposalVoted
 from node.hospital.member.context import MemberContext
 from node.hospital.member.workers import SingleJobWorker
-from node.ledger.replication.chain import NewBlock
+from node.ledger.replication.chain import NewlyCommittedBlock
 
 HOUR_MS = 3_600_000
 INTERVAL_MS = 10_000
@@ -101,7 +101,7 @@ class LastHourMetricsRecorder:
         if len(self._accepted_s) > TIMED_TRANSACTIONS_MAX:
             del self._accepted_s[next(iter(self._accepted_s))]
 
-    def on_block(self, block: NewBlock) -> None:
+    def on_block(self, block: NewlyCommittedBlock) -> None:
         """Count a block's transactions at the block's own time, so that catching up does not look like load."""
         now_ms, header = self._wall_ms(), block.header
         is_recent = header.time_ms >= max(self._started_ms, now_ms - HOUR_MS)

@@ -30,8 +30,8 @@ from storage.files import (
     make_folder,
     move_to_quarantine,
     quarantined_ledgers,
-    replace_ledger,
-    votes_file,
+    replace_ledger_with_snapshot,
+    vote_log_file,
 )
 from storage.integrity import REPLAY_PREFIX, LedgerIntegrityReport, Progress
 from storage.ledger import Ledger, LedgerError
@@ -49,7 +49,7 @@ LEDGER_FOLDER = "ledger"
 
 
 @dataclass(frozen=True, slots=True)
-class OpenLedger:
+class LedgerAndVoteLog:
     """The open ledger and vote log. They must be closed again.
 
     If the vote log is ahead of the ledger, ``vote_log`` is None, and ``votes_height`` is the height in that log.
@@ -62,7 +62,7 @@ class OpenLedger:
 
 
 @contextmanager
-def open_ledger_and_vote_log(data: Path, genesis: Genesis, node_key: bytes) -> Iterator[OpenLedger]:
+def open_ledger_and_vote_log(data: Path, genesis: Genesis, node_key: bytes) -> Iterator[LedgerAndVoteLog]:
     """Open ledger and vote log. If the vote log may lack votes, leave it closed: the node then follows without voting.
 
     Raises:
@@ -81,7 +81,7 @@ def open_ledger_and_vote_log(data: Path, genesis: Genesis, node_key: bytes) -> I
             log.warning("the vote log: %s; this node is non-voting until its ledger has caught up with it", error)
         except VoteLogError as error:
             log.error("the vote log: %s; this node is non-voting until it has a new node key", error)
-        yield OpenLedger(ledger, vote_log, votes_height)
+        yield LedgerAndVoteLog(ledger, vote_log, votes_height)
     finally:
         if vote_log is not None:
             vote_log.close()
@@ -92,7 +92,7 @@ def install_fetched_snapshot(data: Path, genesis: Genesis) -> None:
     """If a complete state snapshot was fetched, replace the ledger with it."""
     ledger = data / LEDGER_FOLDER
     if is_snapshot_complete(incoming_snapshot_folder(ledger), genesis):
-        replace_ledger(ledger)
+        replace_ledger_with_snapshot(ledger)
         log.info("the ledger continues from the fetched state snapshot")
 
 
@@ -115,7 +115,7 @@ def open_vote_log(data: Path, ledger: Ledger, genesis: Genesis, node_key: bytes)
         VoteLogError: the log may lack votes of this validator, so it must not vote.
     """
     owner = tagged_digest(b"CARETRACE/votes/1", genesis.chain_id, node_key)
-    height, path = ledger.head.header.height, votes_file(data, node_key)
+    height, path = ledger.head.header.height, vote_log_file(data, node_key)
     was_aside = any(kept.votes == path.name for kept in quarantined_ledgers(ledger.database.path))
     must_exist = ledger.has_vote_log(node_key) or was_aside or are_votes_lost(data, node_key)
     if path.exists():
@@ -222,7 +222,7 @@ def quarantine_damaged_ledger(data: Path, damage: DatabaseError, vote_log_name: 
     """Move the ledger of a data folder to quarantine, and record there the name of its vote log.
 
     Raises:
-        QuarantineFullError: quarantine already has too many ledgers that this disk has damaged.
+        LedgerQuarantineFullError: quarantine already has too many ledgers that this disk has damaged.
     """
     name = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
     place = move_to_quarantine(data / LEDGER_FOLDER, name, f"{damage.code}: {damage}", vote_log_name)

@@ -45,7 +45,7 @@ async def keep_index_current(ledger: Ledger) -> None:
         await trio.sleep(INDEX_EVERY_S)
 
 
-async def precompute_split_state_tree(state: State) -> None:
+async def precompute_tree_upgrade_hashes(state: State) -> None:
     """Compute the hashes of protocol version 3 once the members have accepted it, so that its first block is quick.
 
     Blocks keep changing buckets. So this repeats for the changed ones whenever half of the remaining time has passed.

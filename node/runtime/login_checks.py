@@ -27,16 +27,16 @@ from node.hospital.sso.openid_client import (
 )
 from node.hospital.sso.presets import PRESETS, staff_pages_settings, user_token_rules
 from node.hospital.sso.provider import (
-    CachedProvider,
     IssuerMismatchError,
     LoginCredential,
     ProviderError,
     ProviderMetadata,
-    add_access_token_issuer,
+    ProviderMetadataCache,
     fetch_provider_metadata,
     fetch_userinfo,
+    with_adfs_access_token_issuer,
 )
-from node.hospital.sso.schemas import scope_grants
+from node.hospital.sso.schemas import scope_permits_interaction
 from node.hospital.sso.service_clients import load_service_clients
 from node.hospital.sso.socket_folder import diagnose_missing_socket_folder
 from node.hospital.sso.tokens import (
@@ -244,7 +244,7 @@ async def _check_renewal(
         return LoginCheck("renewal", "doubtful", f"the provider sent no refresh token: {locks}", remedy)
     try:
         tokens = await client.refresh(tokens.refresh_token)
-        await CachedProvider(lambda: provider, user_token_rules(settings), time.time).check(
+        await ProviderMetadataCache(lambda: provider, user_token_rules(settings), time.time).check(
             client.select_credential(tokens)
         )
     except (ProviderError, TokenError) as error:
@@ -260,7 +260,7 @@ def _check_proof(
     read = partial(
         UserTokenValidator,
         credential.token,
-        add_access_token_issuer(provider, user_token_rules(settings)),
+        with_adfs_access_token_issuer(provider, user_token_rules(settings)),
         is_id_token=credential.is_id_token,
     )
     try:
@@ -360,7 +360,7 @@ class _TokenChecks:
     def _scopes(self) -> LoginCheck:
         scopes = self._token.scopes()
         kinds = {scope.partition("/")[2].partition(".")[0] for scope in scopes}
-        if any(scope_grants(scope, "user", kind, "r") for scope in scopes for kind in kinds):
+        if any(scope_permits_interaction(scope, "user", kind, "r") for scope in scopes for kind in kinds):
             return LoginCheck("scope", "good", " ".join(scopes))
         remedy = "let the provider grant user/*.rs, or map one of its scopes to that in [gateway.scopes]"
         reads = any(name in self._settings.roles for name in self._token.roles()) or not self._is_for_pages

@@ -101,7 +101,7 @@ def _entry(record: logging.LogRecord) -> bytes:
     return b"".join(b"%s\n%s%s\n" % (k.encode(), len(v).to_bytes(8, "little"), v) for k, v in values.items())
 
 
-def is_journal(stream: str, descriptor: int) -> bool:
+def is_journald_stream(stream: str, descriptor: int) -> bool:
     """Tell whether ``JOURNAL_STREAM``, which systemd sets for a service, names this open file."""
     status = os.fstat(descriptor)
     return stream == f"{status.st_dev}:{status.st_ino}"
@@ -109,7 +109,7 @@ def is_journal(stream: str, descriptor: int) -> bool:
 
 def _handler(form: str, environment: Mapping[str, str]) -> logging.Handler:
     stream = environment.get("JOURNAL_STREAM")
-    if form == "text" and stream and is_journal(stream, _STANDARD_ERROR):
+    if form == "text" and stream and is_journald_stream(stream, _STANDARD_ERROR):
         try:
             handler = JournaldHandler()
         except OSError:

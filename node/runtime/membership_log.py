@@ -13,7 +13,7 @@ from node.ledger.contracts.entries import (
     MemberEntry,
     load_member,
 )
-from node.ledger.replication.chain import NewBlock
+from node.ledger.replication.chain import NewlyCommittedBlock
 
 log = logging.getLogger("caretrace.runtime")
 
@@ -30,7 +30,7 @@ class MembershipChangeLogger:
         self._members = self._load_members()
         self._logged_ms: dict[str, int] = {}
 
-    def on_block(self, block: NewBlock) -> None:
+    def on_block(self, block: NewlyCommittedBlock) -> None:
         """Log what a committed block has changed about the members."""
         if block.members_changed:
             before, self._members = self._members, self._load_members()

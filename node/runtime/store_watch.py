@@ -32,7 +32,7 @@ _CHECKED_ELSEWHERE = tuple(lookup_tag_range(kind)[0] for kind in (RECORD, BLOB, 
 """The scrubber finds damaged records, and the node builds a damaged index of facts again."""
 
 
-class StoreWatch:
+class StoreIntegrityWatch:
     """Limits how many rows small damage can destroy. ``VaultHealthMonitor`` reports a store that cannot be used."""
 
     def __init__(self, store: CustodyStore, damaged_slots: Iterable[int] = ()) -> None:

@@ -35,7 +35,14 @@ from storage.files import rename_durably, sync_folder
 if TYPE_CHECKING:
     from node.hospital.vault.bucket import S3Bucket
 
-__all__ = ["VaultError", "decryption_needs_keys", "downgrade_store_to_files", "open_bucket", "open_store", "open_vault"]
+__all__ = [
+    "VaultError",
+    "decryption_needs_keys",
+    "downgrade_store_to_files",
+    "open_bucket",
+    "open_vault",
+    "prepare_custody_store",
+]
 
 _CREDENTIALS_BYTES_MAX = 16 * 1024
 _UPLOADS = "uploads"
@@ -59,7 +66,7 @@ class _Credentials(msgspec.Struct, forbid_unknown_fields=True):
     session_token: str | None = None
 
 
-def open_store(home: Home, config: Config) -> CustodyStore:
+def prepare_custody_store(home: Home, config: Config) -> CustodyStore:
     """Return the custody store of a home, and mark the folder of its keys. This opens no file of the store yet."""
     # The files of a read-only disk can still be read. The node's status names the disk.
     with suppress(OSError):

@@ -27,10 +27,10 @@ from node.home import Home
 from node.hospital.access_log.checkpoints import AccessLog, CheckpointWorker
 from node.hospital.access_log.days import hospital_time_zone_name, time_zone_by_name
 from node.hospital.access_log.expiry import LogRetentionWorker
-from node.hospital.access_log.notices import ChartNoticeLogger
+from node.hospital.access_log.notices import PatientNoticeLogger
 from node.hospital.access_log.patient_queries import PatientLogService, StaffNameDisclosurePolicy
 from node.hospital.backup.sets import TIME_FORMAT, restore_marker_file
-from node.hospital.ehr.gaps import ChartCoverageExchange
+from node.hospital.ehr.gaps import ChartGapExchange
 from node.hospital.ehr.wiring import EhrConnector
 from node.hospital.mail.mailer import Mailer, MailStore
 from node.hospital.mail.messages import SmtpMailSender
@@ -43,7 +43,7 @@ from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.emergency_links import LinkedChartFinder
 from node.hospital.people.key_backups import KeyBackupService, WrappedKeyBackupStore
 from node.hospital.people.linked_charts import ChartRelationStore
-from node.hospital.people.links import ChartLinkNotifier
+from node.hospital.people.links import ChartLinkExchange
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.patient_erasure import PatientDataStores, PatientErasureService
 from node.hospital.people.patient_search import PatientSearch
@@ -60,19 +60,19 @@ from node.hospital.records.disclosures import DisclosureService
 from node.hospital.records.erasure import RecordErasureWorker, RetentionPolicy
 from node.hospital.records.fact_store import DeduplicationFactStore
 from node.hospital.records.fetcher import RecordFetcher
-from node.hospital.records.guardian_limits import GuardianLimits
-from node.hospital.records.held_records import HeldRecords, PartLinkService
-from node.hospital.records.ingest_request import IngestComponents, PatientLocks
+from node.hospital.records.guardian_limits import GuardianRecordFilter
+from node.hospital.records.held_records import HeldRecords, WholePartLinkService
+from node.hospital.records.ingest_request import IngestComponents, PatientIngestLocks
 from node.hospital.records.inspection import VaultVerifier
 from node.hospital.records.key_release import KeyReleaseService
 from node.hospital.records.label_keys import LabelKeyStore
-from node.hospital.records.labels import LabelService
+from node.hospital.records.labels import LabelTagService
 from node.hospital.records.new_ids import copy_metadata_to_new_ids
 from node.hospital.records.patient_transfers import PatientTransferWorker
 from node.hospital.records.record_search import ChartListingLogger, RecordSearchService
 from node.hospital.records.release_policy import ReleasePolicyFactory
 from node.hospital.records.scrubbing import VaultScrubber
-from node.hospital.records.store_maintenance import StaleKeyCleaner, StoreMigration
+from node.hospital.records.store_maintenance import ErasedRecordKeyCleaner, StoreMigration
 from node.hospital.records.uploads import UploadService
 from node.hospital.research.loinc_map import LoincMap
 from node.hospital.research.study import ParticipantCountWorker, StudyMatcher
@@ -87,18 +87,18 @@ from node.hospital.vault.mounts import mount_guards, required_writable_folders
 from node.hospital.vault.tombstones import TombstoneFile
 from node.ledger.contracts.entries import MEMBERS
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.registry import is_emergency
+from node.ledger.contracts.registry import is_emergency_transaction
 from node.ledger.mempool import Mempool
 from node.ledger.network.host import PeerNetwork
-from node.ledger.network.peers import Peer, PeerMessaging, RequestError, RequestRefusedError
+from node.ledger.network.peers import Peer, PeerMessaging, PeerRequestError, PeerRequestRefusedError
 from node.ledger.replication.catch_up import wait_for_quorum_height
-from node.ledger.replication.chain import DivergedError, NewBlock
+from node.ledger.replication.chain import DivergedError, NewlyCommittedBlock
 from node.ledger.replication.peer_info import (
     RUN_ID_BYTES,
     AddressBook,
     DuplicateNodeDetector,
     PeerVotingAndClockMonitor,
-    ReleaseInfo,
+    SoftwareVersionInfo,
 )
 from node.ledger.views.access import has_care_relationship
 from node.ledger.views.index import LedgerIndex
@@ -106,10 +106,10 @@ from node.proxy import configured_proxy
 from node.runtime.adoptions import PredecessorBackupImporter
 from node.runtime.at_rest import EncryptionMigration
 from node.runtime.disk_proof import DiskHeartbeat
-from node.runtime.ledger import OpenLedger
+from node.runtime.ledger import LedgerAndVoteLog
 from node.runtime.replica import KnownMembers, ReplicaComponents, ReplicaIdentity, current_peers, peers_after_reopening
 from node.runtime.supervision import MountWatch, VaultHealthMonitor, WritableFolderWatch, refuse_on_vault_error
-from node.runtime.vaults import open_store, open_vault
+from node.runtime.vaults import open_vault, prepare_custody_store
 from node.servers.api.server import CATCHING_UP, KEYS_REPLACED
 
 BEHIND_BLOCKS_MAX = 2
@@ -142,7 +142,7 @@ class _Peers:
     async def request(self, member: str, service: str, payload: bytes, timeout_s: float) -> bytes:
         try:
             return await self._network.request(member, service, payload, timeout_s)
-        except RequestError as error:
+        except PeerRequestError as error:
             raise PeerUnreachableError(str(error)) from None
 
     def is_answering(self, member: str) -> bool:
@@ -158,7 +158,7 @@ class NodeComponents(ReplicaComponents):
         config: Config,
         genesis: Genesis,
         secrets: Mapping[str, bytes],
-        opened: OpenLedger,
+        opened: LedgerAndVoteLog,
         *,
         older_encryption: Sequence[bytes] = (),
         invite: Invite | None = None,
@@ -184,7 +184,7 @@ class NodeComponents(ReplicaComponents):
             secrets["service"],
             encryption_secrets,
         )
-        program = ReleaseInfo(version_of("caretrace"), NEWEST if config.draft_protocol else RELEASED)
+        program = SoftwareVersionInfo(version_of("caretrace"), NEWEST if config.draft_protocol else RELEASED)
         self.disk_proof, proxy = DiskHeartbeat(home.resolve(config.data)), configured_proxy(home, config)
         super().__init__(
             ReplicaIdentity(config.name, secrets["node"], self.custodian.sign, wall_ms, program),
@@ -215,7 +215,7 @@ class NodeComponents(ReplicaComponents):
     def _open_stores(self, home: Home, encryption_key: bytes, encryption_secrets: Sequence[bytes]) -> None:
         self._mounts = mount_guards(home, self.config)
         self.mount_watch = MountWatch(self._mounts.values(), self.restart.request)
-        self.store = open_store(home, self.config)
+        self.store = prepare_custody_store(home, self.config)
         self.data_keys = DataKeyStore(self.store, encryption_key, encryption_secrets, self._protocol_version)
         self.own_log = AccessLog(home.access_log_folder, self.custodian, self.store)
 
@@ -307,7 +307,7 @@ class NodeComponents(ReplicaComponents):
         return version_in_force(self.opened.ledger.state)
 
     def _is_emergency(self, transaction: Transaction) -> bool:
-        return is_emergency(transaction, self.opened.ledger.state)
+        return is_emergency_transaction(transaction, self.opened.ledger.state)
 
     def _make_custody(self, home: Home, data_keys: DataKeyStore) -> None:
         name, ledger = self.config.name, self.opened.ledger
@@ -328,13 +328,13 @@ class NodeComponents(ReplicaComponents):
             self.own_log.record_repeated_reads,
         )
         self.label_keys = LabelKeyStore(self.context, data_keys)
-        self.labels = LabelService(self.context, self.gatekeeper, self.label_keys)
+        self.labels = LabelTagService(self.context, self.gatekeeper, self.label_keys)
         self.uploads = UploadService(self.context, vault, data_keys, self.labels)
         self.known = DeduplicationFactStore(name, ledger, data_keys, self.held, self.uploads)
         self.misfiled = ClassificationReviewer(self.custodian, ledger, self.held, data_keys, wall_ms)
         self.disclosures = DisclosureService(self.context, self.gatekeeper, self._foreseen)
         self.reader = RecordFetcher(self.context, self.gatekeeper, self.disclosures)
-        self.wholes = PartLinkService(self.context, data_keys)
+        self.wholes = WholePartLinkService(self.context, data_keys)
         self.uploads.registrations.on_new_ids = partial(copy_metadata_to_new_ids, self.known, self.wholes)
         self.copies = RecordCopyService(self.context, self.gatekeeper, vault, data_keys, self.wholes)
         self._make_upkeep(home, data_keys)
@@ -345,11 +345,11 @@ class NodeComponents(ReplicaComponents):
 
     def _make_clearance(self, data_keys: DataKeyStore) -> None:
         self.chart_notices, files = (
-            ChartNoticeLogger(self.context, self.own_log, self.staff),
+            PatientNoticeLogger(self.context, self.own_log, self.staff),
             ChartRelationStore(data_keys),
         )
         self.chart_holds = ChartHolds(self.context, data_keys, self.chart_notices.log_misfiled_reads)
-        self.link_notices = ChartLinkNotifier(self.context, data_keys, files)
+        self.link_notices = ChartLinkExchange(self.context, data_keys, files)
         self.protections = PatientProtections(data_keys, self.config.source.protected_patients, self.context.wall_ms)
         self.release_policies = ReleasePolicyFactory(self.context, data_keys, self.chart_holds, files, self.protections)
         self.network.on_connected(self.chart_holds.enqueue)
@@ -359,7 +359,7 @@ class NodeComponents(ReplicaComponents):
         context, vault = self.context, self.vault
         retention = RetentionPolicy(self.config.retain_basis, self.config.retain_years)
         self.erasures = RecordErasureWorker(context, vault, data_keys, retention, self.copies)
-        self.stale_keys = StaleKeyCleaner(context, vault, data_keys, self.erasures.rescan)
+        self.stale_keys = ErasedRecordKeyCleaner(context, vault, data_keys, self.erasures.rescan)
         self.migration = StoreMigration(context, vault, data_keys)
         self.sampling = VaultScrubber(context, home, restore_marker_file(home), self.held, vault, data_keys)
         self.gatekeeper.on_failed_read = self.sampling.on_failed_read
@@ -372,7 +372,9 @@ class NodeComponents(ReplicaComponents):
         notes = PatientSearchLog(home.logins_folder, self.custodian)
         is_on = self.config.register_without_key
         self.registrar = PatientRegistrar(self.context, data_keys, self.mrn_index, names, self.protections, is_on=is_on)
-        self.guardian_limits = GuardianLimits(self.context, self.held, data_keys, names, self.config.private_from_age)
+        self.guardian_limits = GuardianRecordFilter(
+            self.context, self.held, data_keys, names, self.config.private_from_age
+        )
         self.release_policies.permit_checks += [self.registrar.check_read, self.guardian_limits.check_read]
         self.patient_search = PatientSearch(
             self.context,
@@ -398,12 +400,12 @@ class NodeComponents(ReplicaComponents):
             holds=self.chart_holds,
             part_links=self.wholes,
             mrn_index=self.mrn_index,
-            patient_locks=PatientLocks(),
+            patient_locks=PatientIngestLocks(),
             wall_ms=wall_ms,
         )
         self.conversions = ConversionWorker(self.context, self.ingest, self.vault)
         self.erasures.before_destroying.append(self.conversions.destroy_derived)
-        self.gaps = ChartCoverageExchange(self.context, self.data_keys)
+        self.gaps = ChartGapExchange(self.context, self.data_keys)
         self.network.on_connected(self.gaps.on_connected)
         people = (self.patient_search, self.registrar, self.forgetting, self.chart_matcher)
         self.ehr: EhrConnector = EhrConnector(home, self.config, self.context, self.ingest, *people, self.gaps)
@@ -476,7 +478,7 @@ class NodeComponents(ReplicaComponents):
             )
 
     async def _refuse_trade(self, _peer: str, _payload: bytes) -> bytes:
-        raise RequestRefusedError("the disk with this member's supply chain data is missing; ask again later")
+        raise PeerRequestRefusedError("the disk with this member's supply chain data is missing; ask again later")
 
     def _foreseen(self) -> StateReader:
         """Return the state as it will be after the urgent transactions that are pending here."""
@@ -552,7 +554,7 @@ class NodeComponents(ReplicaComponents):
         ledger = self.opened.ledger
         self._known_members.save(ledger.head.height, current_peers(ledger, ""))
 
-    def _on_commit(self, committed: NewBlock) -> None:
+    def _on_commit(self, committed: NewlyCommittedBlock) -> None:
         ids = [transaction.id for transaction in committed.transactions]
         self.commits.on_block(committed.header.height, ids)
         block = CommittedBlock(committed.header, committed.transactions, committed.outcomes)
@@ -566,7 +568,7 @@ class NodeComponents(ReplicaComponents):
             self._check_invite(committed)
             self.network.set_peers(self.peers())
 
-    def _check_invite(self, committed: NewBlock) -> None:
+    def _check_invite(self, committed: NewlyCommittedBlock) -> None:
         assert self._invite is not None
         if committed.header.digest() != self._invite.header.digest():
             detail = f"block {committed.header.height} is not the one that the invite names: this is another chain"

@@ -10,7 +10,7 @@ import pytest
 from caretrace.answers.consent import Consent
 from caretrace.protocol.codes import ACTIONS
 from caretrace.protocol.consent import Provision
-from cli.consent_text import CONSENT_COLUMNS, consent_row, consent_sentence
+from cli.consent_text import CONSENT_COLUMNS, consent_row, format_consent_sentence
 from node.ledger.contracts.entries import ConsentEntry
 from node.ledger.contracts.policy import PolicyRequest, evaluate_consents
 from tests.support.json_views import show_provision
@@ -135,4 +135,4 @@ READ = {"actions": ("read",), "purposes": ("TREAT",)}
     ],
 )
 def test_the_sentence_says_who_may_do_what_and_names_each_limit(consent: Consent, sentence: str) -> None:
-    assert consent_sentence(WALLET, consent) == sentence
+    assert format_consent_sentence(WALLET, consent) == sentence

@@ -1,6 +1,6 @@
 import pytest
 
-from caretrace.client.times import rfc3339
+from caretrace.client.times import rfc3339_from_ms
 from tests.support.operated_nodes import Operated
 
 pytestmark = pytest.mark.slow
@@ -153,7 +153,7 @@ def test_a_patient_sees_until_when_others_may_because_6m_are_six_minutes(friends
     excluded = network.ask("consent", "exclude", "--to", "south", *until)
     delegated = network.ask("patient", "delegate", "--to", "dora", "--scope", "read", *until)
 
-    soon = rfc3339(network.chain.time_ms + 3600 * 1000)
+    soon = rfc3339_from_ms(network.chain.time_ms + 3600 * 1000)
     assert max(each["until"] for each in (granted, excluded, delegated)) < soon
 
 

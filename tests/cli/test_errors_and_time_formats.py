@@ -5,7 +5,7 @@ import click
 import pytest
 
 from caretrace.client.errors import CareTraceError, Exit, exit_for
-from caretrace.client.times import rfc3339
+from caretrace.client.times import rfc3339_from_ms
 from caretrace.protocol.refusals import REFUSALS
 from cli.command import CommandError, CommandResult, print_result
 from cli.layout import format_fields, format_table, printable
@@ -82,8 +82,8 @@ def test_facts_leave_out_what_is_unknown_and_say_yes_and_no() -> None:
 
 
 def test_block_times_are_rfc3339_in_utc() -> None:
-    assert rfc3339(1_800_000_000_123) == "2027-01-15T08:00:00.123Z"
-    assert rfc3339(1 << 62) == "9999-12-31T23:59:59.000Z"
+    assert rfc3339_from_ms(1_800_000_000_123) == "2027-01-15T08:00:00.123Z"
+    assert rfc3339_from_ms(1 << 62) == "9999-12-31T23:59:59.000Z"
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from caretrace.client.errors import CareTraceError
 from cli import lifecycle, running, service
 from cli.commands.setup import setup
 from cli.commands.setup.steps import SetupWizard
-from cli.gateway_command import GatewayCommand
+from cli.gateway_command import GatewayCommandOptions
 from node.home import Home
 from node.runtime.supervision import lock_home
 from tests.support.mock_systemd import install_systemd
@@ -89,7 +89,7 @@ def test_a_stopped_node_passes_the_check_but_a_mistyped_home_does_not(machine: M
 def test_setup_restarts_the_gateway_for_a_sender_that_a_refused_run_has_saved(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(GatewayCommand, "is_listening", lambda _: True)
+    monkeypatch.setattr(GatewayCommandOptions, "is_listening", lambda _: True)
     with machine.home.config_file.open("a") as file:
         file.write('[gateway]\nurl = "https://fhir.north.example"\n[log_sources.pacs]\nclient = "pacs.north.example"\n')
     wizard = SetupWizard(*service.home_and_service(machine.home.path), {})

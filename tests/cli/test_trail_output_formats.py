@@ -3,7 +3,7 @@ import io
 
 import pytest
 
-from cli.trail_formats import as_csv, as_spreadsheet, format_outcome, parse_trail_entry
+from cli.trail_formats import as_csv, as_excel_tsv, format_outcome, parse_trail_entry
 
 
 @pytest.mark.parametrize("text", ["=1+1", "+1", "-1", "@SUM(A1)", "\n=1", "\uff1d1+1"])
@@ -25,7 +25,7 @@ def test_lists_and_groups_of_fields_stand_in_a_csv_as_json() -> None:
 
 def test_a_spreadsheet_has_a_mark_tabs_and_umlauts_and_keeps_text_as_text() -> None:
     line = {"actor_name": "Jörg Müller", "serial": "007", "lot": "12E5", "detail": "=1+1;\t\n+2", "height": 7}
-    data = as_spreadsheet([line], ["actor_name"])
+    data = as_excel_tsv([line], ["actor_name"])
 
     assert data.startswith(b"\xff\xfe")
     head, row = csv.reader(io.StringIO(data.decode("utf-16"), newline=""), delimiter="\t")

@@ -28,7 +28,7 @@ from caretrace.protocol.members import Propose, Upgrade, VoteOn
 from caretrace.protocol.own_log import SealLog
 from caretrace.protocol.trail import TRAIL_PROOF
 from caretrace.protocol.transaction import METHODS, decode_transaction, derived_id
-from cli.trail_formats import FIELDS, as_csv, as_spreadsheet
+from cli.trail_formats import FIELDS, as_csv, as_excel_tsv
 from node.hospital.access_log.entries import repeated_read_entry
 from node.ledger.execution.transition import trail_index_entries
 from storage.ledger import TrailProofBuilder
@@ -93,7 +93,7 @@ def write_lines(folder: Path, lines: list[dict]) -> None:
     """Forge all forms of the trail alike, so that they agree with each other."""
     (folder / "trail.json").write_text(json.dumps(lines))
     (folder / "trail.csv").write_text(as_csv(lines, FIELDS) + "\n")
-    (folder / "trail-excel.csv").write_bytes(as_spreadsheet(lines, FIELDS))
+    (folder / "trail-excel.csv").write_bytes(as_excel_tsv(lines, FIELDS))
 
 
 def forgeries(lines: list[dict], chance: random.Random) -> Iterator[tuple[int, str, list[dict]]]:

@@ -6,7 +6,7 @@ from caretrace.client.errors import CareTraceError
 from caretrace.protocol.members import proposed_upgrade
 from caretrace.protocol.versions import how_to_support, supported_version
 from cli.commands.members.upgrades import UpgradePlanner
-from cli.founding.first_vote import require_support_of_founders
+from cli.founding.first_vote import require_founders_support_version
 from tests.support.statuses import status_with
 
 SOON_S = int(time.time()) + 86_400  # Tests are collected long before they run.
@@ -135,6 +135,6 @@ def test_nodes_of_0_7_0_that_follow_the_draft_of_version_6_are_left_behind() -> 
 def test_founders_do_not_vote_automatically_for_a_version_that_would_stop_one_of_them() -> None:
     status = status_with(peers=[{"name": "south", "newest_protocol": 5}, {"name": "west"}])
 
-    require_support_of_founders(status, 5)
+    require_founders_support_version(status, 5)
     with pytest.raises(CareTraceError, match=r"6, south must first install CareTrace 0\.8\.0"):
-        require_support_of_founders(status, 6)
+        require_founders_support_version(status, 6)

@@ -21,7 +21,7 @@ from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json
 from caretrace.protocol.product import SERIES_UNITS_MAX
 from node.hospital.supply_chain.epcis.document import read_event
-from node.hospital.supply_chain.epcis.model import event_id
+from node.hospital.supply_chain.epcis.model import event_hash_id
 from node.hospital.supply_chain.epcis.store import EventStore, NewEvent
 from tests.support.epcis_captures import ITEM, MADE
 from tests.support.partner_documents import CONTEXT, document, object_event
@@ -86,7 +86,7 @@ def store_events(network: RunningNetwork) -> None:
             moment = f"2026-{1 + number % 12:02}-{1 + number % 28:02}T{number % 24:02}:{number % 60:02}:00Z"
             packs = [f"{ITEM}.S{number}-{place}" for place in range(3)]
             content = object_event(epcList=packs, eventTime=moment, bizStep=("storing", "shipping")[number % 2])
-            yield NewEvent(event_id(content, {}), read_event(content, {}), content, CONTEXT, (), ())
+            yield NewEvent(event_hash_id(content, {}), read_event(content, {}), content, CONTEXT, (), ())
 
     for first in range(0, STORED, STORED_AT_ONCE):
         store.add(events(first), int(time.time() * 1000))

@@ -28,8 +28,8 @@ from testnet.bench import (
     _tell,
     cpu_seconds,
     describe_machine,
-    disk_bytes,
     generate_signed_workload,
+    mean_ledger_size_bytes,
     measure_under_load,
     post_and_wait,
     read_node_counters,
@@ -82,11 +82,13 @@ def send_batches(load: LoadState) -> None:
 
 def loaded_run(cluster: Cluster, nodes: list[NodeClient], people: BenchPopulation, *, is_full: bool) -> Run:
     load = LoadState(people=people, genesis=cluster.genesis(), nodes=nodes)
-    disk, committed = disk_bytes(cluster), read_node_counters(nodes[0])["transactions_committed"]
+    disk, committed = mean_ledger_size_bytes(cluster), read_node_counters(nodes[0])["transactions_committed"]
     run = partial(send_batches, load) if is_full else partial(run_paced_load, load, SLOW_PER_S)
     window, _ = measure_under_load(load, cluster.places, run, 0.5, WINDOW_S)
     assert _settle(nodes) is None
-    disk_per_tx = (disk_bytes(cluster) - disk) / (read_node_counters(nodes[0])["transactions_committed"] - committed)
+    disk_per_tx = (mean_ledger_size_bytes(cluster) - disk) / (
+        read_node_counters(nodes[0])["transactions_committed"] - committed
+    )
     transactions, blocks, sent = (
         mean(usage.counted[name] / usage.seconds for usage in window)
         for name in ("transactions_committed", "blocks_committed", "sent_bytes")

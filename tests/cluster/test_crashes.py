@@ -10,7 +10,7 @@ import pytest
 from caretrace.client.http import Json
 from caretrace.protocol.consent import Grant
 from testnet.cluster import is_port_free
-from testnet.demo import BackgroundGrants
+from testnet.demo import ConsentGrantLoadGenerator
 from testnet.population import BenchSigner
 from tests.support.raw_transactions import caller, outcome_of, provision, refusal_of
 from tests.support.running_network import RunningNetwork, until
@@ -19,11 +19,11 @@ pytestmark = pytest.mark.cluster
 
 
 @contextmanager
-def flowing(network: RunningNetwork) -> Iterator[BackgroundGrants]:
+def flowing(network: RunningNetwork) -> Iterator[ConsentGrantLoadGenerator]:
     """Grants by pia through every node that answers, each acknowledged by a receipt that verifies."""
     pia = caller(network, "pia", "north")
     nodes = [network.node(name) for name in network.names]
-    flow = BackgroundGrants(
+    flow = ConsentGrantLoadGenerator(
         genesis=network.genesis, patients=[BenchSigner(pia.seed, pia.key, "north")], nodes=nodes, pause_s=0.2
     )
     flow.start()
@@ -33,7 +33,7 @@ def flowing(network: RunningNetwork) -> Iterator[BackgroundGrants]:
         flow.stop()
 
 
-def goes_on(flow: BackgroundGrants, count: int = 8) -> None:
+def goes_on(flow: ConsentGrantLoadGenerator, count: int = 8) -> None:
     """Wait until so many more transactions are acknowledged."""
     before = len(flow.acknowledged)
     until(lambda: len(flow.acknowledged) >= before + count or flow.failure)

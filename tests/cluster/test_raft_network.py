@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from caretrace.client.http import Json
-from testnet.demo import BackgroundGrants
+from testnet.demo import ConsentGrantLoadGenerator
 from testnet.population import BenchSigner
 from tests.support.raw_transactions import caller, harmless, id_of, ordered
 from tests.support.running_network import RunningNetwork, running_network, until
@@ -42,7 +42,7 @@ def test_every_node_says_that_raft_orders_its_blocks(raft: RunningNetwork) -> No
 
 def test_the_leader_is_killed_under_load_and_no_acknowledged_transaction_is_lost(raft: RunningNetwork) -> None:
     pia = caller(raft, "pia", "north")
-    flow = BackgroundGrants(
+    flow = ConsentGrantLoadGenerator(
         genesis=raft.genesis,
         patients=[BenchSigner(pia.seed, pia.key, "north")],
         nodes=[raft.node(n) for n in raft.names],

@@ -16,7 +16,7 @@ from node.ledger.contracts.protocol import PROTOCOL, ProtocolVersionEntry
 from node.ledger.contracts.rule import ContractError
 from node.ledger.execution import details_of_version_0, transition
 from node.ledger.execution.includable import BlockInvalidError
-from node.ledger.execution.transition import refused_events
+from node.ledger.execution.transition import events_of_refusal
 from tests.support.small_ledger import SmallLedger
 from tests.support.stored_files import FIXTURES
 
@@ -111,13 +111,13 @@ def test_every_recorded_refusal_can_be_stored_and_shown_in_version_1(monkeypatch
     seen = set()
 
     def checked(error: ContractError, method: str, version: int) -> tuple[Event, ...]:
-        outcome = Outcome("transaction", bytes(32), error.code, refused_events(error, method, 1))
+        outcome = Outcome("transaction", bytes(32), error.code, events_of_refusal(error, method, 1))
         assert OUTCOME.decode(encode(outcome)) == outcome
         assert explain(outcome)[1].startswith(REFUSALS[error.code].words)
         seen.add(error.code)
-        return refused_events(error, method, version)
+        return events_of_refusal(error, method, version)
 
-    monkeypatch.setattr(transition, "refused_events", checked)
+    monkeypatch.setattr(transition, "events_of_refusal", checked)
     for chain in recorded_chains():
         replay(chain)
 

@@ -16,7 +16,7 @@ from consensus.engine import (
     ShuttingDown,
     ViewEntered,
 )
-from consensus.raft.state import RECORD, RequestVote, Status, TakeOver, TermRecord, VoteGranted
+from consensus.raft.state import RECORD, RequestVote, Status, TermRecord, TimeoutNow, VoteGranted
 from consensus.votes import Proposal, StatusResponders
 from tests.consensus.raft_bench import RaftBench, candidacies, commits, told
 from tests.consensus.replica_bench import RESULT, of_kind
@@ -289,16 +289,16 @@ def test_a_leader_that_leaves_lets_another_stand_at_once_when_nothing_is_in_flig
     bench.step(BlockExecuted(header.digest(), RESULT))
     idle = bench.receive(2, bench.vote(2, VoteType.COMMIT, header))
 
-    assert told(busy, TakeOver) == []
-    assert [send.peer for send in of_kind(idle, Send) if told([send], TakeOver)] == ["m1"]
+    assert told(busy, TimeoutNow) == []
+    assert [send.peer for send in of_kind(idle, Send) if told([send], TimeoutNow)] == ["m1"]
     assert of_kind(idle, DraftBlock) == []
 
 
 def test_who_is_told_to_take_over_by_its_leader_stands_without_asking() -> None:
     bench = RaftBench()
 
-    stranger = bench.receive(2, TakeOver(0, 0))
-    effects = bench.receive(0, TakeOver(0, 0))
+    stranger = bench.receive(2, TimeoutNow(0, 0))
+    effects = bench.receive(0, TimeoutNow(0, 0))
 
     assert told(stranger, RequestVote) == []
     assert candidacies(effects, binding=True) == [1]

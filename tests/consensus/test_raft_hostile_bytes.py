@@ -15,7 +15,7 @@ from consensus.raft.state import (
     ReadIndexRequest,
     ReadIndexResponse,
     RequestVote,
-    TakeOver,
+    TimeoutNow,
     VoteGranted,
 )
 from consensus.votes import MESSAGE_BYTES_MAX, Hello
@@ -35,7 +35,7 @@ def examples(bench: RaftBench) -> list[Message]:
         bench.standing(2, head),
         Hello(0, START),
         HelloResponse(START, bench.vote(2, VoteType.COMMIT, header), 2),
-        TakeOver(0, 0),
+        TimeoutNow(0, 0),
         ReadIndexRequest(0, START),
         ReadIndexResponse(0, START, 1),
     ]

@@ -2,7 +2,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from caretrace.protocol.block import ZERO_DIGEST, VoteType, faults_tolerated, quorum
-from consensus.pbft.replica import select_reproposal, selected_digest
+from consensus.pbft.replica import digest_to_repropose, select_reproposal
 from consensus.pbft.state import PreparedBlock, SignedViewChange
 from tests.consensus.replica_bench import Bench
 
@@ -47,7 +47,7 @@ def test_the_order_of_the_changes_does_not_matter(changes: list[SignedViewChange
 def test_nothing_is_required_where_nothing_was_prepared() -> None:
     base, chosen = select_reproposal([brought(0, 1, None), brought(1, 0, 4), brought(2, 1, None)])
 
-    assert (base, selected_digest(chosen)) == (1, ZERO_DIGEST)
+    assert (base, digest_to_repropose(chosen)) == (1, ZERO_DIGEST)
 
 
 @given(st.integers(4, 128))

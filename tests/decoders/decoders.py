@@ -21,7 +21,7 @@ from caretrace.protocol.genesis import GenesisError, load_file
 from caretrace.protocol.invite import InviteError, load_invite
 from caretrace.protocol.receipt import ReceiptError, verify_receipt, verify_state_receipt
 from caretrace.protocol.transaction import METHODS, decode_transaction
-from node.formats.analysis.contents import extract_contents
+from node.formats.analysis.contents import extract_embedded_contents
 from node.formats.dicom import dicom_to_resource
 from node.formats.fhir.xml_resources import json_of_xml
 from node.formats.hl7v2.parser import hl7_to_resources
@@ -114,7 +114,7 @@ def _files() -> Iterator[Decoder]:
 
 def _documents_within(data: bytes) -> list[dict[str, Any]]:
     """The reader of nested files raises nothing, so a file without documents counts as refused."""
-    if documents := extract_contents({"resourceType": "Binary", "data": data}).documents:
+    if documents := extract_embedded_contents({"resourceType": "Binary", "data": data}).documents:
         return documents
     raise DecodeError("bytes.malformed", "no document")
 

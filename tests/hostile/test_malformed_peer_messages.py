@@ -11,7 +11,7 @@ from caretrace.protocol.block import decode_certified_block
 from caretrace.protocol.codec import encode
 from caretrace.protocol.consent import Grant
 from consensus.votes import Hello
-from node.ledger.network.peers import KIB, MIB, RequestError
+from node.ledger.network.peers import KIB, MIB, PeerRequestError
 from node.ledger.network.requests import REQUEST_PROTOCOL
 from node.ledger.replication.catch_up import HINTS_EVERY_S
 from node.ledger.replication.driver import BLOCK_CHANNEL, VOTE_CHANNEL
@@ -45,7 +45,7 @@ def say(member: HostileMember, data: bytes, channel: str) -> None:
 
 def ask(member: HostileMember, service: str, payload: bytes) -> None:
     for name in HONEST:
-        with pytest.raises(RequestError, match="the connection ended before the response"):
+        with pytest.raises(PeerRequestError, match="the connection ended before the response"):
             member.ask(name, service, payload)
 
 

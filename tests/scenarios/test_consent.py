@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from caretrace.client.times import rfc3339
+from caretrace.client.times import rfc3339_from_ms
 from tests.support.running_network import RunningNetwork, lapsed, running_network
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -167,7 +167,9 @@ def test_access_ends_by_itself_by_use_and_by_the_patients_word(ward: Ward) -> No
 
     # For some seconds.
     def read_until(end_s: int) -> str | None:
-        granted = ward.network.run("consent", *to_ben, "--until", rfc3339(end_s * 1000), "--node", "north", "--json")
+        granted = ward.network.run(
+            "consent", *to_ben, "--until", rfc3339_from_ms(end_s * 1000), "--node", "north", "--json"
+        )
         is_read = granted.returncode == 0 and ward.read("ben", first) == "ok"
         return json.loads(granted.stdout)["consent"] if is_read else None
 

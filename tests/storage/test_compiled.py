@@ -15,7 +15,7 @@ import pytest
 from caretrace.merkle import list_tree
 from caretrace.merkle.state_tree import NODE_BYTES, PreparedTree, StateTree, entry_leaves
 from caretrace.protocol.declaring import _getter, _make_key
-from storage.database import stage_all
+from storage.database import add_entries_to_batch
 from tests.support.required_programs import MISSING, require_program, skip_unless_ci
 from tests.support.source_tree import ROOT
 
@@ -227,8 +227,8 @@ def test_a_batch_gets_the_same_entries_as_in_python_and_roughly_sorted(seed: int
     endings = [random.randbytes(random.choice([0, 12])) for _ in groups]
     staged, expected = Batch(), Batch()
 
-    stage_all(staged, b"a", groups, endings)
-    in_python(stage_all, expected, b"a", groups, endings)
+    add_entries_to_batch(staged, b"a", groups, endings)
+    in_python(add_entries_to_batch, expected, b"a", groups, endings)
 
     assert sorted(staged, key=repr) == sorted(expected, key=repr)
     assert dict(staged) == dict(expected)
@@ -243,7 +243,7 @@ def test_entries_that_do_not_fit_their_endings_are_refused_before_any_is_staged(
     batch = Batch()
 
     with pytest.raises(ValueError, match="an ending for each"):
-        stage_all(batch, b"a", groups, endings)
+        add_entries_to_batch(batch, b"a", groups, endings)
 
     assert batch == []
 

@@ -18,7 +18,7 @@ from storage.database import (
     DatabaseCorruptError,
     DatabaseError,
     DatabaseLockedError,
-    DatabaseLostError,
+    DatabaseMissingError,
     DiskFullError,
 )
 
@@ -144,7 +144,7 @@ def test_a_snapshot_stays_as_it_was(database: Database) -> None:
 
 
 def test_a_database_that_is_not_there_is_lost_and_not_begun_anew(folder: Path) -> None:
-    with pytest.raises(DatabaseLostError):
+    with pytest.raises(DatabaseMissingError):
         Database.open(folder)
 
 

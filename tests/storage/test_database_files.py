@@ -13,8 +13,8 @@ from storage.database import (
     DatabaseCorruptError,
     LevelDbFileDamagedError,
     check_before_open,
-    check_logs,
-    check_tables,
+    check_sstables,
+    check_wal_and_manifest,
 )
 
 
@@ -52,15 +52,15 @@ def change(path: Path, at: int, by: int) -> None:
 
 def test_undamaged_files_pass(folder: Path) -> None:
     check_before_open(folder)
-    check_logs(folder)
-    check_tables(folder, [only(folder, "*.ldb").name])
+    check_wal_and_manifest(folder)
+    check_sstables(folder, [only(folder, "*.ldb").name])
     assert only(folder, "*.log").stat().st_size > 2 * 32 * 1024
 
 
 def test_a_folder_that_is_not_there_passes(tmp_path: Path) -> None:
     check_before_open(tmp_path / "nothing")
-    check_logs(tmp_path / "nothing")
-    check_tables(tmp_path / "nothing", ["000005.ldb"])
+    check_wal_and_manifest(tmp_path / "nothing")
+    check_sstables(tmp_path / "nothing", ["000005.ldb"])
 
 
 def test_files_of_a_database_in_use_pass_whatever_is_merged_meanwhile(tmp_path: Path) -> None:
@@ -72,7 +72,7 @@ def test_files_of_a_database_in_use_pass_whatever_is_merged_meanwhile(tmp_path: 
             batch.put(STATE + pick.randbytes(32), pick.randbytes(20_000))
         database.write(batch)
         check_before_open(database.path)
-        check_tables(database.path, database.table_names())
+        check_sstables(database.path, database.table_names())
 
     assert len(database.table_names()) > 1
     database.close()
@@ -168,19 +168,19 @@ def test_a_log_that_a_crash_cut_short_is_not_damage(folder: Path) -> None:
 
     for length in (0, 10, 20_000, 32_768, 32_770, 50_000, len(content) - 1):
         log.write_bytes(content[:length])
-        check_logs(folder)
+        check_wal_and_manifest(folder)
     log.write_bytes(content + bytes(5000))  # Room that a file system gave and nobody wrote to.
-    check_logs(folder)
+    check_wal_and_manifest(folder)
 
 
 def reads_whole(folder: Path) -> bool:
     try:
-        check_logs(folder)
+        check_wal_and_manifest(folder)
         database = Database.open(folder)
     except (LevelDbFileDamagedError, DatabaseCorruptError):
         return False
     try:
-        check_tables(folder, database.table_names())
+        check_sstables(folder, database.table_names())
         for area in AREAS:
             for _ in database.scan(area):
                 pass

@@ -6,7 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from storage.files import incoming_snapshot_folder, make_folder, move_to_quarantine, rename_durably, replace_ledger
+from storage.files import (
+    incoming_snapshot_folder,
+    make_folder,
+    move_to_quarantine,
+    rename_durably,
+    replace_ledger_with_snapshot,
+)
 from storage.ledger import Ledger
 from storage.vote_log import VoteLog
 from tests.support.chain import GENESIS_STATE, make_genesis
@@ -83,7 +89,7 @@ def test_what_arrived_takes_the_place_of_the_ledger_after_that_was_put_away(tmp_
     incoming_snapshot_folder(tmp_path / "ledger").mkdir()
     synced.clear()
 
-    replace_ledger(tmp_path / "ledger")
+    replace_ledger_with_snapshot(tmp_path / "ledger")
 
     assert [names for _, names in synced] == [
         {"arriving", "ledger.before", "ledger.created"},

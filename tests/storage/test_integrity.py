@@ -28,7 +28,7 @@ from storage.database import (
     TRAIL,
     TX_INDEX,
     Database,
-    DatabaseLostError,
+    DatabaseMissingError,
 )
 from storage.integrity import IntegrityFinding, LedgerIntegrityReport, verify_folder, verify_ledger
 from storage.ledger import Ledger
@@ -154,7 +154,7 @@ def test_a_ledger_in_use_is_verified_at_one_moment_of_it(tmp_path: Path) -> None
 
 
 def test_a_folder_without_a_ledger_is_no_finding(tmp_path: Path) -> None:
-    with pytest.raises(DatabaseLostError):
+    with pytest.raises(DatabaseMissingError):
         verified(tmp_path / "nothing")
 
 

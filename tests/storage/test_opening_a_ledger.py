@@ -21,7 +21,7 @@ from storage.database import (
     STATE,
     Database,
     DatabaseCorruptError,
-    DatabaseLostError,
+    DatabaseMissingError,
 )
 from storage.ledger import CHAIN_CHECKED_BLOCKS, Ledger, LedgerFormatError, OtherNetworkError
 from storage.tree_files import HASHES_FILE
@@ -101,7 +101,7 @@ def test_a_ledger_that_is_gone_is_not_begun_anew(folder: Path) -> None:
     shutil.rmtree(folder)
 
     for _ in range(2):
-        with pytest.raises(DatabaseLostError):
+        with pytest.raises(DatabaseMissingError):
             Ledger.open(folder, GENESIS, GENESIS_STATE)
 
 

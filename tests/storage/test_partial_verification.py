@@ -10,7 +10,7 @@ from caretrace.protocol.transaction import Transaction, decode_transaction
 from node.ledger.contracts.members import genesis_state
 from node.ledger.execution.transition import BlockExecution, execute_block, trail_index_entries
 from storage.database import AREAS, EPOCH, META, Database
-from storage.files import replace_ledger
+from storage.files import replace_ledger_with_snapshot
 from storage.integrity import LedgerIntegrityReport, verify_folder
 from storage.ledger import Ledger
 from tests.support.small_ledger import Actor
@@ -30,7 +30,7 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Built]:
     for above, below in COUNTS:
         target = ledgers[above, below] = folder / f"{above}-{below}" / "ledger"
         arrive(story, target, held(story))
-        replace_ledger(target)
+        replace_ledger_with_snapshot(target)
         with closing(opened(story, target)) as ledger:
             for number in range(above):
                 story.register(Actor(f"patient {above}-{below}-{number}"))

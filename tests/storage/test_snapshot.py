@@ -8,16 +8,16 @@ import pytest
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.codec import encode
 from storage.database import HistoryIncompleteError
-from storage.files import incoming_snapshot_folder, replace_ledger
+from storage.files import incoming_snapshot_folder, replace_ledger_with_snapshot
 from storage.snapshot import (
     SNAPSHOT_MANIFEST,
     HistoryMismatchError,
     IncomingSnapshot,
     SnapshotChunk,
-    SnapshotError,
     SnapshotManifest,
-    check_past_block,
+    SnapshotVerificationError,
     is_snapshot_complete,
+    verify_backfill_block,
     verify_manifest,
 )
 from tests.support.chain import certify
@@ -33,12 +33,12 @@ def test_a_state_that_has_arrived_is_the_one_that_was_held_and_goes_on_like_it(s
     later = kept(story).block(kept(story).head.height)
 
     assert arrive(story, target, snapshot)
-    replace_ledger(target)
+    replace_ledger_with_snapshot(target)
 
     with closing(opened(story, target)) as ledger:
         assert ledger.head.header == snapshot.foundation.header
         assert ledger.has_vote_log(NODE_KEY)
-        transactions = check_past_block(
+        transactions = verify_backfill_block(
             kept(story).encoded_whole_block(later.header.height),
             (later.header.digest(), later.result.digest()),
             kept(story).epochs,
@@ -53,7 +53,7 @@ def test_an_id_that_was_seen_is_known_and_that_its_block_is_not_here_is_said(sto
     story.order(seen)
 
     arrive(story, target, held(story))
-    replace_ledger(target)
+    replace_ledger_with_snapshot(target)
 
     with closing(opened(story, target)) as ledger:
         assert ledger.contains(seen.id)
@@ -98,7 +98,7 @@ def test_a_foundation_hangs_on_its_certificate_with_all_that_it_states(
 
     epochs = verify_manifest(foundation, story.genesis)
     assert epochs.newest == story.genesis.validators
-    with pytest.raises(SnapshotError):
+    with pytest.raises(SnapshotVerificationError):
         verify_manifest(tamper(story, foundation), story.genesis)
 
 
@@ -128,7 +128,7 @@ def test_of_parts_that_are_not_what_the_certificate_covers_nothing_is_written(
         arriving.begin(snapshot.foundation)
         good, bad, *_ = missing = arriving.missing
 
-        with pytest.raises(SnapshotError):
+        with pytest.raises(SnapshotVerificationError):
             arriving.add_chunks({good: snapshot.part(good), bad: tamper(snapshot.part(bad))})
 
         assert arriving.missing == missing
@@ -143,11 +143,11 @@ def test_a_list_of_seen_ids_that_is_changed_or_left_out_is_noticed(story: Story,
         arriving.add_chunks({part: snapshot.part(part) for part in arriving.missing})
         first, *others = snapshot.seen_after(0, 0)
 
-        with pytest.raises(SnapshotError):
+        with pytest.raises(SnapshotVerificationError):
             arriving.add_seen([msgspec.structs.replace(first, ids=first.ids[:-1] + b"\x00")])
         arriving.add_seen(others)
         without_the_first = arriving.is_every_list_here
-        with pytest.raises(SnapshotError):
+        with pytest.raises(SnapshotVerificationError):
             arriving.add_seen([first])
 
     assert len(others) > 10
@@ -166,7 +166,7 @@ def test_what_was_interrupted_goes_on_and_parts_that_changed_since_come_anew(sto
 
     assert arrive(story, target, late)
     whole = is_snapshot_complete(incoming_snapshot_folder(target), story.genesis)
-    replace_ledger(target)
+    replace_ledger_with_snapshot(target)
 
     assert (half_way, whole) == (False, True)
     same = sum(early.part(part) == late.part(part) != () for part in range(4096))
@@ -188,7 +188,7 @@ def test_a_ledger_that_was_replaced_is_kept_until_its_history_is_here_again(stor
     opened(story, target).close()
     arrive(story, target, held(story))
 
-    replace_ledger(target)
+    replace_ledger_with_snapshot(target)
 
     assert sorted(path.name for path in target.parent.iterdir()) == ["ledger", "ledger.before", "ledger.created"]
 
@@ -199,7 +199,7 @@ def test_history_comes_back_block_by_block_until_everything_is_as_if_it_had_neve
     consent = story.grant(provision(practitioners=(story.ben.key,), purposes=("TREAT",)))
     receipts = {}
     arrive(story, target, held(story))
-    replace_ledger(target)
+    replace_ledger_with_snapshot(target)
     source = kept(story)
 
     with closing(opened(story, target)) as ledger:
@@ -222,7 +222,7 @@ def test_a_block_of_the_past_that_is_not_the_one_below_is_not_taken(story: Story
     whole = encode([block.header, block.certificate, block.result, block.envelopes, block.outcomes])
     another = source.outcomes(height - 1)
 
-    assert check_past_block(whole, link, source.epochs).block == block
+    assert verify_backfill_block(whole, link, source.epochs).block == block
     for wrong in (
         source.encoded_whole_block(height - 1),
         encode([block.header, source.certificate(height - 1), block.result, block.envelopes, block.outcomes]),
@@ -231,4 +231,4 @@ def test_a_block_of_the_past_that_is_not_the_one_below_is_not_taken(story: Story
         whole[:-1],
     ):
         with pytest.raises(HistoryMismatchError):
-            check_past_block(wrong, link, source.epochs)
+            verify_backfill_block(wrong, link, source.epochs)

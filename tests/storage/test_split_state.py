@@ -20,7 +20,7 @@ from caretrace.protocol.transaction import decode_transaction
 from node.ledger.contracts.members import genesis_state
 from node.ledger.execution.transition import execute_block, trail_index_entries
 from storage.database import STATE, Database, DatabaseCorruptError
-from storage.files import replace_ledger
+from storage.files import replace_ledger_with_snapshot
 from storage.integrity import verify_folder
 from storage.ledger import genesis_root
 from storage.state import State
@@ -266,7 +266,7 @@ def test_a_network_changes_by_vote_and_is_fetched_reopened_and_verified_across_t
     register(council, "first", 5)
     _, new_proof, new_head = kept(council).prove(key)
     assert arrive(council, target, held(council))
-    replace_ledger(target)
+    replace_ledger_with_snapshot(target)
     register(council, "later", 5)
     block = kept(council).block(new_head.height + 1)
     with closing(opened(council, target)) as fetched:

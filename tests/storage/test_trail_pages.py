@@ -18,7 +18,7 @@ from node.ledger.contracts.members import genesis_state
 from node.ledger.execution.transition import execute_block, trail_index_entries
 from storage.blocks import trail_key
 from storage.database import HistoryIncompleteError
-from storage.files import replace_ledger
+from storage.files import replace_ledger_with_snapshot
 from storage.integrity import verify_ledger
 from storage.ledger import TrailProofBuilder
 from storage.snapshot import prune_lowest_block
@@ -145,7 +145,7 @@ def test_older_protocol_versions_have_no_heads(tmp_path: Path) -> None:
 def test_a_node_that_begins_from_a_snapshot_proves_a_trail(story: Story, tmp_path: Path) -> None:
     pia, target = story.pia.key, tmp_path / "new" / "ledger"
     arrive(story, target, held(story))
-    replace_ledger(target)
+    replace_ledger_with_snapshot(target)
     with closing(opened(story, target)) as ledger:
         empty = TrailProofBuilder(ledger, pia).newest(10)
         story.request()

@@ -10,7 +10,7 @@ from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
 from node.formats.fhir.elements import URI_SYSTEM
 from node.hospital.records.conversion import ConversionWorker
 from node.hospital.records.ingest import IngestService
-from node.hospital.records.ingest_planner import DeliveredContent
+from node.hospital.records.ingest_planner import IngestItem
 from node.hospital.records.ingest_request import IMPORT, IngestEntry, IngestOptions
 from node.hospital.records.uploads import RecordMetadata
 from tests.support.ehr_network import ehr_town, with_gateway
@@ -53,9 +53,7 @@ class ConvertingTown:
     async def ingest_together(self, contents, *labels, converts=True, patient=PIA):
         about = RecordMetadata(patient=patient.key, categories=(), sensitivities=labels)
         unread = {"resource": None, "facts": NO_IDENTITY_KEYS, "about": about, "is_unclassified": True}
-        entries = [
-            IngestEntry(DeliveredContent(content=each, **unread), IMPORT, converts=converts) for each in contents
-        ]
+        entries = [IngestEntry(IngestItem(content=each, **unread), IMPORT, converts=converts) for each in contents]
         made = await IngestService(self.north.filing).ingest(entries, IngestOptions(continues_on_error=True))
         await self.settle()
         return made

@@ -17,10 +17,10 @@ from consensus.pbft.state import MESSAGE, Message
 from consensus.votes import Vote
 from node.hospital.records.read_messages import CONTENT_SERVICE, KEY_SERVICE
 from node.ledger.network.host import PeerNetwork
-from node.ledger.network.peers import MIB, NetworkLimits, Peer, PeerStatus, RequestError, RequestRefusedError
+from node.ledger.network.peers import MIB, NetworkLimits, Peer, PeerRequestError, PeerRequestRefusedError, PeerStatus
 from node.ledger.network.transport import STREAM_ENDS, quiet_library_logs
 from node.ledger.replication.driver import BLOCK_CHANNEL, VOTE_CHANNEL
-from node.ledger.replication.peer_info import PROGRAM_SERVICE, ReleaseInfo
+from node.ledger.replication.peer_info import PROGRAM_SERVICE, SoftwareVersionInfo
 from node.ledger.replication.transaction_relay import CHANNEL as TRANSACTIONS_CHANNEL
 from node.ledger.replication.transaction_relay import OVERDUE_CHANNEL
 from node.ledger.replication.wire import BATCH, BLOCKS_SERVICE, BODIES_SERVICE, HEADS_TOPIC, TRANSACTIONS_TOPIC
@@ -75,13 +75,13 @@ class HostileMember:
 
     async def _answer(self, service: str, peer: str, payload: bytes) -> bytes:
         if service not in self.answers:
-            raise RequestRefusedError("not from me")
+            raise PeerRequestRefusedError("not from me")
         answer = await trio.to_thread.run_sync(self.answers[service], peer, payload)
         self.answered[service] += 1
         return answer
 
     async def _name_program(self, _peer: str, _payload: bytes) -> bytes:
-        return encode(ReleaseInfo(FIRST_PROGRAMS[RELEASED], RELEASED))
+        return encode(SoftwareVersionInfo(FIRST_PROGRAMS[RELEASED], RELEASED))
 
     async def serve(self) -> None:
         """Run until ``stop``."""
@@ -147,7 +147,7 @@ class HostileMember:
         """Ask a peer that must not answer; returns the reason."""
         try:
             answer = self.ask(peer, service, payload)
-        except RequestError as error:
+        except PeerRequestError as error:
             return str(error)
         raise AssertionError(f"{peer} answered {len(answer)} bytes")
 

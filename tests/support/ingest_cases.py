@@ -18,7 +18,7 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.consent import Exclude
 from caretrace.protocol.record import RequestErasure
-from node.hospital.records.held_records import load_part_links, read_record_details
+from node.hospital.records.held_records import load_whole_part_links, read_record_categories_and_dates
 from node.hospital.records.label_tags import label_tags
 from node.hospital.records.uploads import is_entered_in_error_version
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
@@ -146,9 +146,9 @@ class Play:
         state, keys, record = self.chain.kept.state, self.node.data_keys, versions[-1]
         entry = RECORDS.get(state, record)
         assert entry is not None
-        details = read_record_details(entry, keys.locate(record, entry.pointer, entry.commitment))
+        details = read_record_categories_and_dates(entry, keys.locate(record, entry.pointer, entry.commitment))
         key = keys.find_label_key(entry.patient)
-        together = {*versions, *load_part_links(keys, entry.patient).together(state, record)}
+        together = {*versions, *load_whole_part_links(keys, entry.patient).together(state, record)}
         is_withdrawn = len(versions) > 1 and is_entered_in_error_version(keys, record, versions[-2])
         return {
             "state": "erased" if self.node.known.is_erased(record) else "withdrawn" if is_withdrawn else "current",

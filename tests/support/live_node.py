@@ -24,9 +24,9 @@ from caretrace.protocol.transaction import Transaction, derived_id
 from node.config import Config, MailSettings
 from node.home import Home
 from node.hospital.access_log.checkpoints import AccessLog, CheckpointWorker
-from node.hospital.access_log.notices import ChartNoticeLogger
+from node.hospital.access_log.notices import PatientNoticeLogger
 from node.hospital.access_log.patient_queries import PatientLogService, StaffNameDisclosurePolicy
-from node.hospital.ehr.gaps import ChartCoverageExchange
+from node.hospital.ehr.gaps import ChartGapExchange
 from node.hospital.ehr.wiring import EhrConnector
 from node.hospital.mail.mailer import Mailer, MailStore
 from node.hospital.mail.messages import SmtpMailSender
@@ -40,7 +40,7 @@ from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.emergency_links import LinkedChartFinder
 from node.hospital.people.key_backups import KeyBackupService, WrappedKeyBackupStore
 from node.hospital.people.linked_charts import ChartRelationStore
-from node.hospital.people.links import ChartLinkNotifier
+from node.hospital.people.links import ChartLinkExchange
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.patient_erasure import PatientDataStores, PatientErasureService
 from node.hospital.people.patient_search import PatientSearch
@@ -55,13 +55,13 @@ from node.hospital.records.copies import RecordCopyService
 from node.hospital.records.disclosures import DisclosureService
 from node.hospital.records.fact_store import DeduplicationFactStore
 from node.hospital.records.fetcher import RecordFetcher
-from node.hospital.records.guardian_limits import GuardianLimits
-from node.hospital.records.held_records import HeldRecords, PartLinkService
-from node.hospital.records.ingest_request import IngestComponents, PatientLocks
+from node.hospital.records.guardian_limits import GuardianRecordFilter
+from node.hospital.records.held_records import HeldRecords, WholePartLinkService
+from node.hospital.records.ingest_request import IngestComponents, PatientIngestLocks
 from node.hospital.records.inspection import VaultVerifier
 from node.hospital.records.key_release import KeyReleaseService
 from node.hospital.records.label_keys import LabelKeyStore
-from node.hospital.records.labels import LabelService
+from node.hospital.records.labels import LabelTagService
 from node.hospital.records.new_ids import copy_metadata_to_new_ids
 from node.hospital.records.record_search import ChartListingLogger, RecordSearchService
 from node.hospital.records.release_policy import ReleasePolicyFactory
@@ -78,7 +78,12 @@ from node.hospital.vault.folder import BlobFolder, PrivateFolder
 from node.hospital.vault.tombstones import TombstoneFile
 from node.hospital.vault.vault import Vault
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.execution.includable import AdmissionError, admit_transaction, check_denial_limit, check_payer
+from node.ledger.execution.includable import (
+    AdmissionError,
+    check_denial_limit,
+    check_payer,
+    decode_includable_transaction,
+)
 from node.ledger.replication.chain import Blockchain
 from node.ledger.views.access import has_care_relationship
 from node.ledger.views.index import LedgerIndex
@@ -148,7 +153,7 @@ class LiveChain(World):
         answers: list[bytes | Refused] = []
         for envelope in envelopes:
             try:
-                transaction = admit_transaction(envelope, self.genesis.chain_id, self.time_s, verify=True)
+                transaction = decode_includable_transaction(envelope, self.genesis.chain_id, self.time_s, verify=True)
                 check_payer(transaction, self.kept.state)
                 check_denial_limit(transaction, self.kept.state, self.genesis.parameters, self.time_s)
             except AdmissionError as error:
@@ -265,9 +270,9 @@ class MemberNode:
         self.held = HeldRecords(self.custodian, kept, self.vault, self.data_keys)
         self.inspection = VaultVerifier(self.held, kept, self.vault, self.folder)
         self.label_keys = LabelKeyStore(self.context, self.data_keys)
-        self.labels = LabelService(self.context, self.gatekeeper, self.label_keys)
+        self.labels = LabelTagService(self.context, self.gatekeeper, self.label_keys)
         self.deposits = UploadService(context, self.vault, self.data_keys, self.labels)
-        self.wholes = PartLinkService(self.context, self.data_keys)
+        self.wholes = WholePartLinkService(self.context, self.data_keys)
         chain.followers.append(self.wholes)
         self.copies = RecordCopyService(self.context, self.gatekeeper, self.vault, self.data_keys, self.wholes)
         self.known = DeduplicationFactStore(name, kept, self.data_keys, self.held, self.deposits)
@@ -282,7 +287,7 @@ class MemberNode:
         self.reader = RecordFetcher(self.context, self.gatekeeper, self.disclosures)
         self.listings = ChartListingLogger(self.context)
         self.linked = LinkedChartFinder(context)
-        self.gaps, self.turns = ChartCoverageExchange(context, self.data_keys), PatientLocks()
+        self.gaps, self.turns = ChartGapExchange(context, self.data_keys), PatientIngestLocks()
         self.matching = StudyMatcher(self.context, chain.genesis.parameters)
         records = StudyRecordReader(context, self.held, self.clearance, names, LoincMap(None))
         for_studies = (records, self.matching, self.data_keys)
@@ -312,7 +317,7 @@ class MemberNode:
         self.registrar = PatientRegistrar(
             context, self.data_keys, self.patient_numbers, names, self.protections, is_on=False
         )
-        self.guardian_limits = GuardianLimits(context, self.held, self.data_keys, names, topics_age=14)
+        self.guardian_limits = GuardianRecordFilter(context, self.held, self.data_keys, names, topics_age=14)
         self.clearance.permit_checks += [self.registrar.check_read, self.guardian_limits.check_read]
         self.patient_search = PatientSearch(
             self.context,
@@ -331,11 +336,11 @@ class MemberNode:
 
     def _make_clearance(self) -> None:
         self.notices, files = (
-            ChartNoticeLogger(self.context, self.own_log, self.staff),
+            PatientNoticeLogger(self.context, self.own_log, self.staff),
             ChartRelationStore(self.data_keys),
         )
         self.closures = ChartHolds(self.context, self.data_keys, self.notices.log_misfiled_reads)
-        self.link_notices = ChartLinkNotifier(self.context, self.data_keys, files)
+        self.link_notices = ChartLinkExchange(self.context, self.data_keys, files)
         self._chain.followers.append(self.link_notices)
         self.protections = PatientProtections(self.data_keys, wall_ms=self.context.wall_ms)
         self.clearance = ReleasePolicyFactory(self.context, self.data_keys, self.closures, files, self.protections)

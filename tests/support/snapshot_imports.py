@@ -12,10 +12,10 @@ from storage.ledger import Ledger
 from storage.snapshot import (
     IncomingSnapshot,
     OutgoingSnapshot,
-    VerifiedBlock,
+    VerifiedBackfillBlock,
     backfill_block,
-    check_past_block,
     prune_lowest_block,
+    verify_backfill_block,
 )
 from tests.support.persistent_ledger import KeptLedger
 from tests.support.story import World
@@ -61,9 +61,9 @@ def on(world: World, ledger: Ledger) -> KeptLedger:
     return copy
 
 
-def take_one_below(world: World, ledger: Ledger) -> VerifiedBlock:
+def take_one_below(world: World, ledger: Ledger) -> VerifiedBackfillBlock:
     """Take the block below the lowest that is there from the world's own ledger."""
-    past = check_past_block(
+    past = verify_backfill_block(
         kept(world).encoded_whole_block(ledger.history_from - 1),
         ledger.link_below,
         kept(world).epochs,

@@ -20,7 +20,7 @@ from caretrace.protocol.transaction import (
 )
 from node.ledger.contracts.entries import load_validators
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.registry import execute_rule
+from node.ledger.contracts.registry import execute_contract_rule
 from node.ledger.contracts.rule import ExecutionContext, StateChanges
 from tests.support.persistent_ledger import KeptLedger
 from tests.support.small_ledger import Actor, SmallLedger, make_genesis, service
@@ -91,7 +91,7 @@ class World:
             chain_id=self.genesis.chain_id,
             version=version_in_force(self.ledger.state),
         )
-        return execute_rule(call, self.ledger.state)
+        return execute_contract_rule(call, self.ledger.state)
 
     def wait(self, seconds: int) -> None:
         """Let time pass, without a block."""

@@ -25,8 +25,8 @@ from consensus.engine import Engine
 from node.ledger.contracts.entries import PEOPLE
 from node.ledger.mempool import Mempool
 from node.ledger.network.host import PeerNetwork
-from node.ledger.replication.peer_info import ReleaseInfo
-from node.runtime.ledger import OpenLedger, install_fetched_snapshot, open_ledger, open_vote_log
+from node.ledger.replication.peer_info import SoftwareVersionInfo
+from node.runtime.ledger import LedgerAndVoteLog, install_fetched_snapshot, open_ledger, open_vote_log
 from node.runtime.replica import ReplicaComponents, ReplicaIdentity, other_members
 from storage.vote_log import VoteLog, VoteLogAheadError, VoteLogError
 from tests.support.chain import NAMES
@@ -116,9 +116,9 @@ class WiredNode(ReplicaComponents):
         log_height = self.halted_log.height if isinstance(self.halted_log, VoteLogAheadError) else 0
         listen = founder.addresses if founder else self.listen
         super().__init__(
-            ReplicaIdentity(name, self.node_seed, self.sign, self.wall_ms, ReleaseInfo("simulated", NEWEST)),
+            ReplicaIdentity(name, self.node_seed, self.sign, self.wall_ms, SoftwareVersionInfo("simulated", NEWEST)),
             genesis,
-            OpenLedger(self.ledger, self.vote_log, log_height),
+            LedgerAndVoteLog(self.ledger, self.vote_log, log_height),
             PeerNetwork(name, self.node_seed, listen, other_members(self.ledger.state, name)),
             Mempool(self.mempool_max),
             self.blocks_behind_max,

@@ -17,7 +17,7 @@ from caretrace.client.http import Json, convert_response
 from caretrace.client.lookup import call_operation, find_did, resolve_id_prefix
 from caretrace.client.reading import confirm_record_received, require_creating_transaction_id
 from caretrace.client.session import Session
-from caretrace.client.times import rfc3339
+from caretrace.client.times import rfc3339_from_ms
 from caretrace.client.writing import await_commit
 from caretrace.keys.did import encode_did
 from caretrace.operations.access import ACCESSES, LOGIN_PROOF, PERMIT, AccessesQuestion, OnePermit
@@ -25,9 +25,9 @@ from caretrace.operations.emergency import EMERGENCY, OneEmergency
 from caretrace.protocol.ids import IdKind
 from cli.command import CommandGroup, CommandResult
 from cli.layout import format_field_name, format_fields, format_purpose, format_refusal, format_table, short_id
-from cli.local_time import format_time_cell, hospital_zone, zone_title
+from cli.local_time import format_time_cell, format_zone_for_heading, hospital_zone
 from cli.lookup import format_entry_actor, format_hospital_contacts
-from cli.options import normalise_case, scoped_to_member, with_read_only_session, with_signing_session
+from cli.options import normalise_id_or_member_name, scoped_to_member, with_read_only_session, with_signing_session
 from cli.session import home_of_node
 from cli.summary import Summary, format_count
 from cli.times import SINCE, UP_TO
@@ -102,8 +102,8 @@ def list_accesses(
     question = AccessesQuestion(
         patient=find_did(session, patient_name) if patient_name else None,
         practitioner=find_did(session, practitioner_name) if practitioner_name else None,
-        from_=None if from_s is None else rfc3339(from_s * 1000),
-        to=None if until_s is None else rfc3339(until_s * 1000),
+        from_=None if from_s is None else rfc3339_from_ms(from_s * 1000),
+        to=None if until_s is None else rfc3339_from_ms(until_s * 1000),
         fold=not is_whole,
         limit=_PAGE_LENGTH,
     )
@@ -112,7 +112,7 @@ def list_accesses(
     lines = fields["accesses"] = _merge_repeats(fields["accesses"], page.folded_by)
     rows = [_access_row(session, each) for each in lines]
     columns = [
-        f"LAST ({zone_title(hospital_zone(session))})",
+        f"LAST ({format_zone_for_heading(hospital_zone(session))})",
         "TIMES",
         "WHO",
         "MEMBER",
@@ -195,7 +195,7 @@ def _format_access_state(each: AccessLine) -> str:
     "login",
     example="caretrace access login a-mfrgg --node south\ncaretrace access login b-mfrgg --home /var/lib/caretrace",
 )
-@click.argument("thing", metavar="CASE|ACCESS", type=normalise_case)
+@click.argument("thing", metavar="CASE|ACCESS", type=normalise_id_or_member_name)
 @with_read_only_session
 def show_sso_login_of_access(session: Session, thing: str) -> CommandResult:
     """Show who was logged in for a read or an emergency, where the hospital keeps the practitioner's key.
@@ -240,7 +240,7 @@ def show_sso_login_of_access(session: Session, thing: str) -> CommandResult:
         "issuer": said.iss,
         "subject": said.sub,
         "client": said.client_id,
-        "logged_in": None if said.auth_time is None else rfc3339(said.auth_time * 1000),
+        "logged_in": None if said.auth_time is None else rfc3339_from_ms(said.auth_time * 1000),
         "token": said.jti,
     }
     proven = {"login": proof.login, "key": proof.key, "said": proof.said}

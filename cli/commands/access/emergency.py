@@ -34,7 +34,7 @@ from caretrace.client.sending import (
     write_partly_signed,
 )
 from caretrace.client.session import Session
-from caretrace.client.times import format_rfc3339, rfc3339
+from caretrace.client.times import format_rfc3339, rfc3339_from_ms
 from caretrace.client.wallet import Key
 from caretrace.client.writing import await_commit
 from caretrace.keys.did import encode_did, parse_did
@@ -65,7 +65,7 @@ from cli.layout import format_fields, format_table, short_id
 from cli.lookup import format_actor, format_entry_actor
 from cli.options import (
     FILE,
-    normalise_case,
+    normalise_id_or_member_name,
     scoped_to_member,
     with_read_only_session,
     with_signing_session,
@@ -244,7 +244,7 @@ def _consequences(case: Emergency) -> str:
 @click.option(
     "--member",
     metavar="NAME",
-    type=normalise_case,
+    type=normalise_id_or_member_name,
     help="Emergencies that this member was informed of.  [the node's member]",
 )
 @click.option("--open", "is_open", is_flag=True, help="Only emergencies that wait for their review.")
@@ -299,7 +299,7 @@ def _emergency_row(session: Session, case: Emergency) -> list[object]:
     cls=CliCommand,
     example="caretrace access show b-mfrgg --node north\ncaretrace access show b-mfrgg --as pia --node north",
 )
-@click.argument("thing", metavar="CASE|ACCESS", type=normalise_case)
+@click.argument("thing", metavar="CASE|ACCESS", type=normalise_id_or_member_name)
 @click.option("--as", "who", metavar="NAME", help="Whose key decrypts the justification.  [the node's member]")
 @with_signing_session
 @scoped_to_member
@@ -481,7 +481,7 @@ def vouch_for_emergency(session: Session, number: tuple[str, ...], who: str | No
 
     def made(committed: Receipt) -> dict[str, Any]:
         until_ms = committed.event(EmergencyVouched).until_ms
-        return {"patient": patient, "practitioner": practitioner, "until": rfc3339(until_ms)}
+        return {"patient": patient, "practitioner": practitioner, "until": rfc3339_from_ms(until_ms)}
 
     done = submit_payload(session, key, "access.vouch", Vouch(parse_did(patient), parse_did(practitioner), None), made)
     return (

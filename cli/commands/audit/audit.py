@@ -21,7 +21,7 @@ from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
 from caretrace.client.lookup import fetch_member, fetch_person, find_did, iter_list_entries, resolve_id_prefix
 from caretrace.client.session import Session
-from caretrace.client.times import format_rfc3339, rfc3339
+from caretrace.client.times import format_rfc3339, rfc3339_from_ms
 from caretrace.client.trail import (
     Query,
     TrailPage,
@@ -40,10 +40,10 @@ from caretrace.protocol.study import EXPORT_ACTION, name_export
 from caretrace.protocol.transaction import METHODS
 from cli.access_log import AccessReportFetcher, build_access_report_output, format_access_report, show_permit_reuse
 from cli.command import CommandGroup, CommandResult
-from cli.layout import format_code, format_refusal, format_table, format_timestamp, short_id
-from cli.local_time import Zone, format_time_cell, hospital_zone, with_local_times, zone_title
+from cli.layout import format_action_or_status, format_refusal, format_table, format_timestamp, short_id
+from cli.local_time import Zone, format_time_cell, format_zone_for_heading, hospital_zone, with_local_times
 from cli.lookup import format_actor
-from cli.options import normalise_case, scoped_to_member, with_read_only_session
+from cli.options import normalise_id_or_member_name, scoped_to_member, with_read_only_session
 from cli.summary import StatusMark, Summary, format_count, format_local_time
 from cli.times import SINCE, UP_TO
 from cli.trail_formats import (
@@ -53,7 +53,7 @@ from cli.trail_formats import (
     OF_PRACTITIONER,
     AnnotatedTrailEntry,
     as_csv,
-    as_spreadsheet,
+    as_excel_tsv,
     build_trail_output,
     format_option,
     parse_trail_entry,
@@ -293,7 +293,7 @@ def _trail_output(
     "member",
     example="caretrace audit member --from 1d --node north\ncaretrace audit member south --format csv --node south",
 )
-@click.argument("name", metavar="[MEMBER]", type=normalise_case, required=False)
+@click.argument("name", metavar="[MEMBER]", type=normalise_id_or_member_name, required=False)
 @period_options
 @format_option
 @with_read_only_session
@@ -458,10 +458,12 @@ def _findings_output(
         ]
         for each in people
     ]
-    actions = [[format_code(action), format_refusal(code), count] for action, code, count in done]
+    actions = [[format_action_or_status(action), format_refusal(code), count] for action, code, count in done]
     tables = [
         format_table(["DONE", "OUTCOME", "TIMES"], actions, ""),
-        format_table(["FOUND", "TIMES"], [[format_code(finding), count] for finding, count in counts.items()], ""),
+        format_table(
+            ["FOUND", "TIMES"], [[format_action_or_status(finding), count] for finding, count in counts.items()], ""
+        ),
         format_table(["EMERGENCIES OPENED BY", "MEMBER", "TIMES"], rows, ""),
     ]
     told = replace(told, text="\n\n".join(filter(None, (*tables, told.text))))
@@ -525,7 +527,7 @@ class _Disclosure(msgspec.Struct, kw_only=True):
 @click.argument("who", metavar="PATIENT")
 @click.option("--from", "from_s", type=SINCE, help="From this block time on.  [six years ago]")
 @click.option("--until", "until_s", type=UP_TO, help="Up to this block time; a day includes its end.")
-@click.option("--by", metavar="MEMBER", type=normalise_case, help="Only disclosures by this member.")
+@click.option("--by", metavar="MEMBER", type=normalise_id_or_member_name, help="Only disclosures by this member.")
 @click.option("--fold", "is_folded", is_flag=True, help="Combine disclosures to one recipient for one purpose.")
 @click.option("--all", "is_whole", is_flag=True, help="Also list exempt disclosures, with the reason.")
 @click.option(
@@ -585,7 +587,7 @@ def list_disclosures(
         return CommandResult(fields, json.dumps(bundle), note)
     rows = with_local_times(entries, zone := hospital_zone(session))
     if form == "excel":
-        return CommandResult(fields, note=note, data=as_spreadsheet(rows, _DISCLOSURE_FIELDS))
+        return CommandResult(fields, note=note, data=as_excel_tsv(rows, _DISCLOSURE_FIELDS))
     if form == "csv":
         return CommandResult(fields, as_csv(rows, _DISCLOSURE_FIELDS), note)
     total = format_count(sum(each.count for each in listed), "disclosure")
@@ -706,7 +708,16 @@ def _by_exemption(listed: list[_Disclosure], zone: Zone) -> str:
 
 
 def _disclosures_table(listed: list[_Disclosure], zone: Zone, *, is_whole: bool) -> str:
-    columns = [f"DATE ({zone_title(zone)})", "RECIPIENT", "NODE ADDRESS", "WHAT", "PURPOSE", "TIMES", "LAST", "TX"]
+    columns = [
+        f"DATE ({format_zone_for_heading(zone)})",
+        "RECIPIENT",
+        "NODE ADDRESS",
+        "WHAT",
+        "PURPOSE",
+        "TIMES",
+        "LAST",
+        "TX",
+    ]
     rows = [
         [
             *(format_time_cell(each.date, zone)[:10], each.recipient, each.address, each.what, each.purpose),
@@ -788,4 +799,4 @@ def _statement(who: str, trail: VerifiedTrail) -> str:
 
 
 def _moment(time_ms: int) -> str:
-    return f"{format_timestamp(rfc3339(time_ms))} UTC"
+    return f"{format_timestamp(rfc3339_from_ms(time_ms))} UTC"

@@ -15,21 +15,21 @@ import msgspec
 from caretrace.answers.access_log import KnownOwners, StoredLines
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.session import Session
-from caretrace.client.times import rfc3339
+from caretrace.client.times import rfc3339_from_ms
 from cli.command import CliCommand, CommandResult
 from cli.import_files import (
     TableInput,
     digest_of,
     files_in,
-    mrn_variants_warning,
+    mrn_format_mismatch_warning,
     read_file_or_sheets,
     unreadable_file_error,
 )
 from cli.layout import format_fields, format_table
-from cli.local_time import format_time_cell, zone_title
+from cli.local_time import format_time_cell, format_zone_for_heading
 from cli.options import with_read_only_session
 from cli.progress import Progress
-from cli.session import home_of_node, load_usable_config
+from cli.session import home_of_node, load_config_file_or_running
 from cli.summary import StatusMark, format_count
 from node.config import Config, LogSourceSettings
 from node.hospital.access_log.days import hospital_time_zone_name, time_zone_by_name
@@ -112,7 +112,7 @@ def import_ehr_audit_log(session: Session, file: Path, source: str | None, dry_r
     caretrace audit source proposes. Entries cannot be removed, so try --dry-run first.
     Importing a file again adds nothing twice. Exit code 1 if an event was refused; all others are stored.
     """
-    config = load_usable_config(home_of_node(session))
+    config = load_config_file_or_running(home_of_node(session))
     name, settings = _choose_source(config, source)
     sender = _EntrySender(session=session, source=name, dry_run=dry_run)
     report, notes, failed = _read_log(files_in(file), settings, sender)
@@ -129,7 +129,7 @@ def import_ehr_audit_log(session: Session, file: Path, source: str | None, dry_r
     if unplaced := sum(report.unplaced.values()):
         notes.append(f"no patient will see {unplaced} of the events: {UNPLACED}. Let the source name the patient.")
     exit_code = Exit.USAGE if failed else Exit.ERROR if report.refused else Exit.OK
-    note = "\n".join(filter(None, [*dict.fromkeys(notes), mrn_variants_warning(sender.shortened), *failed]))
+    note = "\n".join(filter(None, [*dict.fromkeys(notes), mrn_format_mismatch_warning(sender.shortened), *failed]))
     sentence = (
         f"{'Dry run: read' if dry_run else 'Imported'} {format_count(report.lines, 'entry', 'entries')} from {file}."
     )
@@ -211,8 +211,18 @@ def format_entry_preview(accesses: Sequence[Access], sources: Mapping[str, LogSo
 
     def cells(access: Access) -> list[str]:
         line = access.line
-        when = format_time_cell(rfc3339(line.time_ms), zone)
+        when = format_time_cell(rfc3339_from_ms(line.time_ms), zone)
         return [when, access.patient, line.who, line.name, access.role, line.act, line.what, line.purpose, line.outcome]
 
-    titles = (f"TIME ({zone_title(zone)})", "PATIENT", "WHO", "NAME", "ROLE", "ACT", "WHAT", "PURPOSE", "OUTCOME")
+    titles = (
+        f"TIME ({format_zone_for_heading(zone)})",
+        "PATIENT",
+        "WHO",
+        "NAME",
+        "ROLE",
+        "ACT",
+        "WHAT",
+        "PURPOSE",
+        "OUTCOME",
+    )
     return format_table(titles, map(cells, accesses), empty)

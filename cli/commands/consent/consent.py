@@ -43,7 +43,7 @@ from caretrace.client.resending import (
     unfinished_outbox_entries,
 )
 from caretrace.client.session import Session
-from caretrace.client.times import format_rfc3339, rfc3339
+from caretrace.client.times import format_rfc3339, rfc3339_from_ms
 from caretrace.client.wallet import Key, Wallet
 from caretrace.client.writing import PreparedTransaction, await_commit
 from caretrace.keys.did import encode_did, parse_did
@@ -66,17 +66,17 @@ from caretrace.protocol.consent import (
     Revoke,
 )
 from caretrace.protocol.ids import IdKind, consent_or_exclusion
-from cli.command import CommandGroup, CommandResult, read_input
+from cli.command import CommandGroup, CommandResult, read_file_bounded
 from cli.commands.outbox import format_outbox_table
 from cli.consent_text import (
     CONSENT_COLUMNS,
     consent_row,
-    consent_sentence,
+    consent_status_text,
     explain_access_decision,
     format_categories,
+    format_consent_sentence,
     format_provision_outline,
     format_provision_tree,
-    status_of,
 )
 from cli.encrypted_research import run_consent_check
 from cli.layout import format_fields, format_purpose, format_table, format_timestamp, short_id
@@ -90,7 +90,7 @@ from cli.lookup import (
 from cli.options import (
     FILE,
     SinglePatientOption,
-    normalise_case,
+    normalise_id_or_member_name,
     scoped_to_member,
     with_read_only_session,
     with_revocation_session,
@@ -184,7 +184,7 @@ def add_exclusion(
 
 
 @consent.command("revoke", example="caretrace consent revoke c-mfrgg --as pia --node north")
-@click.argument("consent_id", metavar="CONSENT", type=normalise_case)
+@click.argument("consent_id", metavar="CONSENT", type=normalise_id_or_member_name)
 @_signer
 @_as_hospital
 @with_revocation_session
@@ -199,7 +199,7 @@ def revoke_consent(session: Session, consent_id: str, signer: str | None, as_hos
 
 
 @consent.command("end-exclusion", example="caretrace consent end-exclusion x-mfrgg --as pia --node north")
-@click.argument("exclusion_id", metavar="EXCLUSION", type=normalise_case)
+@click.argument("exclusion_id", metavar="EXCLUSION", type=normalise_id_or_member_name)
 @_signer
 @_as_hospital
 @with_transaction_session
@@ -253,9 +253,11 @@ def list_consents(session: Session, who: str) -> CommandResult:
     waiting = [kept for kept in unfinished_outbox_entries(session.wallet) if is_about_patient(kept, patient, ids)]
 
     def summary() -> Summary:
-        active = Counter(each.kind for each in page.consents if status_of(each) == "active")
+        active = Counter(each.kind for each in page.consents if consent_status_text(each) == "active")
         counts = f"{format_count(active['consent'], 'consent')} and {format_count(active['exclusion'], 'exclusion')}"
-        rows = [[each.consent, status_of(each), consent_sentence(wallet, each)] for each in page.consents]
+        rows = [
+            [each.consent, consent_status_text(each), format_consent_sentence(wallet, each)] for each in page.consents
+        ]
         body = format_table(["ID", "STATUS", "WHAT IT SAYS"], rows, "")
         return Summary(f"{wallet.shown(patient)} has {counts} in force.", body=body, mark=None)
 
@@ -275,7 +277,7 @@ def list_consents(session: Session, who: str) -> CommandResult:
     "show",
     example="caretrace consent show c-mfrgg --node north\ncaretrace consent show c-mfrgg --format fhir --node north",
 )
-@click.argument("consent_id", metavar="CONSENT|EXCLUSION", type=normalise_case)
+@click.argument("consent_id", metavar="CONSENT|EXCLUSION", type=normalise_id_or_member_name)
 @click.option(
     "--format", "form", type=click.Choice(["text", "fhir"]), default="text", help="fhir: as an HL7 FHIR R4 Consent."
 )
@@ -294,8 +296,8 @@ def show_consent(session: Session, consent_id: str, form: str) -> CommandResult:
     provisions = format_provision_tree(wallet, shown.provision, "all")
 
     def summary() -> Summary:
-        status = status_of(shown)
-        sentence = f"This {shown.kind} is {status}. It says: {consent_sentence(wallet, shown)}"
+        status = consent_status_text(shown)
+        sentence = f"This {shown.kind} is {status}. It says: {format_consent_sentence(wallet, shown)}"
         details = [
             short_id(found),
             f"made {format_local_time(shown.time)}",
@@ -308,7 +310,7 @@ def show_consent(session: Session, consent_id: str, form: str) -> CommandResult:
         return Summary(sentence, details, body, StatusMark.GOOD if status == "active" else StatusMark.WARNING)
 
     return CommandResult(
-        fields, f"{format_fields((pairs | {'status': status_of(shown)}).items())}\n\n{provisions}"
+        fields, f"{format_fields((pairs | {'status': consent_status_text(shown)}).items())}\n\n{provisions}"
     ).with_summary(summary)
 
 
@@ -623,7 +625,7 @@ def answer_request(
         named = None if encode_did(key.did) == asked.patient else parse_did(asked.patient)
         wanted = tuple(map(parse_category, categories)) or tuple(asked.categories)
         end_s = END.convert(asked.until, None, None) if until_s is None else until_s
-        grant, until = Grant(_requested_provision(asked, wanted, end_s), None, named), rfc3339(end_s * 1000)
+        grant, until = Grant(_requested_provision(asked, wanted, end_s), None, named), rfc3339_from_ms(end_s * 1000)
     elif categories or until_s is not None:
         raise usage_error("--category and --until require --grant", "--grant")
     arguments = AnswerRequest(IdKind.REQUEST.parse(request), grant)
@@ -695,11 +697,11 @@ def _read_document(
         FhirError: it contains something that CareTrace cannot enforce.
     """
     # Imported late: only documents need FHIR.
-    from node.formats.fhir.consent import expand_implied_labels, extract_consent, read_consent
+    from node.formats.fhir.consent import expand_implied_labels, extract_consent, parse_fhir_consent
     from node.formats.fhir.elements import FhirError, LedgerNameMapper, reject_duplicate_keys
 
     try:
-        data = read_input(file, _FILE_BYTES_MAX)
+        data = read_file_bounded(file, _FILE_BYTES_MAX)
         resource = json.loads(data if len(data) <= _FILE_BYTES_MAX else b"", object_pairs_hook=reject_duplicate_keys)
     except FhirError:
         raise
@@ -712,7 +714,7 @@ def _read_document(
     left_out, reasons = passed_over, list[FhirError]()
     stated = None
     try:
-        stated = read_consent(
+        stated = parse_fhir_consent(
             resource, LedgerNameMapper(names.system, names.references, placeholder), tuple(map(parse_purpose, purposes))
         )
         left_out += stated.left_out

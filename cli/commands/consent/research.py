@@ -44,7 +44,7 @@ from cli.encrypted_research import (
 from cli.layout import format_fields, format_table, printable
 from cli.options import (
     SinglePatientOption,
-    normalise_case,
+    normalise_id_or_member_name,
     scoped_to_member,
     with_revocation_session,
     with_signing_session,
@@ -71,7 +71,12 @@ def research() -> None:
 @signer_option
 @duo_options
 @click.option(
-    "--member", "members", metavar="NAME", type=normalise_case, multiple=True, help="Only studies led by this member."
+    "--member",
+    "members",
+    metavar="NAME",
+    type=normalise_id_or_member_name,
+    multiple=True,
+    help="Only studies led by this member.",
 )
 @click.option("--researcher", "researchers", metavar="WHO", multiple=True, help="Only studies of this researcher.")
 @click.option("--study", "studies", metavar="STUDY", multiple=True, help="Only this study.")

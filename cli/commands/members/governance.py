@@ -23,7 +23,7 @@ from caretrace.client.lookup import (
     resolve_id_prefix,
 )
 from caretrace.client.session import Session
-from caretrace.client.times import rfc3339
+from caretrace.client.times import rfc3339_from_ms
 from caretrace.keys.did import encode_did
 from caretrace.operations.members import PROPOSAL, PROPOSALS, OneProposal
 from caretrace.operations.operation import NoQuestion
@@ -64,7 +64,7 @@ from cli.founding.spoken_words import card_fingerprint_words
 from cli.home import load_card
 from cli.layout import format_table, is_brief, short_id, shorten_ids_and_times
 from cli.lookup import find_equivocation_evidence
-from cli.options import FILE, allow_fewer, normalise_case, with_read_only_session
+from cli.options import FILE, allow_fewer, normalise_id_or_member_name, with_read_only_session
 from cli.preflight import find_removal_risks, warn_or_refuse_on_risks
 from cli.prompts import print_status
 from cli.summary import format_count
@@ -190,7 +190,7 @@ def _proposing(function: Callable[..., Any]) -> Callable[..., Any]:
     option = click.option(
         "--evidence",
         metavar="EVIDENCE",
-        type=normalise_case,
+        type=normalise_id_or_member_name,
         help="Evidence against the member that supports the proposal.",
     )
     return option(member_signer_options(function))
@@ -246,7 +246,7 @@ def _card_in(proposal: Proposal) -> Admit | None:
     example="caretrace members propose role harbour validator --key north-organisation.key\n"
     "caretrace members propose role harbour observer --evidence e-5f3a --key north-organisation.key",
 )
-@click.argument("name", metavar="NAME", type=normalise_case)
+@click.argument("name", metavar="NAME", type=normalise_id_or_member_name)
 @click.argument("role", metavar="ROLE", type=click.Choice(["observer", "validator"]))
 @allow_fewer
 @vote_force_option
@@ -272,7 +272,7 @@ def propose_role_change(
 
 
 @propose.command("remove", example="caretrace members propose remove harbour --key north-organisation.key")
-@click.argument("name", metavar="NAME", type=normalise_case)
+@click.argument("name", metavar="NAME", type=normalise_id_or_member_name)
 @allow_fewer
 @vote_force_option
 @_proposing
@@ -289,8 +289,8 @@ def propose_removal(
 
 
 @propose.command("succeed", example="caretrace members propose succeed north east --key east-organisation.key")
-@click.argument("name", metavar="NAME", type=normalise_case)
-@click.argument("successor", metavar="SUCCESSOR", type=normalise_case)
+@click.argument("name", metavar="NAME", type=normalise_id_or_member_name)
+@click.argument("successor", metavar="SUCCESSOR", type=normalise_id_or_member_name)
 @allow_fewer
 @vote_force_option
 @member_signer_options
@@ -310,7 +310,7 @@ def propose_successor(
     "officers",
     example="caretrace members propose officers north ANN-KEY BOB-KEY --needed 2 --lost --key south-organisation.key",
 )
-@click.argument("name", metavar="MEMBER", type=normalise_case)
+@click.argument("name", metavar="MEMBER", type=normalise_id_or_member_name)
 @officer_key_options
 @click.option("--lost", is_flag=True, help="Its keys are lost. The new ones sign after seven days, unless it objects.")
 @click.option("--stolen", is_flag=True, help="Its keys are stolen. The new ones sign at once.")
@@ -337,7 +337,7 @@ def propose_new_officers(
 @propose.command(
     "appoint", example="caretrace members propose appoint east board --office ethics --key north-organisation.key"
 )
-@click.argument("member", metavar="MEMBER", type=normalise_case)
+@click.argument("member", metavar="MEMBER", type=normalise_id_or_member_name)
 @click.argument("who", metavar="PRACTITIONER")
 @click.option("--office", type=click.Choice(["ethics"]), help="The office: ethics board.")
 @click.option("--end", "ends", is_flag=True, help="End the practitioner's appointment.")
@@ -355,7 +355,7 @@ def propose_appointment(
 
 
 @propose.command("prefix", example="caretrace members propose prefix maker 0614141 --key north-organisation.key")
-@click.argument("name", metavar="MEMBER", type=normalise_case)
+@click.argument("name", metavar="MEMBER", type=normalise_id_or_member_name)
 @click.argument("prefix", metavar="DIGITS")
 @click.option("--end", "ends", is_flag=True, help="End the member's right to this prefix.")
 @_proposing
@@ -372,7 +372,7 @@ def propose_gs1_prefix(
 
 
 @propose.command("regulator", example="caretrace members propose regulator ministry --key north-organisation.key")
-@click.argument("name", metavar="MEMBER", type=normalise_case)
+@click.argument("name", metavar="MEMBER", type=normalise_id_or_member_name)
 @click.option("--end", "ends", is_flag=True, help="End the member's oversight.")
 @_proposing
 def propose_regulator(
@@ -387,7 +387,7 @@ def propose_regulator(
     example="caretrace members propose treating harbour --key north-organisation.key\n"
     "caretrace members propose treating maker --end --key north-organisation.key",
 )
-@click.argument("name", metavar="MEMBER", type=normalise_case)
+@click.argument("name", metavar="MEMBER", type=normalise_id_or_member_name)
 @click.option("--end", "ends", is_flag=True, help="Propose that it treats no patients, like a manufacturer.")
 @_proposing
 def propose_treating_member(
@@ -442,7 +442,7 @@ def propose_protocol_upgrade(
     change = known.upgrade(version, at_s)
     proposed = proposed_upgrade(change)
     assert proposed is not None, "the change is an upgrade"
-    at = rfc3339(proposed.at_ms)
+    at = rfc3339_from_ms(proposed.at_ms)
     others = _open_upgrades(session, version)
     if at in others:
         # The ledger accepts it, because another member proposes it. Then the votes would be split.
@@ -491,7 +491,7 @@ def _propose(
         else _resolve_evidence(session, change.name, evidence)
     )
     arguments = proposal_call(change, against)
-    check_before_vote(session, arguments, force=force)
+    preflight_governance_vote(session, arguments, force=force)
     try:
         return _decide(session, signer, arguments)
     except CareTraceError as error:
@@ -556,7 +556,7 @@ def vote_on_proposal(
         card := _card_in(call_operation(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(raw)))[0])
     ):
         print_status(_card_note(card))
-    check_before_vote(session, arguments, force=force)
+    preflight_governance_vote(session, arguments, force=force)
     answer = _decide(session, signer, arguments)
     if "decision" not in answer.fields:
         return answer
@@ -611,7 +611,7 @@ def check_quorum_after_change(status: Status, kind: str, name: str, role: str | 
         raise CareTraceError("network.would_stop", detail, exit_code=Exit.REFUSED, hint=hint, facts={"silent": silent})
 
 
-def check_before_vote(session: Session, payload: Value, *, force: bool) -> None:
+def preflight_governance_vote(session: Session, payload: Value, *, force: bool) -> None:
     """Run the pre-flight check of a proposal or an approval. Other transactions pass.
 
     Raises:

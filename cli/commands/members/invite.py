@@ -11,7 +11,7 @@ from caretrace.client.errors import CareTraceError
 from caretrace.client.http import from_hex
 from caretrace.client.lookup import call_operation, current_members
 from caretrace.client.session import Session
-from caretrace.client.times import rfc3339
+from caretrace.client.times import rfc3339_from_ms
 from caretrace.keys.keyfile import KeyFile, load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.operations.ledger import EPOCHS_FILE, GENESIS_FILE, STATE, OneKey
@@ -37,7 +37,7 @@ from cli.home import (
     require_member_name,
 )
 from cli.layout import format_fields
-from cli.options import FILE, normalise_case, with_signing_session
+from cli.options import FILE, normalise_id_or_member_name, with_signing_session
 from cli.service import find_stored_passphrase
 from cli.session import home_of_node
 from cli.summary import Summary
@@ -50,7 +50,7 @@ from node.proxy import configured_proxy
     cls=CliCommand,
     example="caretrace members invite ct2-mfrgg…\ncaretrace members invite harbour --home /var/lib/caretrace",
 )
-@click.argument("name", metavar="INVITATION|NAME", type=normalise_case)
+@click.argument("name", metavar="INVITATION|NAME", type=normalise_id_or_member_name)
 @click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [NAME.card.json, or NAME.invite]")
 @with_signing_session
 def invite_hospital(session: Session, name: str, out: Path | None) -> CommandResult:
@@ -143,7 +143,7 @@ def invite_fields(verified_invite: VerifiedInvite) -> dict[str, object]:
         "chain_id": verified_invite.genesis.chain_id.hex(),
         "inviter": stated.inviter,
         "service_key": stated.service_key.hex(),
-        "made": rfc3339(stated.time_s * 1000),
+        "made": rfc3339_from_ms(stated.time_s * 1000),
         "height": stated.header.height,
         "epoch": stated.header.epoch,
         "members": [member.name for member in stated.members],

@@ -24,13 +24,13 @@ from caretrace.protocol.members import (
     ValidatorsChanged,
 )
 from caretrace.protocol.receipt import STATE_RECEIPT_BYTES_MAX, ReceiptError, verify_state_receipt
-from cli.command import CliCommand, CommandResult, read_input
+from cli.command import CliCommand, CommandResult, read_file_bounded
 from cli.commands.members.transactions import (
     MemberSigningOptions,
     key_option,
-    officers_of,
     organisation_passphrase_option,
     out_option,
+    signing_officers_of,
     submit_member_transaction,
 )
 from cli.home import format_home_option, install_rotated_node_keys, load_genesis, run_as_home_owner, running_pid
@@ -190,8 +190,8 @@ def _proven(home: Home, name: str, receipt: Path, epochs: Path | None) -> _Prove
     """
     genesis = load_genesis(home)
     try:
-        known = load_epochs(read_input(epochs, EPOCHS_BYTES_MAX), genesis) if epochs else None
-        proven = verify_state_receipt(read_input(receipt, STATE_RECEIPT_BYTES_MAX), genesis, known)
+        known = load_epochs(read_file_bounded(epochs, EPOCHS_BYTES_MAX), genesis) if epochs else None
+        proven = verify_state_receipt(read_file_bounded(receipt, STATE_RECEIPT_BYTES_MAX), genesis, known)
     except (ReceiptError, EpochError) as error:
         hint = None if epochs else "--epochs FILE, as another member's caretrace ledger export --epochs writes it"
         raise CareTraceError(error.code, f"{receipt}: {error}", exit_code=Exit.UNVERIFIED, hint=hint) from None
@@ -213,7 +213,7 @@ def _await_ready(
         CareTraceError: the key does not sign for this member, a proof shows other keys, or the node is not ready.
     """
     stated = proven or fetch_member(session, name)
-    if signer.key and not proven and signer.key.did not in officers_of(fetch_member(session, name)).keys:
+    if signer.key and not proven and signer.key.did not in signing_officers_of(fetch_member(session, name)).keys:
         detail = f"{signer.key.name} does not sign for {name} now"
         raise CareTraceError("organisation_key.other_member", detail, hint="see who signs: caretrace members list")
     changed = _differing(stated, fresh)

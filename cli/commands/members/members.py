@@ -13,17 +13,17 @@ from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import convert_response, from_hex
 from caretrace.client.lookup import call_operation, fetch_member
 from caretrace.client.session import Session
-from caretrace.client.times import rfc3339
+from caretrace.client.times import rfc3339_from_ms
 from caretrace.keys.private_file import write_private
 from caretrace.operations.members import MEMBER, OneMember
 from cli.command import CommandGroup, CommandResult
 from cli.commands.members.transactions import (
-    officers_of,
-    pending_officers,
+    pending_signing_officers,
+    signing_officers_of,
 )
 from cli.home import format_home_option, listen_addresses_for, run_as_home_owner, running_pid, update_card_addresses
 from cli.layout import format_fields, format_table
-from cli.options import normalise_case, with_read_only_session
+from cli.options import normalise_id_or_member_name, with_read_only_session
 from cli.preflight import find_address_change_risks, force_option, warn_or_refuse_on_risks
 from cli.session import home_of_node
 from cli.settings_file import with_settings
@@ -78,7 +78,7 @@ def list_members(session: Session) -> CommandResult:
 
 
 def _signed_by(member: Member) -> str:
-    found = officers_of(member)
+    found = signing_officers_of(member)
     if found.keys == (from_hex(member.organisation_key),):
         return "organisation key"
     return f"{found.needed} of {', '.join(key.hex()[:8] for key in found.keys)}"
@@ -87,9 +87,9 @@ def _signed_by(member: Member) -> str:
 def describe_pending_changes(member: Member) -> Iterator[str]:
     """Yield what the members have decided about a member that has not taken effect yet."""
     until = member.seat_offered_until or ""
-    if until > rfc3339(int(time.time() * 1000)):
+    if until > rfc3339_from_ms(int(time.time() * 1000)):
         yield f"{member.name} is offered the validator role until {until}. Its node accepts once it has caught up."
-    if appointed := pending_officers(member):
+    if appointed := pending_signing_officers(member):
         keys = ", ".join(key[:8] for key in appointed.keys)
         yield (
             f"From {appointed.from_} on, {appointed.needed} of {keys} sign for {member.name}. "
@@ -104,7 +104,7 @@ def _treats(member: Member) -> object:
 
 
 @members.command("show", example="caretrace members show north")
-@click.argument("name", metavar="NAME", type=normalise_case)
+@click.argument("name", metavar="NAME", type=normalise_id_or_member_name)
 @with_read_only_session
 def show_member(session: Session, name: str) -> CommandResult:
     """Show a current or removed member: roles, keys, addresses.

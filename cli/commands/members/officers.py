@@ -22,7 +22,7 @@ from caretrace.protocol.members import (
 )
 from caretrace.protocol.transaction import transaction_id
 from cli.command import CliCommand, CommandGroup, CommandResult
-from cli.commands.members.governance import check_before_vote, with_vote_tally
+from cli.commands.members.governance import preflight_governance_vote, with_vote_tally
 from cli.commands.members.key_rotation import await_quorum_and_sync, key_rotation_fields
 from cli.commands.members.options import officer_key_options, parse_officers, vote_force_option
 from cli.commands.members.transactions import (
@@ -31,9 +31,9 @@ from cli.commands.members.transactions import (
     describe_multisig_file,
     load_multisig_file,
     member_signer_options,
-    officers_of,
-    pending_officers,
+    pending_signing_officers,
     proposal_result_fields,
+    signing_officers_of,
     submit_member_transaction,
     submit_signed_transaction,
 )
@@ -78,12 +78,14 @@ def veto_officer_replacement(session: Session, signer: MemberSigningOptions) -> 
     This works for seven days after their vote.
     """
     member = signer.member(session)
-    if pending_officers(member) is None:
+    if pending_signing_officers(member) is None:
         detail = f"no new officers are waiting to sign for {member.name}"
         raise CareTraceError(
             "officers.not_found", detail, hint="to reject an open proposal: caretrace members vote --reject"
         )
-    done = submit_member_transaction(session, signer, member, SetOfficers(officers_of(member)), _officers_fields)
+    done = submit_member_transaction(
+        session, signer, member, SetOfficers(signing_officers_of(member)), _officers_fields
+    )
     return with_summary_sentence(
         done, lambda: f"The appointment of new officers is stopped. {member.name} keeps its keys."
     )
@@ -152,7 +154,7 @@ def submit_multisig_file(session: Session, paths: tuple[Path, ...], force: bool)
             detail = f"{file.missing} more of these keys must sign: {', '.join(key.hex() for key in file.may_sign)}"
             hint = f"caretrace members sign {paths[0]} --key KEY"
             raise CareTraceError("officers.too_few", detail, exit_code=Exit.REFUSED, hint=hint)
-        check_before_vote(session, call, force=force)
+        preflight_governance_vote(session, call, force=force)
         if isinstance(call, ReplaceKeys):
             await_quorum_and_sync(session)
             # Which home has the new keys was checked when the file was written.

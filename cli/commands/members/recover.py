@@ -39,8 +39,8 @@ from caretrace.protocol.epochs import (
 )
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX, Genesis, load_file
 from caretrace.protocol.signatures import sign as sign_bytes
-from cli.command import CommandGroup, CommandResult, read_input
-from cli.commands.members.transactions import officers_of
+from cli.command import CommandGroup, CommandResult, read_file_bounded
+from cli.commands.members.transactions import signing_officers_of
 from cli.founding.draft import describe_fault_tolerance
 from cli.home import (
     MemberCard,
@@ -53,7 +53,14 @@ from cli.home import (
     save_rotated_public_keys,
 )
 from cli.layout import format_for_stderr, format_table, is_brief
-from cli.options import FILE, FOLDER, allow_fewer, normalise_case, passphrase_option, with_read_only_session
+from cli.options import (
+    FILE,
+    FOLDER,
+    allow_fewer,
+    normalise_id_or_member_name,
+    passphrase_option,
+    with_read_only_session,
+)
 from cli.passphrases import CliPassphraseSource
 from cli.session import resolve_home
 from cli.status_phrases import StatusPhrase
@@ -181,7 +188,7 @@ def _load_reopening(path: Path, genesis: Genesis) -> QuorumRecoveryFile:
     Raises:
         EpochError: it is invalid, or belongs to another network.
     """
-    epochs, link = load_draft(read_input(path, EPOCHS_BYTES_MAX), genesis)
+    epochs, link = load_draft(read_file_bounded(path, EPOCHS_BYTES_MAX), genesis)
     return QuorumRecoveryFile(epochs, link, genesis)
 
 
@@ -490,7 +497,7 @@ def _make_ready(home: Home, file: QuorumRecoveryFile, genesis_file: Path | None)
 def _load_genesis(path: Path | None, home: Home) -> Genesis:
     if path is None:
         return load_genesis(home)
-    return load_file(read_input(path, GENESIS_BYTES_MAX))
+    return load_file(read_file_bounded(path, GENESIS_BYTES_MAX))
 
 
 def _load_signed_reopenings(path: Path) -> _SignedReopenings:
@@ -513,7 +520,7 @@ def _load_signed_reopenings(path: Path) -> _SignedReopenings:
     "--without",
     "gone",
     metavar="NAME",
-    type=normalise_case,
+    type=normalise_id_or_member_name,
     multiple=True,
     help="A lost validator; it becomes an observer.",
 )
@@ -529,7 +536,7 @@ def _load_signed_reopenings(path: Path) -> _SignedReopenings:
     "--keep",
     "kept",
     metavar="NAME",
-    type=normalise_case,
+    type=normalise_id_or_member_name,
     multiple=True,
     help="A validator that is offline but will return.",
 )
@@ -615,7 +622,7 @@ def _next_set(ended: ValidatorSet, gone: Sequence[str], new: dict[str, MemberCar
 
 def _check_card(session: Session, card: MemberCard, validator: Validator) -> None:
     key = bytes.fromhex(card.organisation_key)
-    if key != validator.organisation_key and key not in officers_of(fetch_member(session, card.name)).keys:
+    if key != validator.organisation_key and key not in signing_officers_of(fetch_member(session, card.name)).keys:
         detail = f"the card of {card.name} has another organisation key than the ledger"
         hint = f"make the home with its own key, or an officer's: caretrace init --name {card.name} --rejoin FILE"
         raise CareTraceError("recovery.other_organisation", detail, hint=hint)

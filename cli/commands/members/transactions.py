@@ -19,7 +19,7 @@ from caretrace.client.lookup import call_operation, current_members, fetch_membe
 from caretrace.client.receipts import Receipt
 from caretrace.client.sending import LIFETIME_S, encode_transaction_body, send
 from caretrace.client.session import Session
-from caretrace.client.times import rfc3339
+from caretrace.client.times import rfc3339_from_ms
 from caretrace.client.wallet import Key, load_organisation_key
 from caretrace.keys.did import encode_did
 from caretrace.keys.private_file import write_private
@@ -148,7 +148,7 @@ class MultisigFile:
         """
         until_s = self.call.body.not_after_s
         if time.time() > until_s:
-            detail = f"this transaction expired at {rfc3339(until_s * 1000)}"
+            detail = f"this transaction expired at {rfc3339_from_ms(until_s * 1000)}"
             raise CareTraceError(
                 "tx.expired", detail, hint="write a new file with --out, and let the officers sign that"
             )
@@ -161,7 +161,7 @@ class MultisigFile:
             "member": body.payer,
             "method": body.method,
             "words": f"{body.payer} {self._words()}",
-            "until": rfc3339(body.not_after_s * 1000),
+            "until": rfc3339_from_ms(body.not_after_s * 1000),
             "signed": [key.hex() for key in self.signed],
             "may_sign": [key.hex() for key in self.may_sign] if self.missing else [],
             "missing": self.missing,
@@ -315,7 +315,7 @@ def _format_right_change(
 ) -> str:
     if (upgrade := proposed_upgrade(change)) and isinstance(change, AssignPrefix):
         act = "move" if change.holds else "cancel the move"
-        return f"{act} to protocol version {upgrade.version} at {rfc3339(upgrade.at_ms)}"
+        return f"{act} to protocol version {upgrade.version} at {rfc3339_from_ms(upgrade.at_ms)}"
     match change:
         case Appoint():
             office = f"gets the office {change.office}" if change.office else "loses their office"
@@ -339,15 +339,15 @@ key_option = click.option("--key", "key_file", metavar="FILE", type=FILE, help="
 out_option = click.option("--out", metavar="FILE", type=FILE, help="Write the transaction for the officers to sign.")
 
 
-def pending_officers(member: Member) -> NextOfficers | None:
+def pending_signing_officers(member: Member) -> NextOfficers | None:
     """Return the officers who are appointed, and do not sign yet."""
     appointed = member.next_officers
-    return appointed if appointed and rfc3339(int(time.time() * 1000)) < appointed.from_ else None
+    return appointed if appointed and rfc3339_from_ms(int(time.time() * 1000)) < appointed.from_ else None
 
 
-def officers_of(member: Member) -> Officers:
+def signing_officers_of(member: Member) -> Officers:
     """Return who signs for a member now. Older nodes only show the organisation key."""
-    named = (None if pending_officers(member) else member.next_officers) or member.officers
+    named = (None if pending_signing_officers(member) else member.next_officers) or member.officers
     keys, needed = (named.keys, named.needed) if named else ([member.organisation_key], 1)
     return Officers(tuple(map(from_hex, keys)), needed)
 
@@ -377,10 +377,10 @@ class MemberSigningOptions:
         if self.key is None:
             return fetch_member(session, session.status.member)
         key, members = self.key.did, current_members(session)
-        if found := next((each for each in members if key in officers_of(each).keys), None):
+        if found := next((each for each in members if key in signing_officers_of(each).keys), None):
             return found
         for each in members:
-            if (pending := pending_officers(each)) and key.hex() in pending.keys:
+            if (pending := pending_signing_officers(each)) and key.hex() in pending.keys:
                 detail = f"{self.key.name} signs for {each.name} from {pending.from_} on"
                 raise CareTraceError("officers.not_yet", detail, exit_code=Exit.REFUSED, hint="wait until then")
         detail = f"{self.key.name} is not the organisation key of a current member, nor the key of an officer"
@@ -427,7 +427,7 @@ def submit_member_transaction(
         CareTraceError: as for ``write``, or more officers must sign.
         ReceiptError: as for ``write``.
     """
-    groups = _groups(officers_of(member), payload)
+    groups = _groups(signing_officers_of(member), payload)
     signer.require_enough(member.name, len(groups[0]))
     lifetime_s = LASTING_S if signer.out else LIFETIME_S
     first = BODY.decode(

@@ -33,7 +33,7 @@ from cli.local_time import Zone, hospital_zone, local_time, with_local_times
 from cli.options import current_os_user_name, scoped_to_member, with_options, with_read_only_session
 from cli.summary import StatusMark, format_count
 from cli.times import SINCE, UP_TO
-from cli.trail_formats import as_csv, as_spreadsheet, select_output_format
+from cli.trail_formats import as_csv, as_excel_tsv, select_output_format
 from node.formats.fhir.patient_matching import name_tokens, preferred_mrn
 from node.hospital.access_log.entries import flag_mistaken_entries
 
@@ -356,7 +356,7 @@ def _in_form(
     if form == "csv":
         return CommandResult(fields, as_csv(flat, first), note)
     if form == "excel":
-        return CommandResult(fields, note=note, data=as_spreadsheet(flat, first))
+        return CommandResult(fields, note=note, data=as_excel_tsv(flat, first))
     return CommandResult(fields, "\n\n".join(filter(None, (*parts, note)))).with_heading(sentence)
 
 

@@ -20,7 +20,7 @@ from cli.command import CliCommand, CommandResult
 from cli.import_files import (
     TableInput,
     files_in,
-    mrn_variants_warning,
+    mrn_format_mismatch_warning,
     parse_column_options,
     read_file_or_sheets,
     unreadable_file_error,
@@ -28,7 +28,7 @@ from cli.import_files import (
 from cli.layout import format_fields, format_table
 from cli.options import with_read_only_session
 from cli.progress import Progress
-from cli.session import home_of_node, load_usable_config
+from cli.session import home_of_node, load_config_file_or_running
 from cli.summary import StatusMark, format_count
 from node.config import Config, LogSourceSettings
 from node.hospital.access_log.anomaly_rules import Employee, ListedPatient, normalise_user_id
@@ -79,7 +79,7 @@ def import_table(
         raise usage_error(
             "--replace cannot replace the patient table", "remove a patient with caretrace patient forget"
         )
-    source, refusals = _source_of_table(load_usable_config(home_of_node(session)), **chosen), _Refusals()
+    source, refusals = _source_of_table(load_config_file_or_running(home_of_node(session)), **chosen), _Refusals()
     found, rows, guess = _read_table(files_in(file), KINDS[kind], columns, source, refusals)
     if replaces and not rows:
         raise CareTraceError(
@@ -105,7 +105,7 @@ def import_table(
     fields["refusals"] = [dict(zip(("count", "first", "element", "reason"), each, strict=True)) for each in listed]
     fields["shortened"], note = (
         len({*stored.shortened}),
-        f"{guess}\n{mrn_variants_warning({*stored.shortened})}".strip(),
+        f"{guess}\n{mrn_format_mismatch_warning({*stored.shortened})}".strip(),
     )
     sentence = f"{'Would store' if dry_run else 'Stored'} {len(rows):,} of {format_count(len(rows) + refused, 'row')}."
     return CommandResult(fields, text, note, Exit.ERROR if refused else Exit.OK).with_heading(sentence, StatusMark.GOOD)

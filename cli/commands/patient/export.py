@@ -51,7 +51,7 @@ from cli.options import with_signing_session
 from cli.progress import Progress
 from cli.record_files import add_file_extensions
 from cli.summary import StatusMark, format_count
-from cli.trail_formats import FIELDS, as_csv, as_spreadsheet, parse_trail_entry
+from cli.trail_formats import FIELDS, as_csv, as_excel_tsv, parse_trail_entry
 from node.hospital.access_log.entries import LogMismatchError
 
 # --- The exported chart -----------------------------------------------------------------------------------------------
@@ -107,7 +107,7 @@ class ChartExporter:
         trail_entries = found.lines
         self._write_json("trail.json", trail_entries)
         write_private(self._folder / "trail.csv", (as_csv(trail_entries, FIELDS) + "\n").encode(), replace=True)
-        write_private(self._folder / "trail-excel.csv", as_spreadsheet(trail_entries, FIELDS), replace=True)
+        write_private(self._folder / "trail-excel.csv", as_excel_tsv(trail_entries, FIELDS), replace=True)
         return found
 
     def write_repeats(self) -> int:

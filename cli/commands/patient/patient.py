@@ -18,7 +18,7 @@ from caretrace.client.people import decrypt_patient_links, prepare_registration
 from caretrace.client.receipts import Receipt
 from caretrace.client.sending import encode_transaction_body, read_partly_signed, send
 from caretrace.client.session import Session
-from caretrace.client.times import rfc3339
+from caretrace.client.times import rfc3339_from_ms
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.operations.ledger import SPONSOR
 from caretrace.operations.people import PERSON, REPRESENTED, OfPerson, PersonQuestion
@@ -52,7 +52,7 @@ from cli.layout import format_fields, format_table
 from cli.lookup import wallet_with_display_names, with_consents_left_by_delegate
 from cli.options import (
     FILE,
-    normalise_case,
+    normalise_id_or_member_name,
     scoped_to_member,
     with_read_only_session,
     with_revocation_session,
@@ -296,7 +296,7 @@ def appoint_delegate(
 
 def _delegated(committed: Receipt) -> dict[str, Any]:
     event = committed.event(DelegationMade)
-    return {"delegate": encode_did(event.delegate), "until": rfc3339(event.until_s * 1000)}
+    return {"delegate": encode_did(event.delegate), "until": rfc3339_from_ms(event.until_s * 1000)}
 
 
 @patient.command(
@@ -378,7 +378,9 @@ _guardian = click.option("--guardian", metavar="WHO", required=True, help="The g
     help="What the court permits the guardian to do.",
 )
 @click.option("--until", "until_s", type=END, required=True, help="Until when.")
-@click.option("--second", metavar="MEMBER", type=normalise_case, help="The hospital that has also seen the decision.")
+@click.option(
+    "--second", metavar="MEMBER", type=normalise_id_or_member_name, help="The hospital that has also seen the decision."
+)
 @click.option("--for-second", "file", metavar="FILE", type=FILE, help="Where to write what it signs.")
 @unclaimed.identity_check_options(required=False)
 @with_transaction_session
@@ -426,7 +428,7 @@ def appoint_guardian(
         unclaimed.record_identity_check(session, child, delegate, seen, checked_by or "", question)
         return submit_payload(session, None, "identity.appoint_guardian", arguments, _appointed, sponsored=True)
     body = encode_transaction_body(session, second, signers, "identity.appoint_guardian", arguments, LIFETIME_S_MAX)
-    unclaimed.write_attested_draft(session, body, file)
+    unclaimed.write_half_signed_transaction(session, body, file)
     fields = {"status": "unsigned", "file": str(file), "guardian": encode_did(delegate), "member": second}
     confirm = f"caretrace patient confirm-guardian {shlex.quote(file.name)}"
     return awaiting_cosigner_result(fields, f"{file} waits for {second}, for a day", confirm)
@@ -462,7 +464,7 @@ def _ask_court(session: Session, transaction: Transaction) -> None:
         "patient": [patient, *([names[patient]] if patient in names else [])],
         "guardian": [guardian, *([names[guardian]] if guardian in names else [])],
         "may": [DELEGATED.get(scope, scope) for scope in said.scopes],
-        "until": rfc3339(said.until_s * 1000),
+        "until": rfc3339_from_ms(said.until_s * 1000),
     }
     confirm_cosigning(told, "Does the court's decision say the same")
 
@@ -472,7 +474,7 @@ def _appointed(committed: Receipt) -> dict[str, Any]:
     return {
         "guardian": encode_did(event.delegate),
         "attested_by": list(dict.fromkeys((event.other_member, event.member))),
-        "until": rfc3339(event.until_s * 1000),
+        "until": rfc3339_from_ms(event.until_s * 1000),
     }
 
 

@@ -12,7 +12,7 @@ from caretrace.client.http import Json, from_hex
 from caretrace.client.lookup import fetch_member, fetch_person, find_did
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
-from caretrace.client.times import rfc3339
+from caretrace.client.times import rfc3339_from_ms
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.protocol.people import (
@@ -35,7 +35,7 @@ from cli.commands.patient.unclaimed import find_chart, identity_check_options, r
 from cli.layout import format_fields, format_table
 from cli.lookup import wallet_with_display_names
 from cli.options import (
-    normalise_case,
+    normalise_id_or_member_name,
     scoped_to_member,
     with_read_only_session,
     with_revocation_session,
@@ -68,7 +68,10 @@ def recover() -> None:
     help="One of two to five people, from at least two members. Beside --desk, one is enough.",
 )
 @click.option(
-    "--desk", metavar="MEMBER", type=normalise_case, help="A hospital whose desk may help, after an ID check."
+    "--desk",
+    metavar="MEMBER",
+    type=normalise_id_or_member_name,
+    help="A hospital whose desk may help, after an ID check.",
 )
 @click.option("--nobody", is_flag=True, help="Withdraw your earlier choice.")
 @click.option("--as", "who", metavar="NAME", help="The patient.  [the only key]")
@@ -266,7 +269,7 @@ def _recovered(committed: Receipt) -> dict[str, Any]:
 
 def _confirmed(committed: Receipt) -> dict[str, Any]:
     event = committed.event(RecoveryConfirmed)
-    return {"patient": encode_did(event.patient), "finishes": rfc3339(event.finishes_ms)}
+    return {"patient": encode_did(event.patient), "finishes": rfc3339_from_ms(event.finishes_ms)}
 
 
 def _patient_of(kind: type[Any]) -> ResultFields:

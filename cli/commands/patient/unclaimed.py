@@ -37,7 +37,13 @@ from caretrace.protocol.transaction import LIFETIME_S_MAX, sign_body
 from cli.command import CliCommand, CommandResult
 from cli.commands.key import bind_key_to_patient
 from cli.layout import format_fields, format_mrn, format_table, printable
-from cli.options import FILE, current_os_user_name, normalise_case, with_read_only_session, with_signing_session
+from cli.options import (
+    FILE,
+    current_os_user_name,
+    normalise_id_or_member_name,
+    with_read_only_session,
+    with_signing_session,
+)
 from cli.summary import Summary, format_count
 from cli.writing import await_commit_result, awaiting_cosigner_result, confirm_cosigning, submit_payload
 
@@ -169,7 +175,9 @@ _IS_PATIENT = "Is the person in front of you this patient"
 @click.argument("patient", metavar="MRN|DID")
 @_new_key
 @identity_check_options(required=True)
-@click.option("--second", metavar="MEMBER", type=normalise_case, help="The other hospital, if two must sign.")
+@click.option(
+    "--second", metavar="MEMBER", type=normalise_id_or_member_name, help="The other hospital, if two must sign."
+)
 @click.option("--for-second", "draft", metavar="FILE", type=FILE, help="Where to write what it signs.")
 @with_signing_session
 def claim_chart(
@@ -207,7 +215,7 @@ def claim_chart(
         return replace(done, note=f"{done.note}\n{_STILL_OBJECTED}".strip()) if chart.objected else done
     signers = [key.signing_key, *fetch_attesting_hospital_keys(session, second)]
     check()
-    write_attested_draft(
+    write_half_signed_transaction(
         session,
         encode_transaction_body(session, second, signers, "identity.finish_recovery", call, LIFETIME_S_MAX),
         draft,
@@ -289,7 +297,7 @@ def fetch_attesting_hospital_keys(session: Session, second_hospital: str) -> lis
     return [from_hex(session.status.service_key), from_hex(other)]
 
 
-def write_attested_draft(session: Session, body: bytes, draft: Path) -> None:
+def write_half_signed_transaction(session: Session, body: bytes, draft: Path) -> None:
     """Have this node's member sign a transaction as the first of two, and write it to a file."""
     signature = session.node.post_msgpack(ATTEST.path(), body, MemberSignature).signature
     write_partly_signed(draft, body, from_hex(signature))

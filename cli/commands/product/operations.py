@@ -32,7 +32,7 @@ from cli.commands.product.packs import (
 )
 from cli.commands.product.queries import fetch_pack_verdict
 from cli.layout import format_table, is_terminal
-from cli.options import normalise_case, with_read_only_session, with_transaction_session
+from cli.options import normalise_id_or_member_name, with_read_only_session, with_transaction_session
 from cli.summary import StatusMark, format_count
 from cli.times import END, EXPIRY
 from cli.writing import await_commit_result, with_summary_sentence
@@ -102,7 +102,11 @@ def unpack_container(session: Session, sscc: str, goods: dict[str, Any]) -> Comm
     example="caretrace product ship --to wholesaler --container 106141412345678915 --document PO-4711 --node maker",
 )
 @click.option(
-    "--to", metavar="MEMBER", type=normalise_case, required=True, help="The receiver. Its node has to be running."
+    "--to",
+    metavar="MEMBER",
+    type=normalise_id_or_member_name,
+    required=True,
+    help="The receiver. Its node has to be running.",
 )
 @click.option(
     "--until", "until_s", type=END, default="14d", show_default=True, help="How long the receiver can accept it."
@@ -495,7 +499,7 @@ def list_implants(session: Session, who: str | None, recalled: bool) -> CommandR
     "--from",
     "hospital",
     metavar="MEMBER",
-    type=normalise_case,
+    type=normalise_id_or_member_name,
     required=True,
     help="The hospital that implanted the devices.",
 )

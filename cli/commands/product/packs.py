@@ -96,7 +96,7 @@ class PackIdentifier(NamedTuple):
         return "/verify" + "".join(f"/{name}/{quote(value, safe='')}" for name, value in steps.items() if value)
 
 
-class GuessedPack(PackIdentifier):
+class ScanCorrectedPack(PackIdentifier):
     """A pack whose letters or signs the node had to guess, because the scanner changed them."""
 
     __slots__ = ()
@@ -126,7 +126,7 @@ def single_device_options(function: Function, *, needs_serial: bool = False) -> 
             def read(session: Session) -> PackIdentifier:
                 named = _read_barcode(session, udi)
                 pack = _checked_pack(named.gtin, named.serial, named.lot, named.expiry, needs_serial=needs_serial)
-                return pack if not named.fault or named.fault == "scan.separators" else GuessedPack(*pack)
+                return pack if not named.fault or named.fault == "scan.separators" else ScanCorrectedPack(*pack)
 
             return function(*positional, pack=NodeResolvedArgument(read), **values)
         pack = _checked_pack(gtin, serial, lot, expiry, needs_serial=needs_serial)

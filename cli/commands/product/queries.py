@@ -11,7 +11,7 @@ from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, convert_response, from_hex
 from caretrace.client.lookup import call_operation, resolve_id_prefix, stale_proof_warning
 from caretrace.client.session import Session
-from caretrace.client.times import rfc3339
+from caretrace.client.times import rfc3339_from_ms
 from caretrace.operations import product as operations
 from caretrace.operations.operation import NoQuestion
 from caretrace.protocol import gs1
@@ -21,13 +21,13 @@ from caretrace.protocol.product_state import ProvenPack, verify_lot_proof, verif
 from caretrace.protocol.receipt import ReceiptError
 from cli.command import CliCommand, CommandResult
 from cli.commands.product.packs import (
-    GuessedPack,
     PackIdentifier,
+    ScanCorrectedPack,
     gtin,
     single_device_options,
     single_pack_options,
 )
-from cli.layout import format_code, format_field_name, format_fields, format_table, is_brief, short_id
+from cli.layout import format_action_or_status, format_field_name, format_fields, format_table, is_brief, short_id
 from cli.options import FILE, with_read_only_session
 from cli.summary import StatusMark, Summary, format_count, format_local_time
 
@@ -138,7 +138,7 @@ def list_shipments(session: Session) -> CommandResult:
 
 def _format_shipment_status(status: str) -> str:
     """The state shows that the sender has the goods again, but not who has ended the shipment."""
-    return "refused or cancelled" if status == "refused" and is_brief() else format_code(status)
+    return "refused or cancelled" if status == "refused" and is_brief() else format_action_or_status(status)
 
 
 @click.command("lot", cls=CliCommand, example="caretrace product lot --gtin 00614141123452 --lot A-17 --node maker")
@@ -326,7 +326,7 @@ def fetch_pack_verdict(
         CareTraceError: the proof is missing, or does not match the response.
         ReceiptError: the proof is invalid.
     """
-    guessed = "true" if isinstance(pack, GuessedPack) else None
+    guessed = "true" if isinstance(pack, ScanCorrectedPack) else None
     fields = session.node.get(pack.path, Json, exp=pack.expiry, guessed=guessed, in_hand=None if in_hand else "false")
     told = convert_response(fields, answers.PackVerdict)
     proof = from_hex(told.proof) if told.proof else None
@@ -337,7 +337,7 @@ def fetch_pack_verdict(
     if proven is None:
         word = "no: no node can prove that a pack does not exist. Ask the node of another member too"
         return _verdict_output(told, fields, word, "", Exit.UNVERIFIED), None
-    warning, moment = stale_proof_warning(proven.time_ms, session.genesis), rfc3339(proven.time_ms)
+    warning, moment = stale_proof_warning(proven.time_ms, session.genesis), rfc3339_from_ms(proven.time_ms)
     fields |= {"height": proven.height, "time": moment, "current": not warning}
     is_sound = proven.verdict == told.verdict == "genuine" and not warning
     word = f"yes: the ledger said so at {moment}, after block {proven.height}"
@@ -349,7 +349,7 @@ def fetch_pack_verdict(
 
 def _fetch_lot_verdict(session: Session, pack: PackIdentifier, *, in_hand: bool) -> tuple[CommandResult, bytes | None]:
     """Verify a pack of which only the lot is known. The proof shows manufacturer, expiry and recall."""
-    asked = {"guessed": isinstance(pack, GuessedPack), "in_hand": in_hand, "exp": pack.expiry}
+    asked = {"guessed": isinstance(pack, ScanCorrectedPack), "in_hand": in_hand, "exp": pack.expiry}
     fields = session.node.get(operations.LOT_VERDICT.path(), Json, gtin=pack.gtin, lot=pack.lot, **asked)
     told = convert_response(fields, answers.LotVerdict)
     proof = from_hex(told.proof)
@@ -368,7 +368,7 @@ def _fetch_lot_verdict(session: Session, pack: PackIdentifier, *, in_hand: bool)
         min(lot.expiry_s, _LAST_S),
     ):
         raise _unproven("the node's proof has another manufacturer or expiry than its response")
-    warning, time = stale_proof_warning(header.time_ms, session.genesis), rfc3339(header.time_ms)
+    warning, time = stale_proof_warning(header.time_ms, session.genesis), rfc3339_from_ms(header.time_ms)
     fields |= {"proven": True, "height": header.height, "time": time, "current": not warning}
     word = f"only the lot, as it was at {time}, after block {header.height}. No single pack was checked"
     failure = Exit.USAGE if told.verdict in ("scan-again", "serial-needed") else Exit.UNVERIFIED

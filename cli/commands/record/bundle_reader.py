@@ -27,7 +27,7 @@ from node.formats.analysis.classification import (
     ClassificationHints,
     classify_resource,
 )
-from node.formats.analysis.contents import is_hl7
+from node.formats.analysis.contents import starts_like_hl7v2
 from node.formats.analysis.identity_keys import (
     DeduplicationKeys,
     add_display_names,
@@ -184,7 +184,7 @@ def _read_file(path: Path, read: ParsedFhirFiles, *, is_alone: bool) -> None:
     found: list[RawResource | None]
     if is_markup(content):
         found, meta = _markup(path, content)
-    elif is_hl7(content):
+    elif starts_like_hl7v2(content):
         found, meta = _hl7_messages(path, content), None
     else:
         data, guess = as_utf8(content)

@@ -16,7 +16,7 @@ from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json, convert_response, response_field
 from caretrace.client.lookup import call_operation, fetch_state_receipt, iter_list_entries, resolve_id_prefix
 from caretrace.client.session import Session
-from caretrace.client.times import rfc3339
+from caretrace.client.times import rfc3339_from_ms
 from caretrace.client.wallet import Wallet
 from caretrace.client.writing import commit_each
 from caretrace.keys.did import encode_did
@@ -267,7 +267,7 @@ def erasure_certificate_fields(proven: ErasureProven) -> dict[str, Any]:
         "valid": True,
         "record": IdKind.RECORD.id(proven.record),
         "status": entry.status(removals),
-        "requested": None if entry.requested_ms is None else rfc3339(entry.requested_ms),
+        "requested": None if entry.requested_ms is None else rfc3339_from_ms(entry.requested_ms),
         "holders": [
             _holder_answer(holder) | {"removed": _removal(removals.get(holder.member))} for holder in entry.holders
         ],
@@ -275,7 +275,7 @@ def erasure_certificate_fields(proven: ErasureProven) -> dict[str, Any]:
         "never_answered": [member for member in missing if member in removals],
         "readers": [
             {
-                "time": rfc3339(reading.header.time_ms),
+                "time": rfc3339_from_ms(reading.header.time_ms),
                 "reader": encode_did(event.requester),
                 "member": event.member,
                 "purpose": event.purpose,
@@ -284,7 +284,7 @@ def erasure_certificate_fields(proven: ErasureProven) -> dict[str, Any]:
             for event, reading in proven.readings
         ],
         "height": header.height,
-        "time": rfc3339(header.time_ms),
+        "time": rfc3339_from_ms(header.time_ms),
         "signers": list(proven.state.signers),
         "quorum": proven.state.quorum,
         "epoch": header.epoch,
@@ -304,9 +304,9 @@ def _holder_answer(holder: Holder) -> dict[str, Any]:
     return {
         "member": holder.member,
         "answer": "destroyed" if holder.destroyed_ms is not None else "retained" if holder.basis else None,
-        "destroyed": None if holder.destroyed_ms is None else rfc3339(holder.destroyed_ms),
+        "destroyed": None if holder.destroyed_ms is None else rfc3339_from_ms(holder.destroyed_ms),
         "basis": holder.basis,
-        "until": None if holder.until_s is None else rfc3339(holder.until_s * 1000),
+        "until": None if holder.until_s is None else rfc3339_from_ms(holder.until_s * 1000),
         "transaction": None if holder.transaction is None else holder.transaction.hex(),
     }
 
@@ -317,7 +317,7 @@ def _removal(proven: Proven | None) -> dict[str, Any] | None:
     header = proven.header
     return {
         "height": header.height,
-        "time": rfc3339(header.time_ms),
+        "time": rfc3339_from_ms(header.time_ms),
         "transaction": proven.transaction.id.hex(),
     }
 

@@ -28,7 +28,7 @@ from cli.command import CliCommand, CommandResult
 from cli.layout import format_table, printable
 from cli.options import FOLDER, with_signing_session
 from cli.progress import Progress
-from cli.record_files import MissingRecord, RecordFile, add_file_extensions
+from cli.record_files import FailedRecordFetch, RecordFile, add_file_extensions
 from cli.summary import StatusMark, Summary, format_count
 
 
@@ -78,7 +78,7 @@ def export_records(
         raise CareTraceError("record.not_found", "there is no such record of this patient that can be read", hint=notes)
     out.mkdir(mode=0o700, parents=True, exist_ok=True)
     case = resolve_id_prefix(session, IdKind.CASE, case_id) if case_id else None
-    results = dict[str, RecordFile | MissingRecord]()
+    results = dict[str, RecordFile | FailedRecordFetch]()
     for chart, records in wanted.items():
         own_case = _find_open_case(session, key, chart) if case and chart != did else case
         reads = BatchRecordReader(session, key, out.joinpath, parse_purpose(code) if code else "", own_case)
@@ -128,12 +128,16 @@ def _fetch_records(reads: BatchRecordReader, wanted: list[RecordToRead]) -> dict
     return results
 
 
-def _export_result(results: dict[str, RecordFile | MissingRecord], listed: RecordListing, out: Path) -> CommandResult:
+def _export_result(
+    results: dict[str, RecordFile | FailedRecordFetch], listed: RecordListing, out: Path
+) -> CommandResult:
     notes = printable("\n".join(listed.notes()))
     came = [{"record": record} | read._asdict() for record, read in results.items()]
-    missing = {record: read for record, read in results.items() if isinstance(read, MissingRecord)}
+    missing = {record: read for record, read in results.items() if isinstance(read, FailedRecordFetch)}
     rows: list[list[object]] = [
-        [record, None, None, read.why] if isinstance(read, MissingRecord) else [record, read.file, read.bytes, "read"]
+        [record, None, None, read.why]
+        if isinstance(read, FailedRecordFetch)
+        else [record, read.file, read.bytes, "read"]
         for record, read in results.items()
     ]
     text = format_table(["RECORD", "FILE", "BYTES", "OUTCOME"], rows, "no records")

@@ -12,7 +12,7 @@ from caretrace.answers.access import StudyView
 from caretrace.client.errors import CareTraceError, Exit, hint_for
 from caretrace.client.fetching import retry_on_transient_errors
 from caretrace.client.http import Json, from_hex
-from caretrace.client.reading import ContentDigest, StudyReadResult, Writable, decrypt_to
+from caretrace.client.reading import ContentDigest, StudyReadResult, Writable, decrypt_and_verify_record
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
@@ -74,7 +74,9 @@ class StudyExtractReader:
         # From this version on, a custodian releases the key only if the study and the patient have both chosen names.
         if session.status.protocol.version >= EXPORT_SINCE:
             self.fields, self.warning = {"view": False, "checked_by": "ledger"}, _WITH_NAMES
-            return StudyReadResult(served, decrypt_to(session.feedback, ciphertext, data_key, commitment, self.out))
+            return StudyReadResult(
+                served, decrypt_and_verify_record(session.feedback, ciphertext, data_key, commitment, self.out)
+            )
         self.fields, self.warning = {"view": True, "checked_by": "ledger"}, _BUILT_HERE
         return StudyReadResult(served, _write(_build_view(ciphertext, data_key, permitted, commitment), self.out))
 

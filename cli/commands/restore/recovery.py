@@ -62,7 +62,7 @@ class RestoreProgress(msgspec.Struct, frozen=True):
     owner: tuple[int, int] | None = None
 
 
-class RecoveryResult(NamedTuple):
+class RecordRecoveryResult(NamedTuple):
     """The records that other members had, and what is lost: a name, and the reason or the advice."""
 
     fetched: list[str]
@@ -76,7 +76,7 @@ def load_restore_progress(home: Home) -> RestoreProgress | None:
     return None
 
 
-def begin_recovery(home: Home, backup: str, ciphertexts: int, missing: dict[str, str]) -> RestoreProgress:
+def create_restore_progress(home: Home, backup: str, ciphertexts: int, missing: dict[str, str]) -> RestoreProgress:
     """Record that a home was just restored. Root borrows it, because it may run a node only in a home of its own."""
     owner = find_service_owner(home)
     begun = RestoreProgress(backup, load_key_file(home.key_file).public["node"].hex(), ciphertexts, missing, owner)
@@ -108,7 +108,7 @@ def recover_restored_node(
     key_passphrase: bytes | None,
     *,
     force: bool,
-) -> RecoveryResult:
+) -> RecordRecoveryResult:
     """Run the node until it has new keys and has checked its records, and stop it again.
 
     ``node_passphrase`` unlocks the node's keys, and ``key_passphrase`` the organisation's ``key``.
@@ -141,7 +141,7 @@ def recover_restored_node(
         shutil.rmtree(_wallet_folder(home))
     if progress.owner:
         chown_home(home, progress.owner)
-    return RecoveryResult(checked.restored, progress.missing | lost)
+    return RecordRecoveryResult(checked.restored, progress.missing | lost)
 
 
 def _lost_mrns(node: NodeClient) -> dict[str, str]:

@@ -25,7 +25,7 @@ from node.home import Home, load_config
 from node.hospital.backup.backups import RestoredHome, restore_file
 from node.hospital.backup.backups import restore_home as restore_set
 from node.hospital.backup.encryption import load_backup_key
-from node.hospital.backup.sets import BackupFolder, restore_marker_file, time_of_set
+from node.hospital.backup.sets import BackupFolder, backup_set_start_time, restore_marker_file
 
 
 @click.command(
@@ -148,14 +148,14 @@ def _recover(
     cold_passphrase = recovery.ask_key_passphrase([cold], cold.name, of_cold)
     if (begun := recovery.load_restore_progress(home)) is None:
         restored = _restore_home(backups, name, identities, home)
-        begun = recovery.begin_recovery(home, name, restored.blobs, restored.missing | restored.missing_files)
+        begun = recovery.create_restore_progress(home, name, restored.blobs, restored.missing | restored.missing_files)
     member = load_config(home, os.environ).name
     of_node = of_node if of_node.file else find_stored_passphrase(home) or of_node
     own = recovery.ask_key_passphrase([home.key_file, *home.retired_key_files], f"the node {member}", of_node)
     fetched, lost = recovery.recover_restored_node(home, begun, own, cold, cold_passphrase, force=force)
     start = _start_command(home)
     fields = {"backup": begun.backup, "member": member, "home": str(home.path), "ciphertexts": begun.ciphertexts}
-    since = time_of_set(begun.backup)
+    since = backup_set_start_time(begun.backup)
     words = (
         f"The backup is from {since:%Y-%m-%d %H:%M} UTC. The node cannot list these later losses: access log "
         "entries, patients' names and MRNs, new keys of labels and of staff, and goods that have arrived.\n"

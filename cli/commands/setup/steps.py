@@ -21,7 +21,7 @@ from caretrace.keys.server_certificate import ServerCertificate
 from cli.addresses import is_port_open
 from cli.commands.login import prompt_browser_login, read_client_secret
 from cli.commands.source import check_ehr_searches, ensure_ehr_client_keys
-from cli.gateway_command import BEHIND_PROXY, GatewayCommand
+from cli.gateway_command import BEHIND_PROXY, GatewayCommandOptions
 from cli.home import run_as_home_owner
 from cli.passphrases import CliPassphraseSource
 from cli.prompts import ask_yes_or_no, print_status, prompt_user
@@ -48,7 +48,7 @@ class SetupWizard:
     def __init__(self, home: Home, service: SystemdService | None, options: Mapping[str, str | None]) -> None:
         """Read the current settings."""
         self.home, self.service, self.config = home, service, load_config(home, os.environ)
-        self.gateway = GatewayCommand(home, service, home.gateway_socket(self.config))
+        self.gateway = GatewayCommandOptions(home, service, home.gateway_socket(self.config))
         self.has_saved = False
         self._options = {f"--{name.replace('_', '-')}": value for name, value in options.items() if value is not None}
         self._earlier: dict[str, str] = {}

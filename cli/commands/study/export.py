@@ -28,7 +28,7 @@ from caretrace.client.http import Json, from_hex
 from caretrace.client.lookup import call_operation
 from caretrace.client.sending import require_protocol
 from caretrace.client.session import Session
-from caretrace.client.times import rfc3339
+from caretrace.client.times import rfc3339_from_ms
 from caretrace.client.wallet import Key
 from caretrace.client.writing import commit
 from caretrace.keys.private_file import write_private
@@ -203,7 +203,7 @@ def export_study_dataset(session: Session, key: Key, study: str, out: Path, *, o
         if only_withdrawals:
             data.require_tables()
             lines, _ = members.roll(members.hospitals(is_new=False))
-            fields = data.keep_only(lines.keys(), rfc3339(int(time.time() * 1000)))
+            fields = data.keep_only(lines.keys(), rfc3339_from_ms(int(time.time() * 1000)))
         else:
             try:
                 fields = _fetch(session, key, secrets, members, data)
@@ -259,7 +259,7 @@ def _fetch(
     patients = _unlocked(parts.patients(custodians), set(last), criteria)
     if criteria:
         patients = _at_least(session.genesis.parameters.study_count_min, patients, parts)
-    fields = data.replace(patients, parts.names, about | {"transactionTime": rfc3339(parts.time_ms)})
+    fields = data.replace(patients, parts.names, about | {"transactionTime": rfc3339_from_ms(parts.time_ms)})
     return fields | {"parts": dict(parts.counts)}
 
 

@@ -71,7 +71,7 @@ from cli.encrypted_research import (
     decrypt_research_choices,
     encrypt_study_withdrawal,
     fetch_choices_and_study,
-    fetch_participation,
+    fetch_participation_ticket,
     reporting_decryption_errors,
     supports_encrypted_rules,
     undecryptable_rule_message,
@@ -699,7 +699,7 @@ def _chosen_cohort(session: Session, key: Key, study: str, to: tuple[str, ...]) 
     cohort = _Cohort([], [], {}, [])
     for did in (find_did(session, each) for each in to):
         patient = parse_did(did)
-        standing = fetch_participation(session, study, did) if supports_encrypted_rules(session) else None
+        standing = fetch_participation_ticket(session, study, did) if supports_encrypted_rules(session) else None
         if standing is None or standing.is_named:
             cohort.named.append(patient)
         elif decrypt_participation_ticket(session, key, standing, study, did) is not None:

@@ -16,7 +16,7 @@ from node.formats.analysis.classification import security_labels
 from node.formats.analysis.identity_keys import (
     INSERTED_FOR,
     Json,
-    NamedResource,
+    ReferenceableResource,
     format_identifier_queries,
     references_and_urls_in,
     replace_references,
@@ -56,7 +56,7 @@ def bundle_level_labels(meta: Any, resources: Iterable[Json]) -> list[str]:
     return [label for label in stated if label not in carried]
 
 
-def inline_binaries_and_medications(entries: Sequence[NamedResource]) -> InlinedResources:
+def inline_binaries_and_medications(entries: Sequence[ReferenceableResource]) -> InlinedResources:
     """Insert each Binary and Medication into the resources that refer to it, in whatever order they are listed.
 
     Only JSON is changed. Numbers keep their digits. References to an inserted Binary lead to its letter.
@@ -106,7 +106,7 @@ def find_inlined_medication(content: bytes, reference: str) -> bytes | None:
 class _Parts:
     """The Binaries and Medications of a Bundle. ``places`` has the newest version of each, by all of its names."""
 
-    def __init__(self, entries: Sequence[NamedResource]) -> None:
+    def __init__(self, entries: Sequence[ReferenceableResource]) -> None:
         self._entries = entries
         listed = ((place, each) for place, each in enumerate(entries) if each.type in INLINED_TYPES)
         read = {place: _read(each.content) for place, each in listed if not is_markup(each.content)}
@@ -126,12 +126,12 @@ class _Parts:
             self.places |= dict.fromkeys(filter(None, names), place)
         self._contexts = {name: each for each in entries for name in (each.name, each.source) if name}
 
-    def may_be_named_in(self, entry: NamedResource) -> bool:
+    def may_be_named_in(self, entry: ReferenceableResource) -> bool:
         """Tell without parsing whether a resource may refer to a part."""
         is_named = any(self._find(each, entry) is not None for each in references_and_urls_in(entry.content))
         return is_named or b'"medicationReference"' in entry.content
 
-    def insert_medicines(self, resource: Json, entry: NamedResource) -> list[int]:
+    def insert_medicines(self, resource: Json, entry: ReferenceableResource) -> list[int]:
         """Let a resource contain the Medications that it refers to, and their ingredients. Return their positions."""
         contained = [*values_at(resource, "contained")]
         taken = {str(each.get("id")) for each in contained if isinstance(each, dict)}
@@ -154,7 +154,7 @@ class _Parts:
             resource["contained"] = [*contained, *waiting[1:]]
         return [*ids]
 
-    def insert_files(self, resource: Json, entry: NamedResource) -> list[int]:
+    def insert_files(self, resource: Json, entry: ReferenceableResource) -> list[int]:
         """Put the data of Binaries into the attachments that link to them. Return their positions."""
         used = []
         for attachment in [each for each in _objects(resource) if isinstance(each.get("url"), str)]:
@@ -175,7 +175,7 @@ class _Parts:
         if more := [label for each in sources for label in values_at(each, "meta.security") if label not in own]:
             resource["meta"] = _meta_of(resource) | {"security": own + more}
 
-    def _find(self, reference: str, entry: NamedResource) -> int | None:
+    def _find(self, reference: str, entry: ReferenceableResource) -> int | None:
         """Return the position of the part that a reference names. A relative one means the entry's own server first."""
         name = without_version(reference).removeprefix("/")
         server = (entry.source or "").rpartition(f"/{entry.type}/")[0]

@@ -21,13 +21,13 @@ from caretrace.protocol.codes import (
     sensitivities_of,
 )
 from caretrace.protocol.record import YEAR_MIN
-from node.formats.analysis.contents import EmbeddedContents, extract_contents, is_hl7
+from node.formats.analysis.contents import EmbeddedContents, extract_embedded_contents, starts_like_hl7v2
 from node.formats.analysis.sensitive_topics import GENETICS, collect_text_and_codes, find_sensitive_topics
 from node.formats.fhir.elements import FIRST_DAY, LAST_DAY, R4_TYPES, FhirError, values_at, walk_objects
 from node.formats.fhir.file_formats import UNREADABLE, convert_to_r4
 from node.formats.fhir.patient_matching import (
     PatientReferenceMatcher,
-    contained_in,
+    contained_resources_by_id,
     require_subject,
     subject_identifier_sets,
 )
@@ -128,11 +128,11 @@ def classify_resource(
         FhirError: ``fhir.other_patient``, unless it is provably about this patient.
     """
     resource = convert_to_r4(resource)
-    contained = contained_in(resource)
+    contained = contained_resources_by_id(resource)
     if patient and resource.get("resourceType") == "Bundle":
         patient = patient.within(resource)
     guesses = [require_subject(resource, patient, contained)] if patient else []
-    contents = extract_contents(resource)
+    contents = extract_embedded_contents(resource)
     documents = [convert_to_r4(each) for each in contents.documents]
     names, category_guess, is_default = _categories_of(resource)
     within, attached = _clinical(contents.own[1:]), _clinical(contents.attached)
@@ -185,7 +185,7 @@ def _categories_of_attached(resources: Iterable[dict[str, Any]], stated: Sequenc
 def _is_plain_message(resource: dict[str, Any], contents: EmbeddedContents) -> bool:
     """Tell whether a file is HL7 v2 without a letter. A consent for laboratory results then covers a result."""
     has_letter = contents.files or any(each["resourceType"] == "Composition" for each in contents.documents)
-    return isinstance(resource.get("data"), bytes) and is_hl7(resource["data"]) and not has_letter
+    return isinstance(resource.get("data"), bytes) and starts_like_hl7v2(resource["data"]) and not has_letter
 
 
 def has_no_embedded_content(resource: dict[str, Any]) -> bool:
@@ -273,7 +273,7 @@ def security_labels(resource: dict[str, Any]) -> tuple[str, ...]:
 
 def labels_with_attachments(resource: dict[str, Any]) -> tuple[str, ...]:
     """Return the labels of a resource, as ``security_labels`` does, and those of the documents attached to it."""
-    contents = extract_contents(convert_to_r4(resource))
+    contents = extract_embedded_contents(convert_to_r4(resource))
     return _labels_of(contents.own + contents.attached)
 
 

@@ -87,7 +87,7 @@ class EmbeddedContents:
     has_loose_files: bool = False
 
 
-def extract_contents(resource: Json) -> EmbeddedContents:
+def extract_embedded_contents(resource: Json) -> EmbeddedContents:
     """Extract everything embedded in a resource. Pass any other file as a Binary whose ``data`` are its bytes."""
     return _Reader(resource).read()
 
@@ -98,14 +98,14 @@ def embedded_documents_in(resource: Json) -> list[Json]:
     Raises:
         FhirError: it is a file that looks like FHIR or CDA, and cannot be parsed.
     """
-    contents = extract_contents(resource)
+    contents = extract_embedded_contents(resource)
     if contents.refusal:
         detail = f"it looks like FHIR or CDA, but cannot be read: {contents.refusal}. Correct it, or export it again"
         raise FhirError(INVALID, "content", detail)
     return contents.documents
 
 
-def is_hl7(beginning: bytes) -> bool:
+def starts_like_hl7v2(beginning: bytes) -> bool:
     """Tell from a file's first bytes whether it has HL7 v2 messages."""
     return _HL7.match(decode_text(beginning[:256])) is not None
 

@@ -31,10 +31,10 @@ from node.formats.analysis.classification import (
     is_unread_content_warning,
     sort_strictest_first,
 )
-from node.formats.analysis.contents import is_hl7
+from node.formats.analysis.contents import starts_like_hl7v2
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.file_formats import CDA_ID, RENDERED_TEXT, is_markup, parse_resource, xml_to_resource
-from node.formats.hl7v2.digest import digest_message
+from node.formats.hl7v2.digest import message_content_digest
 
 # --- References between records ---------------------------------------------------------------------------------------
 
@@ -69,14 +69,14 @@ def without_version(reference: str) -> str:
     return reference.partition("/_history/")[0]
 
 
-def may_be_entry_reference(reference: str) -> bool:
+def may_reference_bundle_entry(reference: str) -> bool:
     """Tell whether a reference or an address may name another entry of the same file."""
     return _MAY_BE_ENTRY.fullmatch(reference) is not None
 
 
-def entry_references_in(content: bytes) -> tuple[str, ...]:
+def bundle_entry_references_in(content: bytes) -> tuple[str, ...]:
     """Return each reference of a resource that may name another entry of its file, once and without its version."""
-    return tuple(link for link in references_and_urls_in(content) if may_be_entry_reference(link))
+    return tuple(link for link in references_and_urls_in(content) if may_reference_bundle_entry(link))
 
 
 def references_and_urls_in(content: bytes) -> Iterable[str]:
@@ -150,7 +150,7 @@ NOT_STRICT = frozenset(CONFIDENTIALITY) - {"R", "V"}
 _GUESS = "it is filed as strictly as the entry that it is a part of"
 
 
-class NamedResource(Protocol):
+class ReferenceableResource(Protocol):
     """A resource of a file: its JSON, and what others there call it, by its ``fullUrl`` and as ``Type/id``."""
 
     @property
@@ -170,7 +170,7 @@ class NamedResource(Protocol):
         """Its type and id; empty without an id."""
 
 
-class ClassifiedResource(NamedResource, Protocol):
+class ClassifiedResource(ReferenceableResource, Protocol):
     """A resource of a file, with its own classification."""
 
     @property
@@ -272,13 +272,13 @@ def _places_named(resource: ClassifiedResource, paths: Sequence[str], places: di
 # --- The order of entries ---------------------------------------------------------------------------------------------
 
 
-def dependency_order(resources: Sequence[NamedResource]) -> Iterator[int]:
+def dependency_order(resources: Sequence[ReferenceableResource]) -> Iterator[int]:
     """Yield the position of each resource after those that it refers to.
 
     If two refer to each other, the first one in the file names the other's record.
     """
     places = {name: place for place, each in enumerate(resources) for name in (each.name, each.source) if name}
-    links = [entry_references_in(each.content) for each in resources]
+    links = [bundle_entry_references_in(each.content) for each in resources]
     done = set[int]()
     for first in range(len(resources)):
         if first in done:
@@ -438,7 +438,7 @@ def deduplication_keys_of_content(
             content=new_content_hasher(content).hexdigest(),
             address=ResourceOrigin(system=system),
             names=_set(url),
-            holds=_set(digest_message(content) if resource and is_hl7(content) else ""),
+            holds=_set(message_content_digest(content) if resource and starts_like_hl7v2(content) else ""),
         )
     facts = deduplication_keys_of(resource, system, url)
     # A Composition that was converted from XML, above all from CDA, does not have everything that the document says.
@@ -474,7 +474,7 @@ def deduplication_keys_of(resource: Json, system: str = "", url: str = "") -> De
         address=address,
         # The ``masterIdentifier`` belongs to one version of a document, and the others to all versions.
         numbers=_numbers(listed, address) or _numbers(master, address),
-        names=_set(address.name, url, *listed, *master, *cda_id_queries(resource)),
+        names=_set(address.name, url, *listed, *master, *cda_replacement_keys(resource)),
         claims=claims | _set(RECORD_URN + own_id if own_id.startswith(IdKind.RECORD.prefix) else ""),
         codes=_set(*(f"{of}|{code}" for of, code in coded)),
         systems=frozenset(of for of, _ in coded),
@@ -510,7 +510,7 @@ def format_identifier_queries(kind: str, identifiers: Iterable[Any]) -> list[str
     return [f"{kind}?identifier={each.get('system') or ''}|{str(each['value']).strip()}" for each in valid]
 
 
-def cda_id_queries(resource: Json) -> list[str]:
+def cda_replacement_keys(resource: Json) -> list[str]:
     """Return the name by which another CDA document may replace this one. Some vendors reuse such ids."""
     return format_identifier_queries("Composition", values_at(resource, CDA_ID)) if CDA_ID in resource else []
 
@@ -682,7 +682,7 @@ def _spelled(element: str, value: object) -> str:
 def _is_link(element: str, text: str) -> bool:
     if element == "reference":
         return not text.startswith("#")
-    return text.startswith("urn:caretrace:") or may_be_entry_reference(without_version(text))
+    return text.startswith("urn:caretrace:") or may_reference_bundle_entry(without_version(text))
 
 
 _HASHED_JSON = json.JSONEncoder(default=repr)

@@ -8,7 +8,7 @@ import msgspec
 from node.formats.analysis.unsearchable import ALL_KINDS, possible_embedded_types
 from node.formats.fhir.elements import R4_TYPES
 from node.formats.fhir.file_formats import UNREADABLE, convert_to_r4
-from node.formats.fhir.relevance import Relevance, relevance_of
+from node.formats.fhir.relevance import Relevance, clinical_relevance_of
 from node.formats.fhir.search import DATES, Dates, Period, search_dates_of
 
 
@@ -45,4 +45,4 @@ def search_fields_of(resource: dict[str, Any] | None, categories: Iterable[str])
     kind = str(resource["resourceType"])
     found = search_dates_of(resource, kind, "") if kind in DATES else {}
     stated = {name: tuple(periods) for name, periods in found.items() if any(map(any, periods))}
-    return SearchFields(kind if kind in R4_TYPES else "", stated, unsearched, relevance_of(resource))
+    return SearchFields(kind if kind in R4_TYPES else "", stated, unsearched, clinical_relevance_of(resource))

@@ -6,7 +6,7 @@ A search for such a type says that its result is incomplete, and names the recor
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from node.formats.analysis.contents import extract_contents
+from node.formats.analysis.contents import extract_embedded_contents
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.file_formats import UNREADABLE, convert_to_r4
 from node.formats.fhir.search import CATEGORY_OF, DATES, DOCUMENT
@@ -24,7 +24,7 @@ def possible_embedded_types(resource: dict[str, Any] | None, categories: Iterabl
     by_category = frozenset(kind for kind, names in CATEGORY_OF.items() if not filed.isdisjoint(names))
     if resource is None:
         return by_category
-    contents = extract_contents(resource)
+    contents = extract_embedded_contents(resource)
     if contents.faults or resource is UNREADABLE:
         return ALL_KINDS
     found = set[str]()

@@ -24,7 +24,14 @@ from node.formats.conversion.datatypes import (
     drop_empty,
     require_concept,
 )
-from node.formats.conversion.facts import ANY_TYPE, ClinicalFact, Conversion, Json, StatementStage, UnconvertibleError
+from node.formats.conversion.facts import (
+    ANY_TYPE,
+    ClinicalFact,
+    ClinicalFactStatus,
+    Conversion,
+    Json,
+    UnconvertibleError,
+)
 from node.formats.conversion.placeholders import is_uncoded_placeholder, normalise_no_known_allergy
 from node.formats.fhir import sections
 from node.formats.xml_tree import render_text, strip_namespaces
@@ -178,12 +185,12 @@ class _CdaMapper:
     def _add(self, entry: Element, concept: Json, resource: Json) -> ClinicalFact:
         key = (own_id, concept_key(concept), read_time(entry).key) if (own_id := read_id(entry)) else ()
         stage = (
-            StatementStage.PRELIMINARY
+            ClinicalFactStatus.PRELIMINARY
             if resource.get("status") in ("preliminary", "registered")
-            else StatementStage.STATED
+            else ClinicalFactStatus.STATED
         )
         fact = ClinicalFact(
-            drop_empty(resource), key, StatementStage.WITHDRAWN if _status(entry) == "nullified" else stage
+            drop_empty(resource), key, ClinicalFactStatus.WITHDRAWN if _status(entry) == "nullified" else stage
         )
         self._found.facts.append(fact)
         return fact

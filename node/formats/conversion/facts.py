@@ -16,7 +16,7 @@ ANY_TYPE = "*"
 """The type of a gap that may hold facts of every type."""
 
 
-class StatementStage(IntEnum):
+class ClinicalFactStatus(IntEnum):
     """What a statement does to earlier ones about its fact. If their times are equal, the higher stage is later.
 
     ``STATED`` is for facts that change without a correction, such as a diagnosis. ``CONFIRMED`` makes a preliminary
@@ -45,7 +45,7 @@ class ClinicalFact:
 
     resource: Json
     key: tuple[str, ...]
-    stage: StatementStage = StatementStage.STATED
+    stage: ClinicalFactStatus = ClinicalFactStatus.STATED
     issued_s: int = 0
     results: tuple["ClinicalFact", ...] = ()
 
@@ -57,7 +57,7 @@ class ClinicalFact:
     @property
     def has_content(self) -> bool:
         """Whether it can become a record. Otherwise it only acts on an earlier statement."""
-        return self.stage < StatementStage.WITHDRAWN and self.stage != StatementStage.CONFIRMED
+        return self.stage < ClinicalFactStatus.WITHDRAWN and self.stage != ClinicalFactStatus.CONFIRMED
 
 
 class ConversionGap(NamedTuple):

@@ -14,7 +14,14 @@ from node.formats.conversion.datatypes import (
     parse_time,
     require_concept,
 )
-from node.formats.conversion.facts import ANY_TYPE, ClinicalFact, Conversion, Json, StatementStage, UnconvertibleError
+from node.formats.conversion.facts import (
+    ANY_TYPE,
+    ClinicalFact,
+    ClinicalFactStatus,
+    Conversion,
+    Json,
+    UnconvertibleError,
+)
 from node.formats.conversion.hl7_results import build_attachments, map_results
 from node.formats.conversion.hl7_values import Hl7Segment, find_segment, group_segments, read_segments
 from node.formats.conversion.placeholders import is_placeholder, normalise_no_known_allergy
@@ -81,7 +88,9 @@ def _fact(resource: Json, key: tuple[str, ...], *, is_deleted: bool = False) -> 
     if is_deleted and not key[0]:
         raise UnconvertibleError("a deletion names no order or visit")
     return ClinicalFact(
-        drop_empty(resource), key if key[0] else (), StatementStage.WITHDRAWN if is_deleted else StatementStage.STATED
+        drop_empty(resource),
+        key if key[0] else (),
+        ClinicalFactStatus.WITHDRAWN if is_deleted else ClinicalFactStatus.STATED,
     )
 
 
@@ -338,7 +347,7 @@ def _map_document(segments: Sequence[Hl7Segment], found: Conversion) -> None:
             }
             # An addendum under its document's own number must not replace that document.
             fact = _fact(resource, ("" if is_addendum and parent in ("", own) else own,))
-            fact.stage = StatementStage.PRELIMINARY if status == "preliminary" else StatementStage.STATED
+            fact.stage = ClinicalFactStatus.PRELIMINARY if status == "preliminary" else ClinicalFactStatus.STATED
             found.facts.append(fact)
             if event == "T10" and parent not in ("", own):
                 found.facts.append(_fact(bare, (parent,), is_deleted=True))

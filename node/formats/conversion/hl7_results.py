@@ -16,7 +16,7 @@ from node.formats.conversion.datatypes import (
     drop_empty,
     require_concept,
 )
-from node.formats.conversion.facts import ClinicalFact, Conversion, Json, StatementStage, UnconvertibleError
+from node.formats.conversion.facts import ClinicalFact, ClinicalFactStatus, Conversion, Json, UnconvertibleError
 from node.formats.conversion.hl7_values import Hl7Segment, find_segment, group_segments
 from node.formats.hl7v2.parser import decode_encapsulated_data
 from node.formats.text_extraction import PDF
@@ -25,20 +25,20 @@ TEXT_TYPES = ("TX", "FT")
 _CODED_TYPES = ("CE", "CWE", "CNE", "CF")
 _PLAIN_TYPES = (*TEXT_TYPES, "", "ST", "NM", "SN", "ID", "IS", "DT", "DTM", "TS", "TM")
 _STATUSES = {
-    **dict.fromkeys("IO", ("registered", StatementStage.PRELIMINARY)),
-    **dict.fromkeys("PRS", ("preliminary", StatementStage.PRELIMINARY)),
-    **dict.fromkeys("FUV", ("final", StatementStage.FINAL)),
-    **dict.fromkeys("AB", ("amended", StatementStage.CORRECTED)),
-    "C": ("corrected", StatementStage.CORRECTED),
-    "X": ("cancelled", StatementStage.CORRECTED),
-    "D": ("entered-in-error", StatementStage.WITHDRAWN),
-    "W": ("entered-in-error", StatementStage.WRONG_PATIENT),
+    **dict.fromkeys("IO", ("registered", ClinicalFactStatus.PRELIMINARY)),
+    **dict.fromkeys("PRS", ("preliminary", ClinicalFactStatus.PRELIMINARY)),
+    **dict.fromkeys("FUV", ("final", ClinicalFactStatus.FINAL)),
+    **dict.fromkeys("AB", ("amended", ClinicalFactStatus.CORRECTED)),
+    "C": ("corrected", ClinicalFactStatus.CORRECTED),
+    "X": ("cancelled", ClinicalFactStatus.CORRECTED),
+    "D": ("entered-in-error", ClinicalFactStatus.WITHDRAWN),
+    "W": ("entered-in-error", ClinicalFactStatus.WRONG_PATIENT),
 }
 _REPORT_STATUSES = _STATUSES | {
-    "A": ("partial", StatementStage.PRELIMINARY),
-    "S": ("registered", StatementStage.PRELIMINARY),
+    "A": ("partial", ClinicalFactStatus.PRELIMINARY),
+    "S": ("registered", ClinicalFactStatus.PRELIMINARY),
 }
-_UNKNOWN = ("unknown", StatementStage.STATED)
+_UNKNOWN = ("unknown", ClinicalFactStatus.STATED)
 _OBSERVATION_CATEGORIES = ("laboratory", "vital-signs", "imaging", "procedure")
 _FLAGS = ("L", "H", "LL", "HH", "LU", "HU", "<", ">", "N", "A", "AA", "S", "R", "I", "POS", "NEG", "DET", "ND", "IND")
 _COMPARED = re.compile(r"(<=|>=|<|>|)=?(.*)", re.DOTALL)
@@ -127,8 +127,8 @@ class _OrderMapper:
         status, stage = _STATUSES.get(first.code(11) or ("P" if self._order.code(25) == "P" else ""), _UNKNOWN)
         key = self._key and (*self._key, concept_key(code), first.text(4))
         if first.code(11) == "U" and not first.text(5):
-            stage = StatementStage.CONFIRMED
-        if not key and stage >= StatementStage.CORRECTED:
+            stage = ClinicalFactStatus.CONFIRMED
+        if not key and stage >= ClinicalFactStatus.CORRECTED:
             self._found.add_gap("a correction names no order, so the earlier result stays", "Observation")
         if not is_file:
             return ClinicalFact(drop_empty(self._observation(lines, code, status)), key, stage, self._issued_s)
@@ -194,7 +194,7 @@ class _OrderMapper:
         status, stage = _REPORT_STATUSES.get(order.code(25), _UNKNOWN)
         if results and not any(each.has_content for each in results):
             stage = min(each.stage for each in results)
-        if stage >= StatementStage.CORRECTED and not any(each.name == "OBX" for each in self._group):
+        if stage >= ClinicalFactStatus.CORRECTED and not any(each.name == "OBX" for each in self._group):
             self._found.add_gap("an order is cancelled or corrected without naming its results", "Observation")
         section = order.code(24) or ("LAB" if concept_key(self._category(self._test)) == "laboratory" else "")
         resource = {
@@ -212,7 +212,7 @@ class _OrderMapper:
         return ClinicalFact(
             drop_empty(resource),
             key,
-            StatementStage.STATED if stage == StatementStage.FINAL else stage,
+            ClinicalFactStatus.STATED if stage == ClinicalFactStatus.FINAL else stage,
             self._issued_s,
             results,
         )

@@ -7,9 +7,9 @@ from itertools import accumulate
 
 import msgspec
 
-from node.formats.analysis.contents import is_hl7
+from node.formats.analysis.contents import starts_like_hl7v2
 from node.formats.conversion.cda import convert_cda
-from node.formats.conversion.facts import ANY_TYPE, ClinicalFact, Conversion, ConversionGap, Json, StatementStage
+from node.formats.conversion.facts import ANY_TYPE, ClinicalFact, ClinicalFactStatus, Conversion, ConversionGap, Json
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.file_formats import CDA_ID, is_markup, may_be_json, read_file_as_resource
 from node.formats.text_extraction import decode_text, from_base64
@@ -24,7 +24,7 @@ encode_resource = msgspec.json.Encoder(decimal_format="number").encode
 
 def is_cda_or_hl7v2(resource: Json) -> bool:
     """Tell whether ``read_file_as_resource`` has read a CDA document or HL7 v2."""
-    return CDA_ID in resource or (isinstance(resource.get("data"), bytes) and is_hl7(resource["data"]))
+    return CDA_ID in resource or (isinstance(resource.get("data"), bytes) and starts_like_hl7v2(resource["data"]))
 
 
 def is_convertible(content: bytes, resource: Json | None) -> bool:
@@ -44,7 +44,7 @@ def find_cda_or_hl7v2_attachment(resource: Json) -> str:
 
 def _begins_like_original(data: str) -> bool:
     beginning = from_base64(data[:16_384])
-    return is_hl7(beginning) or (is_markup(beginning) and "ClinicalDocument" in decode_text(beginning))
+    return starts_like_hl7v2(beginning) or (is_markup(beginning) and "ClinicalDocument" in decode_text(beginning))
 
 
 def convert_cda_or_hl7v2(content: bytes) -> list[Conversion]:
@@ -64,7 +64,7 @@ def convert_cda_or_hl7v2(content: bytes) -> list[Conversion]:
 def _convert(content: bytes) -> list[Conversion]:
     if may_be_json(content[:64]):
         content = from_base64(find_cda_or_hl7v2_attachment(read_file_as_resource(content) or {}))
-    if not is_hl7(content):
+    if not starts_like_hl7v2(content):
         if local_name(root := parse_xml(content)) != "ClinicalDocument":
             raise ValueError("it is no CDA document")
         return [convert_cda(root)]
@@ -98,6 +98,6 @@ def assign_fact_ids(conversion: Conversion, scope: str) -> Iterator[tuple[Clinic
             # Two equal measurements or doses are two events. A diagnosis that two sections list is one.
             seen[name] += fact.type not in ("AllergyIntolerance", "Condition")
             name += b"%d" % seen[name]
-            if fact.key and fact.stage >= StatementStage.CORRECTED:
+            if fact.key and fact.stage >= ClinicalFactStatus.CORRECTED:
                 conversion.add_gap("a correction fits several entries, so the earlier ones stay", fact.type)
         yield fact, blake2b(name, digest_size=16).hexdigest()

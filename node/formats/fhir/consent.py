@@ -92,7 +92,7 @@ class ParsedConsent:
         return [self.call] if self.exclusion is None else [self.exclusion, self.call]
 
 
-def read_consent(resource: Any, names: LedgerNameMapper, purposes: tuple[str, ...] = ()) -> ParsedConsent:
+def parse_fhir_consent(resource: Any, names: LedgerNameMapper, purposes: tuple[str, ...] = ()) -> ParsedConsent:
     """Read a Consent. ``purposes`` are what it permits for, if it names none.
 
     A root that denies overrides whatever else is granted. If it contains permits, they are granted too.
@@ -144,7 +144,7 @@ def read_consent(resource: Any, names: LedgerNameMapper, purposes: tuple[str, ..
     )
 
 
-def write_consent(parsed: ParsedConsent, names: LedgerNameMapper) -> dict[str, Any]:
+def build_fhir_consent(parsed: ParsedConsent, names: LedgerNameMapper) -> dict[str, Any]:
     """Write a Consent with everything that the payload says."""
     payload = parsed.call
     patient, performer = encode_did(parsed.patient), encode_did(parsed.performer)

@@ -13,7 +13,7 @@ from xml.sax.saxutils import quoteattr
 
 from caretrace.protocol.codes import CATEGORIES, NOT_FOR_GUARDIANS, SENSITIVITIES, labels_including
 from node.formats.fhir.elements import FIRST_DAY, R4_TYPES, URI_SYSTEM, FhirError, reject_duplicate_keys
-from node.formats.text_extraction import OLD_WORD, PDF, ZIP, is_text
+from node.formats.text_extraction import OLD_WORD, PDF, ZIP, starts_like_text
 from node.formats.xml_tree import local_name, parse_xml, render_text, strip_namespaces, xml_in_utf8
 
 # --- Resources in files -----------------------------------------------------------------------------------------------
@@ -48,7 +48,7 @@ def is_dicom(beginning: bytes) -> bool:
 
 def may_have_text(beginning: bytes) -> bool:
     """Tell from a file's first bytes whether it may have extractable text."""
-    return beginning.startswith((PDF, ZIP, OLD_WORD)) or is_text(beginning)
+    return beginning.startswith((PDF, ZIP, OLD_WORD)) or starts_like_text(beginning)
 
 
 def is_classifiable(beginning: bytes) -> bool:

@@ -199,7 +199,7 @@ def group_same_people(patients: Sequence[tuple[dict[str, Any], Collection[str]]]
     return [sorted(group) for place, group in enumerate(groups) if group[0] == place]
 
 
-def contained_in(resource: dict[str, Any]) -> dict[str, dict[str, Any]]:
+def contained_resources_by_id(resource: dict[str, Any]) -> dict[str, dict[str, Any]]:
     """Return a resource's contained resources by id."""
     return {str(each.get("id")): each for each in values_at(resource, "contained") if isinstance(each, dict)}
 
@@ -252,7 +252,7 @@ def patient_identifiers_in(resource: dict[str, Any]) -> tuple[str, ...]:
             within += [value for value in values_at(each, "entry.resource") if isinstance(value, dict)]
         people = [each] if each.get("resourceType") == "Patient" else []
         found |= {f"|{person['id']}": None for person in people if "id" in person}
-        contained = contained_in(each)
+        contained = contained_resources_by_id(each)
         for _, reference in subject_references_of(each):
             if not isinstance(reference, dict):
                 continue
@@ -286,7 +286,7 @@ def patients_in(resource: dict[str, Any]) -> Iterator[dict[str, Any]]:
 
 def subject_identifier_sets(resource: dict[str, Any]) -> Iterator[frozenset[tuple[str, str]]]:
     """Yield the identifiers of each patient that a resource names by identifier alone, or as a contained Patient."""
-    contained = contained_in(resource)
+    contained = contained_resources_by_id(resource)
     for _, reference in subject_references_of(resource):
         text = reference.get("reference") if isinstance(reference, dict) else ""
         person = contained.get(text[1:], {}) if isinstance(text, str) else reference

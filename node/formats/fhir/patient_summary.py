@@ -6,7 +6,7 @@ from html import escape
 from typing import Any, NamedTuple
 
 from node.formats.fhir.elements import R4_TYPES, make_codeable_concept, values_at
-from node.formats.fhir.relevance import relevance_of
+from node.formats.fhir.relevance import clinical_relevance_of
 
 Json = dict[str, Any]
 LOINC = "http://loinc.org"
@@ -47,7 +47,7 @@ def _has_code(path: str, *codes: str) -> Callable[[Json], bool]:
 
 
 def _is_directive(resource: Json) -> bool:
-    return relevance_of(resource) == "lasting"
+    return clinical_relevance_of(resource) == "lasting"
 
 
 _is_past = _has_code("clinicalStatus", "inactive", "resolved")

@@ -41,7 +41,7 @@ _NO_RESUSCITATION = re.compile(
 _ENDED = frozenset({"inactive", "resolved", "revoked", "rejected", "entered-in-error"})
 
 
-def relevance_of(resource: dict[str, Any]) -> Relevance | None:
+def clinical_relevance_of(resource: dict[str, Any]) -> Relevance | None:
     """Return a resource's relevance; None for all that a chart opens if they are among the newest."""
     kind, codes = str(resource.get("resourceType")), _texts(resource, "code.coding.code")
     if _is_lasting(kind, resource):

@@ -7,7 +7,7 @@ from node.formats.text_extraction import decode_text
 _IGNORED = ("PID", "FHS", "BHS", "BTS", "FTS")
 
 
-def digest_message(message: bytes) -> str:
+def message_content_digest(message: bytes) -> str:
     """Hash what a message says. A resend may have another id and time, and a mended PID."""
     lines = filter(None, map(str.strip, decode_text(message).splitlines()))
     first, *said = [each for each in lines if not each.startswith(_IGNORED)] or [""]

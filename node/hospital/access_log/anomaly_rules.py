@@ -69,7 +69,7 @@ class Tables(msgspec.Struct, forbid_unknown_fields=True):
     replace: Literal["", "staff", "encounters"] = ""
 
 
-class ReviewScope(msgspec.Struct, frozen=True):
+class AnomalyReviewScope(msgspec.Struct, frozen=True):
     """Which entries a list of unusual accesses covers: those of a period, or all that came after a checkpoint.
 
     Attributes:
@@ -158,7 +158,7 @@ class StaffMember(NamedTuple):
     is_listed: bool = False
 
 
-class TreatmentPeriod(NamedTuple):
+class EncounterPeriod(NamedTuple):
     """An encounter of one patient. ``department`` and ``who`` are normalised."""
 
     start_ms: int
@@ -275,7 +275,7 @@ class StaffDirectory:
         return ", ".join(map(self.title, departments)) or account.role or account.source
 
 
-def is_under_treatment_at(time_ms: int, treatments: Iterable[TreatmentPeriod]) -> bool:
+def is_under_treatment_at(time_ms: int, treatments: Iterable[EncounterPeriod]) -> bool:
     """Tell whether anybody treated the patient around a time."""
     return any(
         start_ms - BEFORE_MS <= time_ms and (end_ms is None or time_ms <= end_ms + AFTER_MS)
@@ -283,12 +283,12 @@ def is_under_treatment_at(time_ms: int, treatments: Iterable[TreatmentPeriod]) -
     )
 
 
-def has_treatment_relationship(staff_member: StaffMember, first_ms: int, treatments: Iterable[TreatmentPeriod]) -> bool:
+def has_treatment_relationship(staff_member: StaffMember, first_ms: int, treatments: Iterable[EncounterPeriod]) -> bool:
     """Tell whether somebody, or one of their departments, treated the patient around a time."""
     return is_under_treatment_at(first_ms, treatments_by(staff_member, treatments))
 
 
-def treatments_by(staff_member: StaffMember, treatments: Iterable[TreatmentPeriod]) -> list[TreatmentPeriod]:
+def treatments_by(staff_member: StaffMember, treatments: Iterable[EncounterPeriod]) -> list[EncounterPeriod]:
     """Return the treatments by somebody, or by one of their departments."""
     return [each for each in treatments if each.department in staff_member.departments or each.who == staff_member.id]
 

@@ -4,7 +4,7 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from threading import Lock
 
-from node.hospital.access_log.anomaly_rules import ReviewScope
+from node.hospital.access_log.anomaly_rules import AnomalyReviewScope
 from node.hospital.access_log.cases import AncillaryDepartment
 from node.hospital.access_log.officer import AnomalySearchCounts, OpenPrivacyCase, PrivacyOfficerQueries
 
@@ -18,7 +18,7 @@ class PrivacyCaseList:
     """The cases of a scope at a time. ``additions`` and ``removals`` are the counts of changes before."""
 
     cache_key: Hashable
-    scope: ReviewScope
+    scope: AnomalyReviewScope
     time_ms: int
     cases: list[OpenPrivacyCase]
     services: list[AncillaryDepartment]
@@ -37,7 +37,7 @@ class PrivacyCaseCache:
         self._kept = list[PrivacyCaseList]()
         self._lock = Lock()
 
-    def current(self, cache_key: Hashable, scope: ReviewScope) -> PrivacyCaseList:
+    def current(self, cache_key: Hashable, scope: AnomalyReviewScope) -> PrivacyCaseList:
         """Return the list for a query. It may be a recent one with its own scope, if nothing has arrived since."""
 
         def fits(each: PrivacyCaseList) -> bool:
@@ -46,7 +46,7 @@ class PrivacyCaseCache:
 
         return self._find(fits) or self._make(cache_key, scope)
 
-    def seen(self, scope: ReviewScope) -> PrivacyCaseList:
+    def seen(self, scope: AnomalyReviewScope) -> PrivacyCaseList:
         """Return the list of a scope that an officer has seen. It may lack the entries that have arrived since."""
         return self._find(lambda each: each.scope == scope) or self._make(None, scope)
 
@@ -55,7 +55,7 @@ class PrivacyCaseCache:
             self._kept = [each for each in self._kept if each.removals == self._queries.removals]
             return next(filter(fits, self._kept), None)
 
-    def _make(self, cache_key: Hashable, scope: ReviewScope) -> PrivacyCaseList:
+    def _make(self, cache_key: Hashable, scope: AnomalyReviewScope) -> PrivacyCaseList:
         queries, tally = self._queries, AnomalySearchCounts()
         time_ms, additions, removals = self._wall_ms(), queries.additions, queries.removals
         cases, services = queries.cases(scope, tally)

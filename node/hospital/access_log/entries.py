@@ -512,7 +512,7 @@ _TITLES = {"dr", "prof", "med", "md", "rn"}
 AccessItem = dict[str, Any]
 
 
-class DailyAccessGroup(NamedTuple):
+class PersonDayAccesses(NamedTuple):
     """What one person did on one day, the newest entry first. ``folded`` is ``programs``, ``lists`` or None."""
 
     day: str
@@ -549,7 +549,7 @@ def is_patient_data_access(entry: Mapping[str, Any]) -> bool:
     return entry["action"] in _ACTIONS
 
 
-def group_by_person_and_day(entries: Iterable[AccessItem], day_of: Callable[[str], str]) -> list[DailyAccessGroup]:
+def group_by_person_and_day(entries: Iterable[AccessItem], day_of: Callable[[str], str]) -> list[PersonDayAccesses]:
     """Return one row for each person and day, the newest first. Programs and ward lists come last.
 
     If an EHR has logged a read that the ledger has too, the EHR's entry joins that row, and gets ``same_as``.
@@ -559,7 +559,7 @@ def group_by_person_and_day(entries: Iterable[AccessItem], day_of: Callable[[str
     for each in ordered:
         if each["origin"] == LEDGER and each["action"] == "read" and each.get("served") and each.get("actor_name"):
             reads[_person(each), _slot(each)].append(each)
-    rows: dict[object, DailyAccessGroup] = {}
+    rows: dict[object, PersonDayAccesses] = {}
     for each in ordered:
         folded = collapsed_group_of(each)
         same = _same_read(each, reads) if each["origin"] == EHR and not folded else None
@@ -567,7 +567,7 @@ def group_by_person_and_day(entries: Iterable[AccessItem], day_of: Callable[[str
         # The digest of a person differs between two MRNs of one patient.
         who = _person(head) if head["origin"] == EHR and head["actor_name"] else head["actor"]
         day = day_of(head["time"])
-        row = rows.setdefault((day, folded, who), DailyAccessGroup(day, folded, []))
+        row = rows.setdefault((day, folded, who), PersonDayAccesses(day, folded, []))
         row.entries.append(each | {"same_as": same["transaction"]} if same else each)
     return sorted(rows.values(), key=lambda row: row.folded or "")
 

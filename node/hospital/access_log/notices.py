@@ -18,7 +18,7 @@ from node.ledger.views.trail import trail_outcomes
 _DAY_MS = 86_400_000
 
 
-class ChartNoticeLogger:
+class PatientNoticeLogger:
     """Adds such entries to the access log. Methods block, and raise ``AccessLogStorageError`` if they store nothing."""
 
     def __init__(self, context: MemberContext, access_log: AccessLog, staff: StaffListService) -> None:

@@ -21,11 +21,11 @@ from caretrace.protocol.signatures import SignatureError, sign, verify_signature
 from node.formats.fhir.patient_matching import Demographics, name_edit_distance, name_tokens, preferred_mrn
 from node.hospital.access_log.anomaly_rules import (
     POINTS,
+    AnomalyReviewScope,
+    EncounterPeriod,
     NormalisedDemographics,
-    ReviewScope,
     StaffDirectory,
     StaffMember,
-    TreatmentPeriod,
     UserAccount,
     has_treatment_relationship,
     is_under_treatment_at,
@@ -69,7 +69,7 @@ from node.hospital.member.custodian import Custodian
 from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.staff import StaffListService
 from node.ledger.contracts.entries import MEMBER_KEYS, PEOPLE, RECORDS, Practitioner
-from node.ledger.views.trail import LedgerViewer, audit_trail_for_viewer, show_outcome, visible_outcomes
+from node.ledger.views.trail import LedgerViewer, audit_trail_for_viewer, trail_entries_of_outcome, visible_outcomes
 from storage.ledger import Ledger
 
 T = TypeVar("T")
@@ -116,7 +116,7 @@ class AssessedAccess(NamedTuple):
 
     patient_row_id: int
     patient: PatientIdentity
-    stays: Sequence[TreatmentPeriod]
+    stays: Sequence[EncounterPeriod]
     daily_access: DailyChartAccess
     features: AccessFeatures
     reasons: tuple[str, ...]
@@ -233,7 +233,7 @@ class PrivacyOfficerQueries:
         for tx_id in ledger.transactions_matching(tx_id_text, FOUND_MAX) if _TRANSACTION.fullmatch(tx_id_text) else ():
             if place := ledger.locate(tx_id):
                 seen = visible_outcomes(LedgerViewer(self._member), ledger, *place, ledger.outcome(*place))
-                entries = (entry for part in seen for entry in show_outcome(ledger, *place, 0, part))
+                entries = (entry for part in seen for entry in trail_entries_of_outcome(ledger, *place, 0, part))
                 patients += [entry.patient for entry in entries if entry.patient]
         return patients
 
@@ -278,12 +278,12 @@ class PrivacyOfficerQueries:
         )
         return list(dict.fromkeys([*found, *others]))
 
-    def unusual(self, scope: ReviewScope, tally: AnomalySearchCounts) -> Iterator[AssessedAccess]:
+    def unusual(self, scope: AnomalyReviewScope, tally: AnomalySearchCounts) -> Iterator[AssessedAccess]:
         """Yield the daily accesses in the hospital's systems that have a reason, and that no treatment explains."""
         return (each for each in self._looks(scope, tally, with_treated=False) if each.reasons)
 
     def cases(
-        self, scope: ReviewScope, tally: AnomalySearchCounts
+        self, scope: AnomalyReviewScope, tally: AnomalySearchCounts
     ) -> tuple[list[OpenPrivacyCase], list[AncillaryDepartment]]:
         """Return the cases among the daily accesses in the hospital's own systems, and the service departments."""
         accesses = list(self._looks(scope, tally, with_treated=True))
@@ -293,7 +293,9 @@ class PrivacyOfficerQueries:
         )
         return [OpenPrivacyCase(case, sorted(own, key=_by_time)) for case, own in listed], services
 
-    def _looks(self, scope: ReviewScope, tally: AnomalySearchCounts, *, with_treated: bool) -> Iterator[AssessedAccess]:
+    def _looks(
+        self, scope: AnomalyReviewScope, tally: AnomalySearchCounts, *, with_treated: bool
+    ) -> Iterator[AssessedAccess]:
         comparison = _Comparison(StaffDirectory(self._log.employees()), self._log.encounter_state(), self._zone, tally)
         directory = comparison.directory
         with self._log.reading(scope) as reader:
@@ -316,7 +318,7 @@ class PrivacyOfficerQueries:
         tally.gaps = +tally.gaps
 
     def visits(
-        self, accounts: Sequence[UserAccount], scope: ReviewScope
+        self, accounts: Sequence[UserAccount], scope: AnomalyReviewScope
     ) -> Iterator[tuple[str, list[DailyChartAccess]]]:
         """Yield what some accounts did in a period, by patient id: in the hospital's systems, and through CareTrace.
 
@@ -336,7 +338,7 @@ class PrivacyOfficerQueries:
                 yield patient, group_daily_accesses(own + on_ledger.pop(patient, []), self._zone)
         yield from ((patient, group_daily_accesses(rows, self._zone)) for patient, rows in on_ledger.items())
 
-    def _reads(self, account: UserAccount, scope: ReviewScope) -> Iterator[tuple[str, AccessRow]]:
+    def _reads(self, account: UserAccount, scope: AnomalyReviewScope) -> Iterator[tuple[str, AccessRow]]:
         ledger, until_ms = self._ledger, None if scope.until_ms is None else scope.until_ms - 1
         trail = (LedgerViewer(self._member), ledger, parse_did(account.id), ledger.head.header.height)
         for height, entry in audit_trail_for_viewer(*trail, from_ms=scope.from_ms, until_ms=until_ms):
@@ -354,7 +356,7 @@ class PrivacyOfficerQueries:
         return record.category if record else ""
 
     def affected(
-        self, accounts: Sequence[UserAccount], scope: ReviewScope, most: int
+        self, accounts: Sequence[UserAccount], scope: AnomalyReviewScope, most: int
     ) -> tuple[list[AffectedPatient], int]:
         """Return whose data some accounts have reached, by family name, and the number of their failed attempts.
 
@@ -402,12 +404,12 @@ def _by_time(access: AssessedAccess) -> tuple[int, str]:
 
 
 def _unexplained(
-    visits: list[DailyChartAccess], directory: StaffDirectory, treatments: Sequence[TreatmentPeriod]
+    visits: list[DailyChartAccess], directory: StaffDirectory, treatments: Sequence[EncounterPeriod]
 ) -> list[DailyChartAccess]:
     return [each for each in visits if not _is_treated(each, directory.staffer(each.account), treatments)]
 
 
-def _is_treated(visit: DailyChartAccess, staffer: StaffMember, treatments: Sequence[TreatmentPeriod]) -> bool:
+def _is_treated(visit: DailyChartAccess, staffer: StaffMember, treatments: Sequence[EncounterPeriod]) -> bool:
     return all(has_treatment_relationship(staffer, time_ms, treatments) for time_ms in {visit.first_ms, visit.last_ms})
 
 
@@ -424,7 +426,7 @@ class _Comparison:
         self._group = cache(directory.group)
 
     def looks(
-        self, row_id: int, patient: PatientIdentity, stays: list[TreatmentPeriod], visits: list[DailyChartAccess]
+        self, row_id: int, patient: PatientIdentity, stays: list[EncounterPeriod], visits: list[DailyChartAccess]
     ) -> Iterator[AssessedAccess]:
         """Assess each daily access to one patient."""
         directory, tally, traits = self.directory, self._tally, normalise_demographics(patient.person)
@@ -466,7 +468,7 @@ class _Comparison:
         visit: DailyChartAccess,
         staffer: StaffMember,
         patient: NormalisedDemographics,
-        stays: Sequence[TreatmentPeriod],
+        stays: Sequence[EncounterPeriod],
     ) -> CareRelationship:
         """Return what connects somebody with a patient, and count what is missing to compare them."""
         tie, gaps, encounters = CareRelationship.UNKNOWN, missing_comparison_data(staffer, patient), self._encounters
@@ -504,7 +506,7 @@ _REVIEWS_MAX = 1_000_000
 _LISTS_SEARCHED = 2000
 
 
-class OfficerIdentity(msgspec.Struct, frozen=True):
+class PrivacyOfficerIdentity(msgspec.Struct, frozen=True):
     """The acting officer. Without a hospital login, the operator's socket has only stated the name."""
 
     id: str
@@ -522,10 +524,10 @@ class OfficerIdentity(msgspec.Struct, frozen=True):
 class OfficerQueryDetails(msgspec.Struct, frozen=True, omit_defaults=True):
     """What an officer has queried. ``patients`` are row ids, so the entry names no forgotten patient."""
 
-    officer: OfficerIdentity
+    officer: PrivacyOfficerIdentity
     patients: tuple[int, ...] = ()
     accounts: tuple[str, ...] = ()
-    scope: ReviewScope | None = None
+    scope: AnomalyReviewScope | None = None
     listed: int = 0
     gaps: dict[str, int] = {}
 
@@ -553,9 +555,9 @@ class AccessReview(msgspec.Struct, frozen=True, kw_only=True):
 
     number: int
     time_ms: int
-    officer: OfficerIdentity
+    officer: PrivacyOfficerIdentity
     note: str
-    scope: ReviewScope
+    scope: AnomalyReviewScope
     list_id: str
     listed_ms: int
     listed: int
@@ -610,7 +612,7 @@ class AccessReviewLog:
         page = self._log.entries_of([NOTES], from_ms=from_ms, until_ms=until_ms, limit=limit)
         return [(each.line, _decoded(each.line.what, OfficerQueryDetails)) for each in page.lines]
 
-    def find_list(self, officer: OfficerIdentity, wanted: str) -> tuple[Line, OfficerQueryDetails] | None:
+    def find_list(self, officer: PrivacyOfficerIdentity, wanted: str) -> tuple[Line, OfficerQueryDetails] | None:
         """Return the entry for a list of unusual accesses that this officer has seen: by its id, or the newest."""
         for entry, note in self.activities(0, self._wall_ms() + 1, _LISTS_SEARCHED):
             if not note or entry.act not in ("unusual", "cases") or wanted not in ("", log_entry_id(entry)):
@@ -633,7 +635,7 @@ class AccessReviewLog:
 
     def sign(
         self,
-        officer: OfficerIdentity,
+        officer: PrivacyOfficerIdentity,
         text: str,
         seen: tuple[Line, OfficerQueryDetails],
         found: Sequence[tuple[int, StoredAccessVerdict]],

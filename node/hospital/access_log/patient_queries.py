@@ -35,7 +35,7 @@ from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import PEOPLE
-from node.ledger.contracts.signers import is_unclaimed, reads_as_patient
+from node.ledger.contracts.signers import is_unclaimed_patient, may_read_as_patient_or_delegate
 
 log = logging.getLogger("caretrace.own_log")
 
@@ -68,20 +68,20 @@ class EntriesQuery(msgspec.Struct, frozen=True, tag="lines"):
     limit: Annotated[int, msgspec.Meta(ge=1, le=PAGE_LINES_MAX)]
 
 
-class CheckpointsQuery(msgspec.Struct, frozen=True, tag="seals"):
+class LogPageQuery(msgspec.Struct, frozen=True, tag="seals"):
     """Asks for a ``LogPage`` of one of the patient's ids."""
 
     log: _Short
     seal: _Ms | None
 
 
-class ProofQuery(msgspec.Struct, frozen=True, tag="proof"):
+class EntryProofQuery(msgspec.Struct, frozen=True, tag="proof"):
     """Asks for the encoded proof of one entry."""
 
     line: _Short
 
 
-Query = EntriesQuery | CheckpointsQuery | ProofQuery
+Query = EntriesQuery | LogPageQuery | EntryProofQuery
 
 
 class DisclosedEntry(msgspec.Struct, frozen=True, array_like=True):
@@ -177,7 +177,7 @@ class PatientLogService:
             verify_signature(person.signing_key, message, bytes.fromhex(signature))
         except (ValueError, DidError, SignatureError):
             return None
-        return patient if reads_as_patient(self._context.state, patient, signer, now_s) else None
+        return patient if may_read_as_patient_or_delegate(self._context.state, patient, signer, now_s) else None
 
     async def own(self, patient: str, query: Query) -> Any:
         """Answer from this member's log, for a DID with its MRNs, or for one MRN.
@@ -238,20 +238,20 @@ class PatientLogService:
                     sources=self._log.coverage(self._zone),
                     matches=self._unclaimed_matches(parse_did(patient)) if is_did(patient) else (),
                 )
-            case CheckpointsQuery():
+            case LogPageQuery():
                 ids = (each for each, mask in masks.items() if mask.log == query.log)
                 return next((self._log.page(each, query.seal, with_names=with_names) for each in ids), None)
-            case ProofQuery():
+            case EntryProofQuery():
                 proofs = (self._log.prove(each, query.line, with_name=with_names) for each in masks)
                 return next((encode(proof) for proof in proofs if proof), None)
 
     def _unclaimed_matches(self, chart: bytes) -> tuple[bytes, ...]:
         """Only the owner of a key is told: an unclaimed chart has nobody but guardians to ask for it."""
         state = self._context.state
-        links = () if is_unclaimed(state, chart) else self._relations.relations(chart).graded
+        links = () if is_unclaimed_patient(state, chart) else self._relations.relations(chart).graded
         # Another hospital's desk may have scanned a stranger's code. Its word counts once the traits are compared.
         matched = (each.chart for each in links if each.grade == "match" and (each.traits or each.is_own_match))
-        return tuple(each for each in matched if is_unclaimed(state, each))[:MATCHES_MAX]
+        return tuple(each for each in matched if is_unclaimed_patient(state, each))[:MATCHES_MAX]
 
     def _lines(self, ids: Sequence[str], query: EntriesQuery) -> tuple[list[StoredLogEntry], bool]:
         """Return the newest entries, and whether there are older ones."""

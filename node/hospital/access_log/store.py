@@ -30,10 +30,10 @@ from typing_extensions import override
 from caretrace.keys.encryption import SealError
 from node.hospital.access_log.anomaly_rules import (
     DAY_MS,
+    AnomalyReviewScope,
     Employee,
-    ReviewScope,
+    EncounterPeriod,
     Tables,
-    TreatmentPeriod,
     UserAccount,
     normalise_department,
     normalise_user_id,
@@ -139,7 +139,7 @@ class LogEntryPage(NamedTuple):
     next: LogPosition | None
 
 
-class LoggedUser(NamedTuple):
+class AccessLogUser(NamedTuple):
     """A person or program that has accessed data, as a source names them."""
 
     id: str
@@ -438,17 +438,17 @@ class LogEntryStore:
         found = self._patients.get(row_id)
         return found.id if found else ""
 
-    def staff(self) -> list[LoggedUser]:
+    def staff(self) -> list[AccessLogUser]:
         """Return everybody who has an entry, with the newest name and role that each source has given."""
         query = "SELECT id, name, coalesce(role, ''), source FROM staff LEFT JOIN roles ON who = number ORDER BY number"
-        found: dict[tuple[str, str], LoggedUser] = {}
+        found: dict[tuple[str, str], AccessLogUser] = {}
         with self._using():
             for month in self._files.months():
                 with self._files.month(month) as file:
                     for row in file.execute(query).fetchall():
                         who, name, role, source = map(self._files.cipher.decrypt_text, row)
-                        old = found.get((who, source), LoggedUser(who, "", "", source))
-                        found[who, source] = LoggedUser(who, name or old.name, role or old.role, source)
+                        old = found.get((who, source), AccessLogUser(who, "", "", source))
+                        found[who, source] = AccessLogUser(who, name or old.name, role or old.role, source)
         return sorted(found.values())
 
     def forget(self, patients: Collection[str]) -> int:
@@ -592,7 +592,11 @@ class LogReader:
     """Reads the entries of one scope. It has connections of its own, so that the log can take entries meanwhile."""
 
     def __init__(
-        self, store: "PrivacyOfficerStore", cipher: LogCipher, files: Sequence[sqlite3.Connection], scope: ReviewScope
+        self,
+        store: "PrivacyOfficerStore",
+        cipher: LogCipher,
+        files: Sequence[sqlite3.Connection],
+        scope: AnomalyReviewScope,
     ) -> None:
         """``files`` are the patient database, and those of the months that may have entries of the scope."""
         self._store = store
@@ -630,13 +634,13 @@ class LogReader:
             if not is_mark and (patient, time_ms, place) not in mistaken:
                 yield patient, time_ms, every[who], act, what, outcome == "ok"
 
-    def treatments(self, patients: Iterable[str]) -> list[TreatmentPeriod]:
+    def treatments(self, patients: Iterable[str]) -> list[EncounterPeriod]:
         """Return the encounters under some DIDs and MRNs."""
         show, (current, row_id) = self._cipher.decrypt_text, self._current
         row_ids = [row_id if each == current else self._store.row_id_of(each) for each in patients]
         rows = (row for each in row_ids for row in self._people.execute(_TREATMENTS, (each,)))
         return [
-            TreatmentPeriod(start_ms, end_ms, show(department), show(who)) for start_ms, end_ms, department, who in rows
+            EncounterPeriod(start_ms, end_ms, show(department), show(who)) for start_ms, end_ms, department, who in rows
         ]
 
 
@@ -843,7 +847,7 @@ class PrivacyOfficerStore(LogEntryStore):
         return old
 
     @contextmanager
-    def reading(self, scope: ReviewScope) -> Iterator[LogReader]:
+    def reading(self, scope: AnomalyReviewScope) -> Iterator[LogReader]:
         """Read the entries of a scope, without holding up other users of the log."""
         with self._using():
             cipher, folder, names = self._files.cipher, self._files.folder, self._months_of(scope)
@@ -857,7 +861,7 @@ class PrivacyOfficerStore(LogEntryStore):
         except sqlite3.Error as error:
             raise AccessLogStorageError(f"the access log in {self._files.folder} cannot be read: {error}") from None
 
-    def _months_of(self, scope: ReviewScope) -> list[str]:
+    def _months_of(self, scope: AnomalyReviewScope) -> list[str]:
         months = self._files.months()
         if scope.after_seal is None:
             return [each for each in months if each >= month_file_name(scope.from_ms - AHEAD_MAX_MS)]

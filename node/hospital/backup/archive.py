@@ -128,7 +128,7 @@ def _add_parts(archive: tarfile.TarFile, chunks: Sequence[str], name: str) -> No
         add_tar_entry(archive, _PARTS + name, BytesIO(msgspec.json.encode(chunks)))
 
 
-def unpack_set(
+def unpack_backup_set(
     backups: BackupFolder,
     name: str,
     identities: Sequence[x25519.Identity],
@@ -160,21 +160,21 @@ def unpack_set(
     return settings
 
 
-def unpack_set_with_fallback(
+def unpack_backup_set_with_fallback(
     backups: BackupFolder,
     name: str,
     identities: Sequence[x25519.Identity],
     paths_for: PathsFor,
     missing: dict[str, str],
 ) -> bytes:
-    """Like ``unpack_set``, but take each missing file from an earlier set, and report it in ``missing``."""
-    settings = unpack_set(backups, name, identities, paths_for, missing=missing)
+    """Like ``unpack_backup_set``, but take each missing file from an earlier set, and report it in ``missing``."""
+    settings = unpack_backup_set(backups, name, identities, paths_for, missing=missing)
     place = paths_for(parse_config(settings, {}))
     for entry in filter(_is_known, backups.missing_files(name)):
         why = "it was damaged or missing when the backup was made"
         if earlier := backups.last_with(entry, name):
             try:
-                unpack_set(backups, earlier, identities, lambda _: place, missing=missing, only=entry)
+                unpack_backup_set(backups, earlier, identities, lambda _: place, missing=missing, only=entry)
             except BackupError:
                 place(entry).unlink(missing_ok=True)
         source = f"restored from the backup {earlier}" if place(entry).exists() else "no earlier backup has it"

@@ -33,13 +33,13 @@ from node.hospital.backup.archive import (
     PathOf,
     Progress,
     restore_paths_for,
-    unpack_set,
-    unpack_set_with_fallback,
+    unpack_backup_set,
+    unpack_backup_set_with_fallback,
     write_archive,
 )
-from node.hospital.backup.damage import find_recently_damaged_files, find_unreadable_sets, is_file_intact
+from node.hospital.backup.damage import find_damage_in_recent_files, find_unreadable_sets, is_file_intact
 from node.hospital.backup.encryption import encrypt_to_file
-from node.hospital.backup.retention import expired_sets, sets_to_thin_out
+from node.hospital.backup.retention import expired_backup_sets, sets_to_thin_out
 from node.hospital.backup.sets import (
     OLD_KEY_FILE,
     TIME_FORMAT,
@@ -150,7 +150,7 @@ def create_backup(
         if name in backups.names():
             raise BackupError("backup.busy", f"there is already a backup from this second: {name}")
         gone: tuple[str, ...] = ()
-        made, overwritten = None, find_recently_damaged_files(backups)
+        made, overwritten = None, find_damage_in_recent_files(backups)
         while made is None:
             try:
                 made = _write_set(
@@ -162,7 +162,9 @@ def create_backup(
                     raise
                 gone += _remove_oldest(backups, may=makes_room)
         names = backups.names()
-        gone += _expire(backups, expired_sets(names, now - oldest).union(sets_to_thin_out(names, now) if thins else ()))
+        gone += _expire(
+            backups, expired_backup_sets(names, now - oldest).union(sets_to_thin_out(names, now) if thins else ())
+        )
         unreadable = find_unreadable_sets(backups)
         left = (each for each in overwritten if Path(each).stem not in unreadable and (backups.folder / each).exists())
         damage = unreadable | {each: _OVERWRITTEN for each in left if not is_file_intact(backups, each)}
@@ -438,7 +440,7 @@ def verify_decryption(
     with TemporaryDirectory(prefix="caretrace-") as scratch:
         home = Home(Path(scratch))
         bad: dict[str, str] = {}
-        unpack_set_with_fallback(backups, name, identities, lambda _: home.path.joinpath, bad)
+        unpack_backup_set_with_fallback(backups, name, identities, lambda _: home.path.joinpath, bad)
         files = [load_key_file(path) for path in (home.key_file, *home.retired_key_files)]
         secrets, content, place = open_keys(files), backups.load(name), StorePaths.unpacked_in(home.path)
         bad |= {path.name: why for path in home.path.glob("*/*.db") if (why := find_corruption(path))}
@@ -505,7 +507,7 @@ def restore_home(
         return restore_paths_for(home, config)
 
     months: dict[str, str] = {}
-    settings = unpack_set_with_fallback(backups, name, identities, place_of, months)
+    settings = unpack_backup_set_with_fallback(backups, name, identities, place_of, months)
     move_restored_access_log(home.key_file.parent, home.access_log_folder)
     move_restored_files(home.key_file.parent, *home.databases)
     # Also those that came with newer sets.
@@ -557,7 +559,7 @@ def restore_file(
     make_folder(path.parent)
     with TemporaryDirectory(prefix=SCRATCH, dir=path.parent) as scratch:
         unpacked, missing = Path(scratch, path.name), dict[str, str]()
-        unpack_set(backups, chosen, identities, lambda _: lambda _: unpacked, missing=missing, only=entry)
+        unpack_backup_set(backups, chosen, identities, lambda _: lambda _: unpacked, missing=missing, only=entry)
         if not unpacked.exists():
             why = "".join(missing.values()) or f"the backup {chosen} has no file {name}"
             raise BackupError("backup.not_found", f"{why}: choose another backup with --set")
@@ -664,7 +666,7 @@ def adopt_predecessor_backup(
     unpacked.path.mkdir(mode=0o700)
     try:
         missing: dict[str, str] = {}
-        unpack_set_with_fallback(backups, name, identities, place_of, missing)
+        unpack_backup_set_with_fallback(backups, name, identities, place_of, missing)
         files = [load_key_file(path) for path in (unpacked.key_file, *unpacked.retired_key_files)]
         secrets = open_keys(files)
         # The old node's signing keys must not stay on this machine.

@@ -32,7 +32,7 @@ def file_change_stamp(found: os.stat_result) -> FileState:
     return found.st_size, found.st_mtime_ns
 
 
-def list_backup_files(backups: BackupFolder) -> dict[str, FileState]:
+def backup_file_change_stamps(backups: BackupFolder) -> dict[str, FileState]:
     """Return the state of each file of the backups, by its name."""
     found: dict[str, FileState] = {}
     for folder in _FOLDERS:
@@ -65,11 +65,11 @@ def is_file_intact(backups: BackupFolder, name: str) -> bool:
     return not find_corruption(path)
 
 
-def find_recently_damaged_files(backups: BackupFolder) -> set[str]:
+def find_damage_in_recent_files(backups: BackupFolder) -> set[str]:
     """Return the damaged files among those that were written since the last backup. Older ones are not read."""
     if not (names := backups.names()):
         return set()
-    files = list_backup_files(backups)
+    files = backup_file_change_stamps(backups)
     _, since_ns = files[f"sets/{names[-1]}.json"]
     changed = (name for name, (_, changed_ns) in files.items() if changed_ns >= since_ns)
     return {name for name in changed if not is_set_manifest(name) and not is_file_intact(backups, name)}

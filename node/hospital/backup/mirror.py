@@ -16,11 +16,11 @@ from node.hospital.backup.archive import Progress
 from node.hospital.backup.damage import (
     BACKUP_FILE,
     FileState,
+    backup_file_change_stamps,
     file_change_stamp,
     filter_needed_files,
     is_file_intact,
     is_set_manifest,
-    list_backup_files,
 )
 from node.hospital.backup.sets import BackupError, BackupFolder
 from node.hospital.vault.tombstones import FILE as TOMBSTONES
@@ -48,7 +48,7 @@ def upload_backups(backups: BackupFolder, bucket: "S3Bucket", progress: Progress
         VaultError: the object store refuses, or does not answer. The next call continues.
     """
     with backups.writing(), _transfer_journal(backups) as note:
-        here, there = list_backup_files(backups), _objects(bucket)
+        here, there = backup_file_change_stamps(backups), _objects(bucket)
         if foreign := sorted(filter(is_set_manifest, there.keys() - here.keys() - note.keys())):
             detail = f"the bucket has backups that {backups.folder} lacks, such as {foreign[-1]}"
             advice = "stop any other node that uses it, and fetch them into that folder: caretrace backup download"
@@ -86,7 +86,9 @@ def download_backups(bucket: "S3Bucket", backups: BackupFolder, progress: Progre
         raise BackupError("backup.not_found", "the bucket has no backup below this prefix")
     make_folder(backups.folder)
     with backups.writing(), _transfer_journal(backups) as note:
-        lengths = {name: length for name, (length, _) in list_backup_files(backups).items() if name != TOMBSTONES}
+        lengths = {
+            name: length for name, (length, _) in backup_file_change_stamps(backups).items() if name != TOMBSTONES
+        }
         new = _in_order(name for name, length in there.items() if lengths.get(name) != length)
         for count, name in enumerate(new, 1):
             note[name] = _fetch(bucket, backups, name, there[name])

@@ -47,7 +47,7 @@ def page_digests(file: IO[bytes], size_bytes: int, salt: bytes) -> list[bytes]:
     return [sha256(salt + page).digest()[:DIGEST_BYTES] for page in pages]
 
 
-def changed_offsets(before: bytes, digests: Sequence[bytes]) -> list[int]:
+def changed_page_offsets(before: bytes, digests: Sequence[bytes]) -> list[int]:
     """Return where the pages begin whose digests differ from the joined ones of ``before``."""
     return [at * PAGE_BYTES for at, each in enumerate(digests) if not before.startswith(each, at * DIGEST_BYTES)]
 

@@ -9,14 +9,14 @@ from datetime import datetime, timedelta
 from itertools import accumulate, groupby, pairwise
 from statistics import median_low
 
-from node.hospital.backup.sets import TIME_FORMAT, time_of_set
+from node.hospital.backup.sets import TIME_FORMAT, backup_set_start_time
 
 _NO_TIME, _DAY = timedelta(0), timedelta(days=1)
 
 
-def expired_sets(names: Sequence[str], keep: timedelta) -> set[str]:
+def expired_backup_sets(names: Sequence[str], keep: timedelta) -> set[str]:
     """Return the sets that are older than ``keep``. No interval counts for more than a day, or than the usual one."""
-    intervals = [max(later - earlier, _NO_TIME) for earlier, later in pairwise(map(time_of_set, names))]
+    intervals = [max(later - earlier, _NO_TIME) for earlier, later in pairwise(map(backup_set_start_time, names))]
     # With the extra zero, a single interval is never the usual one.
     longest = max(_DAY, median_low([_NO_TIME, *intervals]))
     ages = accumulate(min(each, longest) for each in reversed(intervals))

@@ -223,7 +223,7 @@ class BackupFolder:
             return []
         numbers = {found[1]: int(found[2]) for found in map(_SEQUENCE_FILE.match, files) if found}
         names = (found[1] for found in map(_DESCRIPTION.match, files) if found)
-        return sorted((numbers.get(name) or int(time_of_set(name).timestamp()), name) for name in names)
+        return sorted((numbers.get(name) or int(backup_set_start_time(name).timestamp()), name) for name in names)
 
     def newest(self) -> str:
         """Return the name of the newest set.
@@ -272,7 +272,7 @@ class BackupFolder:
 
     def save(self, name: str, content: BackupSetManifest) -> None:
         """Mark a set as complete, and as the newest."""
-        if (sets := self._numbered_sets()) and (last := sets[-1][0]) >= time_of_set(name).timestamp():
+        if (sets := self._numbered_sets()) and (last := sets[-1][0]) >= backup_set_start_time(name).timestamp():
             write_private(self._file(name).with_suffix(f".seq{last + 1}"), b"", replace=True)
         write_private(self._file(name), msgspec.json.encode(content) + b"\n", replace=False)
 
@@ -308,7 +308,7 @@ class BackupFolder:
         return self.folder / "sets" / f"{name}.json"
 
 
-def time_of_set(name: str) -> datetime:
+def backup_set_start_time(name: str) -> datetime:
     """Return when a set was begun, by the clock of its machine.
 
     Raises:

@@ -25,14 +25,14 @@ from node.hospital.backup.packing import (
     DIGEST_BYTES,
     add_tar_entry,
     apply_changed_pages,
-    changed_offsets,
+    changed_page_offsets,
     extract_private_file,
     file_length,
     page_digests,
     write_changed_pages,
 )
 from node.hospital.backup.sets import LOG_PREFIX, BackupError, BackupFolder, archive_name_to_home_path, file_sha256
-from node.hospital.backup.snapshots import UNREADABLE, DamagedFileError, open_checked_copy, open_frozen_database
+from node.hospital.backup.snapshots import UNREADABLE, DamagedFileError, open_checked_copy, open_database_file_in_place
 from storage.sqlite import find_corruption
 
 CHUNK_NAME = re.compile(r"\A([a-z][a-z0-9_.-]{0,127})\.[0-9a-f]{32}\.age\Z")
@@ -127,10 +127,10 @@ class IncrementalChunkWriter:
         before = self._find_digests(chain[-1]) if chain else b""
         if not before or not all(map(self._is_usable, chain)):
             return []
-        with (open_checked_copy if self._is_first_of_hour else open_frozen_database)(source) as file:
+        with (open_checked_copy if self._is_first_of_hour else open_database_file_in_place)(source) as file:
             size_bytes = file_length(file)
             digests = self._digests(file, size_bytes)
-            offsets = changed_offsets(before, digests)
+            offsets = changed_page_offsets(before, digests)
             if not offsets and len(before) == len(digests) * DIGEST_BYTES:
                 return chain
             name = _chunk_name(entry)

@@ -48,7 +48,7 @@ def open_checked_copy(path: Path) -> Iterator[IO[bytes]]:
 
 
 @contextmanager
-def open_frozen_database(path: Path) -> Iterator[IO[bytes]]:
+def open_database_file_in_place(path: Path) -> Iterator[IO[bytes]]:
     """Open a database's own file, without a check. It has all commits so far, and new ones wait in its WAL.
 
     If that is not possible now, this is ``open_checked_copy``. It raises the same errors.

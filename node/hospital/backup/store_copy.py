@@ -59,9 +59,9 @@ from node.hospital.vault.store_files import (
     StoreFiles,
     StorePaths,
     bind_database_to_key_file,
-    create_database,
     has_row,
     key_slots_to_shred,
+    open_or_create_database,
     read_store_metadata,
     translate_store_errors,
 )
@@ -359,7 +359,7 @@ def restore_store(
             file.write(new_key_file_header())
         with (
             closing(RowKeyFile(paths.key_file, writable=True)) as keys,
-            closing(create_database(paths.database)) as rows,
+            closing(open_or_create_database(paths.database)) as rows,
         ):
             # The index is built much faster at the end.
             rows.execute("DROP INDEX by_tag")

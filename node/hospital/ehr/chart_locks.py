@@ -8,7 +8,7 @@ from weakref import WeakValueDictionary
 import trio
 from msgspec.structs import replace
 
-from node.hospital.ehr.former_copies import InheritedSyncIndexes
+from node.hospital.ehr.former_copies import InheritedSyncIndexMerger
 from node.hospital.ehr.ingest import NO_FILE, ChartSyncTarget, EhrIngester
 from node.hospital.ehr.patients import EhrPerson
 from node.hospital.ehr.progress import SyncedResourceIndex, SyncStateStore
@@ -31,7 +31,7 @@ class ChartLocks:
         mrn_index: MrnIndex,
         ingester: EhrIngester,
         progress: SyncStateStore,
-        former: InheritedSyncIndexes,
+        former: InheritedSyncIndexMerger,
     ) -> None:
         """``system`` is the hospital's MRN system."""
         self._context, self._system, self._mrn_index = context, system, mrn_index

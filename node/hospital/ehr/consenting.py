@@ -25,7 +25,7 @@ from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.mrn_index import load_patient_value
 from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, Patient, is_member_or_successor
-from node.ledger.contracts.signers import active_member_name
+from node.ledger.contracts.signers import active_member_or_successor
 from node.ledger.network.peers import NO_SUCH_SERVICE
 from node.ledger.views.people import all_patients
 from node.ledger.views.rendering import walk_linked_list
@@ -34,7 +34,7 @@ _SCANNED = b"the consents of earlier releases are indexed"
 _UNNAMED_PER_RESCAN, _UNNAMED_PER_VISIT = 256, 4
 
 
-def has_consented_to(state: StateReader, patient: bytes, member: str, now_ms: int) -> bool:
+def has_treatment_consent_for_member(state: StateReader, patient: bytes, member: str, now_ms: int) -> bool:
     """Tell whether a patient's consent for treatment names a member, one of its roles, or one of its practitioners."""
 
     def names_member(provision: Provision) -> bool:
@@ -158,10 +158,12 @@ class ConsentingPatientIndex(PersistentPatientWorker):
     def _hospital_of(self, patient: bytes) -> str:
         """Return the hospital of a patient who has consented to this one; empty for any other patient."""
         context, person = self._context, PEOPLE.get(self._context.state, patient)
-        member = (active_member_name(person.member, context.state) if person else "") or ""
+        member = (active_member_or_successor(person.member, context.state) if person else "") or ""
         is_other = member not in ("", context.member)
         return (
-            member if is_other and has_consented_to(context.state, patient, context.member, context.wall_ms()) else ""
+            member
+            if is_other and has_treatment_consent_for_member(context.state, patient, context.member, context.wall_ms())
+            else ""
         )
 
 

@@ -20,7 +20,7 @@ from node.hospital.ehr.gap_messages import (
     gaps_from_problems,
     to_record_gap,
 )
-from node.hospital.ehr.inventories import ExportReconciler
+from node.hospital.ehr.inventories import BulkExportReconciler
 from node.hospital.ehr.progress import ChartSyncState, SyncStateStore
 from node.hospital.ehr.refresh import WAIT_S, OnReadRefresher
 from node.hospital.ehr.sync import ChartSynchroniser
@@ -68,7 +68,7 @@ class SyncGapReporter:
         progress: SyncStateStore,
         priority_sync: PrioritySyncWorker,
         full_sync: FullSyncWorker,
-        inventories: ExportReconciler,
+        inventories: BulkExportReconciler,
     ) -> None:
         """``priority_sync`` and ``full_sync`` copy what is missing."""
         self._context, self._settings, self._ehr, self._synchroniser, self._progress = (

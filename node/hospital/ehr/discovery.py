@@ -33,15 +33,15 @@ from node.hospital.member.patient_worker import PersistentPatientWorker
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
 from node.hospital.people.identity_rules import grade_match
-from node.hospital.people.linked_charts import ChartLink, ChartRelations, ChartRelationStore
+from node.hospital.people.linked_charts import ChartLink, ChartRelationStore, StoredChartRelations
 from node.hospital.people.mpi_store import MpiStore
 from node.hospital.people.patient_erasure import PatientErasureService
 from node.hospital.people.possible_matches import UnclaimedChartMatchWorker
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.guardian_limits import ADULT_AGE, age_on
 from node.hospital.vault.data_keys import DataKeyStore
-from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, Patient, current_member_name, is_member_or_successor
-from node.ledger.contracts.signers import DELEGATES, is_unclaimed
+from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, Patient, is_member_or_successor, latest_successor_or_self
+from node.ledger.contracts.signers import DELEGATES, is_unclaimed_patient
 from node.ledger.contracts.treatment import other_treating_members
 from node.ledger.network.peers import NO_SUCH_SERVICE
 
@@ -50,14 +50,14 @@ DESK_WAIT_S = 8.0
 log = logging.getLogger("caretrace.source")
 
 
-class DiscoveryError(Exception):
+class PatientDiscoveryError(Exception):
     """A hospital that the desk has named cannot be asked for a patient."""
 
 
 def sponsor_of_chart(state: StateReader, chart: bytes) -> str:
     """Return the member that sponsors a chart; empty if the ledger does not have the chart."""
     person = PEOPLE.get(state, chart)
-    return current_member_name(person.member, state) if isinstance(person, Patient) else ""
+    return latest_successor_or_self(person.member, state) if isinstance(person, Patient) else ""
 
 
 def is_sponsor_or_custodian(state: StateReader, member: str, chart: bytes) -> bool:
@@ -128,16 +128,18 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         """Have a hospital compare a chart now, because the desk names it. If it is offline, it is asked again later.
 
         Raises:
-            DiscoveryError: it cannot be asked for this patient.
+            PatientDiscoveryError: it cannot be asked for this patient.
         """
         state, own = self._context.state, self._context.member
-        member, hospitals = current_member_name(member, state), other_treating_members(state, own)
+        member, hospitals = latest_successor_or_self(member, state), other_treating_members(state, own)
         if member not in hospitals:
-            raise DiscoveryError(f"name another hospital that treats patients: {', '.join(hospitals)}")
+            raise PatientDiscoveryError(f"name another hospital that treats patients: {', '.join(hospitals)}")
         if not (self._index.system and is_sponsor_or_custodian(state, own, chart)):
-            raise DiscoveryError("this patient has no writable chart here, or patient_number_system is not set")
+            raise PatientDiscoveryError("this patient has no writable chart here, or patient_number_system is not set")
         if not await self._traits_of(chart):
-            raise DiscoveryError("no discovery for a patient who is unidentified, on hold, protected or opted out")
+            raise PatientDiscoveryError(
+                "no discovery for a patient who is unidentified, on hold, protected or opted out"
+            )
         await self._mark_to_ask(chart, {member})
         try:
             with trio.move_on_after(DESK_WAIT_S):
@@ -145,18 +147,20 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         finally:
             self.enqueue(chart)
         if member in self._outdated:
-            raise DiscoveryError(f"{member} must upgrade before it can compare patients; scan the patient's code")
+            raise PatientDiscoveryError(
+                f"{member} must upgrade before it can compare patients; scan the patient's code"
+            )
 
-    def unsearched_partners(self, relations: ChartRelations) -> set[str]:
+    def unsearched_partners(self, relations: StoredChartRelations) -> set[str]:
         """Return the partners whose release could not compare a chart, unless the desk has matched one of theirs."""
         matched = {sponsor_of_chart(self._context.state, each) for each in relations.matched}
         return (self._partners() & relations.too_old) - matched
 
     def _partners(self) -> set[str]:
-        return {current_member_name(each, self._context.state) for each in self._config.discovery_partners}
+        return {latest_successor_or_self(each, self._context.state) for each in self._config.discovery_partners}
 
     async def _mark_to_ask(self, chart: bytes, members: set[str]) -> None:
-        def marked(now: ChartRelations) -> ChartRelations:
+        def marked(now: StoredChartRelations) -> StoredChartRelations:
             return replace(now, to_ask=now.to_ask | members, revision=now.revision + 1)
 
         await in_thread(self._relations.change, chart, marked)
@@ -168,7 +172,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
             await self._tombstones.record_possible_match(*pair)
         if link.grade in ("match", "possible"):
             for own, other in ((chart, link.chart), (link.chart, chart)):
-                if sponsor_of_chart(state, own) == member and is_unclaimed(state, other):
+                if sponsor_of_chart(state, own) == member and is_unclaimed_patient(state, other):
                     await self._notices.notify_patient(own, sponsor_of_chart(state, other))
 
     def needs_desk(self, chart: bytes) -> bool:
@@ -191,7 +195,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         state, member = self._context.state, self._context.member
         hospitals = {member, *other_treating_members(state, member)}
         unknown = [
-            each for each in self._config.discovery_partners if current_member_name(each, state) not in hospitals
+            each for each in self._config.discovery_partners if latest_successor_or_self(each, state) not in hospitals
         ]
         if unknown:
             return f"discovery_partners names no member that treats patients: {', '.join(unknown)}"
@@ -234,7 +238,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
             log.warning("a treatment cannot be extended to a matched chart now; the node retries: %s", error)
             return False
 
-        def settled(now: ChartRelations) -> ChartRelations:
+        def settled(now: StoredChartRelations) -> StoredChartRelations:
             to_ask = frozenset(left) if now.revision == relations.revision else now.to_ask
             answered = asked - {*left}
             too_old = (now.too_old - answered) | (answered & self._outdated)
@@ -243,7 +247,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         await in_thread(self._relations.change, chart, settled)
         return not left
 
-    async def _ask(self, chart: bytes, relations: ChartRelations, silent: set[str], member: str) -> bool:
+    async def _ask(self, chart: bytes, relations: StoredChartRelations, silent: set[str], member: str) -> bool:
         """Store one hospital's response. Return whether it is complete."""
         context = self._context
         if member in silent or member not in other_treating_members(context.state, context.member):
@@ -270,7 +274,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         return response.is_complete
 
     async def _store_links(
-        self, chart: bytes, relations: ChartRelations, member: str, response: DiscoveryResponse
+        self, chart: bytes, relations: StoredChartRelations, member: str, response: DiscoveryResponse
     ) -> None:
         state = self._context.state
         for found in response.charts:

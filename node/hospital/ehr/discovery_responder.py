@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from caretrace.keys.did import encode_did
 from node.config import Config
 from node.formats.fhir.patient_matching import Demographics
-from node.hospital.ehr.consenting import has_consented_to
+from node.hospital.ehr.consenting import has_treatment_consent_for_member
 from node.hospital.ehr.directory import EhrPatientDirectory
 from node.hospital.ehr.discovery import PatientDiscoveryWorker, discoverable_demographics, is_sponsor_or_custodian
 from node.hospital.ehr.discovery_messages import (
@@ -66,7 +66,7 @@ class DiscoveryResponder:
         state, links = self._context.state, (await in_thread(self._relations.relations, request.chart)).graded
         # A peer can state a link by itself. Only one with compared traits shows that it knows the person.
         is_linked = any(is_sponsor_or_custodian(state, peer, each.chart) and each.traits for each in links)
-        may_learn = is_linked or has_consented_to(state, request.chart, peer, self._context.wall_ms())
+        may_learn = is_linked or has_treatment_consent_for_member(state, request.chart, peer, self._context.wall_ms())
         person = await discoverable_demographics(self._store, request.chart) if may_learn else None
         return name_birth_and_sex_of(person) if person else PatientTraits()
 

@@ -11,7 +11,7 @@ from node.formats.fhir.file_formats import parse_resource
 from node.formats.fhir.patient_matching import demographics_of
 from node.hospital.ehr.client import NAME, EhrClient, relative_reference_of
 from node.hospital.ehr.ingest import EhrIngester, SyncResult
-from node.hospital.ehr.inventories import ExportedResourceList, ExportReconciler
+from node.hospital.ehr.inventories import BulkExportReconciler, ExportedResourceList
 from node.hospital.ehr.merges import PatientMergeReconciler
 from node.hospital.ehr.patients import EhrPerson, is_replaced, merge_survivor_of
 from node.hospital.ehr.sync import ChartSynchroniser, run_ehr_request
@@ -49,7 +49,7 @@ class BulkImporter:
         ingester: EhrIngester,
         synchroniser: ChartSynchroniser,
         merges: PatientMergeReconciler,
-        inventories: ExportReconciler,
+        inventories: BulkExportReconciler,
     ) -> None:
         """``system`` is the hospital's MRN system."""
         self._ehr, self._system, self._data_keys = ehr, system, data_keys

@@ -50,7 +50,7 @@ def _adopted(data_keys: DataKeyStore, patient: bytes) -> list[SyncedResourceInde
     return load_sync_row(data_keys.rows(_ADOPTED), patient, list[SyncedResourceIndex]) or []
 
 
-class InheritedSyncIndexes:
+class InheritedSyncIndexMerger:
     """Completes a chart's copy index from the indexes of former charts and of predecessors."""
 
     def __init__(self, context: MemberContext, data_keys: DataKeyStore, mrn_index: MrnIndex, server: str) -> None:

@@ -34,11 +34,11 @@ from node.ledger.contracts.entries import (
     CUSTODIANS,
     MEMBER_NAMES,
     PEOPLE,
-    current_member_name,
     former_hospitals,
     is_member_or_successor,
+    latest_successor_or_self,
 )
-from node.ledger.contracts.signers import DELEGATES, active_member_names, reads_as_patient
+from node.ledger.contracts.signers import DELEGATES, active_members_or_successors, may_read_as_patient_or_delegate
 from node.ledger.network.peers import NO_SUCH_SERVICE
 from node.ledger.views.rendering import format_time_ms
 
@@ -114,7 +114,7 @@ class ChartCompleteness(NamedTuple):
     ehr_copies: list[EhrCopy]
 
 
-class ChartCoverageExchange:
+class ChartGapExchange:
     """Requests a chart's gaps from the other hospitals, and serves their requests.
 
     Attributes:
@@ -150,7 +150,7 @@ class ChartCoverageExchange:
                 found[member] = await self._coverage_at(member, patient, replace(query, is_export=False), sources)
 
         async with trio.open_nursery() as nursery:
-            for member in active_member_names(MEMBER_NAMES.get(self._context.state), self._context.state):
+            for member in active_members_or_successors(MEMBER_NAMES.get(self._context.state), self._context.state):
                 if member not in unasked and not (member in skipped and member in self._without_ehr):
                     nursery.start_soon(ask, member)
         if sources != before:
@@ -214,7 +214,7 @@ class ChartCoverageExchange:
         if (person := PEOPLE.get(state, patient)) is None:
             return set()
         names = (*CUSTODIANS.get(state, patient), person.member, *former_hospitals(state, patient))
-        return {current_member_name(name, state) for name in names}
+        return {latest_successor_or_self(name, state) for name in names}
 
     @GAPS_SERVICE.handler
     async def on_request(self, peer: str, request: ChartCoverageRequest) -> ChartCoverageResponse:
@@ -249,7 +249,11 @@ class ChartCoverageExchange:
 
     def _sponsors_patient_or_delegate(self, member: str, patient: bytes) -> bool:
         state, now_s = self._context.state, self._context.now_s()
-        delegates = (each for each in DELEGATES.get(state, patient) if reads_as_patient(state, patient, each, now_s))
+        delegates = (
+            each
+            for each in DELEGATES.get(state, patient)
+            if may_read_as_patient_or_delegate(state, patient, each, now_s)
+        )
         readers = (PEOPLE.get(state, each) for each in (patient, *delegates))
         return any(each and is_member_or_successor(member, each.member, state) for each in readers)
 

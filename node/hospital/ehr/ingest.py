@@ -26,13 +26,13 @@ from node.formats.fhir.elements import FhirError, values_at
 from node.formats.fhir.file_formats import parse_resource
 from node.formats.fhir.patient_matching import PatientReferenceMatcher
 from node.hospital.ehr.patients import EhrPerson
-from node.hospital.ehr.progress import CopiedResource, SyncedResourceIndex, SyncProblem, make_sync_problem
+from node.hospital.ehr.progress import SyncedResource, SyncedResourceIndex, SyncProblem, make_sync_problem
 from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.records.chart_view import IngestRecordLookup
 from node.hospital.records.ingest import IngestService
 from node.hospital.records.ingest_executor import COMMIT_S, IngestExecutor
-from node.hospital.records.ingest_planner import DeliveredContent, IngestEntryError, IngestError, IngestErrorKind
+from node.hospital.records.ingest_planner import IngestEntryError, IngestError, IngestErrorKind, IngestItem
 from node.hospital.records.ingest_request import EHR_SYSTEM, IngestComponents, IngestEntry, IngestOptions, IngestResult
 from node.hospital.records.labels import InvalidLabelError
 from node.hospital.records.record_identity import DeliveryOptions
@@ -284,7 +284,7 @@ class EhrIngester:
             sync_result.problems.append(self.problem(resource.name, "source.part_missing", detail))
         sync_result.outcomes[resource.name] = result.answer
         is_gone = resource.classification.is_withdrawn or result.answer == "erased"
-        target.copies.entries[resource.name] = CopiedResource(
+        target.copies.entries[resource.name] = SyncedResource(
             digest, result.first, target.person.server, is_gone, resource.patient
         )
 
@@ -343,5 +343,5 @@ def _entry(target: ChartSyncTarget, resource: _Resource, erased: Collection[str]
         is_checked=target.is_live,
         may_be=frozenset(unknown.difference(target.copies.ruled_out.get(resource.type, ()))),
     )
-    delivery = DeliveredContent(content=resource.content, resource=None, facts=NO_IDENTITY_KEYS, about=about, how=how)
+    delivery = IngestItem(content=resource.content, resource=None, facts=NO_IDENTITY_KEYS, about=about, how=how)
     return IngestEntry(delivery, EHR_SYSTEM, resource.source, converts=True)

@@ -60,7 +60,7 @@ class ExportReport(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
     failures: Annotated[dict[_Kind, str], msgspec.Meta(max_length=256)] = {}
 
 
-class ExportReconciler:
+class BulkExportReconciler:
     """Compares one hospital's charts with its Bulk Data exports."""
 
     def __init__(self, data_keys: DataKeyStore, chart_locks: ChartLocks, progress: SyncStateStore) -> None:

@@ -18,7 +18,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.people.patient_search import is_clinician
 from node.ledger.contracts.entries import PEOPLE, Practitioner, is_member_or_successor
-from node.ledger.views.access import PractitionerAccess
+from node.ledger.views.access import PractitionerChartRights
 
 LINKED, OLD_PARTNER = "linked", "old_partner"
 
@@ -42,7 +42,7 @@ class MatchedChartFinder:
         state, person = self._context.state, PEOPLE.get(self._context.state, reader)
         if not isinstance(person, Practitioner) or not is_clinician(person):
             return False
-        return PractitionerAccess(state, reader, person, chart, self._context.wall_ms()).is_under_way
+        return PractitionerChartRights(state, reader, person, chart, self._context.wall_ms()).is_under_way
 
     async def find(self, chart: bytes, reader: bytes, gaps: Iterable[RecordGap]) -> dict[str, list[bytes]]:
         """Return a chart's matches by hospital: this one, and each that has reported the gap ``linked`` and answers."""

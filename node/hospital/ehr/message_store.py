@@ -16,7 +16,7 @@ from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
 from node.formats.conversion.facts import ANY_TYPE
 from node.formats.conversion.originals import convert_cda_or_hl7v2
 from node.formats.fhir.elements import FhirError
-from node.formats.hl7v2.digest import digest_message
+from node.formats.hl7v2.digest import message_content_digest
 from node.hospital.ehr.gap_messages import ChartSyncCoverage, CoverageGap, SyncCoverageQuery
 from node.hospital.ehr.mllp import Hl7MessageError
 from node.hospital.ehr.patient_index import MasterPatientIndex
@@ -29,7 +29,7 @@ from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.chart_view import IngestRecordLookup
 from node.hospital.records.ingest import IngestService
 from node.hospital.records.ingest_executor import COMMIT_S
-from node.hospital.records.ingest_planner import DeliveredContent, IngestEntryError, IngestError, IngestErrorKind
+from node.hospital.records.ingest_planner import IngestEntryError, IngestError, IngestErrorKind, IngestItem
 from node.hospital.records.ingest_request import IMPORT, IngestComponents, IngestEntry, IngestOptions
 from node.hospital.records.labels import InvalidLabelError, LabelKeyUnavailableError
 from node.hospital.records.release_policy import FROZEN
@@ -81,7 +81,10 @@ class Hl7MessageStore:
         is_wanted = kind in map(str.upper, self._settings.mllp_store)
         if (self._settings.fhir and not is_wanted) or not (types := await in_thread(_clinical_types, message)):
             return
-        mrns, name = {each for some, _ in patients for each in some}, f"urn:caretrace:message:{digest_message(message)}"
+        mrns, name = (
+            {each for some, _ in patients for each in some},
+            f"urn:caretrace:message:{message_content_digest(message)}",
+        )
         try:
             outcome = await (self._store(message, name, kind, patients) if is_wanted else self._discard(kind))
         except Hl7MessageError:
@@ -134,7 +137,7 @@ class Hl7MessageStore:
             chart, _ = await store.registrar.register(mrns, person)
         except PatientRegistrationError as error:
             raise Hl7MessageError(error.code, str(error), is_transient=error.is_transient) from None
-        await self._index.run_effects([mpi.RematchChart(chart, was_held=False)])
+        await self._index.run_effects([mpi.RematchChartEffect(chart, was_held=False)])
         return chart
 
     def _must_have_no_chart(self, mrns: Sequence[str]) -> bool:
@@ -148,7 +151,7 @@ class Hl7MessageStore:
 
     async def _ingest_message(self, message: bytes, name: str, chart: bytes, mrns: Sequence[str]) -> str:
         about = RecordMetadata(patient=chart, categories=())
-        delivery = DeliveredContent(
+        delivery = IngestItem(
             content=message,
             resource=None,
             facts=NO_IDENTITY_KEYS,

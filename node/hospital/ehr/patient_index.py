@@ -19,7 +19,7 @@ from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.protections import protection_flags_from_delivery
 from node.hospital.people.unclaimed import OBJECTED, PatientRegistrationError
 from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, is_member_or_successor
-from node.ledger.contracts.signers import is_unclaimed
+from node.ledger.contracts.signers import is_unclaimed_patient
 
 BY_MERGE = "a merge in the EHR"
 """Who has decided a link that a chart has inherited from one that is merged with it."""
@@ -68,7 +68,7 @@ class MasterPatientIndex:
                     await self._open_visit(admission)
                 case mpi.EndTreatmentEffect(chart, reason, has_died):
                     await self.treatments.discharge(chart, reason, has_died=has_died)
-                case mpi.RematchChart(chart, was_held):
+                case mpi.RematchChartEffect(chart, was_held):
                     await self.rematch_chart(chart)
                     if was_held:
                         await self.resync(chart)
@@ -78,7 +78,7 @@ class MasterPatientIndex:
                     await self._attach_mrn(effect)
                 case mpi.LinkCharts():
                     await self._link_merged(effect)
-                case mpi.SeparateMrns():
+                case mpi.UnmergeMrns():
                     await self._separate_mrns(effect)
                 case _:
                     assert_never(effect)
@@ -125,9 +125,9 @@ class MasterPatientIndex:
     def find_shown_did(self, chart: bytes) -> bytes | None:
         """Return the one chart with a key that this hospital has confirmed for an unclaimed chart. This blocks."""
         state = self._context.state
-        links = self.relations.relations(chart).graded if is_unclaimed(state, chart) else ()
+        links = self.relations.relations(chart).graded if is_unclaimed_patient(state, chart) else ()
         confirmed = (each.chart for each in links if each.grade == "match" and each.by not in ("", BY_MERGE))
-        shown = [each for each in confirmed if not is_unclaimed(state, each) and not self.store.mrns_of(each)]
+        shown = [each for each in confirmed if not is_unclaimed_patient(state, each) and not self.store.mrns_of(each)]
         return shown[0] if len(shown) == 1 else None
 
     async def confirm_person(self, number: str, person: Demographics) -> None:
@@ -179,7 +179,7 @@ class MasterPatientIndex:
         if shown in (await in_thread(self.relations.relations, chart)).matched:
             return True
         is_foreign = not is_member_or_successor(self._context.member, person.member, state)
-        return is_unclaimed(state, chart) and (
+        return is_unclaimed_patient(state, chart) and (
             is_foreign or shown in await in_thread(self._registrar.lost_mrns.patients)
         )
 
@@ -275,7 +275,7 @@ class MasterPatientIndex:
         for each in (chart, other):
             await self.rematch_chart(each)
 
-    async def _separate_mrns(self, effect: mpi.SeparateMrns) -> None:
+    async def _separate_mrns(self, effect: mpi.UnmergeMrns) -> None:
         """Unlink two people. A chart with the MRNs of both keeps the one who fits it, or else the older MRN."""
         one, other, misfits = effect
         await self._restrictions.undo_merge([one], [other])

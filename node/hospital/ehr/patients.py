@@ -11,7 +11,7 @@ from node.formats.fhir.file_formats import parse_resource
 from node.formats.fhir.patient_matching import (
     IdentityTraits,
     PatientReferenceMatcher,
-    contained_in,
+    contained_resources_by_id,
     group_same_people,
     identifier_pairs_of,
     is_placeholder_identifier,
@@ -112,7 +112,8 @@ class EhrPerson(NamedTuple):
         for each in sorted(self.resources, key=is_replaced, reverse=True):
             names = PatientReferenceMatcher(frozenset({str(each["id"])}), identifiers=identifier_pairs_of(each))
             if any(
-                names.judge(named, contained_in(resource)) == "this" for _, named in subject_references_of(resource)
+                names.judge(named, contained_resources_by_id(resource)) == "this"
+                for _, named in subject_references_of(resource)
             ):
                 return str(each["id"])
         return ""

@@ -151,7 +151,7 @@ class ChartSyncState(msgspec.Struct, kw_only=True, omit_defaults=True):
         self.problems = [each for kind in kinds for each in [one for one in kept if one.kind == kind][-PROBLEMS_MAX:]]
 
 
-class CopiedResource(msgspec.Struct, frozen=True, array_like=True):
+class SyncedResource(msgspec.Struct, frozen=True, array_like=True):
     """An ingested resource: its digest, its record, and the EHR's address then. No digest: it is sent again.
 
     ``patient`` is the id of the EHR's patient to whom it referred; empty if that is not known. ``parts`` is the
@@ -182,7 +182,7 @@ class SyncedResourceIndex(msgspec.Struct, kw_only=True):
     """
 
     numbers: tuple[str, ...] = ()
-    entries: dict[str, CopiedResource] = {}
+    entries: dict[str, SyncedResource] = {}
     consent: bytes | None = None
     denied: dict[str, str] = {}
     patients: dict[str, str] = {}

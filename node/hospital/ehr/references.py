@@ -108,7 +108,7 @@ class ReferencedResourceFetcher:
                 if all(stay not in each for each in (resolved, everything, copied)):
                     resolved[stay] = add(self.fetch(stay))
                 if resolved.get(stay) == []:
-                    raise EhrRefusedError("the EHR does not have it")
+                    raise EhrRefusedError("the EHR has no such encounter")
             except EhrRefusedError as error:
                 detail = f"it was ingested without the labels of its encounter, which cannot be read: {error}"
                 self._report(name, STAY_UNREAD, detail)

@@ -22,7 +22,7 @@ ASSERTION_S = 240
 Key = RSAKey | ECKey
 
 
-def create_keys(path: Path) -> list[Path]:
+def create_missing_client_keys(path: Path) -> list[Path]:
     """Write the private keys that are missing, and return their files. ``path`` is that of the RSA key.
 
     SMART lets an EHR accept only RS384 or only ES384, so a client needs both.

@@ -19,7 +19,7 @@ from node.config import EhrSettings
 from node.formats.analysis.bundles import INLINED_TYPES
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import parse_resource
-from node.formats.fhir.patient_matching import contained_in, subject_references_of
+from node.formats.fhir.patient_matching import contained_resources_by_id, subject_references_of
 from node.hospital.ehr.chart_locks import NOBODY, ChartLocks
 from node.hospital.ehr.client import (
     GONE,
@@ -45,7 +45,7 @@ from node.hospital.records.ingest_planner import IngestError
 from node.hospital.records.labels import LabelKeyUnavailableError
 from node.hospital.records.release_policy import FROZEN
 from node.ledger.contracts.entries import PEOPLE, former_hospitals, is_member_or_successor
-from node.ledger.contracts.signers import is_unclaimed
+from node.ledger.contracts.signers import is_unclaimed_patient
 
 FIRST_KINDS = ("AllergyIntolerance", "MedicationRequest", "MedicationStatement", "Condition")
 """What a physician needs first, in this order."""
@@ -131,7 +131,7 @@ class ChartSynchroniser:
         if (
             obstacle == OBJECTED
             and not is_own_look
-            and (is_unclaimed(state, patient) or await self._registrar.is_closed(patient))
+            and (is_unclaimed_patient(state, patient) or await self._registrar.is_closed(patient))
         ):
             return ""
         if obstacle == FROZEN:
@@ -517,4 +517,6 @@ def _is_anothers(person: EhrPerson, content: bytes) -> bool:
     except (FhirError, ValueError, RecursionError):
         return False
     names = person.names
-    return "another" in {names.judge(each, contained_in(resource)) for _, each in subject_references_of(resource)}
+    return "another" in {
+        names.judge(each, contained_resources_by_id(resource)) for _, each in subject_references_of(resource)
+    }

@@ -25,7 +25,7 @@ from node.ledger.contracts.entries import (
     member_and_predecessors,
 )
 from node.ledger.contracts.record_state import load_record_classification
-from node.ledger.contracts.treatment import load_treatment
+from node.ledger.contracts.treatment import load_unexpired_treatment
 from node.ledger.views.rendering import walk_linked_list
 
 DEMAND_MS = 3_600_000
@@ -227,7 +227,7 @@ def _consents(state: StateReader, patient: bytes, now_ms: int) -> Iterator[Conse
 def _heights(state: StateReader, patient: bytes, now_ms: int) -> Iterator[int]:
     """Yield the heights of the treatments, and of the newest emergency, that have not ended."""
     for name in (name for member in MEMBER_NAMES.get(state) for name in member_and_predecessors(member, state)):
-        if treatment := load_treatment(state, patient, name, now_ms // 1000):
+        if treatment := load_unexpired_treatment(state, patient, name, now_ms // 1000):
             yield treatment.height
     for number in reversed(range(CASE_COUNTS.get(state, patient))):
         if (case := CASES.get(state, load_nth_emergency_id(state, patient, number))) and emergency_permits_reads(

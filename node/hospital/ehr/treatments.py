@@ -12,10 +12,10 @@ from caretrace.protocol.treatment import DeclareTreatment, EndTreatment, Reason
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
-from node.hospital.people.linked_charts import ChartRelations, ChartRelationStore
+from node.hospital.people.linked_charts import ChartRelationStore, StoredChartRelations
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.ledger.contracts.entries import member_and_predecessors
-from node.ledger.contracts.treatment import TREATMENT_GROUND, TreatmentEntry, load_treatment
+from node.ledger.contracts.treatment import TREATMENT_GROUND, TreatmentEntry, load_unexpired_treatment
 
 LIFETIME_S = 60
 DAY_S = 86_400
@@ -33,7 +33,7 @@ class VisitTreatmentDeclarer:
     def current(self, chart: bytes) -> TreatmentEntry | None:
         """Return this hospital's treatment on a chart, if it has begun."""
         now_s = self._context.now_s()
-        found = load_treatment(self._context.state, chart, self._context.member, now_s)
+        found = load_unexpired_treatment(self._context.state, chart, self._context.member, now_s)
         return found if found and found.start_s <= now_s else None
 
     def lapsed_before_ms(self) -> int:
@@ -71,7 +71,9 @@ class VisitTreatmentDeclarer:
         members = member_and_predecessors(self._context.member, state)
         async with self._lock_person(chart) as relations:
             for did in (chart, *relations.matched) if self._length_s else ():
-                reasons = {each.reason for name in members if (each := load_treatment(state, did, name, now_s))}
+                reasons = {
+                    each.reason for name in members if (each := load_unexpired_treatment(state, did, name, now_s))
+                }
                 if reasons and (reason == "inpatient" or reasons == {reason}):
                     if after_s and (running := self.current(did)):
                         follow_up = DeclareTreatment(did, running.start_s, now_s + after_s, "outpatient")
@@ -95,13 +97,13 @@ class VisitTreatmentDeclarer:
                     await self._declare(other, own.reason, own.end_s)
 
     @asynccontextmanager
-    async def _lock_person(self, chart: bytes) -> AsyncIterator[ChartRelations]:
+    async def _lock_person(self, chart: bytes) -> AsyncIterator[StoredChartRelations]:
         matched = (await in_thread(self._relations.relations, chart)).matched
         async with self._locks.setdefault(min([chart, *matched]), trio.Lock()):
             yield await in_thread(self._relations.relations, chart)
 
     async def _mark_extended(self, chart: bytes, other: bytes, *, is_extended: bool) -> None:
-        def marked(now: ChartRelations) -> ChartRelations:
+        def marked(now: StoredChartRelations) -> StoredChartRelations:
             return replace(now, extended_to=now.extended_to | {other} if is_extended else now.extended_to - {other})
 
         await in_thread(self._relations.change, chart, marked)

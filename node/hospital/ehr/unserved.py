@@ -12,14 +12,14 @@ from node.hospital.member.threads import in_thread
 from node.hospital.records.sensitive import current_records
 from node.ledger.contracts.entries import CUSTODIANS
 from node.ledger.contracts.record_state import load_holders, load_record_classification, serving_members
-from node.ledger.contracts.signers import active_member_name
+from node.ledger.contracts.signers import active_member_or_successor
 
 
 async def gaps_of_departed_members(
     state: StateReader, patient: bytes, is_visible: Callable[[bytes], Awaitable[bool]]
 ) -> list[RecordGap]:
     """Return a gap for each hospital with such records, among those that the reader may know of."""
-    if all(active_member_name(name, state) for name in CUSTODIANS.get(state, patient)):
+    if all(active_member_or_successor(name, state) for name in CUSTODIANS.get(state, patient)):
         return []
     records, categories = defaultdict[str, list[str]](list), defaultdict[str, set[str]](set)
     for record, member, names in await in_thread(_unserved, state, patient, reads_only=True):

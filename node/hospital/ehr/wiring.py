@@ -14,10 +14,10 @@ from node.hospital.ehr.directory import EhrPatientDirectory
 from node.hospital.ehr.discovery import PatientDiscoveryWorker
 from node.hospital.ehr.discovery_responder import DiscoveryResponder
 from node.hospital.ehr.exports import UNKNOWN_SERVER, BulkImporter
-from node.hospital.ehr.former_copies import InheritedSyncIndexes
-from node.hospital.ehr.gaps import ChartCoverageExchange
+from node.hospital.ehr.former_copies import InheritedSyncIndexMerger
+from node.hospital.ehr.gaps import ChartGapExchange
 from node.hospital.ehr.ingest import EhrIngester
-from node.hospital.ehr.inventories import ExportReconciler
+from node.hospital.ehr.inventories import BulkExportReconciler
 from node.hospital.ehr.matched_charts import MatchedChartFinder
 from node.hospital.ehr.merged_restrictions import MrnRestrictionCopier
 from node.hospital.ehr.merges import PatientMergeReconciler
@@ -65,7 +65,7 @@ class EhrConnector:
         registrar: PatientRegistrar,
         forgetting: PatientErasureService,
         notices: UnclaimedChartMatchWorker,
-        gaps: ChartCoverageExchange,
+        gaps: ChartGapExchange,
         sleep: Callable[[float], object] = sleep_blocking,
     ) -> None:
         """Connect the components, and let ``search`` and ``gaps`` ask them. Nothing runs yet."""
@@ -73,7 +73,7 @@ class EhrConnector:
         data_keys, numbers, intake = filing.fact_store.data_keys, filing.mrn_index, EhrIngester(filing)
         self.ehr = ehr = EhrClient(home, settings, context.wall_ms, sleep)
         self.progress = progress = SyncStateStore(data_keys)
-        former = InheritedSyncIndexes(context, data_keys, numbers, ehr.base or UNKNOWN_SERVER)
+        former = InheritedSyncIndexMerger(context, data_keys, numbers, ehr.base or UNKNOWN_SERVER)
         targets = ChartLocks(context, system, numbers, intake, progress, former)
         restrictions = MrnRestrictionCopier(registrar, forgetting)
         registrar.record_registration = forgetting.record_registration
@@ -89,7 +89,7 @@ class EhrConnector:
         self.files = FullSyncWorker(context, data_keys, pulls)
         self.first = PrioritySyncWorker(context, pulls, self.files)
         self.refreshes = PeriodicSyncWorker(context, pulls, progress, ehr, system)
-        inventories = ExportReconciler(data_keys, targets, progress)
+        inventories = BulkExportReconciler(data_keys, targets, progress)
         self.coverage = SyncGapReporter(context, settings, ehr, pulls, progress, self.first, self.files, inventories)
         self.upkeep = AdtCleanupWorker(context, progress, index, () if settings.fhir else (EXPORT_FAILED,))
         self._copying: list[Worker[bytes]] = [self.first, self.files, self.refreshes] if settings.fhir else []
@@ -104,7 +104,7 @@ class EhrConnector:
         self._connect_index(context, config, search, gaps)
 
     def _connect_index(
-        self, context: MemberContext, config: Config, search: PatientSearch, gaps: ChartCoverageExchange
+        self, context: MemberContext, config: Config, search: PatientSearch, gaps: ChartGapExchange
     ) -> None:
         """Let the desk, readers and other hospitals use the master patient index."""
         index, registrar = self.index, self.index.store.registrar

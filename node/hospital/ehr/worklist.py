@@ -22,7 +22,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.people import mpi
 from node.hospital.people.identity_rules import Trait, compare_traits
 from node.hospital.people.lost_mrns import ChartsMissingMrnScanner
-from node.ledger.contracts.signers import is_unclaimed
+from node.ledger.contracts.signers import is_unclaimed_patient
 
 TASKS_SHOWN = 100
 _URGENCY = ("overlay", "match", "merge", "lost_mrn", "unmerge", "account", "link")
@@ -178,7 +178,7 @@ class IdentityReviewWorklist:
     def _entry_of(self, chart: bytes) -> mpi.MpiEntry:
         if mrns := self._store.mrns_of(chart):
             return self._store.load(mrns[0])
-        return mpi.MpiEntry(mrn="", chart=chart, has_key=not is_unclaimed(self._context.state, chart))
+        return mpi.MpiEntry(mrn="", chart=chart, has_key=not is_unclaimed_patient(self._context.state, chart))
 
     async def _show_person(self, entry: mpi.MpiEntry, silent: set[str]) -> WorklistPerson:
         context, person = self._context, entry.person

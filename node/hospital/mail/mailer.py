@@ -45,14 +45,14 @@ from node.hospital.member.custodian import Custodian
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import SingleJobWorker
 from node.hospital.people.staff import StaffListService
-from node.hospital.records.guardian_limits import GuardianLimits
+from node.hospital.records.guardian_limits import GuardianRecordFilter
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.small_files import sqlite_transaction, vacuum_database
 from node.hospital.vault.store import ROWS_AT_ONCE, CustodyStore, ErasableRows
 from node.ledger.contracts.entries import ACCESSES, PEOPLE, Practitioner, is_member_or_successor
 from node.ledger.contracts.signers import DELEGATES, may_act_for_patient
 from node.ledger.views.delegates import find_delegate_restrictions
-from node.ledger.views.disclosure import StateWithDisclosures
+from node.ledger.views.disclosure import StateWithDisclosurePermits
 from node.metrics import Metrics
 from storage.database import HistoryIncompleteError
 from storage.ledger import Ledger
@@ -433,7 +433,7 @@ class MailSubscriptions:
         self,
         context: MemberContext,
         store: MailStore,
-        limits: GuardianLimits,
+        limits: GuardianRecordFilter,
         on_queued: Callable[[], None],
         *,
         is_on: bool,
@@ -600,7 +600,7 @@ class MailSubscriptions:
     async def _search(self, heights: range, progress: BlockScanProgress) -> None:
         notifications, now_ms = [], self._context.wall_ms()
         entries: dict[bytes, Subscriber] = {}
-        state = StateWithDisclosures(self._context.ledger)
+        state = StateWithDisclosurePermits(self._context.ledger)
         for start in range(0, len(heights), BLOCKS_AT_ONCE):
             found = await in_thread(_news_in, self._context.ledger, heights[start : start + BLOCKS_AT_ONCE])
             for height, time_ms, news in found:
@@ -623,7 +623,9 @@ class MailSubscriptions:
 
     async def _is_closed(self, person: bytes, news: NotifiableEvent) -> bool:
         """Tell whether news is about the read of a record that is closed to this person, as a guardian."""
-        access = ACCESSES.get(StateWithDisclosures(self._context.ledger), news.access) if news.kind == "read" else None
+        access = (
+            ACCESSES.get(StateWithDisclosurePermits(self._context.ledger), news.access) if news.kind == "read" else None
+        )
         return access is not None and access.record in (await self._limits.hidden_from(person, news.patient)).records
 
     async def _keep(self, person: bytes, entry: Subscriber, notifications: list[QueuedNotification]) -> Subscriber:
@@ -714,7 +716,7 @@ class Mailer:
         server: SmtpMailSender,
         staff: StaffListService,
         metrics: Metrics,
-        limits: GuardianLimits,
+        limits: GuardianRecordFilter,
     ) -> None:
         """Connect the components; nothing is read or sent before the workers in ``followers`` run."""
         self._context = context

@@ -18,7 +18,7 @@ from node.hospital.member.workers import CommittedBlock, Worker
 from node.hospital.messages.store import MessageStore
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
-from node.ledger.contracts.entries import PEOPLE, current_member_name
+from node.ledger.contracts.entries import PEOPLE, latest_successor_or_self
 
 log = logging.getLogger("caretrace.custody")
 
@@ -113,7 +113,7 @@ class AnnouncementWorker(Worker[bytes]):
         if person is None or not messages:
             return True
         member, news_ms = (
-            current_member_name(person.member, context.state),
+            latest_successor_or_self(person.member, context.state),
             max(each.news_ms(reader) for each in messages),
         )
         if self._told.get((member, reader, patient), -1) >= news_ms:

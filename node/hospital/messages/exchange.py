@@ -16,7 +16,7 @@ from caretrace.protocol.codec import Bytes16, Bytes32, Bytes64, Form, MemberName
 from caretrace.protocol.signatures import SignatureError, verify_signature
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerRpcMethod, optional_codec
-from node.hospital.messages.store import MessageDetails, MessageStore, StoredMessage
+from node.hospital.messages.store import MessageStore, PrivateMessageDetails, StoredMessage
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import PEOPLE, RECORDS, is_member_or_successor
 
@@ -192,7 +192,7 @@ class PatientMessageExchange:
         subject = custodian.chain_id + request.patient + request.author + request.id
         try:
             content = open_message(custodian.encryption_secrets, request.sealed, subject)
-            details = msgspec.json.decode(content, type=MessageDetails)
+            details = msgspec.json.decode(content, type=PrivateMessageDetails)
         except (SealError, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             raise RequestRefusedError("message.invalid") from None
         return StoredMessage(
@@ -209,7 +209,7 @@ class PatientMessageExchange:
         found = next((each for each in messages if each.id == request.id and each.author), None)
         if found is None or request.author not in (found.author, request.patient):
             raise RequestRefusedError("message.not_found")
-        erased = replace(found, details=MessageDetails(), is_erased=True)
+        erased = replace(found, details=PrivateMessageDetails(), is_erased=True)
         if found.is_open:
             erased = replace(erased, outcome="withdrawn", ended_ms=self._context.wall_ms())
         return [erased if each is found else each for each in messages]

@@ -13,7 +13,7 @@ from caretrace.protocol.product import LotRecalled, UnitDispensed, UnusableDispe
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, SingleJobWorker, Worker
-from node.hospital.messages.store import MessageDetails, MessageStore, StoredMessage
+from node.hospital.messages.store import MessageStore, PrivateMessageDetails, StoredMessage
 from node.ledger.contracts.emergency import CASE_COUNTS, CASES, load_nth_emergency_id
 from node.ledger.contracts.entries import MEMBERS
 from node.ledger.views.rendering import format_time_ms
@@ -23,7 +23,7 @@ ListRecalls = Callable[[], Sequence[RecallNotice]]
 _VERDICT_NEWS_MS = 30 * 86_400_000
 
 
-def build_notice(kind: str, details: MessageDetails, time_ms: int, *subject: object) -> StoredMessage:
+def build_notice(kind: str, details: PrivateMessageDetails, time_ms: int, *subject: object) -> StoredMessage:
     """Return a notice. Two of the same kind and ``subject`` are the same one."""
     digest = tagged_digest(b"CARETRACE/notice/1", msgspec.json.encode((kind, *subject)))
     return StoredMessage(id=digest[:16], kind=kind, time_ms=time_ms, details=details)
@@ -66,7 +66,7 @@ class UnjustifiedAccessNoticeWorker(Worker[bytes]):
         if (entry.reviewed_ms or 0) < context.wall_ms() - _VERDICT_NEWS_MS:
             return None
         return entry.patient, build_notice(
-            "unjustified", MessageDetails(time=format_time_ms(entry.time_ms)), context.wall_ms(), emergency_id
+            "unjustified", PrivateMessageDetails(time=format_time_ms(entry.time_ms)), context.wall_ms(), emergency_id
         )
 
     @override
@@ -108,7 +108,7 @@ class RecallNoticeWorker(SingleJobWorker):
             product = recall.product
             name = " ".join(filter(None, (product.name, product.strength))) if product else f"GTIN {recall.gtin}"
             for did in dict.fromkeys((*recall.patients, *recall.possibly)):
-                details = MessageDetails(
+                details = PrivateMessageDetails(
                     about=name[:512],
                     reference=recall.lot,
                     is_uncertain=did in recall.possibly,

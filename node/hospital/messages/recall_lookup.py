@@ -14,18 +14,18 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.workers import run_jobs_concurrently
 from node.hospital.messages.store import MessageStore
-from node.hospital.records.record_search import RecordSearchService, RelevanceRequest
+from node.hospital.records.record_search import RecordRelevanceRequest, RecordSearchService
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import CUSTODIANS
-from node.ledger.contracts.signers import active_member_names
+from node.ledger.contracts.signers import active_members_or_successors
 
 log = logging.getLogger("caretrace.custody")
 
 RECALLS_MAX = 100
 _Text = Annotated[str, msgspec.Meta(max_length=512)]
 _Recalls = Annotated[tuple[tuple[_Text, _Text, bool], ...], msgspec.Meta(max_length=RECALLS_MAX)] | None
-RECALLS_SERVICE: PeerRpcMethod[RelevanceRequest, _Recalls] = PeerRpcMethod(
-    "custody.recalls", Form(RelevanceRequest, 1024), Form(_Recalls, RECALLS_MAX * 4200), 8.0, lambda _: None
+RECALLS_SERVICE: PeerRpcMethod[RecordRelevanceRequest, _Recalls] = PeerRpcMethod(
+    "custody.recalls", Form(RecordRelevanceRequest, 1024), Form(_Recalls, RECALLS_MAX * 4200), 8.0, lambda _: None
 )
 
 
@@ -41,7 +41,7 @@ class PatientRecallNoticeLookup:
     async def find(self, patient: bytes, reader: bytes) -> RecalledProducts:
         """Return what the custodians tell a practitioner of this member."""
         context, found = self._context, list[RecalledProduct]()
-        request = RelevanceRequest(patient, reader, context.ledger.head.height, ())
+        request = RecordRelevanceRequest(patient, reader, context.ledger.head.height, ())
 
         async def ask(member: str) -> bool:
             if member == context.member:
@@ -53,16 +53,16 @@ class PatientRecallNoticeLookup:
             return told is not None
 
         silent = await run_jobs_concurrently(
-            active_member_names(CUSTODIANS.get(context.state, patient), context.state), ask
+            active_members_or_successors(CUSTODIANS.get(context.state, patient), context.state), ask
         )
         return RecalledProducts(recalls=sorted(found, key=msgspec.structs.astuple), unanswered=sorted(silent))
 
     @RECALLS_SERVICE.handler
-    async def on_request(self, peer: str, request: RelevanceRequest) -> _Recalls:
+    async def on_request(self, peer: str, request: RecordRelevanceRequest) -> _Recalls:
         """Respond to the member of the reader."""
         return await self._own_recalls(peer, request)
 
-    async def _own_recalls(self, peer: str, request: RelevanceRequest) -> _Recalls:
+    async def _own_recalls(self, peer: str, request: RecordRelevanceRequest) -> _Recalls:
         """Return the newest notice about each lot; None if this node cannot tell."""
         try:
             is_permitted = await self._records.offers_all(peer, request, {"medication", "device"})

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.records.chart_holds import ChartHolds
-from node.hospital.records.guardian_limits import NOTHING_CLOSED, GuardianLimits
+from node.hospital.records.guardian_limits import NOTHING_CLOSED, GuardianRecordFilter
 from node.hospital.vault.data_keys import DataKeyStore
-from node.ledger.contracts.signers import DELEGATES, reads_as_patient
+from node.ledger.contracts.signers import DELEGATES, may_read_as_patient_or_delegate
 from node.ledger.views.delegates import find_delegate_restrictions
 
 WORDS_MAX = 4000
@@ -24,7 +24,7 @@ MessageText = Annotated[str, msgspec.Meta(max_length=WORDS_MAX)]
 _Line = Annotated[str, msgspec.Meta(max_length=512)]
 
 
-class MessageDetails(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class PrivateMessageDetails(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The part of a message that only the hospital and its readers see.
 
     Attributes:
@@ -60,7 +60,7 @@ class StoredMessage(msgspec.Struct, frozen=True, kw_only=True):
     id: bytes
     kind: str
     time_ms: int
-    details: MessageDetails
+    details: PrivateMessageDetails
     author: bytes = b""
     record: bytes = b""
     outcome: str = ""
@@ -92,7 +92,7 @@ class MessageStore:
     """
 
     def __init__(
-        self, context: MemberContext, data_keys: DataKeyStore, limits: GuardianLimits, chart_holds: ChartHolds
+        self, context: MemberContext, data_keys: DataKeyStore, limits: GuardianRecordFilter, chart_holds: ChartHolds
     ) -> None:
         """``limits`` and ``chart_holds`` say who must not get a patient's notices."""
         self.on_change: Callable[[bytes], None] = lambda _: None
@@ -160,7 +160,7 @@ class MessageStore:
         """Return the patient, and the people who now read for them."""
         state, now_s = self._context.state, self._context.now_s()
         people = (patient, *DELEGATES.get(state, patient))
-        return [each for each in people if reads_as_patient(state, patient, each, now_s)]
+        return [each for each in people if may_read_as_patient_or_delegate(state, patient, each, now_s)]
 
     async def shown_to(self, reader: bytes, patient: bytes) -> list[StoredMessage]:
         """Return the messages about a patient that a person may see.

@@ -6,10 +6,10 @@ from node.hospital.messages.announcements import AnnouncementWorker
 from node.hospital.messages.exchange import PatientMessageExchange
 from node.hospital.messages.notices import ListRecalls, RecallNoticeWorker, UnjustifiedAccessNoticeWorker, build_notice
 from node.hospital.messages.recall_lookup import PatientRecallNoticeLookup
-from node.hospital.messages.store import MessageDetails, MessageStore
+from node.hospital.messages.store import MessageStore, PrivateMessageDetails
 from node.hospital.messages.withdrawn_corrections import WithdrawnCorrectionLookup
 from node.hospital.records.chart_holds import ChartHolds
-from node.hospital.records.guardian_limits import GuardianLimits
+from node.hospital.records.guardian_limits import GuardianRecordFilter
 from node.hospital.records.record_search import RecordSearchService
 from node.hospital.vault.data_keys import DataKeyStore
 
@@ -25,7 +25,7 @@ class MessagingComponents:
         self,
         context: MemberContext,
         data_keys: DataKeyStore,
-        limits: GuardianLimits,
+        limits: GuardianRecordFilter,
         chart_holds: ChartHolds,
         mail: MailSubscriptions,
         list_recalls: ListRecalls,
@@ -46,7 +46,7 @@ class MessagingComponents:
 
     async def notify_of_possible_match(self, patient: bytes, member: str) -> None:
         """Tell a patient that a member has an unclaimed chart that may be theirs."""
-        message = build_notice("other-file", MessageDetails(about=member), self._context.wall_ms(), member)
+        message = build_notice("other-file", PrivateMessageDetails(about=member), self._context.wall_ms(), member)
         await self.store.add(patient, message)
 
     async def forget(self, person: bytes) -> bool:

@@ -12,7 +12,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.messages.store import MessageStore
 from node.hospital.vault.errors import VaultError
-from node.ledger.contracts.entries import RECORDS, current_member_name
+from node.ledger.contracts.entries import RECORDS, latest_successor_or_self
 from node.ledger.contracts.record import CORRECTIONS
 
 log = logging.getLogger("caretrace.custody")
@@ -44,7 +44,7 @@ class WithdrawnCorrectionLookup:
         disputed = dict[tuple[str, bytes], set[bytes]]()
         for record in records:
             if entry := RECORDS.get(context.state, record):
-                custodian = current_member_name(entry.custodian, context.state)
+                custodian = latest_successor_or_self(entry.custodian, context.state)
                 disputed.setdefault((custodian, entry.patient), set()).add(record)
 
         async def ask(member: str, patient: bytes) -> None:

@@ -17,7 +17,7 @@ from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.people.patient_search import REQUEST_TIMEOUT_S
 from node.ledger.contracts.emergency import CASES, EmergencyEntry, emergency_permits_reads
-from node.ledger.contracts.entries import PEOPLE, current_member_name, is_member_or_successor
+from node.ledger.contracts.entries import PEOPLE, is_member_or_successor, latest_successor_or_self
 from node.ledger.contracts.people import LINKS, IdentityLinkEntry
 from node.ledger.contracts.signers import load_signing_keys
 
@@ -68,7 +68,7 @@ class LinkedChartFinder:
         found = await self._known(entry.patient)
         patient = PEOPLE.get(self._context.state, entry.patient)
         assert patient is not None, "an emergency is about a patient"
-        member, hospital = self._context.member, current_member_name(patient.member, self._context.state)
+        member, hospital = self._context.member, latest_successor_or_self(patient.member, self._context.state)
         if hospital == member or not is_member_or_successor(member, entry.member, self._context.state):
             return found, []
         others = await LINKED_SERVICE.try_request(

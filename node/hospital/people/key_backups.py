@@ -34,8 +34,8 @@ from node.hospital.member.workers import Worker, run_jobs_concurrently
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.small_files import sqlite_transaction, vacuum_database
 from node.hospital.vault.store import ROWS_AT_ONCE, CustodyStore, ErasableRows
-from node.ledger.contracts.entries import MEMBER_NAMES, PEOPLE, Patient, current_member_name, former_hospitals
-from node.ledger.contracts.signers import active_member_names, load_signing_keys
+from node.ledger.contracts.entries import MEMBER_NAMES, PEOPLE, Patient, former_hospitals, latest_successor_or_self
+from node.ledger.contracts.signers import active_members_or_successors, load_signing_keys
 
 log = logging.getLogger("caretrace.custody")
 
@@ -284,7 +284,7 @@ PAUSE_S = 0.05
 _HOUR_MS = 3600_000
 
 
-class KeyBox(Value, frozen=True, kw_only=True):
+class WrappedKeyBackup(Value, frozen=True, kw_only=True):
     """A key wrapped for one passkey or recovery code. If ``sealed`` is empty, the patient has removed it.
 
     ``key`` is the public signing key of the wrapped secrets. ``site`` and ``credential`` identify a passkey.
@@ -299,7 +299,7 @@ class KeyBox(Value, frozen=True, kw_only=True):
     sealed: Annotated[bytes, msgspec.Meta(max_length=256)]
 
 
-class KeyBoxList(Value, frozen=True):
+class WrappedKeyBackupList(Value, frozen=True):
     """All boxes of a patient. It replaces the list of the time ``previous_ms``. ``keeper`` has the second copy."""
 
     chain_id: Bytes32
@@ -307,7 +307,7 @@ class KeyBoxList(Value, frozen=True):
     time_ms: Uint
     previous_ms: Uint
     keeper: MemberName | None
-    boxes: Annotated[tuple[KeyBox, ...], msgspec.Meta(max_length=ENTRIES_MAX)]
+    boxes: Annotated[tuple[WrappedKeyBackup, ...], msgspec.Meta(max_length=ENTRIES_MAX)]
 
 
 class _SignedList(Value, frozen=True):
@@ -334,11 +334,11 @@ class _Inventory(Value, frozen=True):
 class _MissedChanges(Value, frozen=True):
     """Boxes that the patient added or removed at one hospital, while the newest list was made at the other."""
 
-    boxes: Annotated[tuple[KeyBox, ...], msgspec.Meta(max_length=ENTRIES_MAX)]
+    boxes: Annotated[tuple[WrappedKeyBackup, ...], msgspec.Meta(max_length=ENTRIES_MAX)]
 
 
 _MISSED: Form[_MissedChanges] = Form(_MissedChanges, 2 * LIST_BYTES_MAX)
-_LIST: Form[KeyBoxList] = Form(KeyBoxList, LIST_BYTES_MAX)
+_LIST: Form[WrappedKeyBackupList] = Form(WrappedKeyBackupList, LIST_BYTES_MAX)
 _SIGNED: Form[_SignedList] = Form(_SignedList, LIST_BYTES_MAX)
 BOXES_SERVICE: PeerRpcMethod[_Offer, bytes] = PeerRpcMethod(
     "custody.key-boxes", Form(_Offer, LIST_BYTES_MAX + 64), RAW, timeout_s=3.0
@@ -362,7 +362,7 @@ class _VerifiedList:
     """A list with a valid signature. ``age`` is 0 if the patient's current key signed it, 1 for the previous one."""
 
     signed: bytes
-    content: KeyBoxList
+    content: WrappedKeyBackupList
     age: int
     hospital: str
     former: tuple[str, ...]
@@ -372,7 +372,7 @@ class _VerifiedList:
         # Attack: the thief of a replaced key signs a list with a later time.
         return -self.age, self.content.time_ms, self.signed
 
-    def lacks(self, earlier: "_VerifiedList") -> tuple[KeyBox, ...]:
+    def lacks(self, earlier: "_VerifiedList") -> tuple[WrappedKeyBackup, ...]:
         """Return the changes in an earlier list of the same key that this one was made without."""
         if earlier.age != self.age or earlier.rank >= self.rank or earlier.content.time_ms == self.content.previous_ms:
             return ()
@@ -401,7 +401,7 @@ class KeyBackupStatus:
     """
 
     time_ms: int
-    boxes: tuple[KeyBox, ...]
+    boxes: tuple[WrappedKeyBackup, ...]
     is_kept_here: bool
     keeper: str | None
     next_keeper: str | None
@@ -677,20 +677,20 @@ class KeyBackupService(Worker[str]):
                 await self._keep(kept, (*await self._missed(kept.content.patient), *missed))
             return False
 
-    async def _carried(self, kept: _VerifiedList | None, newer: _VerifiedList) -> tuple[KeyBox, ...]:
+    async def _carried(self, kept: _VerifiedList | None, newer: _VerifiedList) -> tuple[WrappedKeyBackup, ...]:
         """Return the changes that outlast the stored list. A new key ends them, because a thief may have made them."""
         if kept is None or kept.age != newer.age:
             return ()
         return (*await self._missed(kept.content.patient), *newer.lacks(kept))
 
-    async def _missed(self, patient: bytes) -> tuple[KeyBox, ...]:
+    async def _missed(self, patient: bytes) -> tuple[WrappedKeyBackup, ...]:
         stored = await in_thread(self._store.missed, patient, reads_only=True)
         return _MISSED.decode(stored).boxes if stored else ()
 
-    async def _boxes(self, content: KeyBoxList) -> tuple[KeyBox, ...]:
+    async def _boxes(self, content: WrappedKeyBackupList) -> tuple[WrappedKeyBackup, ...]:
         return _merged(content.boxes, await self._missed(content.patient))
 
-    async def _keep(self, offered: _VerifiedList, changes: Sequence[KeyBox]) -> None:
+    async def _keep(self, offered: _VerifiedList, changes: Sequence[WrappedKeyBackup]) -> None:
         patient, partner = offered.content.patient, offered.partner_of(self._member)
         if partner is None:
             await in_thread(self._store.remove, patient)
@@ -727,14 +727,14 @@ class KeyBackupService(Worker[str]):
         return _VerifiedList(signed, content, keys.index(statement.signer), hospital, self._former(patient))
 
     def _former(self, patient: bytes) -> tuple[str, ...]:
-        return active_member_names(former_hospitals(self._context.state, patient), self._context.state)
+        return active_members_or_successors(former_hospitals(self._context.state, patient), self._context.state)
 
     def _patient(self, patient: bytes) -> Patient:
         """Return a patient's entry, with the member that is their hospital now."""
         entry = PEOPLE.get(self._context.state, patient)
         if not isinstance(entry, Patient):
             raise KeyBackupError("identity.not_patient", "only patients have key backups")
-        return msgspec.structs.replace(entry, member=current_member_name(entry.member, self._context.state))
+        return msgspec.structs.replace(entry, member=latest_successor_or_self(entry.member, self._context.state))
 
     def _keeper(self, patient: bytes, kept: _VerifiedList | None) -> str | None:
         """Return the hospital for the second copy. It stays while it is a member: the recovery code names it."""
@@ -756,7 +756,7 @@ class KeyBackupService(Worker[str]):
         return self._requests[patient.signing_key] <= REQUESTS_PER_HOUR
 
 
-def _merged(newest: Iterable[KeyBox], changes: Iterable[KeyBox]) -> tuple[KeyBox, ...]:
+def _merged(newest: Iterable[WrappedKeyBackup], changes: Iterable[WrappedKeyBackup]) -> tuple[WrappedKeyBackup, ...]:
     """Return the boxes of a list with the changes from other lists. A removal always counts."""
     boxes = {box.place: box for box in newest}
     for box in changes:

@@ -22,7 +22,7 @@ from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, Patient
 from node.ledger.contracts.people import LINKS, was_registered_without_key
-from node.ledger.contracts.signers import is_unclaimed
+from node.ledger.contracts.signers import is_unclaimed_patient
 from node.ledger.views.rendering import walk_linked_list
 
 LinkGrade = Literal["match", "possible", "distinct", "ended"]
@@ -74,7 +74,7 @@ class SignedChartLink(Value, frozen=True):
         return any(each.link == self.link for each in LINKS.get(state, self.patient))
 
 
-class PendingMatchSearch(msgspec.Struct, frozen=True):
+class PendingEmergencyMatchSearch(msgspec.Struct, frozen=True):
     """An emergency's search that has found an unclaimed chart, and the hospitals that must still compare it."""
 
     query: PatientQuery
@@ -82,7 +82,7 @@ class PendingMatchSearch(msgspec.Struct, frozen=True):
     members: frozenset[str]
 
 
-class ChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """What a hospital knows about the other charts of a chart's patient.
 
     Attributes:
@@ -105,7 +105,7 @@ class ChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     namesakes: tuple[bytes, ...] = ()
     separated: tuple[tuple[bytes, ChangeAttribution], ...] = ()
     moved: tuple[tuple[bytes, bytes], ...] = ()
-    search: PendingMatchSearch | None = None
+    search: PendingEmergencyMatchSearch | None = None
     compared_by: frozenset[str] = frozenset()
     told_of: frozenset[str] = frozenset()
     former: frozenset[tuple[bytes, str]] = frozenset()
@@ -137,7 +137,7 @@ class ChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
         """Return the grade of the index's link to a chart."""
         return link.grade if (link := self.link_to(chart)) else None
 
-    def with_link(self, link: ChartLink, *, restricts: bool) -> "ChartRelations":
+    def with_link(self, link: ChartLink, *, restricts: bool) -> "StoredChartRelations":
         """Return them with a new or changed link. If it ``restricts``, the other chart's exclusions apply."""
         others = (each for each in self.graded if each.chart != link.chart)
         graded = self.graded if link in self.graded else (*others, link)
@@ -161,7 +161,7 @@ class ChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
 class RelatedCharts(NamedTuple):
     """A person's other charts: ``linked`` by the person, or ``possible``; and the hospitals that may know of more.
 
-    ``moved`` is as in ``ChartRelations``.
+    ``moved`` is as in ``StoredChartRelations``.
     """
 
     linked: tuple[bytes, ...] = ()
@@ -171,7 +171,7 @@ class RelatedCharts(NamedTuple):
 
 
 _JOINED_SETS = ("told_of", "former", "to_ask", "discovered_at", "too_old", "extended_to")
-_NONE = ChartRelations()
+_NONE = StoredChartRelations()
 _CHANGING = RLock()
 # Shared like the lock, because a home has several ``ChartRelationStore`` objects.
 _NEW_MATCHES = WeakKeyDictionary[DataKeyStore, set[tuple[bytes, bytes]]]()
@@ -187,21 +187,21 @@ class ChartRelationStore:
         self._unrelated = data_keys.rows("unrelated")
         self._new_matches = _NEW_MATCHES.setdefault(data_keys, set())
 
-    def relations(self, patient: bytes) -> ChartRelations:
+    def relations(self, patient: bytes) -> StoredChartRelations:
         """Return what is stored about one chart."""
         row = self._rows.get(patient) or self._unrelated.get(patient)
-        return msgspec.msgpack.decode(row, type=ChartRelations) if row else _NONE
+        return msgspec.msgpack.decode(row, type=StoredChartRelations) if row else _NONE
 
-    def all(self) -> Iterator[tuple[bytes, ChartRelations]]:
+    def all(self) -> Iterator[tuple[bytes, StoredChartRelations]]:
         """Yield every chart about which more is stored than which hospitals were asked for it."""
-        return ((did, msgspec.msgpack.decode(row, type=ChartRelations)) for did, row in self._rows.items())
+        return ((did, msgspec.msgpack.decode(row, type=StoredChartRelations)) for did, row in self._rows.items())
 
-    def change(self, patient: bytes, changed: Callable[[ChartRelations], ChartRelations]) -> None:
+    def change(self, patient: bytes, changed: Callable[[StoredChartRelations], StoredChartRelations]) -> None:
         """Replace what is stored about a chart by the result of a function."""
         with _CHANGING, self._rows.store.transaction():
             before = self.relations(patient)
             if (after := changed(before)) != before:
-                asked = ChartRelations(
+                asked = StoredChartRelations(
                     to_ask=after.to_ask,
                     discovered_at=after.discovered_at,
                     too_old=after.too_old,
@@ -234,7 +234,7 @@ class ChartRelationStore:
                 restricts = each.grade in ("match", "possible") and was_registered_without_key(state, did)
                 if restricts and each.chart not in self.relations(did).namesakes:
                     restricted.append((did, each.chart))
-                self.change(did, partial(ChartRelations.with_link, link=each, restricts=restricts))
+                self.change(did, partial(StoredChartRelations.with_link, link=each, restricts=restricts))
             self._new_matches.difference_update(restricted)
         return restricted
 
@@ -249,7 +249,7 @@ class ChartRelationStore:
     def add_link(self, link: SignedChartLink) -> None:
         """Store a link under both of its charts."""
 
-        def added(known: ChartRelations) -> ChartRelations:
+        def added(known: StoredChartRelations) -> StoredChartRelations:
             return msgspec.structs.replace(known, links=tuple(dict.fromkeys((*known.links, link))))
 
         for did in link.charts:
@@ -258,7 +258,7 @@ class ChartRelationStore:
     def add_source(self, patient: bytes, source: bytes, moved: tuple[tuple[bytes, bytes], ...] = ()) -> None:
         """Store that a chart has got the MRN of another one that may be the same person's, or records of it."""
 
-        def added(known: ChartRelations) -> ChartRelations:
+        def added(known: StoredChartRelations) -> StoredChartRelations:
             possible_matches = tuple(dict.fromkeys((*known.namesakes, source)))
             return msgspec.structs.replace(known, namesakes=possible_matches, moved=(*known.moved, *moved))
 
@@ -270,7 +270,7 @@ class ChartRelationStore:
         others = [each for each in old.possible_charts if each != target]
         hospitals = old.told_of | {person.member for each in others if (person := PEOPLE.get(state, each))}
 
-        def added(known: ChartRelations) -> ChartRelations:
+        def added(known: StoredChartRelations) -> StoredChartRelations:
             possible_matches = tuple(dict.fromkeys((*known.namesakes, *others)))
             former = known.former | old.former | {(source, each) for each in hospitals}
             return msgspec.structs.replace(
@@ -311,7 +311,7 @@ class ChartRelationStore:
             return RelatedCharts()
         linked, _ = self.linked(state, patient)
         possible = {did for possible_match in own.possible_charts for did in self.linked(state, possible_match)[0]}
-        undiscovered = own.to_ask - own.discovered_at if is_unclaimed(state, patient) else frozenset()
+        undiscovered = own.to_ask - own.discovered_at if is_unclaimed_patient(state, patient) else frozenset()
         return RelatedCharts(tuple(linked[1:]), tuple(possible - {*linked}), own.unanswered | undiscovered, own.moved)
 
     def restricting_charts(self, state: StateReader, patient: bytes) -> tuple[bytes, ...]:
@@ -334,7 +334,7 @@ def copy_predecessor_relations(old: DataKeyStore, own: DataKeyStore) -> None:
     files = ChartRelationStore(own)
     for patient, theirs in ChartRelationStore(old).all():
 
-        def joined(known: ChartRelations, theirs: ChartRelations = theirs) -> ChartRelations:
+        def joined(known: StoredChartRelations, theirs: StoredChartRelations = theirs) -> StoredChartRelations:
             more = {
                 name: tuple(dict.fromkeys((*getattr(known, name), *getattr(theirs, name))))
                 for name in ("links", "namesakes", "separated", "moved")

@@ -27,7 +27,7 @@ from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, Patient, former_hospitals, is_member_or_successor
 from node.ledger.contracts.people import LINKS
 from node.ledger.contracts.record_state import load_holders, serving_members
-from node.ledger.contracts.signers import active_member_names, load_signing_keys
+from node.ledger.contracts.signers import active_members_or_successors, load_signing_keys
 from node.ledger.views.people import all_patients
 from node.ledger.views.rendering import walk_linked_list
 
@@ -51,7 +51,7 @@ LINKS_SERVICE: PeerRpcMethod[ChartLinkNotice, bool] = PeerRpcMethod(
 """The response says whether the links are stored."""
 
 
-class ChartLinkNotifier(PersistentPatientWorker):
+class ChartLinkExchange(PersistentPatientWorker):
     """Decrypts the links of this hospital's patients, passes them on, and stores those of other hospitals."""
 
     name = "link_notices"
@@ -170,7 +170,7 @@ def _holders_to_tell(state: StateReader, charts: Sequence[bytes]) -> set[str]:
     excluding, members = {did for did in people if has_active_exclusion(state, did)}, set[str]()
     for did, person in people.items():
         if excluding - {did}:
-            members.update(active_member_names((person.member, *CUSTODIANS.get(state, did)), state))
+            members.update(active_members_or_successors((person.member, *CUSTODIANS.get(state, did)), state))
             for record, entry in walk_linked_list(person.newest_record, partial(RECORDS.get, state), _ALL):
                 members.update(serving_members(state, load_holders(state, record, entry)))
     return members

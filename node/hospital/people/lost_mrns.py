@@ -20,7 +20,7 @@ from node.hospital.people.linked_charts import ChartRelationStore, has_active_ex
 from node.hospital.people.mrn_index import MrnIndex, load_patient_value
 from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import is_member_or_successor
-from node.ledger.contracts.signers import is_unclaimed
+from node.ledger.contracts.signers import is_unclaimed_patient
 from node.ledger.views.people import all_patients
 
 _NAME = b"patients with lost MRNs"
@@ -122,7 +122,7 @@ class ChartsMissingMrnScanner(SingleJobWorker):
         """An older patient may have come to the desk after the backup. That matters if they have an exclusion."""
         state, member = self._context.state, self._context.member
         for did, patient in all_patients(self._context.ledger):
-            is_own = is_member_or_successor(member, patient.member, state) and not is_unclaimed(state, did)
+            is_own = is_member_or_successor(member, patient.member, state) and not is_unclaimed_patient(state, did)
             lacks_mrn = is_own and not self._store.has_mrn(did)
             if lacks_mrn and (has_active_exclusion(state, did) or not self._is_older(did, backup_ms)):
                 yield did

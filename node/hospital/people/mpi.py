@@ -171,7 +171,7 @@ class EndTreatmentEffect(NamedTuple):
     has_died: bool
 
 
-class RematchChart(NamedTuple):
+class RematchChartEffect(NamedTuple):
     """Compare a chart with other hospitals' again. If it ``was_held``, also copy it from the EHR again."""
 
     chart: bytes
@@ -203,7 +203,7 @@ class LinkCharts(NamedTuple):
     grade: LinkGrade
 
 
-class SeparateMrns(NamedTuple):
+class UnmergeMrns(NamedTuple):
     """Take back the restrictions and the records that two MRNs have got from each other."""
 
     one: str
@@ -212,7 +212,13 @@ class SeparateMrns(NamedTuple):
 
 
 IndexEffect = (
-    StartTreatmentEffect | EndTreatmentEffect | RematchChart | CopyRestrictions | AttachMrn | LinkCharts | SeparateMrns
+    StartTreatmentEffect
+    | EndTreatmentEffect
+    | RematchChartEffect
+    | CopyRestrictions
+    | AttachMrn
+    | LinkCharts
+    | UnmergeMrns
 )
 
 
@@ -322,7 +328,7 @@ def _release_mrn(entry: MpiEntry, *, has_changed: bool = False) -> MpiTransition
     if hold and hold.admission:
         effects.append(StartTreatmentEffect(PatientAdmitted(entry.mrn, hold.admission)))
     if entry.chart and (hold or has_changed):
-        effects.append(RematchChart(entry.chart, was_held=hold is not None))
+        effects.append(RematchChartEffect(entry.chart, was_held=hold is not None))
     return MpiTransition((entry.changed(hold=None),), tuple(effects))
 
 
@@ -356,7 +362,7 @@ def _relate_mrns(survivor: MpiEntry, duplicate: MpiEntry, event: MrnRelationRepo
         entry.changed(linked_s=entry.state.linked_s | {other: max(newest_s, event.event_s)}) for entry, other in pairs
     )
     if event.how == "unlink":
-        return MpiTransition((survivor, duplicate), (SeparateMrns(survivor.mrn, duplicate.mrn, event.misfits),))
+        return MpiTransition((survivor, duplicate), (UnmergeMrns(survivor.mrn, duplicate.mrn, event.misfits),))
     traits = compare_traits(survivor.state.baseline, duplicate.state.baseline)
     if event.how == "link" and not (traits.get("given name") and traits.get("birth date") and all(traits.values())):
         # Some EHRs link a mother with her baby, or twins.

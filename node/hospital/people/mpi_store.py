@@ -43,7 +43,7 @@ from node.hospital.people.mpi import (
 from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex, load_patient_value
 from node.hospital.people.unclaimed import PatientRegistrar
 from node.hospital.vault.data_keys import DataKeyStore
-from node.ledger.contracts.signers import is_unclaimed
+from node.ledger.contracts.signers import is_unclaimed_patient
 
 MRN_TYPE = {"coding": [{"code": "MR"}]}
 """The type of an Identifier that is some hospital's MRN."""
@@ -98,7 +98,7 @@ class MpiStore:
         return MpiEntry(
             mrn=mrn,
             chart=chart,
-            has_key=chart is not None and not is_unclaimed(self._context.state, chart),
+            has_key=chart is not None and not is_unclaimed_patient(self._context.state, chart),
             may_store=not self.registrar.is_forgotten([mrn]) and (known is not None or self._may_register(mrn)),
             person=person,
             state=self.state_of(mrn) or MrnState(baseline=NOBODY if is_alias else fill_missing_traits(NOBODY, real)),

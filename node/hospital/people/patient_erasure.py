@@ -34,7 +34,7 @@ from node.hospital.people.mrn_index import ChangeAttribution, MrnIndex, MrnMoveI
 from node.hospital.people.protections import PatientProtections, ProtectionFlag
 from node.hospital.people.search_log import PatientSearchLog, SearchLogEntry
 from node.hospital.people.tombstone_exchange import MEMBER_BYTES_MAX, TombstoneExchange
-from node.hospital.people.unclaimed import ChartOptOut, ChartOptOutStore
+from node.hospital.people.unclaimed import ChartOptOutStore, RegistrationOptOut
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.tombstones import TombstoneFile, tombstone_id
@@ -62,8 +62,8 @@ class Tombstone(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
     """What was erased about whom, and when. ``numbers`` are MRNs. ``did`` is empty without a key.
 
     ``by`` says who has recorded an objection, or which label or field has protected the patient. A ``namesake``
-    (possible match) has the other chart's DID in place of an MRN. ``origin`` is as in ``ChartOptOut``, or the chart
-    that a ``move`` has left.
+    (possible match) has the other chart's DID in place of an MRN. ``origin`` is as in ``RegistrationOptOut``, or the
+    chart that a ``move`` has left.
     """
 
     subject: TombstoneKind
@@ -230,11 +230,11 @@ class _Eraser:
         ]
 
     def _merge_objections(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
-        found = {subject: list[ChartOptOut]() for subject in _OF_OBJECTIONS}
+        found = {subject: list[RegistrationOptOut]() for subject in _OF_OBJECTIONS}
         for each in tombstones:
             if each.subject in found:
                 cause = ChangeAttribution(each.time_ms, each.by, "")
-                found[each.subject] += [ChartOptOut(mrn, cause, each.origin) for mrn in each.numbers]
+                found[each.subject] += [RegistrationOptOut(mrn, cause, each.origin) for mrn in each.numbers]
                 self.newest_objection_ms = max(self.newest_objection_ms, each.time_ms)
         lacking = self._objections.merge(found["objection"], found["withdrawal"])
         self.newest_objection_ms = max([self.newest_objection_ms, *(each.cause.time_ms for each in lacking)])

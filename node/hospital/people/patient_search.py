@@ -39,13 +39,13 @@ from node.ledger.contracts.entries import (
     MEMBERS,
     PEOPLE,
     Practitioner,
-    current_member_name,
     is_member_or_successor,
+    latest_successor_or_self,
 )
 from node.ledger.contracts.people import has_enrolled_practitioners
-from node.ledger.contracts.signers import DELEGATES, enrolment_refusal_code, is_unclaimed, may_act_for_patient
+from node.ledger.contracts.signers import DELEGATES, enrolment_refusal_code, is_unclaimed_patient, may_act_for_patient
 from node.ledger.contracts.treatment import TREATING
-from node.ledger.views.access import PractitionerAccess
+from node.ledger.views.access import PractitionerChartRights
 
 log = logging.getLogger("caretrace.custody")
 
@@ -329,7 +329,7 @@ class PatientSearch:
         for did in patients:
             sponsor = PEOPLE.get(state, did)
             names = (*CUSTODIANS.get(state, did), sponsor.member if sponsor else self._context.member)
-            for member in {current_member_name(name, state) for name in names} - {self._context.member}:
+            for member in {latest_successor_or_self(name, state) for name in names} - {self._context.member}:
                 wanted[member].append(did)
         height = self._context.ledger.head.header.height
         return {to: _Request(who, height, "", "", tuple(dids)) for to, dids in wanted.items()}
@@ -397,23 +397,23 @@ class PatientSearch:
         assert isinstance(person, Practitioner), "the caller has checked the practitioner"
         return {each for each in patients if self._treats(state, who, person, each, now_ms)}
 
-    def _access(self, who: bytes, patient: bytes) -> PractitionerAccess:
+    def _access(self, who: bytes, patient: bytes) -> PractitionerChartRights:
         person = PEOPLE.get(self._context.state, who)
         assert isinstance(person, Practitioner), "the caller has checked the practitioner"
-        return PractitionerAccess(self._context.state, who, person, patient, self._context.wall_ms())
+        return PractitionerChartRights(self._context.state, who, person, patient, self._context.wall_ms())
 
     def _treated_now(self, who: bytes, patients: Iterable[bytes]) -> set[bytes]:
         """Like ``_treated``, without the emergencies that have ended or that an exclusion forbids."""
         treated = self._treated(who, patients)
         return {each for each in treated if self._access(who, each).is_treating(*self._other_accesses(who, each))}
 
-    def _other_accesses(self, who: bytes, patient: bytes) -> list[PractitionerAccess]:
+    def _other_accesses(self, who: bytes, patient: bytes) -> list[PractitionerChartRights]:
         return [self._access(who, each) for each in self._restricting_charts(self._context.state, patient)]
 
     def _can_answer_requests(self, patient: bytes) -> bool:
         """Tell whether a patient has a key, or a guardian who may consent."""
         state, now_s = self._context.state, self._context.now_s()
-        return not is_unclaimed(state, patient) or any(
+        return not is_unclaimed_patient(state, patient) or any(
             may_act_for_patient(state, patient, each, "consent", now_s) for each in DELEGATES.get(state, patient)
         )
 

@@ -19,7 +19,7 @@ from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker, run_jobs_concurrently
-from node.hospital.people.linked_charts import ChartRelations, ChartRelationStore, PendingMatchSearch
+from node.hospital.people.linked_charts import ChartRelationStore, PendingEmergencyMatchSearch, StoredChartRelations
 from node.hospital.people.patient_search import (
     FOUND_MAX,
     REQUEST_TIMEOUT_S,
@@ -30,7 +30,7 @@ from node.hospital.people.patient_search import (
 )
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import PEOPLE, Patient, is_member_or_successor
-from node.ledger.contracts.signers import active_member_name, is_unclaimed
+from node.ledger.contracts.signers import active_member_or_successor, is_unclaimed_patient
 from node.ledger.network.peers import NO_SUCH_SERVICE
 
 log = logging.getLogger("caretrace.custody")
@@ -110,14 +110,14 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
 
     async def on_emergency(self, query: PatientQuery, practitioner: bytes, found: Sequence[MatchedPatient]) -> None:
         """Store that the unclaimed charts among these must be compared, before the clinician learns of them."""
-        keyless = {each.did for each in found if each.did and is_unclaimed(self._context.state, each.did)}
+        keyless = {each.did for each in found if each.did and is_unclaimed_patient(self._context.state, each.did)}
         if not (keyless and query.name and query.birth_date):
             return
         typed, members = (
             PatientQuery("", query.name, query.birth_date),
             {self._context.member, *self._search.hospitals()},
         )
-        search = PendingMatchSearch(typed, practitioner, frozenset(members))
+        search = PendingEmergencyMatchSearch(typed, practitioner, frozenset(members))
 
         def note() -> list[bytes]:
             # A clinician's own hospital also shows patients who fit only by their family name.
@@ -154,7 +154,7 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
 
         async def tell(former: tuple[bytes, str]) -> bool:
             member, notice = (
-                active_member_name(former[1], context.state),
+                active_member_or_successor(former[1], context.state),
                 MrnMoveNotice(former[0], patient, context.ledger.head.height),
             )
             if member == context.member:
@@ -207,7 +207,7 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
         left = frozenset(await run_jobs_concurrently(search.members & members, ask))
         silent |= left
 
-        def settled(now: ChartRelations) -> ChartRelations:
+        def settled(now: StoredChartRelations) -> StoredChartRelations:
             return replace(now, search=replace(search, members=left) if left else None) if now.search == search else now
 
         await in_thread(self._relation_store.change, patient, settled)
@@ -246,7 +246,9 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
                 # Attack: a hospital looks up DIDs by name in this way, and the privacy officer does not see it.
                 await self._search.log_disclosure(peer, request.practitioner, query, found)
             await in_thread(self._record_possible_match, [each.did for each in found if each.did], peer, request.file)
-            for did in (each.did for each in found if each.did and not is_unclaimed(self._context.state, each.did)):
+            for did in (
+                each.did for each in found if each.did and not is_unclaimed_patient(self._context.state, each.did)
+            ):
                 if self.send_notice:
                     await self.send_notice(did, peer)
         except VaultError as error:
@@ -263,7 +265,7 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
         state = self._context.state
         person = PEOPLE.get(state, chart)
         for did in patients:
-            if is_unclaimed(state, did):
+            if is_unclaimed_patient(state, did):
                 if isinstance(person, Patient) and is_member_or_successor(member, person.member, state):
                     self._relation_store.add_source(did, chart)
             else:
@@ -272,7 +274,7 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
     async def notify_patient(self, patient: bytes, member: str) -> None:
         """Tell a patient that a member has an unclaimed chart that may be theirs. A repetition adds nothing."""
         await in_thread(self._log_once, patient, member)
-        if self.send_notice and not is_unclaimed(self._context.state, patient):
+        if self.send_notice and not is_unclaimed_patient(self._context.state, patient):
             await self.send_notice(patient, member)
 
     def _log_once(self, patient: bytes, member: str) -> None:
@@ -283,6 +285,6 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
             )
 
 
-def _with_response(member: str, charts: set[bytes], relations: ChartRelations) -> ChartRelations:
+def _with_response(member: str, charts: set[bytes], relations: StoredChartRelations) -> StoredChartRelations:
     possible_matches = tuple(dict.fromkeys((*relations.namesakes, *sorted(charts))))
     return replace(relations, namesakes=possible_matches, compared_by=relations.compared_by | {member})

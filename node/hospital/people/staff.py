@@ -32,8 +32,8 @@ from node.ledger.contracts.entries import (
     PEOPLE,
     STUDIES,
     Practitioner,
-    current_member_name,
     is_member_or_successor,
+    latest_successor_or_self,
 )
 
 LIST_BYTES_MAX = 4 << 20
@@ -150,7 +150,7 @@ class StaffListService(Worker[str]):
 
     def name_of(self, practitioner: bytes, member: str) -> str | None:
         """Return the name that the member which enrolled a practitioner, or its successor, gives them; or None."""
-        lists = (self._kept.get(each) for each in (current_member_name(member, self._context.state), member))
+        lists = (self._kept.get(each) for each in (latest_successor_or_self(member, self._context.state), member))
         return next((kept.names[practitioner] for kept in lists if kept and practitioner in kept.names), None)
 
     async def adopt(self, signed: bytes) -> None:

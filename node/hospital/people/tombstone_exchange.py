@@ -24,9 +24,9 @@ from node.hospital.vault.tombstones import (
     BUCKETS,
     DIGEST_BYTES,
     TombstoneFile,
+    bucket_digest_slice,
     bucket_of,
     bucket_start,
-    digest_slice,
     tombstone_id,
 )
 from node.ledger.contracts.entries import MEMBER_NAMES, is_member_or_successor
@@ -117,7 +117,9 @@ class TombstoneExchange(Worker[str]):
 
         def read_own(buckets: Sequence[int]) -> set[bytes]:
             stored = (
-                self._tombstone_file.in_bucket(member, each) for each in buckets if any(digests[digest_slice(each)])
+                self._tombstone_file.in_bucket(member, each)
+                for each in buckets
+                if any(digests[bucket_digest_slice(each)])
             )
             return {shared.setdefault(each, each) for bucket in stored for each in bucket}
 
@@ -150,7 +152,7 @@ class TombstoneExchange(Worker[str]):
             return () if response.summary == await in_thread(self._tombstone_file.summary, member) else range(BUCKETS)
         if theirs is None:
             return None
-        slices = map(digest_slice, range(BUCKETS) if theirs.content else ())
+        slices = map(bucket_digest_slice, range(BUCKETS) if theirs.content else ())
         return [bucket for bucket, at in enumerate(slices) if theirs.content[at] != digests[at]]
 
     @BUCKETS_SERVICE.handler

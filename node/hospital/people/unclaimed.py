@@ -51,7 +51,7 @@ from node.ledger.contracts.consent import is_chart_closed_by_patient
 from node.ledger.contracts.entries import PEOPLE, AccessEntry, RecordEntry
 from node.ledger.contracts.people import was_registered_without_key
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.signers import is_unclaimed
+from node.ledger.contracts.signers import is_unclaimed_patient
 
 log = logging.getLogger("caretrace.custody")
 
@@ -85,7 +85,7 @@ class RegisteredChart(NamedTuple):
     is_new: bool
 
 
-class ChartOptOut(msgspec.Struct, frozen=True):
+class RegistrationOptOut(msgspec.Struct, frozen=True):
     """The patient with the MRN ``number`` opts out of an unclaimed chart.
 
     ``cause`` says who recorded that, and when. If a merge has copied the objection, ``origin`` is the normalised MRN of
@@ -96,7 +96,7 @@ class ChartOptOut(msgspec.Struct, frozen=True):
     cause: ChangeAttribution
     origin: str = ""
 
-    def ends(self, noted: "ChartOptOut") -> bool:
+    def ends(self, noted: "RegistrationOptOut") -> bool:
         """Tell whether this withdrawal ends an objection. One with an origin ends only what came from there."""
         is_later = self.cause.time_ms >= noted.cause.time_ms
         return is_later and self.origin in ("", noted.origin) and _may_be_same(self.number, noted.number)
@@ -131,29 +131,31 @@ class ChartOptOutStore:
         self._rows = data_keys.rows("objection")
         self._protections = PatientProtections(data_keys)
 
-    def find(self, mrns: Sequence[str]) -> ChartOptOut | None:
+    def find(self, mrns: Sequence[str]) -> RegistrationOptOut | None:
         """Return an objection of the patient with these MRNs."""
         found = (each for mrn in mrns for each in self._near(mrn) if _may_be_same(mrn, each.number))
         return next(found, None)
 
-    def for_chart(self, state: StateReader, did: bytes, mrns: Sequence[str]) -> ChartOptOut | None:
+    def for_chart(self, state: StateReader, did: bytes, mrns: Sequence[str]) -> RegistrationOptOut | None:
         """Return the objection to a chart with these MRNs. It began without a key, or replaces one that did."""
         may_have_one = was_registered_without_key(state, did) or self._protections.has_moved_objection(mrns)
         return self.find(mrns) if may_have_one else None
 
-    def add(self, objection: ChartOptOut) -> None:
+    def add(self, objection: RegistrationOptOut) -> None:
         """Store an objection. If the MRN has one, the earlier one stays."""
         with self._changing:
             near = self._near(objection.number)
             if all(each.number != objection.number for each in near):
                 self._rows.put(self._name(objection.number), msgspec.msgpack.encode([*near, objection]))
 
-    def merge(self, noted: Sequence[ChartOptOut], withdrawals: Sequence[ChartOptOut]) -> list[ChartOptOut]:
+    def merge(
+        self, noted: Sequence[RegistrationOptOut], withdrawals: Sequence[RegistrationOptOut]
+    ) -> list[RegistrationOptOut]:
         """Store the ``noted`` objections, and remove those with a later withdrawal. Return the others that it has.
 
         The order in which they have arrived does not matter.
         """
-        ends, rows = defaultdict[str, list[ChartOptOut]](list), defaultdict[str, list[ChartOptOut]](list)
+        ends, rows = defaultdict[str, list[RegistrationOptOut]](list), defaultdict[str, list[RegistrationOptOut]](list)
         for each in withdrawals:
             ends[normalise_mrn(each.number)].append(each)
         with self._changing:
@@ -173,14 +175,16 @@ class ChartOptOutStore:
                     self._rows.remove(self._name(plain))
         return [*{each for row in rows.values() for each in row} - {*noted}]
 
-    def all(self) -> list[ChartOptOut]:
+    def all(self) -> list[RegistrationOptOut]:
         """Return all objections, the newest first."""
-        found = (each for _, row in self._rows.items() for each in msgspec.msgpack.decode(row, type=list[ChartOptOut]))
+        found = (
+            each for _, row in self._rows.items() for each in msgspec.msgpack.decode(row, type=list[RegistrationOptOut])
+        )
         return sorted(found, key=lambda each: -each.cause.time_ms)
 
-    def _near(self, mrn: str) -> list[ChartOptOut]:
+    def _near(self, mrn: str) -> list[RegistrationOptOut]:
         row = self._rows.get(self._name(mrn))
-        return msgspec.msgpack.decode(row, type=list[ChartOptOut]) if row else []
+        return msgspec.msgpack.decode(row, type=list[RegistrationOptOut]) if row else []
 
     def _name(self, mrn: str) -> bytes:
         return self._digest(normalise_mrn(mrn)).encode()
@@ -386,7 +390,7 @@ class PatientRegistrar:
         return policy == "open" and not await self.has_objected(did)
 
     def _is_hidden(self, did: bytes) -> bool:
-        is_keyless = is_unclaimed(self._context.state, did)
+        is_keyless = is_unclaimed_patient(self._context.state, did)
         return is_keyless and self.protections.policy_for(self._mrn_index.mrns_of(did)) == "closed"
 
     def is_forgotten(self, mrns: Sequence[str]) -> bool:
@@ -417,7 +421,7 @@ class PatientRegistrar:
             return False
         if not (
             isinstance(arguments, StartRecovery | ConfirmRecovery)
-            or is_unclaimed(self._context.state, arguments.patient)
+            or is_unclaimed_patient(self._context.state, arguments.patient)
         ):
             return False
         checks, since_ms = await in_thread(self.checks.of, arguments.patient), self._context.wall_ms() - CHECK_LASTS_MS
@@ -540,7 +544,7 @@ class PatientRegistrar:
         """
         seeds, state = self._derive_seeds(_first_mrn(mrns), person), self._context.state
         for seed in seeds:
-            if is_unclaimed(state, did := public_key_of(seed)) and not self._mrn_index.mrns_of(did):
+            if is_unclaimed_patient(state, did := public_key_of(seed)) and not self._mrn_index.mrns_of(did):
                 return seed
         return seeds[0] if PEOPLE.get(state, public_key_of(seeds[0])) is None else None
 

@@ -31,11 +31,11 @@ from node.ledger.contracts.entries import (
     PEOPLE,
     RECORDS,
     are_same_member,
-    current_member_name,
     former_hospitals,
+    latest_successor_or_self,
 )
 from node.ledger.contracts.record_state import load_versions
-from node.ledger.contracts.signers import active_member_names
+from node.ledger.contracts.signers import active_members_or_successors
 
 log = logging.getLogger("caretrace.custody")
 
@@ -197,7 +197,9 @@ class ChartHolds(Worker[str]):
     def _others(self) -> tuple[str, ...]:
         state = self._context.state
         return tuple(
-            name for name in active_member_names(MEMBER_NAMES.get(state), state) if name != self._context.member
+            name
+            for name in active_members_or_successors(MEMBER_NAMES.get(state), state)
+            if name != self._context.member
         )
 
     # --- The exchange -------------------------------------------------------------------------------------------------
@@ -268,7 +270,7 @@ class ChartHolds(Worker[str]):
     def _page(self, peer: str, after: bytes) -> tuple[SignedHold, ...]:
         state, pair = self._context.state, (peer, self._context.member)
         later = [each.signed for each in self._all() if each.signed.closure.subject > after]
-        wanted = [each for each in later if current_member_name(each.closure.member, state) in pair]
+        wanted = [each for each in later if latest_successor_or_self(each.closure.member, state) in pair]
         subjects = set(nsmallest(PAGE_LENGTH, {each.closure.subject for each in wanted}))
         return tuple(each for each in wanted if each.closure.subject in subjects)
 

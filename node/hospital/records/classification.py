@@ -29,7 +29,7 @@ from node.hospital.records.held_records import (
     HeldRecords,
     RecordCategoriesAndDates,
     format_record_date,
-    read_record_details,
+    read_record_categories_and_dates,
 )
 from node.hospital.records.label_tags import decode_label_tags
 from node.hospital.records.uploads import RecordMetadata
@@ -270,7 +270,7 @@ class ClassificationReviewer:
         if resource is None:
             return None
         location = self._data_keys.locate(record, entry.pointer, entry.commitment)
-        stored = read_record_details(entry, location)
+        stored = read_record_categories_and_dates(entry, location)
         denied = tuple(dict.fromkeys((*self.denied.find(record), *not_about)))
         stated = tuple(category for category in stored.categories if category not in {*unstated, *denied})
         is_unrecognised = stated == (UNRECOGNISED,)

@@ -27,14 +27,14 @@ from node.hospital.records.conversion_planner import (
     read_row_unless_damaged,
 )
 from node.hospital.records.derivation_table import ConversionRoleFlags, DerivationTable, SourceConversionState
-from node.hospital.records.erasure import destroy_record, is_destroyed_at
+from node.hospital.records.erasure import destroy_record, has_member_confirmed_destruction
 from node.hospital.records.ingest import IngestService
 from node.hospital.records.ingest_executor import COMMIT_S, IngestExecutor
 from node.hospital.records.ingest_planner import (
-    DeliveredContent,
     IngestEntryError,
     IngestError,
     IngestErrorKind,
+    IngestItem,
     with_labels,
 )
 from node.hospital.records.ingest_request import IngestComponents
@@ -131,13 +131,13 @@ class RecordConverter:
             )
         return plan.others
 
-    def _classify_fact(self, delivery: DeliveredContent) -> DeliveredContent:
+    def _classify_fact(self, delivery: IngestItem) -> IngestItem:
         """Classify what the sender has said. The ids and references that the node has added have no topic."""
         said = {name: each for name, each in (delivery.resource or {}).items() if name not in _ADDED_ELEMENTS}
         return replace(self._ingest.classify(replace(delivery, resource=said)), resource=delivery.resource)
 
     async def _deliver(
-        self, plan: ConversionPlan, deliveries: Sequence[DeliveredContent]
+        self, plan: ConversionPlan, deliveries: Sequence[IngestItem]
     ) -> list[tuple[str, UploadedRecord | None]]:
         try:
             results = await self._ingest.ingest_derived(deliveries)
@@ -258,7 +258,7 @@ class ConversionWorker(PersistentPatientWorker):
         try:
             async with self._slots:
                 # A restored store has the keys again.
-                is_destroyed = is_destroyed_at(self._context.state, self._context.member, version)
+                is_destroyed = has_member_confirmed_destruction(self._context.state, self._context.member, version)
                 if is_destroyed and not await self.destroy_derived(version):
                     return False
                 row = await self._converter.convert(version)
@@ -290,7 +290,9 @@ class ConversionWorker(PersistentPatientWorker):
         def is_gone(original: bytes) -> bool:
             is_keyless = self._components.fact_store.is_erased(original) and not self._data_keys.has(original)
             return (
-                original == erased or is_keyless or is_destroyed_at(self._context.state, self._context.member, original)
+                original == erased
+                or is_keyless
+                or has_member_confirmed_destruction(self._context.state, self._context.member, original)
             )
 
         for each in self._converter.derived_versions(erased):

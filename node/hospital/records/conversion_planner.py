@@ -21,7 +21,7 @@ from node.formats.analysis.identity_keys import (
     new_content_hasher,
 )
 from node.formats.analysis.sensitive_topics import GENETICS
-from node.formats.conversion.facts import ClinicalFact, Conversion, ConversionGap, StatementStage
+from node.formats.conversion.facts import ClinicalFact, ClinicalFactStatus, Conversion, ConversionGap
 from node.formats.conversion.originals import assign_fact_ids, convert_cda_or_hl7v2, encode_resource, is_convertible
 from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, parse_resource, read_file_as_resource
@@ -29,12 +29,12 @@ from node.hospital.records.chart_view import IngestRecordLookup
 from node.hospital.records.classification import classify_with_metadata
 from node.hospital.records.derivation_rules import FactResolution, SourceFactStatement, resolve_fact_statements
 from node.hospital.records.derivation_table import (
+    ClinicalFactHistory,
     ConversionRoleFlags,
     DerivationTable,
-    FactHistory,
     SourceConversionState,
 )
-from node.hospital.records.ingest_planner import DeliveredContent
+from node.hospital.records.ingest_planner import IngestItem
 from node.hospital.records.ingest_request import EHR_SYSTEM, IMPORT, IngestComponents
 from node.hospital.records.record_identity import DERIVED_SYSTEM, DeliveryOptions, Pairing
 from node.hospital.records.uploads import RecordMetadata
@@ -66,7 +66,7 @@ class ConversionPlan:
     converted: SourceConversionState
     stated: list[str] = field(default_factory=list)
     records: dict[str, str] = field(default_factory=dict)
-    deliveries: list[DeliveredContent] = field(default_factory=list)
+    deliveries: list[IngestItem] = field(default_factory=list)
     withdrawals: dict[str, bool] = field(default_factory=dict)
     unlabelled: list[str] = field(default_factory=list)
     others: set[bytes] = field(default_factory=set)
@@ -111,10 +111,10 @@ class ConversionPlanner:
         self._rows = {first: self._plan.converted}
         self._labels = chart.topics(IdKind.RECORD.id(first)).all - NOT_STRICT - {GENETICS}
         self._denied = chart.denied(IdKind.RECORD.id(first))
-        self._histories = dict[str, FactHistory]()
-        self._stored = dict[str, FactHistory | None]()
+        self._histories = dict[str, ClinicalFactHistory]()
+        self._stored = dict[str, ClinicalFactHistory | None]()
         self._before = dict[str, FactResolution]()
-        self._contents = dict[tuple[str, str], DeliveredContent]()
+        self._contents = dict[tuple[str, str], IngestItem]()
 
     def plan(self) -> ConversionPlan | None:
         """Store the statements, and return the plan; None if the record is no original.
@@ -188,16 +188,16 @@ class ConversionPlanner:
 
     # --- Statements ---------------------------------------------------------------------------------------------------
 
-    def _open_history(self, name: str, sender: str) -> FactHistory:
+    def _open_history(self, name: str, sender: str) -> ClinicalFactHistory:
         """Load a fact's history, and retire what this original has said before."""
         if name not in self._histories:
             if name not in self._stored:
                 self._stored[name] = read_row_unless_damaged(self._table.find_history, name)
-            history = self._stored[name] or FactHistory(name, sender)
+            history = self._stored[name] or ClinicalFactHistory(name, sender)
             self._histories[name], self._before[name] = history, resolve_fact_statements(history.statements)
             for place, each in enumerate(history.statements):
                 # Erasing a correction must not bring the wrong value back.
-                if each.original in self._versions and not (self._is_erased and each.stage >= StatementStage.FINAL):
+                if each.original in self._versions and not (self._is_erased and each.stage >= ClinicalFactStatus.FINAL):
                     history.statements[place] = replace(each, is_current=False)
         return self._histories[name]
 
@@ -216,7 +216,9 @@ class ConversionPlanner:
                     names[fact] = same
                     taken.add(same)
                     delivery = self._build_delivery(conversion, fact, names)
-                elif fact.stage >= StatementStage.CORRECTED and self._fits_other_result(delivery.facts, sender, taken):
+                elif fact.stage >= ClinicalFactStatus.CORRECTED and self._fits_other_result(
+                    delivery.facts, sender, taken
+                ):
                     why = "a correction fits an earlier result of its order, but not that result's time; both are shown"
                     conversion.gaps.append(ConversionGap(fact.type, why))
                 elif fact.type == "MedicationRequest" and self._has_other_product(delivery.facts, sender, taken):
@@ -224,8 +226,8 @@ class ConversionPlanner:
                     conversion.gaps.append(ConversionGap(fact.type, why))
             history = self._open_history(names[fact], sender)
             statement = self._build_statement(conversion, fact, delivery.facts)
-            if fact.stage == StatementStage.PRELIMINARY and self._is_confirmed(history, statement):
-                fact.resource["status"], fact.stage = "final", StatementStage.FINAL
+            if fact.stage == ClinicalFactStatus.PRELIMINARY and self._is_confirmed(history, statement):
+                fact.resource["status"], fact.stage = "final", ClinicalFactStatus.FINAL
                 delivery = self._build_delivery(conversion, fact, names)
                 statement = self._build_statement(conversion, fact, delivery.facts)
             retired = replace(statement, is_current=False)
@@ -234,7 +236,7 @@ class ConversionPlanner:
             ]
             self._contents[history.name, statement.content] = delivery
 
-    def _is_confirmed(self, history: FactHistory, statement: SourceFactStatement) -> bool:
+    def _is_confirmed(self, history: ClinicalFactHistory, statement: SourceFactStatement) -> bool:
         resolution = resolve_fact_statements((*history.statements, statement))
         return resolution.is_confirmed and resolution.current == statement
 
@@ -251,11 +253,9 @@ class ConversionPlanner:
             sent_s=conversion.sent_s,
         )
 
-    def _build_delivery(
-        self, conversion: Conversion, fact: ClinicalFact, names: dict[ClinicalFact, str]
-    ) -> DeliveredContent:
+    def _build_delivery(self, conversion: Conversion, fact: ClinicalFact, names: dict[ClinicalFact, str]) -> IngestItem:
         patient, source = self._chart.patient, RECORD_URN + IdKind.RECORD.id(self._newest)
-        results = [{"reference": names[each]} for each in fact.results if each.stage < StatementStage.WITHDRAWN]
+        results = [{"reference": names[each]} for each in fact.results if each.stage < ClinicalFactStatus.WITHDRAWN]
         content = encode_resource(
             {
                 "resourceType": fact.type,
@@ -279,7 +279,7 @@ class ConversionPlanner:
         )
         known, unsourced = self._cache.keys_by_content, content.replace(source.encode(), b"", 1)
         keys = known[unsourced] = known.get(unsourced) or deduplication_keys_of(resource, DERIVED_SYSTEM)
-        return DeliveredContent(
+        return IngestItem(
             content=content, resource=resource, facts=keys, about=about, pairing=Pairing(), is_unclassified=True
         )
 
@@ -331,7 +331,7 @@ class ConversionPlanner:
         for each in now.misfiled:
             self._row_of(each).misfiled.add(name)
 
-    def _reconcile(self, history: FactHistory, resolution: FactResolution) -> None:
+    def _reconcile(self, history: ClinicalFactHistory, resolution: FactResolution) -> None:
         """Plan what makes a fact's record show the statement that counts."""
         record, current, is_erased = (
             self._chart.named(history.name),
@@ -361,7 +361,7 @@ class ConversionPlanner:
                 self._plan.deliveries.append(replace(delivery, how=how))
             elif has_labels and not has_labels.isdisjoint(self._denied):
                 self._plan.unlabelled.append(record)
-        elif not is_shown or (resolution.is_confirmed and current.stage == StatementStage.PRELIMINARY):
+        elif not is_shown or (resolution.is_confirmed and current.stage == ClinicalFactStatus.PRELIMINARY):
             for other in sorted(each for each in stating if not is_erased(each))[:1]:
                 self._row_of(other).is_done = False
                 self._plan.others.add(load_versions(self._state, other)[0])

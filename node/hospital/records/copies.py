@@ -39,14 +39,20 @@ from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.records.derivation_table import ConversionRoleFlags, DerivationTable
 from node.hospital.records.erasure import destroy_record
-from node.hospital.records.held_records import ALL_READ, PartLinkService
+from node.hospital.records.held_records import ALL_READ, WholePartLinkService
 from node.hospital.records.key_release import KeyReleaseService
 from node.hospital.records.release_policy import DENIED, refusal_message
 from node.hospital.vault.data_keys import DataKey, DataKeyStore
 from node.hospital.vault.errors import BlobNotFoundError, VaultError
 from node.hospital.vault.vault import Vault
-from node.ledger.contracts.entries import MEMBERS, RECORDS, RecordEntry, current_member_name, is_member_or_successor
-from node.ledger.contracts.record import may_have_copy, must_destroy_copy
+from node.ledger.contracts.entries import (
+    MEMBERS,
+    RECORDS,
+    RecordEntry,
+    is_member_or_successor,
+    latest_successor_or_self,
+)
+from node.ledger.contracts.record import is_copy_permitted, must_destroy_copy
 from node.ledger.contracts.record_state import load_holders, members_with_valid_copy, serving_members
 
 log = logging.getLogger("caretrace.custody")
@@ -207,7 +213,7 @@ class RecordCopyService:
         key_releases: KeyReleaseService,
         vault: Vault,
         data_keys: DataKeyStore,
-        wholes: PartLinkService,
+        wholes: WholePartLinkService,
     ) -> None:
         """Send copies from ``vault`` and ``data_keys``, and store fetched copies there."""
         self._context = context
@@ -271,14 +277,14 @@ class RecordCopyService:
 
     def _tell_role(self, peer: str, record: bytes) -> CiphertextChunk:
         state, entry = self._context.state, RECORDS.get(self._context.state, record)
-        is_permitted = entry is not None and may_have_copy(state, peer, record, entry, self._context.now_s())
+        is_permitted = entry is not None and is_copy_permitted(state, peer, record, entry, self._context.now_s())
         is_derived = is_permitted and ConversionRoleFlags.DERIVED in DerivationTable(self._data_keys).role_of(entry)
         return _IS_DERIVED if is_derived else CiphertextChunk(0, b"")
 
     async def is_derived_elsewhere(self, record: bytes) -> bool:
         """Tell whether another member says that its record is derived, and so gives no copy. False if it is silent."""
         context, entry = self._context, RECORDS.get(self._context.state, record)
-        if entry is None or (custodian := current_member_name(entry.custodian, context.state)) == context.member:
+        if entry is None or (custodian := latest_successor_or_self(entry.custodian, context.state)) == context.member:
             return False
         request = RecordCopyRequest(record, context.ledger.head.header.height, ROLE_OFFSET)
         return await COPY_SERVICE.try_request(context.peers, custodian, request, ROLE_TIMEOUT_S) == _IS_DERIVED

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from node.formats.conversion.facts import StatementStage
+from node.formats.conversion.facts import ClinicalFactStatus
 
 
 class SourceFactStatement(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
@@ -20,7 +20,7 @@ class SourceFactStatement(msgspec.Struct, frozen=True, array_like=True, kw_only=
     original: bytes
     content: str
     value: str
-    stage: StatementStage
+    stage: ClinicalFactStatus
     issued_s: int
     sent_s: int
     is_current: bool = True
@@ -53,17 +53,17 @@ def resolve_fact_statements(statements: Iterable[SourceFactStatement]) -> FactRe
     ordered = sorted((each for each in statements if each.is_current), key=lambda each: each.rank)
     current, disputed, is_confirmed, wrong_count = None, set[bytes](), False, 0
     for count, each in enumerate(ordered, 1):
-        wrong_count = count if each.stage == StatementStage.WRONG_PATIENT else wrong_count
-        if each.stage == StatementStage.CONFIRMED:
+        wrong_count = count if each.stage == ClinicalFactStatus.WRONG_PATIENT else wrong_count
+        if each.stage == ClinicalFactStatus.CONFIRMED:
             is_confirmed = True
         elif current is None or _replaces(each, current):
-            is_settled = each.stage != StatementStage.FINAL and not (current and each.rank == current.rank)
+            is_settled = each.stage != ClinicalFactStatus.FINAL and not (current and each.rank == current.rank)
             current, is_confirmed, disputed = each, False, set() if is_settled else disputed
-        elif each.stage >= min(current.stage, StatementStage.STATED) and _differ(each, current):
+        elif each.stage >= min(current.stage, ClinicalFactStatus.STATED) and _differ(each, current):
             disputed.add(each.original)
     if current is None:  # The value that they confirm has not arrived.
         disputed = {each.original for each in ordered}
-    is_result = current is not None and current.stage >= StatementStage.FINAL
+    is_result = current is not None and current.stage >= ClinicalFactStatus.FINAL
     outdated = {each.original for each in ordered if current and is_result and each.value not in ("", current.value)}
     misfiled = frozenset(each.original for each in ordered[:wrong_count])
     return FactResolution(current, frozenset(disputed), frozenset(outdated - disputed), misfiled, is_confirmed)
@@ -77,14 +77,14 @@ def _replaces(later: SourceFactStatement, current: SourceFactStatement) -> bool:
     if later.rank == current.rank:
         return later.content == current.content
     if (
-        later.stage >= StatementStage.CORRECTED
-        or current.stage >= StatementStage.WITHDRAWN
-        or current.stage == StatementStage.PRELIMINARY
+        later.stage >= ClinicalFactStatus.CORRECTED
+        or current.stage >= ClinicalFactStatus.WITHDRAWN
+        or current.stage == ClinicalFactStatus.PRELIMINARY
     ):
         return True
-    if later.stage == StatementStage.PRELIMINARY:
+    if later.stage == ClinicalFactStatus.PRELIMINARY:
         return False
-    if current.stage == StatementStage.STATED or not current.value:
+    if current.stage == ClinicalFactStatus.STATED or not current.value:
         return True
     # Only a correction changes a final value.
     return later.stage == current.stage and later.value == current.value

@@ -43,7 +43,7 @@ class ConversionRoleFlags(IntFlag):
 _ROLE_BITS = int(ConversionRoleFlags.LABELLED | ConversionRoleFlags.ORIGINAL | ConversionRoleFlags.DERIVED)
 
 
-class FactHistory(msgspec.Struct, array_like=True):
+class ClinicalFactHistory(msgspec.Struct, array_like=True):
     """All statements about one fact, in the order of arrival. ``name`` is ``Type/id``, and ``sender`` a digest."""
 
     name: str
@@ -121,16 +121,16 @@ class DerivationTable:
         """Replace the conversion of a record."""
         self._data_keys.put_value(_ORIGINAL + first, msgspec.msgpack.encode(converted))
 
-    def find_history(self, name: str) -> FactHistory | None:
+    def find_history(self, name: str) -> ClinicalFactHistory | None:
         """Return the statements about a fact; None if there are none."""
         return self.find_history_by_digest(self._data_keys.digest(name))
 
-    def find_history_by_digest(self, digest: str) -> FactHistory | None:
+    def find_history_by_digest(self, digest: str) -> ClinicalFactHistory | None:
         """Do the same for a name as a record's stored identity keys have it."""
         stored = self._data_keys.get_value(_HISTORY + digest.encode())
-        return msgspec.msgpack.decode(stored, type=FactHistory) if stored else None
+        return msgspec.msgpack.decode(stored, type=ClinicalFactHistory) if stored else None
 
-    def store_history(self, *histories: FactHistory) -> None:
+    def store_history(self, *histories: ClinicalFactHistory) -> None:
         """Replace the statements about some facts."""
         if histories:
             self._mark_store()
@@ -175,7 +175,7 @@ class DerivationTable:
         """Note that a derived version is destroyed on purpose."""
         self._data_keys.put_value(_TOMBSTONE + version, b"\x01")
 
-    def histories_of(self, first: bytes) -> Iterator[FactHistory]:
+    def histories_of(self, first: bytes) -> Iterator[ClinicalFactHistory]:
         """Yield the history of each fact that an original has stated."""
         converted = self.find_original(first)
         return filter(None, map(self.find_history, sorted(converted.facts) if converted else ()))

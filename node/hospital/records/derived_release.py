@@ -13,7 +13,7 @@ from node.hospital.records.derivation_table import (
     is_erasure_requested,
     iter_chart_versions,
 )
-from node.hospital.records.held_records import AccessFactsReader, explicitly_denied_record_ids
+from node.hospital.records.held_records import OffLedgerRecordFactsReader, explicitly_denied_record_ids
 from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import RECORDS, RecordEntry, is_member_or_successor
 from node.ledger.contracts.policy import RecordFacts
@@ -51,7 +51,7 @@ class DerivedRestrictionReader:
         """``is_misfiled`` tells whether a version is in another patient's chart."""
         self._state, self._member, self._table = state, member, DerivationTable(data_keys)
         self._is_misfiled, self._converted = cache(is_misfiled), cache(self._table.find_original)
-        self._known = cache(AccessFactsReader(state, data_keys, member).known)
+        self._known = cache(OffLedgerRecordFactsReader(state, data_keys, member).known)
         self._hides_facts = dict[bytes, bool]()
 
     def limits_of(self, record: bytes, entry: RecordEntry, facts: RecordFacts) -> DerivedRecordRestrictions:

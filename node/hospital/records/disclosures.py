@@ -31,7 +31,11 @@ from node.hospital.records.read_messages import (
 from node.ledger.contracts.entries import PEOPLE, is_member_or_successor
 from node.ledger.contracts.rule import ContractError, StateOverlay
 from node.ledger.contracts.signers import load_key_owner
-from node.ledger.execution.includable import AdmissionError, admit_transaction, check_method
+from node.ledger.execution.includable import (
+    AdmissionError,
+    check_method_in_protocol_version,
+    decode_includable_transaction,
+)
 from node.ledger.views.access import predict_refused_reads
 from node.ledger.views.disclosure import Disclosure, load_disclosure
 
@@ -92,8 +96,8 @@ class DisclosureService:
         context, custodian = self._context, self._context.custodian
         envelope = encode_envelope(request.body, (request.signature, sign_body(request.body, custodian.service_seed)))
         try:
-            transaction = admit_transaction(envelope, custodian.chain_id, context.now_s(), verify=True)
-            check_method(transaction, context.state)
+            transaction = decode_includable_transaction(envelope, custodian.chain_id, context.now_s(), verify=True)
+            check_method_in_protocol_version(transaction, context.state)
         except AdmissionError as error:
             raise ReleaseRefusedError(error.code, error.detail) from None
         # Attack: a peer has this member's service key sign another transaction, such as an enrolment.

@@ -27,7 +27,7 @@ from caretrace.protocol.transaction import calls_of, derived_id
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, Worker
-from node.hospital.records.held_records import AccessFactsReader
+from node.hospital.records.held_records import OffLedgerRecordFactsReader
 from node.hospital.records.search_index import erase_search_index
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import BlobNotFoundError, DataKeyDamagedError, DiskMissingError, VaultUnreachableError
@@ -84,7 +84,7 @@ class HeldCopies(Protocol):
         """Tell whether no other holder confirms that it has the record. ``silent`` collects those that are offline."""
 
 
-def is_destroyed_at(state: StateReader, member: str, record: bytes) -> bool:
+def has_member_confirmed_destruction(state: StateReader, member: str, record: bytes) -> bool:
     """Tell whether a member has confirmed on the ledger that it has destroyed a record."""
     entry = RECORDS.get(state, record)
     own = holder_entries_of(state, load_holders(state, record, entry), member) if entry else ()
@@ -229,7 +229,7 @@ class RecordErasureWorker(Worker[bytes]):
     def _known(self, record: bytes) -> RecordFacts | None:
         with suppress(SealError):
             # A denial that might match the record's label blocks reads of the copy, but must not destroy it.
-            return replace(AccessFactsReader(self._ledger.state, self._data_keys).kept(record).facts, marks=())
+            return replace(OffLedgerRecordFactsReader(self._ledger.state, self._data_keys).kept(record).facts, marks=())
         return None
 
     async def _answer_all(self) -> bool:

@@ -9,9 +9,14 @@ from caretrace.protocol.transaction import Transaction, derived_id
 from node.hospital.member.context import MemberContext
 from node.ledger.contracts.entries import ACCESSES, PEOPLE, AccessEntry, Practitioner
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.registry import execute_rule
+from node.ledger.contracts.registry import execute_contract_rule
 from node.ledger.contracts.rule import ContractError, ExecutionContext, StateChanges, StateOverlay
-from node.ledger.execution.includable import AdmissionError, admit_transaction, check_method, check_payer
+from node.ledger.execution.includable import (
+    AdmissionError,
+    check_method_in_protocol_version,
+    check_payer,
+    decode_includable_transaction,
+)
 
 
 class ExpectedPermits(NamedTuple):
@@ -29,8 +34,8 @@ def predict_permits(context: MemberContext, state: StateReader, envelope: bytes)
     Attack: a member sends invented requests, so that the custodian pays for servings that the ledger refuses.
     """
     try:
-        request = admit_transaction(envelope, context.custodian.chain_id, context.now_s(), verify=True)
-        check_method(request, state)
+        request = decode_includable_transaction(envelope, context.custodian.chain_id, context.now_s(), verify=True)
+        check_method_in_protocol_version(request, state)
         check_payer(request, state)
     except AdmissionError:
         return None
@@ -75,4 +80,4 @@ def simulate_transaction(context: MemberContext, state: StateReader, request: Tr
         chain_id=context.custodian.chain_id,
         version=version_in_force(state),
     )
-    return execute_rule(call, state)
+    return execute_contract_rule(call, state)

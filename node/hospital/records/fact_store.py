@@ -32,7 +32,7 @@ from node.formats.analysis.classification import security_labels
 from node.formats.analysis.identity_keys import (
     RECORD_URN,
     DeduplicationKeys,
-    cda_id_queries,
+    cda_replacement_keys,
     deduplication_keys_of_content,
     encounter_identifier_queries,
     hash_identifying_texts,
@@ -197,7 +197,7 @@ class DeduplicationFactStore:
     def add_missing_names(self, version: bytes, resource: dict[str, Any]) -> None:
         """Add what earlier releases left out of a version's facts: its encounters' identifiers, and its CDA id."""
         stays = frozenset(map(self.data_keys.digest, encounter_identifier_queries(resource)))
-        names = frozenset(map(self.data_keys.digest, cda_id_queries(resource)))
+        names = frozenset(map(self.data_keys.digest, cda_replacement_keys(resource)))
         known = self.find(version) if stays or names else None
         if known and known.facts and not (stays <= known.facts.follows and names <= known.facts.names):
             facts = structs.replace(known.facts, follows=known.facts.follows | stays, names=known.facts.names | names)

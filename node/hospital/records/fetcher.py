@@ -40,9 +40,15 @@ from node.hospital.records.read_messages import (
 )
 from node.hospital.vault.errors import VaultUnreachableError
 from node.ledger.contracts.access_decisions import releasing_members
-from node.ledger.contracts.entries import ACCESSES, RECORDS, AccessEntry, current_member_name, is_member_or_successor
+from node.ledger.contracts.entries import (
+    ACCESSES,
+    RECORDS,
+    AccessEntry,
+    is_member_or_successor,
+    latest_successor_or_self,
+)
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.views.disclosure import Disclosure, StateWithDisclosures, load_disclosure
+from node.ledger.views.disclosure import Disclosure, StateWithDisclosurePermits, load_disclosure
 
 T = TypeVar("T")
 log = logging.getLogger("caretrace.custody")
@@ -96,7 +102,7 @@ class RecordFetcher:
         self._context = context
         self._own = own
         self._disclosures = disclosures
-        self._with_disclosures = StateWithDisclosures(context.ledger)
+        self._with_disclosures = StateWithDisclosurePermits(context.ledger)
         self._silent_since_ms: dict[str, int] = {}
         self._groups = RequestBatcher[RecordKeysRequest, _KeysAnswer](GROUPS_AT_ONCE, GROUP_MAX, GROUP_WAIT_S)
         self._disclosure_groups = RequestBatcher[DisclosureRequest, DisclosureResponse | PeerRefusal](
@@ -150,7 +156,7 @@ class RecordFetcher:
         """
         context, service = self._context, ANNOUNCE_GROUP_SERVICE if is_group else ANNOUNCE_SERVICE
         announced = ForwardedReadRequest(envelope, context.ledger.head.height)
-        member = current_member_name(custodian, context.state)
+        member = latest_successor_or_self(custodian, context.state)
         if member == context.member:
             with trio.move_on_after(service.timeout_s):
                 await self._own.serve_with_request(member, announced)
@@ -356,7 +362,7 @@ class RecordFetcher:
         if access is None:
             raise ReleaseRefusedError("access.not_found", "the ledger of this node has no such permit")
         if not is_member_or_successor(self._context.member, access.member, self._context.state):
-            member = current_member_name(access.member, self._context.state)
+            member = latest_successor_or_self(access.member, self._context.state)
             raise ReleaseRefusedError("access.other_member", f"ask the node of {member}, the reader's member")
         record = RECORDS.get(self._context.state, access.record)
         assert record is not None, "a permit is for a registered record"

@@ -87,7 +87,7 @@ def _day_of(time_ms: int) -> date:
     return datetime.fromtimestamp(time_ms / 1000, UTC).date()
 
 
-class GuardianLimits:
+class GuardianRecordFilter:
     """Decides which records this member hides from guardians, and asks the other members about theirs."""
 
     def __init__(

@@ -39,9 +39,9 @@ from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
 from node.hospital.records.derivation_table import ConversionRoleFlags, DerivationTable
 from node.hospital.records.label_tags import (
+    consent_tags_by_sensitivity,
     key_markers_denial_must_cover,
     possible_narrower_label_tags,
-    rule_tags_by_sensitivity,
 )
 from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
 from node.hospital.records.lost_exclusions import LedgerRecordSummary, LostDeniedRecords, is_lost_version_reingested
@@ -74,7 +74,7 @@ from node.ledger.contracts.record_state import (
     merge_record_facts,
     serving_members,
 )
-from node.ledger.contracts.signers import active_member_names
+from node.ledger.contracts.signers import active_members_or_successors
 from node.ledger.views.index import LedgerIndex
 from node.ledger.views.rendering import walk_linked_list
 from storage.ledger import Ledger
@@ -152,7 +152,7 @@ class HeldRecords:
         return None
 
     def known(self, record: bytes) -> RecordFacts | None:
-        """Return ``AccessFactsReader.known`` for a single record."""
+        """Return ``OffLedgerRecordFactsReader.known`` for a single record."""
         return self.knowledge().known(record)
 
     def has_returned(self, record: bytes) -> bool:
@@ -171,9 +171,9 @@ class HeldRecords:
         is_due = any(is_erasure_pending(state, record, each.member) for each in own)
         return bool(own) and not is_due and not must_destroy_copy(state, member, record, entry, time_s)
 
-    def knowledge(self) -> "AccessFactsReader":
+    def knowledge(self) -> "OffLedgerRecordFactsReader":
         """Return what this member knows now, for a request about several records."""
-        return AccessFactsReader(self._ledger.state, self.data_keys, self._custodian.member)
+        return OffLedgerRecordFactsReader(self._ledger.state, self.data_keys, self._custodian.member)
 
     def _holds(self, subject: bytes) -> bool:
         entry = RECORDS.get(self._ledger.state, subject)
@@ -195,7 +195,7 @@ class StoredRecordInfo(NamedTuple):
     facts: RecordFacts
 
 
-class AccessFactsReader:
+class OffLedgerRecordFactsReader:
     """Reads the off-ledger facts about records that access decisions need. All methods block on the disk.
 
     It reads each patient's links and label key once, so use it for one request only.
@@ -206,7 +206,7 @@ class AccessFactsReader:
         self._member = member
         self._state = state
         self._data_keys = data_keys
-        self._links = cache(partial(load_part_links, data_keys))
+        self._links = cache(partial(load_whole_part_links, data_keys))
         self._label_key = cache(partial(find_label_key, data_keys))
         self._lost: dict[bytes, LostDeniedRecords] = {}
 
@@ -224,7 +224,7 @@ class AccessFactsReader:
         if entry := RECORDS.get(self._state, version):
             with suppress(SealError):
                 location = self._data_keys.decrypt_pointer(entry.pointer, entry.commitment)
-                categories, days = read_record_details(entry, location)
+                categories, days = read_record_categories_and_dates(entry, location)
                 return LedgerRecordSummary(
                     frozenset(categories), days, location.size_bytes, entry.height, entry.time_ms, location.blob
                 )
@@ -282,7 +282,7 @@ class AccessFactsReader:
         labels = dict.fromkeys(label for labels in stated for label in labels)
         key = self._label_key(entry.patient) if tags else None
         if tags:
-            labels |= dict.fromkeys(rule_tags_by_sensitivity(tags, key, labels))
+            labels |= dict.fromkeys(consent_tags_by_sensitivity(tags, key, labels))
         linked = self._links(entry.patient).together(state, record)
         doubtful = tuple(self.lost_exclusions(entry.patient).together(record, linked).difference(linked))
         return replace(
@@ -296,7 +296,7 @@ class AccessFactsReader:
 
 
 def _known(entry: RecordEntry, location: Location) -> RecordFacts:
-    categories, days = read_record_details(entry, location)
+    categories, days = read_record_categories_and_dates(entry, location)
     return RecordFacts(categories=categories, labels=(), days=days)
 
 
@@ -350,7 +350,7 @@ def pack_record_details(details: RecordCategoriesAndDates) -> int:
     return number | packed << _CATEGORY_BITS
 
 
-def read_record_details(record: RecordEntry, location: Location) -> RecordCategoriesAndDates:
+def read_record_categories_and_dates(record: RecordEntry, location: Location) -> RecordCategoriesAndDates:
     """Return the details that a holder of a record knows, from the ledger and the location."""
     further = (name for place, name in enumerate(_CATEGORY_NAMES) if location.details >> place & 1)
     packed = location.details >> _CATEGORY_BITS
@@ -402,7 +402,7 @@ Link = tuple[bytes, bytes]
 """A whole and one of its parts, each by any of its versions."""
 
 
-class PartLinksRequest(Value, frozen=True):
+class WholePartLinksRequest(Value, frozen=True):
     """Asks for the links between a patient's records, as of ``height`` or later."""
 
     patient: Bytes32
@@ -410,9 +410,9 @@ class PartLinksRequest(Value, frozen=True):
 
 
 WHOLES: Form[tuple[Link, ...]] = Form(tuple[tuple[Bytes32, Bytes32], ...], 16 << 20)
-WHOLES_SERVICE: PeerRpcMethod[PartLinksRequest, tuple[Link, ...] | None] = PeerRpcMethod(
+WHOLES_SERVICE: PeerRpcMethod[WholePartLinksRequest, tuple[Link, ...] | None] = PeerRpcMethod(
     "custody.wholes",
-    Form(PartLinksRequest, 64),
+    Form(WholePartLinksRequest, 64),
     Form(tuple[tuple[Bytes32, Bytes32], ...] | None, WHOLES.size_bytes_max),
     WHOLES_TIMEOUT_S,
     lambda _: None,
@@ -423,7 +423,7 @@ _SOME_LOST: Link = (bytes(32), bytes(32))
 """Takes the place of links that were damaged."""
 
 
-class PartLinks:
+class WholePartLinks:
     """The whole/part links between one patient's records."""
 
     def __init__(self, links: Iterable[Link] = ()) -> None:
@@ -459,26 +459,26 @@ def _reached(state: StateReader, start: Iterable[bytes], steps: Mapping[bytes, l
     return found
 
 
-def load_part_links(data_keys: DataKeyStore, patient: bytes) -> PartLinks:
+def load_whole_part_links(data_keys: DataKeyStore, patient: bytes) -> WholePartLinks:
     """Return the links that this member knows. This blocks on the disk."""
     try:
         return _read_links(data_keys, patient)
     except VaultError as error:
         log.error("the links between a patient's records cannot be read now: %s", error)
-        return PartLinks([_SOME_LOST])
+        return WholePartLinks([_SOME_LOST])
 
 
-def _read_links(data_keys: DataKeyStore, patient: bytes) -> PartLinks:
+def _read_links(data_keys: DataKeyStore, patient: bytes) -> WholePartLinks:
     try:
         return _decode_links(data_keys.get_value(_links_name(patient)))
     except (DataKeyDamagedError, DecodeError) as error:
         log.error("record links are damaged, so an exclusion now covers all possibly linked records: %s", error)
-        return PartLinks([_SOME_LOST])
+        return WholePartLinks([_SOME_LOST])
 
 
 @lru_cache(maxsize=16)
-def _decode_links(content: bytes | None) -> PartLinks:
-    return PartLinks(WHOLES.decode(content) if content else ())
+def _decode_links(content: bytes | None) -> WholePartLinks:
+    return WholePartLinks(WHOLES.decode(content) if content else ())
 
 
 def _links_name(patient: bytes) -> bytes:
@@ -493,7 +493,7 @@ class _LastFetch(NamedTuple):
     until_s: float
 
 
-class PartLinkService(PersistentPatientWorker):
+class WholePartLinkService(PersistentPatientWorker):
     """Stores whole/part links, gives them to other members, and fetches theirs.
 
     It keeps the links of copies current: a copy is read when its custodian is offline, and then it is too late to ask.
@@ -570,7 +570,7 @@ class PartLinkService(PersistentPatientWorker):
 
     async def _fetch(self, patient: bytes) -> bool:
         """Ask all other custodians of the patient, and store their links. Return whether all have answered."""
-        request = PartLinksRequest(patient, self._context.ledger.head.header.height)
+        request = WholePartLinksRequest(patient, self._context.ledger.head.header.height)
         links = set[Link]()
 
         async def ask(member: str) -> bool:
@@ -590,7 +590,7 @@ class PartLinkService(PersistentPatientWorker):
         state = self._context.state
         return [
             member
-            for member in active_member_names(CUSTODIANS.get(state, patient), state)
+            for member in active_members_or_successors(CUSTODIANS.get(state, patient), state)
             if member != self._context.member
         ]
 
@@ -608,14 +608,14 @@ class PartLinkService(PersistentPatientWorker):
         return [link for link in links if all(map(is_its, link))]
 
     @WHOLES_SERVICE.handler
-    async def on_request(self, peer: str, request: PartLinksRequest) -> tuple[Link, ...] | None:
+    async def on_request(self, peer: str, request: WholePartLinksRequest) -> tuple[Link, ...] | None:
         """Give all links to a member that holds a record of the patient, and those of denied records to the others."""
         if not await self._context.catch_up(request.height):
             return None
         return tuple(await in_thread(self._links_for, peer, request.patient, reads_only=True))
 
     def _links_for(self, peer: str, patient: bytes) -> list[Link]:
-        state, links = self._context.state, load_part_links(self._data_keys, patient)
+        state, links = self._context.state, load_whole_part_links(self._data_keys, patient)
         if not links.all or self._holds_any(peer, patient):
             return sorted(links.all)
         denied = explicitly_denied_record_ids(state, patient)

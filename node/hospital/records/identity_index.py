@@ -22,7 +22,7 @@ from node.hospital.records.record_identity import deduplication_index_keys
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultError
 from node.hospital.vault.rows import INDEX
-from node.hospital.vault.store import deferred_sync
+from node.hospital.vault.store import deferred_fsync
 
 log = logging.getLogger("caretrace.custody")
 
@@ -250,7 +250,7 @@ class StoredDeduplicationIndex(DeduplicationIndex):
         """
         if self._head and not self._is_dropped and version not in self._head.changed:
             head = replace(self._head, changed=(*self._head.changed, version))
-            with deferred_sync():  # It is durable once the facts are.
+            with deferred_fsync():  # It is durable once the facts are.
                 self._rows.put(self._name, msgspec.msgpack.encode(head))
             self._head = head
         if (place := self._place_of(version)) is not None:
@@ -276,7 +276,7 @@ class StoredDeduplicationIndex(DeduplicationIndex):
             has_old_records=self.has_old_records,
         )
         try:
-            with deferred_sync(), self._rows.store.transaction():
+            with deferred_fsync(), self._rows.store.transaction():
                 for number in changed:
                     content = self._origin, pages[number].ids, pages[number].numbers.tobytes()
                     self._rows.put(self._page_name(number), msgspec.msgpack.encode(content))

@@ -49,9 +49,9 @@ from node.hospital.records.ingest_executor import IngestExecutor
 from node.hospital.records.ingest_planner import (
     ADDING,
     CORRECTING,
-    DeliveredContent,
     IngestError,
     IngestErrorKind,
+    IngestItem,
     IngestPlan,
     IngestPlanner,
     IngestStep,
@@ -138,7 +138,7 @@ class IngestService:
         outline = LargeFileOutline() if is_classifiable(beginning) else None
         return await self._noted(await self._take_stream(replay, entry, options, outline, once=once), options)
 
-    async def ingest_derived(self, deliveries: Sequence[DeliveredContent]) -> list[IngestResult]:
+    async def ingest_derived(self, deliveries: Sequence[IngestItem]) -> list[IngestResult]:
         """Store converted facts. The caller must hold the patient's lock. Raises the same errors as ``ingest``."""
         return await self._storing.execute(await self._plan(deliveries, IngestOptions(continues_on_error=True)))
 
@@ -204,7 +204,7 @@ class IngestService:
     def _reading(self, size_bytes: int) -> AbstractAsyncContextManager[object]:
         return self._large if size_bytes > SMALL_BYTES_MAX else nullcontext()
 
-    async def _read(self, entry: IngestEntry) -> DeliveredContent:
+    async def _read(self, entry: IngestEntry) -> IngestItem:
         delivery = await in_thread(_parsed, entry)
         return changed(delivery, warnings=await self._require_own(delivery.about.patient, delivery.resource))
 
@@ -217,7 +217,7 @@ class IngestService:
         )
 
     async def _deliver(self, entries: Sequence[IngestEntry], options: IngestOptions) -> list[IngestResult]:
-        deliveries, checked = list[DeliveredContent](), set[str]()
+        deliveries, checked = list[IngestItem](), set[str]()
         for each, documents in await _with_documents(entries):
             # An import has checked its whole file. Two systems may use one id for different patients.
             if each.resource is not None and "id" not in each.resource and _naming(each.resource) not in checked:
@@ -236,11 +236,9 @@ class IngestService:
                 await self._name_in_prescriptions(plan.chart_records.patient, made.first)
         return filed
 
-    def _with_medicines(
-        self, entries: Sequence[IngestEntry], deliveries: Sequence[DeliveredContent]
-    ) -> list[DeliveredContent]:
+    def _with_medicines(self, entries: Sequence[IngestEntry], deliveries: Sequence[IngestItem]) -> list[IngestItem]:
         """Insert the Medications that came before into the resources that refer to them."""
-        parts, found = self._components, list[DeliveredContent]()
+        parts, found = self._components, list[IngestItem]()
         chart_records = IngestRecordLookup(parts.fact_store, deliveries[0].about.patient)
         for entry, each in zip(entries, deliveries, strict=True):
             content = with_inlined_medication(parts.ledger, parts.held, chart_records, each.content, each.facts)
@@ -297,7 +295,7 @@ class IngestService:
         )
         role = await in_thread(self._role_after_move, version, entry)
         metadata = replace(metadata, patient=patient, amends=None, role=role)
-        stated = DeliveredContent(content=content, resource=None, facts=NO_IDENTITY_KEYS, about=metadata, how=how)
+        stated = IngestItem(content=content, resource=None, facts=NO_IDENTITY_KEYS, about=metadata, how=how)
         read = await in_thread(_parsed, IngestEntry(stated, address.system))
         facts = changed(read.facts, address=changed(address, name=read.facts.address.name))
         return (await self._storing.execute(await self._plan([changed(read, facts=facts)], DEFAULT_INGEST_OPTIONS)))[0]
@@ -315,9 +313,7 @@ class IngestService:
             else ConversionRoleFlags.ORIGINAL | ConversionRoleFlags.LABELLED
         )
 
-    async def _plan(
-        self, deliveries: Sequence[DeliveredContent], options: IngestOptions, size_bytes: int = 0
-    ) -> IngestPlan:
+    async def _plan(self, deliveries: Sequence[IngestItem], options: IngestOptions, size_bytes: int = 0) -> IngestPlan:
         known, patient = self._components.fact_store, deliveries[0].about.patient
 
         def make() -> IngestPlan:
@@ -345,7 +341,7 @@ class IngestService:
                 )
         return plan
 
-    def classify(self, delivery: DeliveredContent) -> DeliveredContent:
+    def classify(self, delivery: IngestItem) -> IngestItem:
         """Return a delivery as if its sender had classified it. This blocks.
 
         Raises:
@@ -361,7 +357,7 @@ class IngestService:
         metadata = replace(metadata, guessed=(*metadata.guessed, *found.guessed_labels))
         return changed(delivery, about=metadata, classification=found, is_unclassified=False)
 
-    async def _add(self, delivery: DeliveredContent) -> IngestResult:
+    async def _add(self, delivery: IngestItem) -> IngestResult:
         """Store a content as a new record, or as the correction that its sender names."""
         inherited = await self._twins(delivery, len(delivery.content))
         metadata, guesses = await self._filed(delivery, inherited)
@@ -371,8 +367,8 @@ class IngestService:
         return await self._added(made, metadata, guesses)
 
     def _filling(
-        self, delivery: DeliveredContent, metadata: RecordMetadata, inherited: InheritedFromDuplicates, size_bytes: int
-    ) -> tuple[DeliveredContent, RecordMetadata]:
+        self, delivery: IngestItem, metadata: RecordMetadata, inherited: InheritedFromDuplicates, size_bytes: int
+    ) -> tuple[IngestItem, RecordMetadata]:
         """Make a new content the next version of the lost record that it is, if there is one. This blocks.
 
         Raises:
@@ -400,7 +396,7 @@ class IngestService:
             return delivery, metadata
         return changed(delivery, about=replace(delivery.about, amends=found[0])), replace(metadata, amends=found[0])
 
-    async def _twins(self, delivery: DeliveredContent, size_bytes: int) -> InheritedFromDuplicates:
+    async def _twins(self, delivery: IngestItem, size_bytes: int) -> InheritedFromDuplicates:
         """Find the records that a new one repeats.
 
         Raises:
@@ -416,7 +412,7 @@ class IngestService:
             raise _error_of_erasure(inherited.erased, f"the patient has erased this content ({inherited.erased})")
         return inherited
 
-    async def _remember(self, delivery: DeliveredContent, inherited: InheritedFromDuplicates, record: bytes) -> None:
+    async def _remember(self, delivery: IngestItem, inherited: InheritedFromDuplicates, record: bytes) -> None:
         """Store the facts and the links of a content under the id that it gets."""
         known, metadata = self._components.fact_store, delivery.about
         first = known.first_of(metadata.amends or record)
@@ -495,7 +491,7 @@ class IngestService:
                 return (await self._storing.execute(plans[0], made))[0]
         return await self._added(made, about, guesses)
 
-    async def _outlined(self, entry: IngestEntry, outline: LargeFileOutline | None, digest: str) -> DeliveredContent:
+    async def _outlined(self, entry: IngestEntry, outline: LargeFileOutline | None, digest: str) -> IngestItem:
         async with self._outlines:
             resource = await in_thread(outline.resource) if outline else None
         facts = DeduplicationKeys(content=digest, address=ResourceOrigin(system=entry.system))
@@ -508,7 +504,7 @@ class IngestService:
         return changed(entry.delivery, resource=resource, facts=_with_source(facts, entry.delivery), warnings=warnings)
 
     async def _filed(
-        self, delivery: DeliveredContent, inherited: InheritedFromDuplicates
+        self, delivery: IngestItem, inherited: InheritedFromDuplicates
     ) -> tuple[RecordMetadata, tuple[str, ...]]:
         """Combine the sender's metadata with the labels of duplicates and the content's own classification."""
         resource, metadata = delivery.resource, delivery.about
@@ -534,7 +530,7 @@ class IngestService:
         return filed, (*found.guesses, *delivery.warnings)
 
 
-async def _with_documents(entries: Sequence[IngestEntry]) -> list[tuple[DeliveredContent, list[dict[str, Any]]]]:
+async def _with_documents(entries: Sequence[IngestEntry]) -> list[tuple[IngestItem, list[dict[str, Any]]]]:
     """Parse entries, and return each with the documents in it."""
     content = entries[0].delivery.content
     # For a single result, the change of thread would cost more than the work.
@@ -548,7 +544,7 @@ async def _with_documents(entries: Sequence[IngestEntry]) -> list[tuple[Delivere
     )
 
 
-def _parsed(entry: IngestEntry) -> DeliveredContent:
+def _parsed(entry: IngestEntry) -> IngestItem:
     delivery = entry.delivery
     resource = read_file_as_resource(delivery.content)
     facts = deduplication_keys_of_content(delivery.content, resource, entry.system, entry.url)
@@ -563,7 +559,7 @@ def _parsed(entry: IngestEntry) -> DeliveredContent:
     return changed(delivery, resource=resource, facts=_with_source(facts, delivery), about=metadata)
 
 
-def _with_source(facts: DeduplicationKeys, delivery: DeliveredContent) -> DeduplicationKeys:
+def _with_source(facts: DeduplicationKeys, delivery: IngestItem) -> DeduplicationKeys:
     return changed(facts, names=facts.names | {delivery.source}) if delivery.source else facts
 
 

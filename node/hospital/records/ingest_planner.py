@@ -39,7 +39,7 @@ from node.hospital.records.record_identity import (
     Pairing,
     VersionedRecord,
     decide_record_identity,
-    find_repeated_records,
+    find_duplicate_records,
     find_similar_records,
     has_stable_resource_id,
     match_resources_to_records,
@@ -112,7 +112,7 @@ class IngestEntryError(Exception):
         self.place = place
 
 
-class DeliveredContent(msgspec.Struct, frozen=True, kw_only=True):
+class IngestItem(msgspec.Struct, frozen=True, kw_only=True):
     """One content of a request. ``RecordUpload`` in ``node.servers.api.responses`` explains the sender's statements.
 
     ``resource`` is None if the content is not one. ``pairing`` is None unless the sender has had its file paired.
@@ -148,7 +148,7 @@ class IngestStep:
         inherited: the labels that it gets from other records.
     """
 
-    delivery: DeliveredContent
+    delivery: IngestItem
     decision: DeduplicationDecision
     record: str
     metadata: RecordMetadata
@@ -222,7 +222,7 @@ def inherit_from_duplicates(chart_records: IngestRecordLookup, facts: Deduplicat
     if chart_records.stored.is_empty:
         return InheritedFromDuplicates()
     new = hash_identifying_texts(facts, chart_records.digest)
-    twins = find_repeated_records(chart_records.near(new), new)
+    twins = find_duplicate_records(chart_records.near(new), new)
     topics = frozenset[str]().union(*(chart_records.topics(each.record).all for each in twins))
     erased = twins[-1].record if twins and all(each.is_erased for each in twins) else ""
     equal = [each.record for each in twins if each.newest.content == new.content]
@@ -235,11 +235,11 @@ def plan_label_propagation(chart_records: IngestRecordLookup, record: str) -> In
     return IngestPlan(
         chart_records,
         topics=propagate_labels({record: chart_records.topics(record)}, chart_records),
-        part_links=plan_part_links(chart_records, [record]),
+        part_links=plan_whole_part_links(chart_records, [record]),
     )
 
 
-def plan_part_links(chart_records: IngestRecordLookup, records: Iterable[str]) -> set[tuple[str, str]]:
+def plan_whole_part_links(chart_records: IngestRecordLookup, records: Iterable[str]) -> set[tuple[str, str]]:
     """Return the wholes and parts that records belong to or have."""
     found = set[tuple[str, str]]()
     for record in records:
@@ -271,7 +271,7 @@ class IngestPlanner:
         self._coming = set[str]()
         """The names of all entries of this request."""
 
-    def plan(self, deliveries: Sequence[DeliveredContent]) -> IngestPlan:
+    def plan(self, deliveries: Sequence[IngestItem]) -> IngestPlan:
         """Return the steps for deliveries.
 
         Raises:
@@ -298,7 +298,7 @@ class IngestPlanner:
         self._inherit(plan)
         return plan
 
-    def _records_in(self, delivery: DeliveredContent) -> dict[str, str]:
+    def _records_in(self, delivery: IngestItem) -> dict[str, str]:
         """Return the records that the references of a delivery name. Entries of its own file come first."""
         facts, found = delivery.facts, dict[str, str]()
         for name in dict.fromkeys((*facts.references, *facts.replaces)):
@@ -408,7 +408,7 @@ class IngestPlanner:
                 return DeduplicationDecision("corrected", first, _WAS_LOST)
         return None
 
-    def _renews_lost(self, delivery: DeliveredContent, decision: DeduplicationDecision) -> bool:
+    def _renews_lost(self, delivery: IngestItem, decision: DeduplicationDecision) -> bool:
         """Tell whether a known record's newest version is lost, and the sender vouches that this content is current."""
         is_current_repeat = bool(self._lost) and delivery.how.is_checked and decision.verdict in REPEATING
         return is_current_repeat and any(each in self._lost for each in self._chart_records.ids(decision.record)[-1:])
@@ -420,9 +420,7 @@ class IngestPlanner:
             return False
         return document.newest.address.name != new.address.name
 
-    def _how(
-        self, delivery: DeliveredContent, facts: DeduplicationKeys, pairing: Pairing, place: int
-    ) -> DeliveryOptions:
+    def _how(self, delivery: IngestItem, facts: DeduplicationKeys, pairing: Pairing, place: int) -> DeliveryOptions:
         how = delivery.how
         if not pairing.erased:
             pairing = structs.replace(pairing, erased=self._chart_records.erased_whole(facts))
@@ -465,7 +463,7 @@ class IngestPlanner:
             known.append(named)
         return [other] if other else []
 
-    def _already_named(self, delivery: DeliveredContent, place: int) -> DeduplicationDecision | None:
+    def _already_named(self, delivery: IngestItem, place: int) -> DeduplicationDecision | None:
         """Return the record that has the name in a conditional create."""
         if not delivery.unless_named:
             return None
@@ -478,7 +476,7 @@ class IngestPlanner:
             raise IngestEntryError("tx.not_committed", detail, place)
         return None
 
-    def _erased_earlier(self, delivery: DeliveredContent) -> DeduplicationDecision | None:
+    def _erased_earlier(self, delivery: IngestItem) -> DeduplicationDecision | None:
         """Recognise a record that was erased before it had facts. Only its names are left."""
         facts, find = delivery.facts, self._fact_store.named_earlier
         found = (
@@ -518,7 +516,7 @@ class IngestPlanner:
             return False
         return any(map(self._fact_store.lost.is_unreadable, self._chart_records.current(decision.record)))
 
-    def _require_version(self, delivery: DeliveredContent, decision: DeduplicationDecision, place: int) -> None:
+    def _require_version(self, delivery: IngestItem, decision: DeduplicationDecision, place: int) -> None:
         if not delivery.if_version or decision.verdict in ("ask", "erased"):
             return
         count = 0 if decision.verdict == "different" else len(self._chart_records.ids(decision.record))
@@ -577,7 +575,7 @@ class IngestPlanner:
             own[step.record] = RecordLabels(before.all | step.topics | step.inherited, frozenset(lifted))
         plan.topics, plan.part_links = (
             propagate_labels(own, self._chart_records),
-            plan_part_links(self._chart_records, own),
+            plan_whole_part_links(self._chart_records, own),
         )
         plan.part_links |= {(step.decision.record, step.record) for step in steps if step.metadata.repeats}
         for step in steps:
@@ -591,7 +589,7 @@ class IngestPlanner:
         return IngestRecordLookup(self._fact_store, entry.patient).topics(record).all
 
 
-def _names_of(delivery: DeliveredContent) -> Iterator[str]:
+def _names_of(delivery: IngestItem) -> Iterator[str]:
     """Yield the names by which other entries of its request may refer to a delivery."""
     facts = delivery.facts
     return filter(None, (delivery.name, facts.address.name, *(name for name in facts.names if "?" not in name)))

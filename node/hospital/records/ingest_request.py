@@ -14,8 +14,8 @@ from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.records.chart_holds import ChartHolds
 from node.hospital.records.classification import ClassificationReviewer
 from node.hospital.records.fact_store import DeduplicationFactStore
-from node.hospital.records.held_records import HeldRecords, PartLinkService
-from node.hospital.records.ingest_planner import DeliveredContent, IngestError, IngestErrorKind
+from node.hospital.records.held_records import HeldRecords, WholePartLinkService
+from node.hospital.records.ingest_planner import IngestError, IngestErrorKind, IngestItem
 from node.hospital.records.uploads import UploadedRecord, UploadService
 from storage.ledger import Ledger
 
@@ -32,7 +32,7 @@ class IngestEntry(NamedTuple):
     ``converts``: if it is C-CDA or HL7 v2, its facts become records too.
     """
 
-    delivery: DeliveredContent
+    delivery: IngestItem
     system: str
     url: str = ""
     converts: bool = False
@@ -59,7 +59,7 @@ class IngestOptions(NamedTuple):
 DEFAULT_INGEST_OPTIONS = IngestOptions()
 
 
-class PatientLocks:
+class PatientIngestLocks:
     """Lets one request at a time add records of a patient.
 
     The node compares new records with those that it has. It would add a record twice if both were compared at once.
@@ -107,9 +107,9 @@ class IngestComponents:
     held: HeldRecords
     classification_reviewer: ClassificationReviewer
     holds: ChartHolds
-    part_links: PartLinkService
+    part_links: WholePartLinkService
     mrn_index: MrnIndex
-    patient_locks: PatientLocks
+    patient_locks: PatientIngestLocks
     wall_ms: Callable[[], int]
 
 

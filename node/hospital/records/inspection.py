@@ -10,11 +10,11 @@ from node.hospital.records.erasure import destroy_record
 from node.hospital.records.held_records import DamagedRecord, HeldRecords, IntegrityReport
 from node.hospital.records.lost_exclusions import content_digest
 from node.hospital.vault.errors import (
+    ObjectVersionRetainedError,
     StoreMismatchError,
     VaultError,
     VaultFullError,
     VaultUnreachableError,
-    VersionRetainedError,
 )
 from node.hospital.vault.folder import BlobFolder, PrivateFolder
 from node.hospital.vault.inventory import LOST_RECORDS, read_record_ids
@@ -143,7 +143,9 @@ class VaultVerifier:
                 pass
         except (SealError, VaultError):
             return False
-        with suppress(VersionRetainedError):  # The damaged version is hidden, and removed when the record is erased.
+        with suppress(
+            ObjectVersionRetainedError
+        ):  # The damaged version is hidden, and removed when the record is erased.
             self._vault.remove(blob)
         self._held.mark_recovered()
         self._vault.copy_from(source, blob, size_bytes)

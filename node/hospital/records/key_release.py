@@ -52,7 +52,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.records.content_kinds import MediaTypeAndTitle, detect_blob_type_and_title
 from node.hospital.records.delayed_release import WAITS, DelayedReleases, format_delay_message
 from node.hospital.records.expected_permits import ExpectedPermits, predict_permits
-from node.hospital.records.held_records import AccessFactsReader
+from node.hospital.records.held_records import OffLedgerRecordFactsReader
 from node.hospital.records.read_messages import (
     ANNOUNCE_GROUP_SERVICE,
     ANNOUNCE_SERVICE,
@@ -85,7 +85,7 @@ from node.ledger.contracts.record_classes import AccessDecisionCache
 from node.ledger.contracts.record_state import load_holders, serving_members
 from node.ledger.contracts.rule import StateOverlay
 from node.ledger.contracts.study_export import may_get_identified_record
-from node.ledger.views.disclosure import StateWithDisclosures, find_disclosure_of
+from node.ledger.views.disclosure import StateWithDisclosurePermits, find_disclosure_of
 from storage.database import HistoryIncompleteError
 
 T = TypeVar("T")
@@ -202,7 +202,7 @@ class KeyReleaseService:
         """Gets each record that a reader may have, and that is missing or damaged here. Any thread calls it."""
         self.waiting = DelayedReleases(context, data_keys)
         self._note_repeats = note_repeats
-        self._with_disclosures = StateWithDisclosures(context.ledger)
+        self._with_disclosures = StateWithDisclosurePermits(context.ledger)
         self._served_in = BoundedCache[bytes, bytes](SERVINGS_KEPT)
         self._serving: dict[bytes, trio.Lock] = {}
         # The permits that this node is serving, or has served without releasing the key, with their ends. After a
@@ -762,7 +762,10 @@ class KeyReleaseService:
 
     def _finder(self) -> _Finder:
         """Return what ``find`` does as a function that blocks, for the records of one request."""
-        knowledge, clear = AccessFactsReader(self._context.state, self._data_keys), self.release_policies.for_request()
+        knowledge, clear = (
+            OffLedgerRecordFactsReader(self._context.state, self._data_keys),
+            self.release_policies.for_request(),
+        )
 
         def find(record: bytes) -> RecordLocationAndPolicy:
             try:

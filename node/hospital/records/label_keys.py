@@ -18,7 +18,7 @@ from caretrace.protocol.transaction import calls_of
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, Worker
-from node.hospital.records.label_rules import rules_cover_label_key
+from node.hospital.records.label_rules import all_rules_use_label_key
 from node.hospital.records.label_tags import (
     LABEL_KEY_BYTES,
     hospital_label_key_marker,
@@ -29,7 +29,7 @@ from node.hospital.records.label_usage import (
     LabelUsage,
     find_label_rules,
     find_label_usage,
-    is_labelled_since,
+    is_any_tag_used_since,
     possible_label_key_holders,
 )
 from node.hospital.vault.data_keys import DataKeyStore
@@ -165,7 +165,7 @@ class LabelKeyStore(Worker[bytes]):
             return True
         async with self._using:
             use, state = self._uses.get(patient, self._start), self._context.state
-            has_landed = is_labelled_since(state, patient, use.height, tags_showing_label_key_use(key))
+            has_landed = is_any_tag_used_since(state, patient, use.height, tags_showing_label_key_use(key))
             # Check this last, so that it finds labels that were committed since the first check.
             if await self.usage(patient, key) == "known":
                 return True
@@ -179,7 +179,7 @@ class LabelKeyStore(Worker[bytes]):
         state = self._context.state
         if key is not None and is_hospital_label_key(key) and self.is_key_creator(patient):
             rules = [rule async for rule in find_label_rules(state, patient, self._context.now_s())]
-            if not rules_cover_label_key(state, rules, hospital_label_key_marker(key)):
+            if not all_rules_use_label_key(state, rules, hospital_label_key_marker(key)):
                 self.outdated_rules.add(patient)
                 return
         self.outdated_rules.discard(patient)

@@ -44,7 +44,7 @@ from node.ledger.contracts.entries import (
     PROPOSAL_LIST,
     PROPOSALS,
     STUDIES,
-    current_member_name,
+    latest_successor_or_self,
 )
 from node.ledger.contracts.policy import applies_to_every_actor
 from node.ledger.contracts.protocol import version_in_force
@@ -84,10 +84,10 @@ def hospitals_denied_by_label(state: StateReader, rules: Iterable[Provision]) ->
     """Return the hospitals from which these rules hide a topic by name. A rule against everybody names none."""
     found = (each for rule in rules for each in labelled_provisions(state, rule))
     named = {member for provision, members in found if provision.effect == "deny" for member in members}
-    return named | {current_member_name(member, state) for member in named}
+    return named | {latest_successor_or_self(member, state) for member in named}
 
 
-def rules_cover_label_key(state: StateReader, rules: Iterable[Provision], key_marker: bytes) -> bool:
+def all_rules_use_label_key(state: StateReader, rules: Iterable[Provision], key_marker: bytes) -> bool:
     """Tell whether all these rules name their labels under the key with this mark."""
     return all(
         covers(provision.tags, key_marker) for rule in rules for provision, _ in labelled_provisions(state, rule)
@@ -104,7 +104,7 @@ def _members_named(state: StateReader, provision: Provision, above: frozenset[st
     return frozenset((*provision.members, *roles, *(each.member for each in (*people, *studies) if each)))
 
 
-class LabelRuleWriter:
+class LabelPlaceholderResolver:
     """Replaces the placeholders in a patient's draft with tags."""
 
     def __init__(self, state: StateReader, patient: bytes, key: bytes, rules: Sequence[Provision]) -> None:

@@ -108,7 +108,7 @@ def without_labels(tags: Collection[bytes], key: bytes | None, codes: Container[
     return left if left - {*marks_in(left)} else left & {HIDDEN_MARK}
 
 
-def rule_tags_by_sensitivity(
+def consent_tags_by_sensitivity(
     tags: Collection[bytes], key: bytes | None, stated: Iterable[Group] = ()
 ) -> tuple[Group, ...]:
     """Return, for each sensitivity of a record, the tags with which a rule may name it.

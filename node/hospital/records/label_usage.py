@@ -16,7 +16,7 @@ from node.ledger.contracts.access_decisions import applicable_consents
 from node.ledger.contracts.entries import CONSENTS, CUSTODIANS, PEOPLE, RECORDS, Patient, is_member_or_successor
 from node.ledger.contracts.policy import PolicyRequest, first_unmatched_criterion
 from node.ledger.contracts.record_state import load_holders
-from node.ledger.contracts.signers import DELEGATES, active_member_names, may_act_for_patient
+from node.ledger.contracts.signers import DELEGATES, active_members_or_successors, may_act_for_patient
 from node.ledger.views.rendering import walk_linked_list
 
 LabelUsage = Literal["nothing", "records", "rules", "known"]
@@ -46,7 +46,9 @@ async def find_label_rules(state: StateReader, patient: bytes, time_s: int) -> A
             await trio.lowlevel.checkpoint()
 
 
-async def find_tagged_items(state: StateReader, patient: bytes, time_s: int) -> AsyncGenerator[RecordOrRuleTags]:
+async def find_labelled_rules_and_records(
+    state: StateReader, patient: bytes, time_s: int
+) -> AsyncGenerator[RecordOrRuleTags]:
     """Yield labelled rules that have not ended, then labelled records whose erasure was not requested."""
     person = PEOPLE.get(state, patient)
     if not isinstance(person, Patient):
@@ -71,7 +73,7 @@ async def find_label_usage(
     with labels, only the tags in rules count, unless the key ``is_trusted``.
     """
     standing: LabelUsage = "nothing"
-    async with aclosing(find_tagged_items(state, patient, time_s)) as bearers:
+    async with aclosing(find_labelled_rules_and_records(state, patient, time_s)) as bearers:
         async for bearer in bearers:
             if bearer.custodian is not None and standing == "rules" and not is_trusted:
                 break
@@ -81,7 +83,7 @@ async def find_label_usage(
     return standing
 
 
-def is_labelled_since(state: StateReader, patient: bytes, height: int, known_tags: AbstractSet[bytes]) -> bool:
+def is_any_tag_used_since(state: StateReader, patient: bytes, height: int, known_tags: AbstractSet[bytes]) -> bool:
     """Tell whether a record or rule above a height has one of ``known_tags``, even if it was erased or has ended."""
     person = PEOPLE.get(state, patient)
     if not isinstance(person, Patient):
@@ -106,7 +108,7 @@ def possible_label_key_holders(state: StateReader, patient: bytes) -> tuple[str,
     """
     person = PEOPLE.get(state, patient)
     assert isinstance(person, Patient), "only patients have labels"
-    return active_member_names((person.member, *CUSTODIANS.get(state, patient)), state)
+    return active_members_or_successors((person.member, *CUSTODIANS.get(state, patient)), state)
 
 
 def may_hold_label_key(state: StateReader, patient: bytes, member: str, time_s: int) -> bool:
@@ -120,11 +122,11 @@ def may_hold_label_key(state: StateReader, patient: bytes, member: str, time_s: 
     return (
         member in possible_label_key_holders(state, patient)
         or _may_write(state, patient, member, time_s)
-        or has_delegate_at(state, patient, member, time_s)
+        or has_consent_delegate_at_member(state, patient, member, time_s)
     )
 
 
-def has_delegate_at(state: StateReader, patient: bytes, member: str, time_s: int) -> bool:
+def has_consent_delegate_at_member(state: StateReader, patient: bytes, member: str, time_s: int) -> bool:
     """Tell whether somebody at a member may grant consents for a patient."""
     return any(_grants_from(state, patient, delegate, member, time_s) for delegate in DELEGATES.get(state, patient))
 

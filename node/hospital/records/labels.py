@@ -49,11 +49,11 @@ from node.hospital.member.peer_service import MessageCodec, PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.records.label_keys import LabelKeyStore
 from node.hospital.records.label_rules import (
-    LabelRuleWriter,
+    LabelPlaceholderResolver,
+    all_rules_use_label_key,
     hospitals_denied_by_label,
     labelled_provisions,
     member_label_key_indexes,
-    rules_cover_label_key,
 )
 from node.hospital.records.label_tags import (
     LABEL_KEY_BYTES,
@@ -67,16 +67,16 @@ from node.hospital.records.label_tags import (
 )
 from node.hospital.records.label_usage import (
     find_label_rules,
-    find_tagged_items,
-    has_delegate_at,
+    find_labelled_rules_and_records,
+    has_consent_delegate_at_member,
     may_hold_label_key,
     possible_label_key_holders,
 )
 from node.hospital.vault.errors import VaultError
-from node.ledger.contracts.access_decisions import exclusions_naming
+from node.ledger.contracts.access_decisions import exclusions_naming_person
 from node.ledger.contracts.entries import MEMBERS, PEOPLE, MemberEntry, Patient, former_hospitals
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.signers import active_member_names, load_key_owner, may_act_for_patient
+from node.ledger.contracts.signers import active_members_or_successors, load_key_owner, may_act_for_patient
 
 log = logging.getLogger("caretrace.custody")
 
@@ -101,7 +101,7 @@ class HospitalLabelKeyRequest(Value, frozen=True, tag="own"):
     height: Uint
 
 
-class RuleTagsPeerRequest(Value, frozen=True, tag="rule"):
+class LabelRuleTagsPeerRequest(Value, frozen=True, tag="rule"):
     """Forwards a request for the tags of a label rule. It is encrypted to the patient's hospital."""
 
     patient: Bytes32
@@ -116,15 +116,15 @@ class LabelKeyResponse(Value, frozen=True, tag="label"):
 
 
 class RuleTagsPeerResponse(Value, frozen=True, tag="rule"):
-    """The response to a ``RuleTagsPeerRequest``. Only the person who asked can decrypt it."""
+    """The response to a ``LabelRuleTagsPeerRequest``. Only the person who asked can decrypt it."""
 
     sealed: _SealedRule
 
 
 SEALED_RULE: Form[bytes] = Form(_SealedRule, SEALED_RULE_BYTES_MAX + 8)
 LABEL_REQUEST: Form[LabelKeyRequest] = Form(LabelKeyRequest, 64)
-NEWER_LABEL_REQUEST: Form[HospitalLabelKeyRequest | RuleTagsPeerRequest] = Form(
-    HospitalLabelKeyRequest | RuleTagsPeerRequest, SEALED_RULE_BYTES_MAX + 64
+NEWER_LABEL_REQUEST: Form[HospitalLabelKeyRequest | LabelRuleTagsPeerRequest] = Form(
+    HospitalLabelKeyRequest | LabelRuleTagsPeerRequest, SEALED_RULE_BYTES_MAX + 64
 )
 LABEL_ANSWER: Form[LabelKeyResponse | RuleTagsPeerResponse | PeerRefusal] = Form(
     LabelKeyResponse | RuleTagsPeerResponse | PeerRefusal, SEALED_RULE_BYTES_MAX + 64
@@ -138,7 +138,7 @@ ONE_RELEASE_S = 600
 """A hospital asks again until its first record is committed. Repeats within this time are one trail entry."""
 
 
-def _decode_request(payload: bytes) -> LabelKeyRequest | HospitalLabelKeyRequest | RuleTagsPeerRequest:
+def _decode_request(payload: bytes) -> LabelKeyRequest | HospitalLabelKeyRequest | LabelRuleTagsPeerRequest:
     try:
         return LABEL_REQUEST.decode(payload)
     except DecodeError:
@@ -185,7 +185,7 @@ class KeyReleaseRecorder(Protocol):
         """Record that a member gets a key of a patient's labels. Raises ``ReleaseRefusedError`` if that fails."""
 
 
-class LabelService:
+class LabelTagService:
     """Creates tags. It gets the keys from this member or from other hospitals."""
 
     def __init__(self, context: MemberContext, key_releases: KeyReleaseRecorder, label_keys: LabelKeyStore) -> None:
@@ -228,7 +228,7 @@ class LabelService:
         key = await self._key(patient, is_for_record=False)
         known, bearers = (
             set(label_tags(key).values()),
-            find_tagged_items(self._context.state, patient, self._context.now_s()),
+            find_labelled_rules_and_records(self._context.state, patient, self._context.now_s()),
         )
         strange = {bearer.custodian async for bearer in bearers if bearer.custodian and not bearer.tags <= known}
         return LabelTag(label_tag(key, sensitivity), tuple(sorted(strange)))
@@ -243,11 +243,16 @@ class LabelService:
         """
         state = self._context.state
         if not [
-            bearer async for bearer in find_tagged_items(state, patient, self._context.now_s()) if bearer.custodian
+            bearer
+            async for bearer in find_labelled_rules_and_records(state, patient, self._context.now_s())
+            if bearer.custodian
         ]:
             return {}, ()
         key = await self._key(patient, is_for_record=False)
-        writer, written = LabelRuleWriter(state, patient, key, await self._rules(patient)), dict[str, Provision]()
+        writer, written = (
+            LabelPlaceholderResolver(state, patient, key, await self._rules(patient)),
+            dict[str, Provision](),
+        )
         for label in SENSITIVITIES:
             draft = Provision(effect="deny", tags=tuple(map(placeholder, labels_meant(label, "deny"))))
             written[label] = writer.write(draft, is_exclusion=True)
@@ -279,7 +284,7 @@ class LabelService:
             return await self._answer_question(patient, encrypted, needs_signature=False)
         try:
             response = await self._request(
-                keeper, RuleTagsPeerRequest(patient, self._context.ledger.head.header.height, encrypted)
+                keeper, LabelRuleTagsPeerRequest(patient, self._context.ledger.head.header.height, encrypted)
             )
         except PeerUnreachableError:
             raise LabelKeyUnavailableError("labels.unreachable", f"no answer from {keeper}") from None
@@ -309,7 +314,7 @@ class LabelService:
         if not self._label_keys.is_key_creator(patient):
             raise LabelKeyUnavailableError("labels.lost", "this member does not keep the patient's label key")
         key, rules = await self._key(patient, is_for_record=False), await self._rules(patient)
-        written = LabelRuleWriter(self._context.state, patient, key, rules).write(
+        written = LabelPlaceholderResolver(self._context.state, patient, key, rules).write(
             request.provision, is_exclusion=request.is_exclusion
         )
         return seal_answer(request, await self._answer_with(patient, key, written))
@@ -328,7 +333,7 @@ class LabelService:
             return False
         patient, now_s = request.patient, self._context.now_s()
         is_delegate = may_act_for_patient(state, patient, did, "consent", now_s)
-        return did == patient or (is_delegate and not exclusions_naming(state, patient, did, now_s))
+        return did == patient or (is_delegate and not exclusions_naming_person(state, patient, did, now_s))
 
     async def _answer_with(self, patient: bytes, key: bytes, rule: Provision) -> RuleAnswer:
         """Compare a new rule with the patient's labelled records, so that the signer learns where it is not exact."""
@@ -338,7 +343,7 @@ class LabelService:
         def misses(effect: str, marks: Sequence[bytes]) -> bool:
             return not all(covers(each.tags, mark) for each in provisions if each.effect == effect for mark in marks)
 
-        async for bearer in find_tagged_items(state, patient, self._context.now_s()):
+        async for bearer in find_labelled_rules_and_records(state, patient, self._context.now_s()):
             if bearer.custodian is None:
                 continue
             marks = marks_in(bearer.tags)
@@ -362,16 +367,16 @@ class LabelService:
         """Tell whether a rule hides a topic from this member, and no delegate of the patient writes rules here."""
         state, member = self._context.state, self._context.member
         is_hidden = member in hospitals_denied_by_label(state, await self._rules(patient))
-        return is_hidden and not has_delegate_at(state, patient, member, self._context.now_s())
+        return is_hidden and not has_consent_delegate_at_member(state, patient, member, self._context.now_s())
 
     @LABEL_SERVICE.handler
     async def on_request(
-        self, peer: str, request: LabelKeyRequest | HospitalLabelKeyRequest | RuleTagsPeerRequest
+        self, peer: str, request: LabelKeyRequest | HospitalLabelKeyRequest | LabelRuleTagsPeerRequest
     ) -> LabelKeyResponse | RuleTagsPeerResponse | PeerRefusal:
         """Handle a peer's request for a patient's label key, or an encrypted rule request that it forwards."""
         try:
             await self._context.catch_up(request.height)
-            if isinstance(request, RuleTagsPeerRequest):
+            if isinstance(request, LabelRuleTagsPeerRequest):
                 self.key_owner(request.patient)
                 return RuleTagsPeerResponse(
                     await self._answer_question(request.patient, request.sealed, needs_signature=True)
@@ -407,7 +412,7 @@ class LabelService:
             peer in hospitals_denied_by_label(state, rules),
         )
         # The patient's key is for hospitals whose records an earlier rule could not tell apart otherwise.
-        if not is_hidden and not rules_cover_label_key(state, rules, hospital_label_key_marker(own)):
+        if not is_hidden and not all_rules_use_label_key(state, rules, hospital_label_key_marker(own)):
             return key
         if takes_own:
             if not is_maker:
@@ -416,7 +421,7 @@ class LabelService:
                 )
             return own
         # A delegate's older client knows only the patient's key.
-        if is_hidden or not has_delegate_at(state, patient, peer, now_s):
+        if is_hidden or not has_consent_delegate_at_member(state, patient, peer, now_s):
             raise LabelKeyUnavailableError(
                 "labels.not_permitted", "this hospital may only have its own label key; use a newer CareTrace"
             )
@@ -488,7 +493,7 @@ class LabelService:
         if not (former := former_hospitals(state, patient)) or not keys.is_key_creator(patient):
             return None
         own = await self._taken_over(patient)
-        if own is not None and not (is_hospital_label_key(own) and active_member_names(former, state)):
+        if own is not None and not (is_hospital_label_key(own) and active_members_or_successors(former, state)):
             return own
         try:
             await keys.keep(patient, await self._from_others(patient, takes_own=False))
@@ -523,7 +528,7 @@ class LabelService:
         state, silent = self._context.state, list[str]()
         members = possible_label_key_holders(state, patient)
         if members[:1] == (self._context.member,):
-            members = active_member_names((members[0], *former_hospitals(state, patient), *members), state)
+            members = active_members_or_successors((members[0], *former_hospitals(state, patient), *members), state)
         for number, member in enumerate(members):
             if member == self._context.member:
                 continue
@@ -564,11 +569,11 @@ class LabelService:
             return None
 
     async def _request(
-        self, member: str, request: LabelKeyRequest | HospitalLabelKeyRequest | RuleTagsPeerRequest
+        self, member: str, request: LabelKeyRequest | HospitalLabelKeyRequest | LabelRuleTagsPeerRequest
     ) -> LabelKeyResponse | RuleTagsPeerResponse | PeerRefusal | None:
         """Return a member's response; None if it is malformed."""
         waits_for_connection = version_in_force(self._context.state) >= 3 and not isinstance(
-            request, RuleTagsPeerRequest
+            request, LabelRuleTagsPeerRequest
         )
         timeout_s = LABEL_SERVICE.timeout_s + (SERVED_TIMEOUT_S if waits_for_connection else 0)
         try:

@@ -32,10 +32,16 @@ from node.hospital.records.classification import RecordLabels, propagate_labels
 from node.hospital.records.conversion import RecordConverter
 from node.hospital.records.derivation_table import ConversionRoleFlags
 from node.hospital.records.fact_store import DeduplicationFactStore
-from node.hospital.records.held_records import Link, PartLinkService, explicitly_denied_record_ids
+from node.hospital.records.held_records import Link, WholePartLinkService, explicitly_denied_record_ids
 from node.hospital.records.ingest import IngestService, quote_name_for_log
 from node.hospital.records.ingest_executor import IngestExecutor, with_identifiers_of_duplicate
-from node.hospital.records.ingest_planner import IngestError, IngestErrorKind, IngestPlan, plan_part_links, with_labels
+from node.hospital.records.ingest_planner import (
+    IngestError,
+    IngestErrorKind,
+    IngestPlan,
+    plan_whole_part_links,
+    with_labels,
+)
 from node.hospital.records.ingest_request import IngestComponents
 from node.hospital.records.medicines import find_referenced_medication, read_record_json
 from node.hospital.records.record_identity import (
@@ -421,17 +427,19 @@ class IngestMistakeReviewer:
         await self._components.part_links.link(chart_records.patient, {first: [second]})
 
 
-async def backfill_facts_and_links(parts: IngestComponents) -> None:
+async def backfill_deduplication_facts(parts: IngestComponents) -> None:
     """Compute the facts of earlier releases' records, and link their parts and duplicates. This runs once."""
     await parts.fact_store.read_old_records(partial(link_related_records, parts.fact_store, parts.part_links))
 
 
-async def link_related_records(fact_store: DeduplicationFactStore, part_links: PartLinkService, patient: bytes) -> None:
+async def link_related_records(
+    fact_store: DeduplicationFactStore, part_links: WholePartLinkService, patient: bytes
+) -> None:
     """Store the links between a patient's wholes and parts, and between duplicates, as their facts show them."""
 
     def find_links() -> set[Link]:
         chart_records = IngestRecordLookup(fact_store, patient)
-        links = plan_part_links(chart_records, [each.record for each in chart_records.documents()])
+        links = plan_whole_part_links(chart_records, [each.record for each in chart_records.documents()])
         links |= {(each.other, each.record) for each in _find_duplicates(chart_records) if each.is_sure}
         return {(IdKind.RECORD.parse(whole), IdKind.RECORD.parse(part)) for whole, part in links}
 

@@ -7,16 +7,16 @@ from msgspec.structs import replace
 from caretrace.protocol.ids import IdKind
 from node.hospital.member.threads import in_thread
 from node.hospital.records.fact_store import DeduplicationFactStore
-from node.hospital.records.held_records import PartLinkService, load_part_links
+from node.hospital.records.held_records import WholePartLinkService, load_whole_part_links
 from node.hospital.records.uploads import copy_entered_in_error_mark
 
 
 async def copy_metadata_to_new_ids(
-    fact_store: DeduplicationFactStore, links: PartLinkService, patient: bytes, new_ids: Mapping[bytes, bytes]
+    fact_store: DeduplicationFactStore, links: WholePartLinkService, patient: bytes, new_ids: Mapping[bytes, bytes]
 ) -> None:
     """Copy facts, withdrawals and links. Without the links, an exclusion of a record would not cover its parts."""
     await in_thread(_copy_facts, fact_store, new_ids)
-    stored = await in_thread(load_part_links, fact_store.data_keys, patient)
+    stored = await in_thread(load_whole_part_links, fact_store.data_keys, patient)
     await links.add(patient, {(new_ids.get(whole, whole), new_ids.get(part, part)) for whole, part in stored.all})
 
 

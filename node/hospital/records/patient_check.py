@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import Any
 
-from node.formats.analysis.contents import extract_contents
+from node.formats.analysis.contents import extract_embedded_contents
 from node.formats.fhir.patient_matching import (
     IdentityTraits,
     NameTokens,
@@ -21,7 +21,7 @@ _NOBODYS_NAME, _NOBODYS_BIRTH = NameTokens(frozenset({"?"}), frozenset({"?"})), 
 
 async def is_about_other_patient(mrn_index: MrnIndex, patient: bytes, resource: dict[str, Any]) -> bool:
     """Tell whether a stored resource, or a document in it, is about somebody other than its patient."""
-    documents = (await in_thread(extract_contents, resource, reads_only=True)).documents
+    documents = (await in_thread(extract_embedded_contents, resource, reads_only=True)).documents
     for named in {patient_identifiers_in(each) for each in (resource, *documents)}:
         if await mrn_index.compare(patient, named) == "another":
             return True

@@ -13,7 +13,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.patient_worker import PersistentPatientWorker
 from node.hospital.member.workers import CommittedBlock
 from node.hospital.people.key_backups import RETRY_S, KeyBackupService
-from node.hospital.records.labels import LabelKeyUnavailableError, LabelService
+from node.hospital.records.labels import LabelKeyUnavailableError, LabelTagService
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
 
@@ -28,7 +28,7 @@ class PatientTransferWorker(PersistentPatientWorker):
     retry_s = RETRY_S
 
     def __init__(
-        self, context: MemberContext, data_keys: DataKeyStore, labels: LabelService, key_boxes: KeyBackupService
+        self, context: MemberContext, data_keys: DataKeyStore, labels: LabelTagService, key_boxes: KeyBackupService
     ) -> None:
         """Use a node's components. Nothing is fetched before ``run``."""
         super().__init__(context, data_keys)

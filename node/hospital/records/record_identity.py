@@ -188,7 +188,7 @@ def find_similar_records(existing: Iterable[VersionedRecord], new: Deduplication
     return [each for each in existing if _is_alike(each, new) or _is_rewrapped(each, new)]
 
 
-def find_repeated_records(existing: Iterable[VersionedRecord], new: DeduplicationKeys) -> list[VersionedRecord]:
+def find_duplicate_records(existing: Iterable[VersionedRecord], new: DeduplicationKeys) -> list[VersionedRecord]:
     """Return the records that a content repeats, although its sender adds it as a new record."""
 
     def is_twin(each: VersionedRecord) -> bool:

@@ -59,8 +59,8 @@ from node.ledger.contracts.entries import (
     Patient,
     Practitioner,
     RecordEntry,
-    current_member_name,
     is_member_or_successor,
+    latest_successor_or_self,
     member_and_predecessors,
 )
 from node.ledger.contracts.policy import RecordFacts
@@ -68,7 +68,7 @@ from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_classes import AccessDecisionCache
 from node.ledger.contracts.record_state import load_holders, load_versions, serving_members
 from node.ledger.contracts.signers import enrolment_refusal_code
-from node.ledger.views.access import PractitionerAccess
+from node.ledger.views.access import PractitionerChartRights
 from node.ledger.views.rendering import format_time_ms
 from storage.ledger import Ledger
 
@@ -113,7 +113,7 @@ class RecordSearchHit(Value, frozen=True):
 SEARCH_ANSWER: Form[tuple[RecordSearchHit, ...] | None] = Form(tuple[RecordSearchHit, ...] | None, FOUND_MAX * 128)
 
 
-class RelevanceRequest(Value, frozen=True):
+class RecordRelevanceRequest(Value, frozen=True):
     """Asks for the relevance of some records that a reader may read."""
 
     patient: Bytes32
@@ -122,7 +122,7 @@ class RelevanceRequest(Value, frozen=True):
     records: Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=FOUND_MAX)]
 
 
-_ReadersRequest = RecordSearchRequest | RelevanceRequest | ConversionStatusRequest
+_ReadersRequest = RecordSearchRequest | RecordRelevanceRequest | ConversionStatusRequest
 _Relevances = tuple[tuple[Bytes32, Relevance], ...] | None
 
 
@@ -133,9 +133,9 @@ REQUEST_TIMEOUT_S = 10.0
 SEARCH_SERVICE: PeerRpcMethod[RecordSearchRequest, tuple[RecordSearchHit, ...] | None] = PeerRpcMethod(
     "custody.search", Form(RecordSearchRequest, 128 * 1024), SEARCH_ANSWER, REQUEST_TIMEOUT_S, lambda _: None
 )
-RELEVANCE_SERVICE: PeerRpcMethod[RelevanceRequest, _Relevances] = PeerRpcMethod(
+RELEVANCE_SERVICE: PeerRpcMethod[RecordRelevanceRequest, _Relevances] = PeerRpcMethod(
     "custody.relevance",
-    Form(RelevanceRequest, 64 * 1024),
+    Form(RecordRelevanceRequest, 64 * 1024),
     Form(_Relevances, FOUND_MAX * 64),
     REQUEST_TIMEOUT_S / 2,  # In an emergency, the medicines wait for the answer.
     lambda _: None,
@@ -209,7 +209,7 @@ class RecordSearchService:
 
         state = self._context.state
         async with trio.open_nursery() as nursery:
-            for member in {current_member_name(name, state) for name in CUSTODIANS.get(state, request.patient)}:
+            for member in {latest_successor_or_self(name, state) for name in CUSTODIANS.get(state, request.patient)}:
                 nursery.start_soon(ask, member)
         return RecordSearchHits(heapq.nsmallest(request.limit, selection.found, _rank), selection.unsorted)
 
@@ -245,12 +245,12 @@ class RecordSearchService:
         # Attack: a member learns the dates of records, and the patient's trail does not show that anybody has looked.
         return tuple(found) if found is not None and await self._is_noted(request) else None
 
-    async def relevances(self, request: RelevanceRequest) -> dict[bytes, Relevance]:
+    async def relevances(self, request: RecordRelevanceRequest) -> dict[bytes, Relevance]:
         """Ask the custodians of some records. Those of a custodian that does not answer have no relevance."""
         state, found = self._context.state, dict[bytes, Relevance]()
         by_member = defaultdict[str, list[bytes]](list)
         for record in request.records:
-            by_member[current_member_name(self._entry(record).custodian, state)].append(record)
+            by_member[latest_successor_or_self(self._entry(record).custodian, state)].append(record)
 
         async def ask(member: str) -> None:
             its = msgspec.structs.replace(request, records=tuple(by_member[member]))
@@ -268,13 +268,13 @@ class RecordSearchService:
         return found
 
     @RELEVANCE_SERVICE.handler
-    async def on_relevance_request(self, peer: str, request: RelevanceRequest) -> _Relevances:
+    async def on_relevance_request(self, peer: str, request: RecordRelevanceRequest) -> _Relevances:
         """Answer the member whose practitioner opens a chart. Answer None if this node cannot tell."""
         if not await self._is_readers_member(peer, request) or not await self._is_noted(request):
             return None
         return await in_thread(self._own_relevances, request, reads_only=True)
 
-    def _own_relevances(self, request: RelevanceRequest) -> _Relevances:
+    def _own_relevances(self, request: RecordRelevanceRequest) -> _Relevances:
         """Return the relevance of this member's records; None if it cannot read them now. This blocks on the vault."""
         named, names = frozenset(request.records), member_and_predecessors(self._context.member, self._context.state)
         index_entries = self.index.entries_of(request.patient)
@@ -294,13 +294,13 @@ class RecordSearchService:
             log.error("records cannot be chosen for a chart: %s", error)
             return None
 
-    async def offers_all(self, peer: str, request: RelevanceRequest, categories: set[str]) -> bool | None:
+    async def offers_all(self, peer: str, request: RecordRelevanceRequest, categories: set[str]) -> bool | None:
         """Tell whether nothing of some categories is closed to a reader; None unless their listing is on the ledger."""
         if not await self._is_readers_member(peer, request) or not await self._is_noted(request):
             return None
         return await in_thread(self._offers_all, request, categories, reads_only=True)
 
-    def _offers_all(self, request: RelevanceRequest, categories: set[str]) -> bool:
+    def _offers_all(self, request: RecordRelevanceRequest, categories: set[str]) -> bool:
         state, now_ms = self._context.state, self._context.wall_ms()
         reader, names = PEOPLE.get(state, request.reader), member_and_predecessors(self._context.member, state)
         if not isinstance(reader, Practitioner):
@@ -312,7 +312,7 @@ class RecordSearchService:
             return False
         # Only the release policy knows of holds, objections, protections and the person's other charts.
         chart = self._release_policies.for_request()(own[0].record, None)
-        access_to = partial(PractitionerAccess, state, request.reader, reader, time_ms=now_ms)
+        access_to = partial(PractitionerChartRights, state, request.reader, reader, time_ms=now_ms)
         access, others = access_to(request.patient), chart.other_files
         if chart.objected_ms is not None or chart.protection != "open":
             with_emergencies = chart.objected_ms is None and chart.protection == "emergency"
@@ -337,7 +337,7 @@ class RecordSearchService:
                 responses.append(response.limit_to(member, state))
 
         async with trio.open_nursery() as nursery:
-            for member in {current_member_name(name, state) for name in CUSTODIANS.get(state, patient)}:
+            for member in {latest_successor_or_self(name, state) for name in CUSTODIANS.get(state, patient)}:
                 nursery.start_soon(ask, member)
         return ConversionStatus.join(responses)
 
@@ -536,7 +536,7 @@ class RecordSearchService:
             return lambda _record, _known: DENIED
         classes = AccessDecisionCache[str](state, request.reader, request.patient, now_ms // 1000, is_holder=True)
         treatment, clear = (
-            PractitionerAccess(state, request.reader, reader, request.patient, now_ms),
+            PractitionerChartRights(state, request.reader, reader, request.patient, now_ms),
             self._release_policies.for_request(),
         )
         has_all_versions = isinstance(request, RecordSearchRequest) and request.kind == DOCUMENT

@@ -22,12 +22,12 @@ from caretrace.protocol.transaction import LASTING_S, decode_transaction, regist
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, Worker
-from node.hospital.records.erasure import destroy_record, is_destroyed_at
+from node.hospital.records.erasure import destroy_record, has_member_confirmed_destruction
 from node.hospital.records.identity_index import FACTS
 from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import BlobNotFoundError, DataKeyDamagedError, VaultUnreachableError
-from node.hospital.vault.store import deferred_sync
+from node.hospital.vault.store import deferred_fsync
 from node.hospital.vault.vault import Vault
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, is_member_or_successor
 from node.ledger.execution.includable import TransactionRejection
@@ -248,7 +248,7 @@ class RecordRegistrationWorker(Worker[bytes]):
             for key in keys
             if key in self._registrations and RECORDS.get(state, self._registrations[key].records[0])
         ]:
-            with deferred_sync():  # If a row comes back, it is settled again.
+            with deferred_fsync():  # If a row comes back, it is settled again.
                 await in_thread(self._rows.remove, *done)
         for key in done:
             self._forget(key)
@@ -347,7 +347,7 @@ class RecordRegistrationWorker(Worker[bytes]):
         data_keys = self._data_keys
         with data_keys.store.transaction():
             for old, new in new_ids.items():
-                if is_destroyed_at(self._context.state, self._context.member, new):
+                if has_member_confirmed_destruction(self._context.state, self._context.member, new):
                     destroy_record(self._vault, data_keys, old)
                 # A key that is lost stays lost under the new id, where the scrubber finds it.
                 with suppress(BlobNotFoundError, DataKeyDamagedError):

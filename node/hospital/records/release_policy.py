@@ -39,9 +39,9 @@ from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.ledger.contracts.access_decisions import (
     applicable_consents,
     build_read_request,
-    decide_at_holder,
     decide_for_delegate,
     decide_for_study,
+    decide_with_delegate_exclusions,
     is_denied_by_holder,
     with_record_facts,
 )
@@ -55,11 +55,11 @@ from node.ledger.contracts.entries import (
     is_member_or_successor,
 )
 from node.ledger.contracts.policy import PolicyRequest, RecordFacts, evaluate_consents
-from node.ledger.contracts.record import may_have_copy
+from node.ledger.contracts.record import is_copy_permitted
 from node.ledger.contracts.record_state import load_record_facts, load_versions
-from node.ledger.contracts.signers import is_unclaimed
+from node.ledger.contracts.signers import is_unclaimed_patient
 from node.ledger.contracts.study import RESEARCH_RULES, SEALED_RULES
-from node.ledger.views.access import PractitionerAccess
+from node.ledger.views.access import PractitionerChartRights
 
 log = logging.getLogger("caretrace.custody")
 
@@ -144,7 +144,7 @@ class RecordReleasePolicy:
         about = (permit.requester, permit.purpose, time_ms // 1000, permit.study)
         return self._in_related_charts(state, partial(self._excludes_reader, state, *about, permit.case is not None))
 
-    def for_search(self, state: StateReader, reader: bytes, treatment: PractitionerAccess, time_s: int) -> str:
+    def for_search(self, state: StateReader, reader: bytes, treatment: PractitionerChartRights, time_s: int) -> str:
         """Decide whether a practitioner may read it for any purpose, and so may learn its type and its dates."""
         if self.is_for_patient_only or self.closed == ERASED:
             return ERASED
@@ -177,7 +177,7 @@ class RecordReleasePolicy:
             return ""
         if self.through_originals or self.is_for_patient_only:
             return DERIVED if self.through_originals else ERASED
-        if self.closed or not may_have_copy(state, member, self.record, self.entry, time_s, facts=self.known):
+        if self.closed or not is_copy_permitted(state, member, self.record, self.entry, time_s, facts=self.known):
             return self.closed or DENIED
         sharing = PolicyRequest.of_member(member, action="share", purpose="TREAT", time_s=time_s)
         if self._is_objected(state, with_record_facts(state, sharing, self.record, self.entry)):
@@ -239,7 +239,9 @@ class RecordReleasePolicy:
             return False
         consents = applicable_consents(state, self.entry.patient, request)
         later = [(name, each) for name, each in consents if name != BY_TREATMENT and since_ms <= each.time_ms]
-        return not decide_at_holder(state, later, request, self.known, evaluate_consents(later, request)).is_permitted
+        return not decide_with_delegate_exclusions(
+            state, later, request, self.known, evaluate_consents(later, request)
+        ).is_permitted
 
     def _denial(self, permits: Callable[[RecordFacts], bool]) -> str:
         """Return a denial's code. It is not silent if the record merely might belong to a lost, excluded one."""
@@ -365,7 +367,7 @@ class ReleasePolicyFactory:
 
     def _of_chart(self, patient: bytes) -> _ChartFacts:
         state = self._context.state
-        relations, is_keyless = self.relation_store.relations(patient), is_unclaimed(state, patient)
+        relations, is_keyless = self.relation_store.relations(patient), is_unclaimed_patient(state, patient)
         numbers = [each for chart in (patient, *relations.matched) for each in self._mrn_index.mrns_of(chart)]
         objection, protection = (
             self._objections.for_chart(state, patient, numbers),
@@ -416,7 +418,9 @@ class ReleasePolicyFactory:
         if chart_facts.has_freeze and self.holds.is_frozen(entry.patient, entry.custodian):
             return FROZEN
         return (
-            OBJECTED if chart_facts.objected_ms is not None and is_unclaimed(self._context.state, entry.patient) else ""
+            OBJECTED
+            if chart_facts.objected_ms is not None and is_unclaimed_patient(self._context.state, entry.patient)
+            else ""
         )
 
     def _is_misfiled(self, record: bytes) -> bool:

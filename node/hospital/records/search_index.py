@@ -31,11 +31,11 @@ from node.formats.text_extraction import PDF
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, Worker
-from node.hospital.records.held_records import HeldRecords, read_record_details
+from node.hospital.records.held_records import HeldRecords, read_record_categories_and_dates
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultError, VaultUnreachableError
 from node.hospital.vault.rows import INDEX
-from node.hospital.vault.store import ErasableRows, deferred_sync
+from node.hospital.vault.store import ErasableRows, deferred_fsync
 from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, Patient, RecordEntry, member_and_predecessors
 from node.ledger.contracts.record_state import load_holders, load_record_classification, possible_day_range
 from node.ledger.views.people import all_patients
@@ -164,7 +164,7 @@ class SearchIndex(Worker[bytes]):
         # Without the key of a predecessor, the years on the ledger are all that is known.
         with suppress(SealError):
             location = self._held.data_keys.describe(index_entry.record, entry.pointer, entry.commitment)
-            days = span_of_days(*read_record_details(entry, location).days)
+            days = span_of_days(*read_record_categories_and_dates(entry, location).days)
         index_entry.days = days
 
     def read_facts(self, index_entry: SearchIndexEntry) -> SearchFields:
@@ -336,7 +336,7 @@ class SearchIndex(Worker[bytes]):
     def _save(self, patient: bytes, chart_index: _ChartIndex, index_entries: Sequence[SearchIndexEntry]) -> None:
         pages = [index_entries[first : first + PAGE_LINES] for first in range(0, len(index_entries), PAGE_LINES)]
         sizes = [*map(_size, pages)]
-        with _WRITING, deferred_sync(), self._store.transaction():
+        with _WRITING, deferred_fsync(), self._store.transaction():
             is_there = _has_row(ErasableRows(self._store, INDEX), _page_name(patient, 0))
             stored = chart_index.stored if is_there else []
             changed = {

@@ -83,7 +83,7 @@ _AT_ONCE = 100
 _ROUND = b""
 
 
-class StaleKeyCleaner(Worker[bytes]):
+class ErasedRecordKeyCleaner(Worker[bytes]):
     """Destroys the keys of records that the ledger says are destroyed here, and those of replaced rows."""
 
     name = "stale_keys"

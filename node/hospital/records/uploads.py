@@ -45,15 +45,15 @@ from node.hospital.records.held_records import (
     find_label_key,
     format_record_date,
     pack_record_details,
-    read_record_details,
+    read_record_categories_and_dates,
 )
 from node.hospital.records.id_checks import new_blob_id
-from node.hospital.records.label_tags import Group, rule_tags_by_sensitivity, without_labels
-from node.hospital.records.labels import LabelService
+from node.hospital.records.label_tags import Group, consent_tags_by_sensitivity, without_labels
+from node.hospital.records.labels import LabelTagService
 from node.hospital.records.registrations import PendingRegistration, RecordRegistrationWorker, current_record_id
 from node.hospital.vault.data_keys import DataKey, DataKeyStore
 from node.hospital.vault.errors import VaultError, VaultFullError
-from node.hospital.vault.store import deferred_sync
+from node.hospital.vault.store import deferred_fsync
 from node.hospital.vault.vault import SMALL_BYTES_MAX, BlobWriter, Vault
 from node.ledger.contracts.entries import RECORDS, is_member_or_successor
 from node.ledger.contracts.policy import DAY_MAX, UNDATED
@@ -161,7 +161,7 @@ class UploadService:
         registrations: keeps them until the ledger has decided.
     """
 
-    def __init__(self, context: MemberContext, vault: Vault, data_keys: DataKeyStore, labels: LabelService) -> None:
+    def __init__(self, context: MemberContext, vault: Vault, data_keys: DataKeyStore, labels: LabelTagService) -> None:
         """Continue with the records that were pending when the node stopped."""
         self._custodian = context.custodian
         self._ledger = context.ledger
@@ -236,7 +236,7 @@ class UploadService:
             # Only labels and corrections need the disk.
             registration = self.registrations.sign(await in_thread(payload) if tags or metadata.amends else payload())
             (record,) = registration.records
-            with deferred_sync():
+            with deferred_fsync():
                 if metadata.amends:
                     note = partial(
                         _mark_correction, self._data_keys, record, metadata.amends, withdraws=metadata.withdraws
@@ -397,7 +397,7 @@ class UploadService:
             return ()
         key = find_label_key(self._data_keys, patient)
         # Without the label key, no label can have been added. Then keep the labels of the corrected record.
-        return rule_tags_by_sensitivity(tags, key, before) if key or marks_in(tags) else before
+        return consent_tags_by_sensitivity(tags, key, before) if key or marks_in(tags) else before
 
     def _kinds(self, metadata: RecordMetadata, labels: tuple[Group, ...]) -> Kinds:
         """Return the description of a record for the ledger."""
@@ -420,7 +420,7 @@ class UploadService:
         if is_member_or_successor(self._custodian.member, before.custodian, self._ledger.state):
             # The key of a predecessor may be missing.
             with suppress(SealError):
-                known = read_record_details(
+                known = read_record_categories_and_dates(
                     before, self._data_keys.locate(metadata.amends, before.pointer, before.commitment)
                 )
         kept = [name for name in known.categories if name not in metadata.not_about]

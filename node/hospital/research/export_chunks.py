@@ -29,8 +29,8 @@ from node.ledger.contracts.entries import (
     RECORDS,
     Patient,
     StudyEntry,
-    current_member_name,
     is_member_or_successor,
+    latest_successor_or_self,
 )
 from node.ledger.contracts.record_state import load_versions
 from node.ledger.contracts.signers import is_removed
@@ -144,7 +144,9 @@ class ExportChunkBuilder:
         assert isinstance(person, Patient), "only patients take part"
         for record, entry in walk_linked_list(person.newest_record, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
             is_own = is_member_or_successor(member, entry.custodian, state)
-            is_orphan = member == patient.hospital and is_removed(current_member_name(entry.custodian, state), state)
+            is_orphan = member == patient.hospital and is_removed(
+                latest_successor_or_self(entry.custodian, state), state
+            )
             if not (is_own or is_orphan) or entry.category not in study.terms.categories:
                 continue
             kept = self._records.kept(record)

@@ -18,7 +18,7 @@ from node.hospital.research.deidentify import pseudonym_of
 from node.hospital.research.encrypted_extracts import ExportAuditProgress, ParticipantRoster, RosterEntry
 from node.hospital.research.study import StudyMatcher
 from node.hospital.vault.data_keys import DataKeyStore
-from node.ledger.contracts.entries import CUSTODIANS, StudyEntry, current_member_name, former_hospitals
+from node.ledger.contracts.entries import CUSTODIANS, StudyEntry, former_hospitals, latest_successor_or_self
 from node.ledger.contracts.signers import is_removed
 from node.ledger.contracts.study import (
     CHOICES,
@@ -62,7 +62,7 @@ def _custodians_of(state: StateReader, patient: bytes) -> set[str]:
     A former hospital may have records only in its EHR, and then names that gap.
     """
     others = (*CUSTODIANS.get(state, patient), *former_hospitals(state, patient))
-    names = {hospital_of(state, patient), *(current_member_name(name, state) for name in others)}
+    names = {hospital_of(state, patient), *(latest_successor_or_self(name, state) for name in others)}
     return {name for name in names if not is_removed(name, state)}
 
 

@@ -49,7 +49,12 @@ from node.ledger.contracts.entries import (
     is_member_or_successor,
     member_and_predecessors,
 )
-from node.ledger.contracts.signers import DELEGATES, enrolment_refusal_code, may_act_for_patient, reads_as_patient
+from node.ledger.contracts.signers import (
+    DELEGATES,
+    enrolment_refusal_code,
+    may_act_for_patient,
+    may_read_as_patient_or_delegate,
+)
 from node.ledger.contracts.study import (
     ADMISSIONS,
     COUNTS,
@@ -231,7 +236,7 @@ class StudyMatcher:
     def _secrets(self, _peer: str, request: ChoiceSecretsRequest) -> tuple[WrappedChoiceSecret, ...]:
         """Serve any member, because only the reader's current key on this node's ledger unwraps the secrets."""
         state, time_s = self._context.state, self._context.ledger.head.header.time_ms // 1000
-        if not reads_as_patient(state, request.patient, request.reader, time_s):
+        if not may_read_as_patient_or_delegate(state, request.patient, request.reader, time_s):
             return ()
         choices = self.choices(state, request.patient)
         return () if choices is None else choices.wrap_secrets(_sealing_key(state, request.reader))

@@ -78,13 +78,13 @@ from node.ledger.contracts.entries import (
     RECORDS,
     AccessEntry,
     RecordEntry,
-    current_member_name,
+    latest_successor_or_self,
 )
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_state import load_record_classification, load_versions
 from node.ledger.execution.quotas import RecordRequester, remaining_denial_quota
-from node.ledger.views.access import PractitionerAccess, predict_refused_reads
-from node.ledger.views.disclosure import StateWithDisclosures
+from node.ledger.views.access import PractitionerChartRights, predict_refused_reads
+from node.ledger.views.disclosure import StateWithDisclosurePermits
 from node.ledger.views.record import show_record
 from node.ledger.views.rendering import format_time_ms
 from node.metrics import Metrics
@@ -216,7 +216,7 @@ class ReadPermitService:
         self._journal = journal
         self._emergencies = emergencies
         self._alarm = ExcessiveReadingAlarm(metrics, reads_per_hour)
-        self._with_disclosures = StateWithDisclosures(services.ledger)
+        self._with_disclosures = StateWithDisclosurePermits(services.ledger)
         self._pending_requests = OrderedDict[_PermitKey, _PendingRequest]()
         # By token and permit: this login's permit for the same read. It differs if the permit is an earlier login's.
         self._of_logins = OrderedDict[tuple[str, bytes], _UsablePermit]()
@@ -325,7 +325,9 @@ class ReadPermitService:
     def _keep_pending(self, user: UserWithKeys, patient: bytes, unanswered: Sequence[_PermitKey]) -> None:
         """Make a repeated request wait for the block of an unanswered disclosure, if another would spend a use."""
         if unanswered:
-            rights = PractitionerAccess(self._ledger.state, user.did, user.person, patient, self._services.wall_ms())
+            rights = PractitionerChartRights(
+                self._ledger.state, user.did, user.person, patient, self._services.wall_ms()
+            )
             for key in (key for each in unanswered for key in (each, _of_session(user, each))):
                 if key in self._pending_requests and rights.is_counted(key.record):
                     self._pending_requests[key] = self._pending_requests[key]._replace(answered=None)
@@ -858,7 +860,7 @@ class BatchRecordReader:
 
         Otherwise each would expect to get the last ones, and the patient's trail would be full of refusals.
         """
-        treatment = PractitionerAccess(
+        treatment = PractitionerChartRights(
             self._services.ledger.state, user.did, user.person, patient, self._services.wall_ms()
         )
         if not any(treatment.is_counted(IdKind.RECORD.parse(each)) for each in records):
@@ -877,7 +879,10 @@ class BatchRecordReader:
                         types_in_categories(load_record_classification(state, record, entry).categories, FRESH_KINDS)
                     )
         for patient, fresh in kinds.items():
-            if fresh and PractitionerAccess(state, user.did, user.person, patient, services.wall_ms()).is_under_way:
+            if (
+                fresh
+                and PractitionerChartRights(state, user.did, user.person, patient, services.wall_ms()).is_under_way
+            ):
                 await services.gaps.find(patient, SyncCoverageQuery(fresh=tuple(sorted(fresh))))
 
     async def _ids_of(self, patients: Iterable[bytes]) -> dict[str, str]:
@@ -986,7 +991,7 @@ async def list_search_candidates(services: NodeServices, user: LoggedInPerson, a
         raise SsoRequestError(
             FailureKind.INVALID, "request.invalid", f"kind must be one of {', '.join(DATES)}", field="kind"
         )
-    treatment = PractitionerAccess(state, user.did, user.person, patient, services.wall_ms())
+    treatment = PractitionerChartRights(state, user.did, user.person, patient, services.wall_ms())
     if not treatment.is_under_way:
         detail = "only the people concerned and the node's operator can request this"
         raise SsoRequestError(FailureKind.NOT_PERMITTED, "http.not_yours", detail)
@@ -1048,7 +1053,7 @@ async def _select_with_gaps(
 
 
 def _candidate(
-    state: StateReader, treatment: PractitionerAccess, match: RecordSearchHit, *, is_placed: bool, with_entry: bool
+    state: StateReader, treatment: PractitionerChartRights, match: RecordSearchHit, *, is_placed: bool, with_entry: bool
 ) -> Candidate:
     entry = RECORDS.get(state, match.record)
     assert entry is not None, "a search finds only registered records"
@@ -1059,6 +1064,6 @@ def _candidate(
         is_placed=is_placed,
         kind=match.kind,
         entry=show_record(state, match.record) if with_entry else None,
-        custodian=current_member_name(entry.custodian, state),
+        custodian=latest_successor_or_self(entry.custodian, state),
         is_counted=treatment.is_counted(match.record),
     )

@@ -9,7 +9,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
 from node.hospital.sso.schemas import ConsentRequest, ConsentRequestId, FailureKind, SsoRequestError, parse_did_field
 from node.hospital.sso.users import LoginJournal, UserTransactionSender, UserWithKeys, require_accepted
-from node.ledger.contracts.entries import MEMBERS, PEOPLE, Patient, current_member_name
+from node.ledger.contracts.entries import MEMBERS, PEOPLE, Patient, latest_successor_or_self
 
 
 class ConsentRequester:
@@ -33,7 +33,7 @@ class ConsentRequester:
             raise SsoRequestError(
                 FailureKind.NOT_FOUND, "identity.not_patient", "the ledger has no such patient", field="patient"
             )
-        hospital = MEMBERS.get(state, current_member_name(patient.member, state))
+        hospital = MEMBERS.get(state, latest_successor_or_self(patient.member, state))
         readers = [patient.sealing_key, user.keys.sealing_key, *([hospital.encryption_key] if hospital else [])]
         about = Words(self._services.custodian.chain_id, did, user.did)
         try:

@@ -29,7 +29,7 @@ from node.hospital.sso.schemas import (
 from node.hospital.sso.tokens import require_recent_login
 from node.hospital.sso.users import LoginJournal, SentTransaction, UserTransactionSender, UserWithKeys, require_accepted
 from node.ledger.contracts.emergency import CASES, EmergencyEntry, emergency_permits_reads
-from node.ledger.contracts.entries import CUSTODIANS, MEMBER_NAMES, MEMBERS, PEOPLE, Patient, current_member_name
+from node.ledger.contracts.entries import CUSTODIANS, MEMBER_NAMES, MEMBERS, PEOPLE, Patient, latest_successor_or_self
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.treatment import other_treating_members
 from node.ledger.views.emergency import list_emergencies
@@ -141,7 +141,7 @@ class BreakGlassService:
                 FailureKind.NOT_FOUND, "identity.not_patient", "the ledger has no such patient", field="patient"
             )
         names = (user.person.member, known.member, *CUSTODIANS.get(state, patient))
-        recipients = dict.fromkeys(current_member_name(name, state) for name in names)
+        recipients = dict.fromkeys(latest_successor_or_self(name, state) for name in names)
         recipients = (
             recipients
             if len(recipients) > 1

@@ -13,7 +13,7 @@ from node.hospital.sso.access import list_search_candidates
 from node.hospital.sso.schemas import CandidateRequest, Candidates, parse_did_field
 from node.hospital.sso.users import LoggedInPerson
 from node.ledger.contracts.people import LINKS
-from node.ledger.contracts.signers import is_unclaimed
+from node.ledger.contracts.signers import is_unclaimed_patient
 
 
 async def list_records_of_matched_charts(
@@ -42,7 +42,7 @@ async def list_records_of_matched_charts(
 
     gaps = [gap for chart, each in found.items() for gap in each.gaps if not is_followed(chart, gap)]
     state = services.ledger.state
-    with_key = [each for each in charts if not is_unclaimed(state, each)]
+    with_key = [each for each in charts if not is_unclaimed_patient(state, each)]
     if len(with_key) == 1 and LINKS.get(state, with_key[0]):
         # The ledger shows that the patient has linked another key. Only a break-glass access learns which.
         gaps.append(RecordGap(member=sponsor_of_chart(state, with_key[0]), cause=LINKED, types=[]))

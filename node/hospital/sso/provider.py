@@ -35,7 +35,7 @@ log = logging.getLogger("caretrace.logins")
 
 
 # --- Fetching the provider's keys -------------------------------------------------------------------------------------
-# These functions block. ``CachedProvider`` calls them in a thread.
+# These functions block. ``ProviderMetadataCache`` calls them in a thread.
 
 TIMEOUT_S = 5.0
 ANSWER_BYTES_MAX = 1 << 20
@@ -92,7 +92,7 @@ def verify_login_credential(
     Raises:
         TokenError: as for ``check_token``.
     """
-    rules = add_access_token_issuer(provider, rules)
+    rules = with_adfs_access_token_issuer(provider, rules)
     return check_token(
         credential.token,
         provider.keys,
@@ -124,7 +124,7 @@ def fetch_userinfo(provider: ProviderMetadata, credential: LoginCredential) -> b
         raise ProviderError(f"the ID token proves no role, and {error}") from None
 
 
-def add_access_token_issuer(provider: ProviderMetadata, rules: UserTokenRules) -> UserTokenRules:
+def with_adfs_access_token_issuer(provider: ProviderMetadata, rules: UserTokenRules) -> UserTokenRules:
     """Add the issuer that AD FS names for its access tokens."""
     other = provider.document.get("access_token_issuer")
     return replace(rules, other_issuers=(*rules.other_issuers, other)) if other and isinstance(other, str) else rules
@@ -244,7 +244,7 @@ _BY_OLD_KEYS = ("token.unknown_key", "token.signature")
 """Refusals that outdated keys can cause."""
 
 
-class CachedProvider:
+class ProviderMetadataCache:
     """Caches the provider's keys, and fetches them again when they may have changed."""
 
     def __init__(

@@ -86,7 +86,7 @@ def is_smart_scope(text: str) -> bool:
     return found is not None and found[3] != ""
 
 
-def scope_grants(scope: str, context: str, resource_type: str, interaction: str) -> bool:
+def scope_permits_interaction(scope: str, context: str, resource_type: str, interaction: str) -> bool:
     """Tell whether a SMART scope grants an interaction (one of ``cruds``) on a FHIR resource type.
 
     ``context`` is ``user`` for people and ``system`` for service clients. A scope with a filter, such as
@@ -202,7 +202,7 @@ class Who(msgspec.Struct, frozen=True, kw_only=True):
     def may(self, resource_type: str, act: str) -> bool:
         """Tell whether the scopes grant an interaction (one of ``cruds``) on a FHIR resource type."""
         context = "user" if self.is_person else "system"
-        return any(scope_grants(scope, context, resource_type, act) for scope in self.scopes)
+        return any(scope_permits_interaction(scope, context, resource_type, act) for scope in self.scopes)
 
 
 class StaffLogin(msgspec.Struct, frozen=True, kw_only=True):

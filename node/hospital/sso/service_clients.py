@@ -17,8 +17,8 @@ from joserfc.jwk import ECKey, KeySet, OKPKey, RSAKey
 
 from node.config import ConfigError, ServiceClientSettings
 from node.home import Home
-from node.hospital.sso.provider import CachedProvider, LoginCredential
-from node.hospital.sso.schemas import NAMED_SCOPES, IssuedToken, is_smart_scope, scope_grants
+from node.hospital.sso.provider import LoginCredential, ProviderMetadataCache
+from node.hospital.sso.schemas import NAMED_SCOPES, IssuedToken, is_smart_scope, scope_permits_interaction
 from node.hospital.sso.tokens import (
     LEEWAY_S,
     RegisteredClaims,
@@ -189,8 +189,10 @@ def _is_covered(scope: str, registered: tuple[str, ...]) -> bool:
     if not is_smart_scope(scope):
         return False
     kind = scope.partition("/")[2].partition(".")[0]
-    acts = [act for act in _ACTS if scope_grants(scope, "system", kind, act)]
-    return bool(acts) and all(any(scope_grants(each, "system", kind, act) for each in registered) for act in acts)
+    acts = [act for act in _ACTS if scope_permits_interaction(scope, "system", kind, act)]
+    return bool(acts) and all(
+        any(scope_permits_interaction(each, "system", kind, act) for each in registered) for act in acts
+    )
 
 
 def load_service_clients(home: Home, settings: Mapping[str, ServiceClientSettings]) -> dict[str, ServiceClient]:
@@ -237,7 +239,7 @@ def _read_public(data: bytes) -> KeySet:
 class BearerAuthenticator:
     """Checks tokens. Without a ``provider``, only service clients can have one."""
 
-    provider: CachedProvider | None
+    provider: ProviderMetadataCache | None
     token_issuer: ServiceTokenIssuer
 
     async def find_login(
@@ -268,7 +270,7 @@ def has_scope_for(login: VerifiedUserLogin | ServiceClientLogin, resource_type: 
     """Tell whether a login's scopes grant one of these interactions on a FHIR type; without a type, on any."""
     context = "user" if isinstance(login, VerifiedUserLogin) else "system"
     return any(
-        scope_grants(scope, context, resource_type or scope.partition("/")[2].partition(".")[0], act)
+        scope_permits_interaction(scope, context, resource_type or scope.partition("/")[2].partition(".")[0], act)
         for scope in login.scopes
         if scope not in NAMED_SCOPES
         for act in interactions

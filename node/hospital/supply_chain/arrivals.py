@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 from caretrace.answers import product as answers
 from caretrace.protocol.product_state import HOLDINGS, HoldingEntry, LotEntry, Runs, unit_count
-from node.hospital.supply_chain.serials import SerialListStore, Unit
+from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore
 from node.hospital.supply_chain.stock import StockLocator, StockStore
 from node.ledger.views.rendering import format_id, format_time_ms, format_time_s
 from storage.ledger import Ledger
@@ -73,7 +73,7 @@ class IncomingGoodsQueries:
     def _line(self, lot: LotEntry, parts: list[tuple[bytes, Runs]], serials_max: int) -> answers.GoodsLine:
         count = sum(unit_count(runs) for _, runs in parts)
         units = (
-            Unit(series, number)
+            LedgerUnitId(series, number)
             for series, runs in (parts if count <= serials_max else ())
             for run in runs
             for number in range(run.first, run.first + run.count)

@@ -36,7 +36,7 @@ from node.hospital.supply_chain.stock import (
     StockLocator,
     StockStore,
 )
-from node.ledger.contracts.entries import current_member_name, is_member_or_successor
+from node.ledger.contracts.entries import is_member_or_successor, latest_successor_or_self
 
 LEDGER_LAG_S = 10.0
 REPORT_SERIES_MAX = 4096
@@ -168,7 +168,7 @@ class PartnerMessageWorker(Worker[bytes]):
         return answer == DONE or (answer is not None and is_late)
 
     async def _send(self, service: PeerRpcMethod[Any, bytes], member: str, payload: bytes) -> bytes | None:
-        member = current_member_name(member, self._context.state)
+        member = latest_successor_or_self(member, self._context.state)
         if member == self._context.member:
             return await collect_peer_handlers(self)[service.name](member, payload)
         return await service.try_request(self._context.peers, member, service.request_codec.decode(payload))

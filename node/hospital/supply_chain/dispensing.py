@@ -37,7 +37,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.workers import Worker
 from node.hospital.supply_chain.operations import PackOperationUndoService
 from node.hospital.supply_chain.sending import CommitWaiter, Submission, TransactionSubmitter
-from node.hospital.supply_chain.serials import Unit, is_placeholder_serial
+from node.hospital.supply_chain.serials import LedgerUnitId, is_placeholder_serial
 from node.hospital.supply_chain.stock import (
     SALT_BYTES,
     Pack,
@@ -46,8 +46,8 @@ from node.hospital.supply_chain.stock import (
     StockLocator,
     StockStore,
     SupplyChainError,
-    chunk_runs,
     consecutive_runs,
+    split_runs_per_transaction,
     unit_ranges_by_series,
 )
 from node.ledger.contracts.entries import is_member_or_successor
@@ -204,7 +204,9 @@ class DispensingService:
         """
         done = []
         found = await trio.to_thread.run_sync(self._stock.parts, packs)
-        parts = [(replace(each, runs=some), key) for each, key in found for some in chunk_runs(each.runs)]
+        parts = [
+            (replace(each, runs=some), key) for each, key in found for some in split_runs_per_transaction(each.runs)
+        ]
         for part, key in parts:
 
             async def note(tx_id: bytes, part: Part = part) -> None:
@@ -250,7 +252,7 @@ class DispensingService:
         new = [(place, series, without(runs, self._series(series).quarantined)) for place, series, runs in named]
         done = []
         for place, series, runs in new if any(runs for *_, runs in new) else named:
-            for some in chunk_runs(runs):
+            for some in split_runs_per_transaction(runs):
                 call = Quarantine(None if place is None else place[0], series, some, reason)
                 if place is None:
                     tx_id = await self._submitter.submit_as_member("product.quarantine", call)
@@ -266,7 +268,7 @@ class DispensingService:
             places[self._place_to_put_aside(unit), unit.series].append(unit.number)
         return [(place, series, consecutive_runs(numbers)) for (place, series), numbers in places.items()]
 
-    def _place_to_put_aside(self, unit: Unit) -> tuple[bytes, bytes] | None:
+    def _place_to_put_aside(self, unit: LedgerUnitId) -> tuple[bytes, bytes] | None:
         """Return the holding of a unit and its key; None if this member has to act in its own name.
 
         As maker or regulator it does so for units of others, and for its own in a container inside a closed one.
@@ -321,7 +323,7 @@ class DispensingService:
         return [
             await submit(series, some)
             for series, runs in (new if any(new.values()) else named).items()
-            for some in chunk_runs(runs)
+            for some in split_runs_per_transaction(runs)
         ]
 
 
@@ -334,7 +336,7 @@ WARD = "Counter"
 REPORT_EVERY_S = 10
 
 
-class PharmacistActionRecorder(Worker[Unit]):
+class PharmacistActionRecorder(Worker[LedgerUnitId]):
     """Records what pharmacists dispense and undo. Their DIDs stay in the stock store, off the ledger.
 
     Attributes:
@@ -417,22 +419,24 @@ class PharmacistActionRecorder(Worker[Unit]):
             self._stock_store.record_handover(replace(noted, tx_id=done.transaction))
             await self._commit_waiter.wait_for(done.transaction)
 
-    def current(self, unit: Unit) -> PharmacistDispensingAction | None:
+    def current(self, unit: LedgerUnitId) -> PharmacistDispensingAction | None:
         """Return how a pack was dispensed; None if it is in stock, or was not dispensed at this counter."""
         dispensing = self._own_dispensing(unit)
         return next((each for each in self._stock_store.handovers(unit) if each.tx_id in (None, dispensing)), None)
 
-    def _own_dispensing(self, unit: Unit) -> bytes | None:
+    def _own_dispensing(self, unit: LedgerUnitId) -> bytes | None:
         dispensed = UNITS.get(self._context.state, unit_id(*unit)).dispensed
         return dispensed.transaction if dispensed is not None and self._stock_store.is_own(dispensed.holder) else None
 
     @override
-    async def pending_jobs(self) -> list[Unit]:
+    async def pending_jobs(self) -> list[LedgerUnitId]:
         """Return the packs that were dispensed while offline, and that the ledger has neither accepted nor refused."""
-        return [Unit(each.series, each.number) for each in self._stock_store.unreported() if each.refusal is None]
+        return [
+            LedgerUnitId(each.series, each.number) for each in self._stock_store.unreported() if each.refusal is None
+        ]
 
     @override
-    async def work(self, keys: Sequence[Unit]) -> set[Unit]:
+    async def work(self, keys: Sequence[LedgerUnitId]) -> set[LedgerUnitId]:
         """Report the packs. A refused pack stays in the stock store, with the reason."""
         for unit in keys:
             async with self._reporting:
@@ -441,7 +445,7 @@ class PharmacistActionRecorder(Worker[Unit]):
                         await self._report(each, unit)
         return {*await self.pending_jobs()}
 
-    async def _report(self, handover: PharmacistDispensingAction, unit: Unit) -> None:
+    async def _report(self, handover: PharmacistDispensingAction, unit: LedgerUnitId) -> None:
         pack = Pack(handover.gtin, handover.serial)
         try:
             # An earlier attempt may have been committed after its time limit.

@@ -30,7 +30,7 @@ from node.hospital.records.record_search import ChartListingLogger, wait_until_l
 from node.hospital.supply_chain.dispensing import DispensingService, patient_commitment
 from node.hospital.supply_chain.lot_stock import LotStockLocator
 from node.hospital.supply_chain.sending import Submission
-from node.hospital.supply_chain.serials import SerialListStore, Unit
+from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore
 from node.hospital.supply_chain.stock import (
     Pack,
     PackRecipient,
@@ -316,13 +316,13 @@ class ImplantRegistry:
                         lot=lot.lot,
                         hospital=hospital,
                         time_ms=dispensed.time_ms,
-                        serial=self._serials.printed(Unit(series, given.number)),
+                        serial=self._serials.printed(LedgerUnitId(series, given.number)),
                         is_scanned=self._stock_store.is_scanned(commitment),
                         is_named_by_recall=holds(entry.recalled, given.number),
                     )
         yield from (Implant(**each._asdict()) for each in self._stock_store.lot_implants(patient))
 
-    def is_unconfirmed(self, unit: Unit) -> bool:
+    def is_unconfirmed(self, unit: LedgerUnitId) -> bool:
         """Tell whether a unit is in a patient by a serial number that may have been chosen instead of scanned."""
         dispensed = UNITS.get(self._context.state, unit_id(*unit)).dispensed
         if dispensed is None or self._stock_store.is_scanned(dispensed.patient) or self._serials.printed(unit) is None:

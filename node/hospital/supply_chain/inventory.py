@@ -13,7 +13,7 @@ from caretrace.protocol.product_state import HOLDINGS, LOTS, QUARANTINES, SERIES
 from node.hospital.supply_chain.deliveries import REPORT
 from node.hospital.supply_chain.implants import ImplantRegistry
 from node.hospital.supply_chain.recalls import RecallReportWorker
-from node.hospital.supply_chain.serials import SerialListStore, Unit
+from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore
 from node.hospital.supply_chain.stock import ShipmentPrice, ShipmentTerms, StockLocator, StockStore
 from node.ledger.contracts.entries import is_member_or_successor
 from node.ledger.views.product import show_quarantine, show_recall_reasons
@@ -155,7 +155,7 @@ class InventoryQueries:
         wards = {each: name for each in recipients if (name := self._stock_store.ward_name(each)) is not None}
         stock = {series: self._reports.held(series) for series in of_lot}
         recalled = (
-            Unit(series, number)
+            LedgerUnitId(series, number)
             for series, runs in stock.items()
             for run in self._stock.recalled(series, runs)
             for number in range(run.first, run.first + run.count)
@@ -179,7 +179,7 @@ class InventoryQueries:
         """
         return [
             answers.UnusablePack(
-                serial=self._serials.printed(Unit(event.series, event.number)),
+                serial=self._serials.printed(LedgerUnitId(event.series, event.number)),
                 reason=event.reason,
                 given=format_time_s(event.given_s),
                 reported=format_time_ms(self._ledger.header(height).time_ms),
@@ -242,7 +242,7 @@ class QuarantineQueries:
         if entry is None or shown is None:
             return None
         numbers = (number for run in entry.runs for number in range(run.first, run.first + run.count))
-        units = (Unit(entry.series, number) for number in islice(numbers, SERIALS_SHOWN_MAX))
+        units = (LedgerUnitId(entry.series, number) for number in islice(numbers, SERIALS_SHOWN_MAX))
         serials = map(self._serials.printed, units)
         shown.serials = [serial for serial in serials if serial is not None]
         return shown
@@ -266,7 +266,7 @@ class QuarantineQueries:
                 continue
             yield from self._of_series(series)
 
-    def is_illegitimate(self, unit: Unit) -> bool:
+    def is_illegitimate(self, unit: LedgerUnitId) -> bool:
         """Tell whether the maker or a regulator has found that a pack in quarantine is not genuine."""
         entries = (QUARANTINES.get(self._ledger.state, each) for each in self._of_series(unit.series))
         return any(each and each.finding == "illegitimate" and holds(each.runs, unit.number) for each in entries)

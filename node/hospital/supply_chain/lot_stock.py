@@ -25,7 +25,7 @@ from caretrace.protocol.product_state import (
     without,
 )
 from node.hospital.member.context import MemberContext
-from node.hospital.supply_chain.serials import SerialListStore, Unit, is_placeholder_serial
+from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore, is_placeholder_serial
 from node.hospital.supply_chain.stock import Pack, StockLocator, StockStore, SupplyChainError, consecutive_runs
 from node.ledger.contracts.product import UNDO_DAYS
 
@@ -48,7 +48,7 @@ class LotStockLocator:
         self._stock_store = stock_store
         self._serials = serials
         self._stock = stock
-        self._chosen_ms: dict[Unit, int] = {}
+        self._chosen_ms: dict[LedgerUnitId, int] = {}
 
     def entry(self, gtin: str, lot: str) -> LotEntry:
         """Return what the ledger has about a lot.
@@ -153,9 +153,9 @@ class LotStockLocator:
             self._chosen_ms[unit] = now_ms
         return [self._pack(gtin, lot, unit) for unit in units]
 
-    def _unchosen_first(self, units: Iterable[Unit]) -> Iterator[Unit]:
+    def _unchosen_first(self, units: Iterable[LedgerUnitId]) -> Iterator[LedgerUnitId]:
         """Yield the units that no transaction was chosen for, and then the others, the oldest choice first."""
-        chosen = set[Unit]()
+        chosen = set[LedgerUnitId]()
         for unit in units:
             if unit in self._chosen_ms:
                 chosen.add(unit)
@@ -163,7 +163,7 @@ class LotStockLocator:
                 yield unit
         yield from (unit for unit in self._chosen_ms if unit in chosen)
 
-    def _units(self, of: Iterable[bytes], inside: bytes | None) -> Iterator[Unit]:
+    def _units(self, of: Iterable[bytes], inside: bytes | None) -> Iterator[LedgerUnitId]:
         state, gone = self._context.state, self._unreported()
         for series in of:
             for holding in self._stock_store.holdings_with(series) if inside is None else (inside,):
@@ -187,12 +187,14 @@ class LotStockLocator:
         Raises:
             SupplyChainError: the packs of this lot have serial numbers.
         """
-        state, ways = self._context.state, dict[frozenset[bytes], Unit]()
+        state, ways = self._context.state, dict[frozenset[bytes], LedgerUnitId]()
         for series in self._unnumbered(gtin, lot):
             for holding in self._stock_store.holdings_with(series):
                 entry = HOLDINGS.get(state, holding)
                 if entry and (runs := entry.runs_of(series)) and self._stock.key_of(state, entry, arriving=True):
-                    ways.setdefault(frozenset(self._stock_store.lineage_of(holding)), Unit(series, runs[0].first))
+                    ways.setdefault(
+                        frozenset(self._stock_store.lineage_of(holding)), LedgerUnitId(series, runs[0].first)
+                    )
         return [self._pack(gtin, lot, unit) for unit in ways.values()]
 
     def place(self, gtin: str, lot: str) -> Literal["here", "packed", "arriving", "elsewhere"]:
@@ -219,13 +221,13 @@ class LotStockLocator:
         Raises:
             SupplyChainError: the packs of this lot have serial numbers, or the recipient has too few.
         """
-        found: list[tuple[int, Unit]] = []
+        found: list[tuple[int, LedgerUnitId]] = []
         for series in self._unnumbered(gtin, lot):
             for commitment, given in self._stock_store.recipients_of_series(series):
                 if given.patient == recipient:
                     dispensed = UNITS.get(self._context.state, unit_id(series, given.number)).dispensed
                     if dispensed is not None and dispensed.patient == commitment:
-                        found.append((dispensed.time_ms, Unit(series, given.number)))
+                        found.append((dispensed.time_ms, LedgerUnitId(series, given.number)))
         if len(found) < quantity:
             detail = f"this patient or ward has {len(found)} packs of lot {lot} from here, not {quantity}"
             raise SupplyChainError("product.not_dispensed", detail, "patient")
@@ -262,9 +264,9 @@ class LotStockLocator:
             SupplyChainError: the packs of this lot have serial numbers.
         """
         series = self._unnumbered(gtin, lot)
-        return self._pack(gtin, lot, Unit(max(series, key=lambda each: series[each].height), 0))
+        return self._pack(gtin, lot, LedgerUnitId(max(series, key=lambda each: series[each].height), 0))
 
-    def _pack(self, gtin: str, lot: str, unit: Unit) -> Pack:
+    def _pack(self, gtin: str, lot: str, unit: LedgerUnitId) -> Pack:
         placeholder = self._serials.serial_of(unit)
         if placeholder is None or not is_placeholder_serial(placeholder):
             # Only a maker's changed program can mix both in one list.
@@ -272,5 +274,5 @@ class LotStockLocator:
         return Pack(gtin, placeholder, lot)
 
 
-def _units_in(series: bytes, runs: Runs) -> Iterator[Unit]:
-    return (Unit(series, number) for run in runs for number in range(run.first, run.first + run.count))
+def _units_in(series: bytes, runs: Runs) -> Iterator[LedgerUnitId]:
+    return (LedgerUnitId(series, number) for run in runs for number in range(run.first, run.first + run.count))

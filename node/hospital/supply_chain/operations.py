@@ -64,8 +64,8 @@ from node.hospital.supply_chain.lot_stock import LotStockLocator
 from node.hospital.supply_chain.sending import CommitWaiter, Submission, TransactionSubmitter
 from node.hospital.supply_chain.serials import (
     SERIALS,
+    LedgerUnitId,
     SerialListStore,
-    Unit,
     is_placeholder_serial,
     serials_merkle_root,
 )
@@ -81,14 +81,14 @@ from node.hospital.supply_chain.stock import (
     StockLocator,
     StockStore,
     SupplyChainError,
+    build_transaction_goods,
     check_signer_count,
-    chunk_runs,
     consecutive_runs,
-    goods_in_holding,
     new_shipment_terms,
+    split_runs_per_transaction,
     unit_ranges_by_series,
 )
-from node.ledger.contracts.entries import MEMBER_NAMES, current_member_name, is_member_or_successor
+from node.ledger.contracts.entries import MEMBER_NAMES, is_member_or_successor, latest_successor_or_self
 from node.ledger.contracts.product import require_series, unusable_lots
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.rule import ContractError
@@ -278,7 +278,7 @@ class ShippingService:
         for lot in lots:
             if not is_member_or_successor(to, lot.member, state) and to not in REGULATORS.get(state):
                 detail = f"packs of lot {lot.lot} of {lot.gtin} are recalled, expired or in quarantine"
-                maker = current_member_name(lot.member, state)
+                maker = latest_successor_or_self(lot.member, state)
                 raise SupplyChainError("product.only_back", f"{detail}: they may only go back to {maker}", "to")
         return bool(lots)
 
@@ -361,7 +361,7 @@ TX_ID_BYTES = 32
 class ShipmentItems(NamedTuple):
     """The goods directly in a shipment, as the ledger knows them."""
 
-    units: list[Unit]
+    units: list[LedgerUnitId]
     holdings: list[bytes]
 
 
@@ -508,7 +508,7 @@ class PartialShipmentService:
             Quarantine(holding, stock.series, runs, "missing")
             for holding, inside in self._stock.inside([shipment])
             for stock in inside.stock
-            for runs in chunk_runs(without(stock.runs, require_series(state, stock.series).quarantined))
+            for runs in split_runs_per_transaction(without(stock.runs, require_series(state, stock.series).quarantined))
         ]
         if not calls:
             raise SupplyChainError(
@@ -585,7 +585,9 @@ def _divided(shipment: bytes, entry: HoldingEntry, things: ShipmentItems) -> tup
         )
     left = {stock.series: without(stock.runs, named.get(stock.series, ())) for stock in entry.stock}
     others = tuple(holding for holding in entry.holdings if holding not in things.holdings)
-    return goods_in_holding(shipment, named, tuple(things.holdings)), goods_in_holding(shipment, left, others)
+    return build_transaction_goods(shipment, named, tuple(things.holdings)), build_transaction_goods(
+        shipment, left, others
+    )
 
 
 # --- Changing what a container holds ----------------------------------------------------------------------------------
@@ -630,7 +632,7 @@ class RepackingService:
         added = self._stock.select(new, [label for label in containers if label not in inside_now])
         self._stock.require_open(added.goods)
         runs = {stock.series: stock.runs for stock in held.entry.stock}
-        inside = goods_in_holding(held.holding, runs, held.entry.holdings)
+        inside = build_transaction_goods(held.holding, runs, held.entry.holdings)
         goods = Goods(inside.parts + added.goods.parts, inside.holdings + added.goods.holdings)
         return SelectedGoods(goods, tuple(dict.fromkeys((held.key, *added.keys))))
 
@@ -660,7 +662,9 @@ class RepackingService:
                 detail = f"the container {label} is not in the container {sscc}"
                 raise SupplyChainError("product.not_holder", detail, "containers")
         taken = {inside[label] for label in containers}
-        goods = goods_in_holding(held.holding, left, tuple(each for each in held.entry.holdings if each not in taken))
+        goods = build_transaction_goods(
+            held.holding, left, tuple(each for each in held.entry.holdings if each not in taken)
+        )
         return SelectedGoods(goods, (held.key,))
 
     async def _refill(self, selection: SelectedGoods, sscc: str) -> list[Submission]:
@@ -678,7 +682,7 @@ class RepackingService:
         return [opened, await self._shipping.close(selection, sscc)]
 
 
-def _lies_in(held: OwnHolding, unit: Unit) -> bool:
+def _lies_in(held: OwnHolding, unit: LedgerUnitId) -> bool:
     return holds(held.entry.runs_of(unit.series), unit.number)
 
 
@@ -757,7 +761,8 @@ class ContainerDispositionService:
             entry, lot = self._stock.series_and_lot(series)
             if self._stock.has_serials(series):
                 calls += [
-                    Recall(lot.gtin, lot.lot, series, some, level) for some in chunk_runs(without(runs, entry.recalled))
+                    Recall(lot.gtin, lot.lot, series, some, level)
+                    for some in split_runs_per_transaction(without(runs, entry.recalled))
                 ]
             elif lot.level is None:
                 calls.append(Recall(lot.gtin, lot.lot, None, (), level))
@@ -779,7 +784,10 @@ class ContainerDispositionService:
                 if runs := without(stock.runs, series.quarantined):
                     key = self._key_for(sscc, entry, lot)
                     place = None if key is None else holding
-                    calls += [(key, Quarantine(place, stock.series, some, reason)) for some in chunk_runs(runs)]
+                    calls += [
+                        (key, Quarantine(place, stock.series, some, reason))
+                        for some in split_runs_per_transaction(runs)
+                    ]
         done = []
         for key, call in calls:
             if key is None:
@@ -832,7 +840,9 @@ class ContainerDispositionService:
 
 
 def _parts_in(holding: bytes, entry: HoldingEntry) -> Iterator[Part]:
-    return (Part(holding, stock.series, some) for stock in entry.stock for some in chunk_runs(stock.runs))
+    return (
+        Part(holding, stock.series, some) for stock in entry.stock for some in split_runs_per_transaction(stock.runs)
+    )
 
 
 # --- A maker's statements about its lots ------------------------------------------------------------------------------
@@ -932,7 +942,7 @@ class PackOperationUndoService:
             done.append(Submission(tx_id, derived_id(tx_id)))
         return done
 
-    def _booked_out(self, unit: Unit) -> tuple[bytes, bytes | None]:
+    def _booked_out(self, unit: LedgerUnitId) -> tuple[bytes, bytes | None]:
         """Return the key that held a unit, and the id of its decommissioning. The id is None if it was dispensed."""
         state = self._ledger.state
         dispensed = UNITS.get(state, unit_id(*unit)).dispensed

@@ -11,7 +11,7 @@ from caretrace.protocol.product import Run, lot_id
 from caretrace.protocol.product_state import SERIES, unit_count
 from node.hospital.supply_chain.inventory import InventoryQueries
 from node.hospital.supply_chain.lot_stock import LotStockLocator
-from node.hospital.supply_chain.serials import Unit, is_placeholder_serial
+from node.hospital.supply_chain.serials import LedgerUnitId, is_placeholder_serial
 from node.hospital.supply_chain.stock import PharmacistDispensingAction, StockLocator, StockStore
 from node.ledger.views.rendering import format_time_s
 from storage.ledger import Ledger
@@ -54,7 +54,7 @@ class RecallTaskList:
         is_of_lot = series is not None and series.lot == lot_id(recall.gtin, recall.lot)
         if not is_of_lot or not self._stock.recalled(handover.series, (Run(handover.number, 1),)):
             return
-        if self._stock.find(Unit(handover.series, handover.number)):
+        if self._stock.find(LedgerUnitId(handover.series, handover.number)):
             recall.shelf = [serial for serial in recall.shelf if serial != handover.serial]
             recall.recalled_packs -= 1
         if ward := self._stock_store.ward_name(handover.recipient):

@@ -42,8 +42,8 @@ from node.hospital.supply_chain.deliveries import (
     RecalledUnitCounts,
     RecallStockReport,
 )
-from node.hospital.supply_chain.stock import MissedRecallPeriod, StockLocator, StockStore, consecutive_runs
-from node.ledger.contracts.entries import current_member_name
+from node.hospital.supply_chain.stock import StockLocator, StockStore, UnhandledRecallPeriod, consecutive_runs
+from node.ledger.contracts.entries import latest_successor_or_self
 
 REPORT_LIFETIME_S = 90 * 86_400
 HISTORY_WAIT_MS = 30 * 86_400_000
@@ -162,8 +162,8 @@ class RecallReportWorker(Worker[bytes | Event]):
             log.warning(words, entry.lot, entry.gtin, held, dispensed)
         state = self._context.state
         regulators = REGULATORS.get(state)
-        is_overseen = entry.recaller is not None and current_member_name(entry.recaller, state) in regulators
-        members = sorted(regulators if is_overseen else {current_member_name(entry.member, state), *regulators})
+        is_overseen = entry.recaller is not None and latest_successor_or_self(entry.recaller, state) in regulators
+        members = sorted(regulators if is_overseen else {latest_successor_or_self(entry.member, state), *regulators})
         not_after_s = self._context.ledger.head.header.time_ms // 1000 + REPORT_LIFETIME_S
         self._stock_store.renew_report(
             lot, encode(RecallStockReport(lot, shares)), members, REPORT_SERVICE.name, not_after_s
@@ -216,7 +216,7 @@ class CommittedRecall(NamedTuple):
     time_ms: int
 
 
-class RecallDispatcher(Worker[CommittedRecall | MissedRecallPeriod]):
+class RecallDispatcher(Worker[CommittedRecall | UnhandledRecallPeriod]):
     """Passes each recall to the listeners once.
 
     Attributes:
@@ -244,14 +244,14 @@ class RecallDispatcher(Worker[CommittedRecall | MissedRecallPeriod]):
         return [CommittedRecall(event, time_ms) for _, event in events if isinstance(event, LotRecalled)]
 
     @override
-    async def pending_jobs(self) -> list[MissedRecallPeriod]:
+    async def pending_jobs(self) -> list[UnhandledRecallPeriod]:
         """Return the periods that this node or a predecessor has missed."""
         return await trio.to_thread.run_sync(self._stock_store.missed_periods, self._context.ledger.head.header.time_ms)
 
     @override
-    async def work(self, keys: Sequence[CommittedRecall | MissedRecallPeriod]) -> list[MissedRecallPeriod]:
+    async def work(self, keys: Sequence[CommittedRecall | UnhandledRecallPeriod]) -> list[UnhandledRecallPeriod]:
         """Handle the recalls. A period is unfinished while its blocks are missing."""
-        unfinished = [key for key in keys if isinstance(key, MissedRecallPeriod) and not await self._search(key)]
+        unfinished = [key for key in keys if isinstance(key, UnhandledRecallPeriod) and not await self._search(key)]
         recalls = [key for key in keys if isinstance(key, CommittedRecall)]
         await self._answer(recalls)
         if recalls:
@@ -263,7 +263,7 @@ class RecallDispatcher(Worker[CommittedRecall | MissedRecallPeriod]):
             for listener in self.listeners:
                 await listener(recall.event)
 
-    async def _search(self, period: MissedRecallPeriod) -> bool:
+    async def _search(self, period: UnhandledRecallPeriod) -> bool:
         """Handle the recalls of a period that this node can find. Queue the part whose blocks it lacks."""
         head_ms, stored_from_ms = self._context.ledger.head.header.time_ms, self._stored_from_ms()
         is_overdue = head_ms > period.until_ms + HISTORY_WAIT_MS
@@ -276,7 +276,7 @@ class RecallDispatcher(Worker[CommittedRecall | MissedRecallPeriod]):
             if is_overdue and period.only_packs:
                 log.error("blocks that this node has missed never arrived. Check your packs: caretrace product stock")
             else:
-                rest = MissedRecallPeriod(period.after_ms, min(period.until_ms, stored_from_ms - 1), only_packs=True)
+                rest = UnhandledRecallPeriod(period.after_ms, min(period.until_ms, stored_from_ms - 1), only_packs=True)
                 self.enqueue(rest)
         await trio.to_thread.run_sync(self._stock_store.replace_period, period, rest)
         return True

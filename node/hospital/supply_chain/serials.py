@@ -31,7 +31,7 @@ from caretrace.protocol.product_state import SERIES, LotEntry, SeriesEntry, hold
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import RAW, PeerRpcMethod, optional_codec
 from node.hospital.member.workers import CommittedBlock, Worker
-from node.ledger.contracts.entries import MEMBER_NAMES, current_member_name
+from node.ledger.contracts.entries import MEMBER_NAMES, latest_successor_or_self
 from node.ledger.contracts.product import lot_of
 from storage.database import HistoryIncompleteError
 from storage.sqlite import FileSchema
@@ -60,7 +60,7 @@ CREATE TABLE IF NOT EXISTS products (gtin TEXT PRIMARY KEY, height INTEGER) WITH
 _SCHEMA = FileSchema(_TABLES, migrations=[lambda file: file.execute("CREATE INDEX by_product ON lists (gtin)")])
 
 
-class Unit(NamedTuple):
+class LedgerUnitId(NamedTuple):
     """A unit as the ledger names it: by its series, and its number in the series."""
 
     series: bytes
@@ -71,8 +71,8 @@ class DuplicateSerial(NamedTuple):
     """A serial number that two units of a product have."""
 
     serial: str
-    first: Unit
-    second: Unit
+    first: LedgerUnitId
+    second: LedgerUnitId
 
 
 def placeholder_serials(count: int) -> list[str]:
@@ -126,7 +126,7 @@ class SerialListStore:
             found = list(_units_with(self._file, gtin, numbers))
         doubles = []
         for serial, unit in found:
-            first = Unit(series, numbers[serial])
+            first = LedgerUnitId(series, numbers[serial])
             if unit.series != series:
                 doubles.append(DuplicateSerial(serial, unit, first))
             elif unit != first:
@@ -156,24 +156,24 @@ class SerialListStore:
             ).fetchall()
         return tuple(serial for (piece,) in rows for serial in _decode(piece))
 
-    def serial_of(self, unit: Unit) -> str | None:
+    def serial_of(self, unit: LedgerUnitId) -> str | None:
         """Return the serial number or placeholder of a unit; None if its list is not here."""
         place, number = divmod(unit.number, NEIGHBOURS)
         piece = self._one("SELECT serials FROM pieces WHERE series = ? AND place = ?", unit.series, place)
         return None if piece is None else _decode(piece[0])[number]
 
-    def printed(self, unit: Unit) -> str | None:
+    def printed(self, unit: LedgerUnitId) -> str | None:
         """Return the serial number on a unit's pack; None if it has none, or its list is not here."""
         serial = self.serial_of(unit)
         return None if serial is None or is_placeholder_serial(serial) else serial
 
-    def find(self, gtin: str, serial: str) -> list[Unit]:
+    def find(self, gtin: str, serial: str) -> list[LedgerUnitId]:
         """Return the units that have a serial number: one at most, unless its maker gave it twice."""
         with self._reading_lock:
             rows = self._reading.execute(
                 "SELECT series, number FROM units WHERE gtin = ? AND serial = ?", (gtin, serial)
             )
-            return [Unit(*row) for row in rows]
+            return [LedgerUnitId(*row) for row in rows]
 
     def in_any_case(self, gtin: str, serial: str) -> list[str]:
         """Return the serial numbers of a product that differ from this one at most in the case of their letters."""
@@ -190,12 +190,12 @@ class SerialListStore:
         query = "SELECT 1 FROM units WHERE gtin = ? AND serial >= ? AND serial < ? LIMIT 1"
         return self._one(query, gtin, start, start + "{") is not None
 
-    def known(self, gtin: str, serials: Sequence[str]) -> list[tuple[str, Unit]]:
+    def known(self, gtin: str, serials: Sequence[str]) -> list[tuple[str, LedgerUnitId]]:
         """Return those of these serial numbers that the lists here already contain, with their units."""
         with self._reading_lock:
             return list(_units_with(self._reading, gtin, serials))
 
-    def path(self, unit: Unit) -> tuple[bytes, ...]:
+    def path(self, unit: LedgerUnitId) -> tuple[bytes, ...]:
         """Return the audit path from a unit's serial number to the root of its series, whose list must be here."""
         place, number = divmod(unit.number, NEIGHBOURS)
         with self._reading_lock:
@@ -233,7 +233,7 @@ class SerialListStore:
         return row
 
 
-def _units_with(file: Connection, gtin: str, serials: Iterable[str]) -> Iterator[tuple[str, Unit]]:
+def _units_with(file: Connection, gtin: str, serials: Iterable[str]) -> Iterator[tuple[str, LedgerUnitId]]:
     """Yield the units of a product that have one of these serial numbers."""
     # One statement for all of them takes a tenth of the time.
     asked = json.encode(sorted(serials)).decode()
@@ -242,7 +242,7 @@ def _units_with(file: Connection, gtin: str, serials: Iterable[str]) -> Iterator
         " ON units.gtin = ? AND units.serial = asked.value",
         (asked, gtin),
     )
-    return ((serial, Unit(series, number)) for serial, series, number in rows)
+    return ((serial, LedgerUnitId(series, number)) for serial, series, number in rows)
 
 
 # --- Fetching the lists -----------------------------------------------------------------------------------------------
@@ -332,7 +332,7 @@ class SerialListSyncWorker(Worker[str]):
         others = [
             name for name in MEMBER_NAMES.get(self._context.state) if name not in (event.member, self._context.member)
         ]
-        for member in dict.fromkeys((current_member_name(event.member, self._context.state), *others)):
+        for member in dict.fromkeys((latest_successor_or_self(event.member, self._context.state), *others)):
             if member != self._context.member and await self._fetch_from(member, event.series, series, lot):
                 return True
         log.warning("no member could send the serial numbers of %s, lot %s", event.gtin, event.lot)
@@ -379,6 +379,6 @@ class SerialListSyncWorker(Worker[str]):
         log.warning("a serial number was commissioned twice; reporting it to the ledger")
         await self._context.send(ExposeSerial(double.serial, first, second), self._context.now_s() + REPORT_LIFETIME_S)
 
-    def _is_aside(self, unit: Unit) -> bool:
+    def _is_aside(self, unit: LedgerUnitId) -> bool:
         series = SERIES.get(self._context.state, unit.series)
         return series is not None and holds(series.quarantined, unit.number)

@@ -36,7 +36,7 @@ from caretrace.protocol.product_state import (
 )
 from caretrace.protocol.signatures import public_key_of
 from node.hospital.member.custodian import Custodian
-from node.hospital.supply_chain.serials import SerialListStore, Unit, is_placeholder_serial
+from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore, is_placeholder_serial
 from node.ledger.contracts.product import lot_of
 from node.ledger.views.rendering import format_time_ms, format_time_s
 from storage.ledger import Ledger
@@ -180,7 +180,7 @@ _DISTINCT_SERIES = """WITH RECURSIVE found (id) AS (
 _NOT_ADOPTED = ("own_reports", "outbox", "answered")
 
 
-class MissedRecallPeriod(NamedTuple):
+class UnhandledRecallPeriod(NamedTuple):
     """Block times whose recalls may be unhandled. With ``only_packs``, recalls of whole lots are handled."""
 
     after_ms: int
@@ -402,7 +402,7 @@ class StockStore:
             "INSERT OR IGNORE INTO handovers VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", [msgspec.structs.astuple(handover)]
         )
 
-    def handovers(self, unit: Unit) -> list[PharmacistDispensingAction]:
+    def handovers(self, unit: LedgerUnitId) -> list[PharmacistDispensingAction]:
         """Return the operations at the counter about a unit."""
         return [_handover(row) for row in self._rows("SELECT * FROM handovers WHERE series = ? AND number = ?", *unit)]
 
@@ -411,13 +411,13 @@ class StockStore:
         found = map(_handover, self._rows("SELECT * FROM handovers WHERE series = ? ORDER BY rowid", series))
         return [*{each.number: each for each in found}.values()]
 
-    def unreported(self, unit: Unit | None = None) -> list[PharmacistDispensingAction]:
+    def unreported(self, unit: LedgerUnitId | None = None) -> list[PharmacistDispensingAction]:
         """Return the packs that were dispensed while offline and are not on the ledger: all, or only this one."""
         if unit is not None:
             return [each for each in self.handovers(unit) if each.tx_id is None]
         return [_handover(row) for row in self._rows("SELECT * FROM handovers WHERE tx_id IS NULL")]
 
-    def close_handover(self, unit: Unit, tx_id: bytes | None, refusal: str | None = None) -> None:
+    def close_handover(self, unit: LedgerUnitId, tx_id: bytes | None, refusal: str | None = None) -> None:
         """Record the result of a unit's report: its transaction, or the code of its refusal."""
         statement = "UPDATE OR REPLACE handovers SET tx_id = ?, refusal = ? WHERE series = ? AND number = ?"
         self._write(f"{statement} AND tx_id IS NULL", [(tx_id, refusal, *unit)])
@@ -427,7 +427,7 @@ class StockStore:
         rows = [(series, run.first, run.count, ending) for run in runs]
         self._write("INSERT OR IGNORE INTO endings VALUES (?, ?, ?, ?)", rows)
 
-    def endings(self, unit: Unit) -> list[bytes]:
+    def endings(self, unit: LedgerUnitId) -> list[bytes]:
         """Return the ids of this member's decommissionings of a unit. Some may be pending or refused."""
         query = "SELECT ending FROM endings WHERE series = ? AND first <= ? AND first + count > ?"
         return [row[0] for row in self._rows(query, unit.series, unit.number, unit.number)]
@@ -573,15 +573,15 @@ class StockStore:
             "DELETE FROM answered WHERE rowid != (SELECT rowid FROM answered ORDER BY time_ms DESC LIMIT 1)"
         )
 
-    def missed_periods(self, head_ms: int) -> list[MissedRecallPeriod]:
+    def missed_periods(self, head_ms: int) -> list[UnhandledRecallPeriod]:
         """Store the time from ``answered_ms`` to the newest block as a missed period. Return all missed periods."""
         with self._lock, self._file:
             self._file.execute("INSERT INTO missed SELECT time_ms, NULL, 0 FROM answered WHERE time_ms < ?", (head_ms,))
             self._file.execute("UPDATE missed SET until_ms = ? WHERE until_ms IS NULL", (head_ms,))
             self._move_answered(head_ms)
-            return [MissedRecallPeriod(*row) for row in self._file.execute("SELECT * FROM missed ORDER BY until_ms")]
+            return [UnhandledRecallPeriod(*row) for row in self._file.execute("SELECT * FROM missed ORDER BY until_ms")]
 
-    def replace_period(self, period: MissedRecallPeriod, rest: MissedRecallPeriod | None) -> None:
+    def replace_period(self, period: UnhandledRecallPeriod, rest: UnhandledRecallPeriod | None) -> None:
         """Record that the recalls of a missed period are handled, except those of ``rest``."""
         with self._lock, self._file:
             self._file.execute("DELETE FROM missed WHERE (after_ms, until_ms, only_packs) = (?, ?, ?)", period)
@@ -675,7 +675,7 @@ class StockLocator:
         self._stock_store = stock_store
         self._serials = serials
 
-    def unit(self, pack: Pack) -> Unit:
+    def unit(self, pack: Pack) -> LedgerUnitId:
         """Return the unit with a pack's data.
 
         Raises:
@@ -697,7 +697,7 @@ class StockLocator:
             check_expiry_matches_lot(self.series_and_lot(found[0].series)[1], pack.expiry)
         return found[0]
 
-    def commissioned(self, pack: Pack) -> list[Unit]:
+    def commissioned(self, pack: Pack) -> list[LedgerUnitId]:
         """Return the units with this serial number that are on the ledger.
 
         This node also has the lists of commissions that are pending, or were refused or undone.
@@ -707,7 +707,7 @@ class StockLocator:
 
     def has_serials(self, series: bytes) -> bool:
         """Tell whether the packs of a series have serial numbers. Without its list, this node assumes that."""
-        return not is_placeholder_serial(self._serials.serial_of(Unit(series, 0)) or "")
+        return not is_placeholder_serial(self._serials.serial_of(LedgerUnitId(series, 0)) or "")
 
     def series_and_lot(self, series: bytes) -> tuple[SeriesEntry, LotEntry]:
         """Return the entries of a series that is on the ledger, and of its lot."""
@@ -716,7 +716,7 @@ class StockLocator:
         assert entry is not None, "units that were found were commissioned"
         return entry, lot_of(entry, state)
 
-    def _is_of(self, unit: Unit, lot: bytes) -> bool:
+    def _is_of(self, unit: LedgerUnitId, lot: bytes) -> bool:
         series = SERIES.get(self._ledger.state, unit.series)
         return series is not None and series.lot == lot
 
@@ -728,7 +728,7 @@ class StockLocator:
             return ()
         return runs if lot.level is not None else without(runs, without(runs, entry.recalled))
 
-    def holding_of(self, unit: Unit) -> OwnHolding:
+    def holding_of(self, unit: LedgerUnitId) -> OwnHolding:
         """Return this member's holding that contains a unit.
 
         Raises:
@@ -739,7 +739,7 @@ class StockLocator:
             raise self._elsewhere(unit)
         return held
 
-    def find(self, unit: Unit, *, arriving: bool = False, leaving: bool = False) -> OwnHolding | None:
+    def find(self, unit: LedgerUnitId, *, arriving: bool = False, leaving: bool = False) -> OwnHolding | None:
         """Return this member's holding that contains a unit, or None.
 
         With ``arriving``, also search shipments to this member; with ``leaving``, those from this member.
@@ -756,7 +756,7 @@ class StockLocator:
                 return OwnHolding(holding, entry, key)
         return None
 
-    def _elsewhere(self, unit: Unit) -> SupplyChainError:
+    def _elsewhere(self, unit: LedgerUnitId) -> SupplyChainError:
         dispensed, serial = UNITS.get(self._ledger.state, unit_id(*unit)).dispensed, self._serials.printed(unit)
         pack = "the pack" if serial is None else f"pack {serial}"
         if dispensed is not None:
@@ -909,12 +909,12 @@ def check_signer_count(keys: Sequence[bytes]) -> None:
         raise SupplyChainError("product.too_many_keys", detail)
 
 
-def goods_in_holding(holding: bytes, runs: Mapping[bytes, Runs], holdings: tuple[bytes, ...]) -> Goods:
+def build_transaction_goods(holding: bytes, runs: Mapping[bytes, Runs], holdings: tuple[bytes, ...]) -> Goods:
     """Return units of a holding, by series, and holdings in it, in the form that a transaction needs."""
     return Goods(tuple(Part(holding, series, each) for series, each in sorted(runs.items()) if each), holdings)
 
 
-def unit_ranges_by_series(units: Iterable[Unit]) -> dict[bytes, Runs]:
+def unit_ranges_by_series(units: Iterable[LedgerUnitId]) -> dict[bytes, Runs]:
     """Return the numbers of units as runs, by series."""
     numbers: dict[bytes, list[int]] = defaultdict(list)
     for unit in units:
@@ -934,6 +934,6 @@ def consecutive_runs(numbers: Iterable[int]) -> Runs:
     return tuple(runs)
 
 
-def chunk_runs(runs: Runs) -> Iterator[Runs]:
+def split_runs_per_transaction(runs: Runs) -> Iterator[Runs]:
     """Split runs into groups that fit into one transaction."""
     return (runs[first : first + RUNS_MAX] for first in range(0, len(runs), RUNS_MAX))

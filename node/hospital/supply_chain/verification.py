@@ -43,7 +43,7 @@ from caretrace.protocol.receipt import STATE_RECEIPT_VERSION, StateReceipt
 from caretrace.protocol.transaction import decode_transaction
 from node.hospital.supply_chain.inventory import QuarantineQueries
 from node.hospital.supply_chain.lot_stock import LotStockLocator
-from node.hospital.supply_chain.serials import SerialListStore, SerialListSyncWorker, Unit
+from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore, SerialListSyncWorker
 from node.hospital.supply_chain.stock import Pack, StockLocator, StockStore, SupplyChainError
 from node.ledger.contracts.product import UNDO_DAYS
 from node.ledger.views.product import UnitVerdict, show_unit_verdict
@@ -273,14 +273,14 @@ class PackVerifier:
         """Return the receipt of a lot's entry in the state."""
         return self._receipt(LOTS.key(lot_id(gtin, lot)))
 
-    def _place(self, unit: Unit) -> Place:
+    def _place(self, unit: LedgerUnitId) -> Place:
         if held := self._stock.find(unit):
             return "packed" if held.entry.is_closed or self._stock.closed_around(held.entry) else "here"
         if self._stock.find(unit, arriving=True):
             return "arriving"
         return "sent" if self._stock.find(unit, leaving=True) else "elsewhere"
 
-    def _of_lot(self, pack: Pack, found: list[Unit], time_s: int) -> tuple[Unit, UnitVerdict]:
+    def _of_lot(self, pack: Pack, found: list[LedgerUnitId], time_s: int) -> tuple[LedgerUnitId, UnitVerdict]:
         """Return the unit of the pack's lot, or else the first one, with the ledger's verdict on it."""
         verdicts = [(unit, show_unit_verdict(self._ledger.state, *unit, time_s)) for unit in found]
         return next((each for each in verdicts if pack.lot in (None, each[1].lot)), verdicts[0])
@@ -320,11 +320,11 @@ class PackVerifier:
             shown.proof = self.proof(pack, unit).hex()
         return shown
 
-    def _expiry_s(self, unit: Unit) -> int:
+    def _expiry_s(self, unit: LedgerUnitId) -> int:
         _, lot = self._stock.series_and_lot(unit.series)
         return lot.expiry_s
 
-    async def _find(self, pack: Pack) -> list[Unit]:
+    async def _find(self, pack: Pack) -> list[LedgerUnitId]:
         found = self._stock.commissioned(pack)
         if found:
             return found
@@ -336,7 +336,7 @@ class PackVerifier:
             raise SupplyChainError("product.lists_missing", _LISTS_MISSING, "gtin")
         return found
 
-    def proof(self, pack: Pack, unit: Unit) -> bytes:
+    def proof(self, pack: Pack, unit: LedgerUnitId) -> bytes:
         """Return the proof of a pack's status. It includes the pack's container if this member has the pack."""
         series = SERIES.get(self._ledger.state, unit.series)
         assert series is not None, "only units on the ledger are proven"
@@ -413,7 +413,7 @@ class PackTracer:
         self._stock_store = stock_store
         self._stock = stock
 
-    def of(self, unit: Unit) -> list[PackStep]:
+    def of(self, unit: LedgerUnitId) -> list[PackStep]:
         """Return what happened to a pack that this member has or has dispensed, oldest first.
 
         Raises:
@@ -431,12 +431,12 @@ class PackTracer:
         answers |= {event.sources[0]: event for event in splits}
         return [self._shown(step, answers) for step in way]
 
-    def _own(self, unit: Unit) -> Iterator[_Step]:
+    def _own(self, unit: LedgerUnitId) -> Iterator[_Step]:
         """Yield the events about this single unit."""
         for place in self._ledger.trail(unit_id(*unit), limit=TRACED_EVENTS_MAX):
             yield from self._steps(place)
 
-    def _way(self, unit: Unit) -> Iterator[_Step]:
+    def _way(self, unit: LedgerUnitId) -> Iterator[_Step]:
         holding, end = self._last(unit)
         while True:
             made = next(self._trail(holding))
@@ -458,7 +458,7 @@ class PackTracer:
                     part.holding for part in goods.parts if part.series == unit.series and holds(part.runs, unit.number)
                 )
 
-    def _last(self, unit: Unit) -> tuple[bytes, _Position]:
+    def _last(self, unit: LedgerUnitId) -> tuple[bytes, _Position]:
         held = self._stock.find(unit, arriving=True, leaving=True)
         if held is not None:
             return held.holding, _END

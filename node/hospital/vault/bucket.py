@@ -30,10 +30,10 @@ from obstore.store import S3Store
 from node import http_client
 from node.hospital.vault.errors import (
     BlobNotFoundError,
+    ObjectVersionRetainedError,
     VaultError,
     VaultFullError,
     VaultUnreachableError,
-    VersionRetainedError,
 )
 from node.hospital.vault.folder import PrivateFolder
 from node.hospital.vault.vault import STORED_PIECE_BYTES
@@ -127,7 +127,7 @@ class S3Bucket:
             # Not in ``config``: the store's ``repr`` shows that.
             credential_provider=partial(_provide, credentials),
         )
-        self._versions = BucketVersions(address, credentials, _ANSWER_S.total_seconds())
+        self._versions = BucketObjectVersions(address, credentials, _ANSWER_S.total_seconds())
         self._kept: dict[str, float] = {}
         self._notes = notes
         self._under_way: set[str] = set()
@@ -208,7 +208,7 @@ class S3Bucket:
         """Remove a file.
 
         Raises:
-            VersionRetainedError: the bucket keeps old versions; the node tries again each hour.
+            ObjectVersionRetainedError: the bucket keeps old versions; the node tries again each hour.
             VaultUnreachableError: some of it may still be there. ``tidy`` removes the rest.
         """
         with self._removing:
@@ -221,7 +221,7 @@ class S3Bucket:
             obstore.delete(self._store, paths)
         try:
             self._versions.remove(f"{name}/")
-        except VersionRetainedError:
+        except ObjectVersionRetainedError:
             self._kept[name] = monotonic()
             raise
         self._uploads.remove(name)
@@ -252,7 +252,7 @@ class S3Bucket:
                     continue
                 try:
                     self._remove(name)
-                except VersionRetainedError as error:
+                except ObjectVersionRetainedError as error:
                     log.warning("%s is not permanently deleted yet: %s", name, error)
 
     def _is_broken(self, name: str) -> bool:
@@ -398,7 +398,7 @@ class _RefusedError(Exception):
         self.code = code
 
 
-class BucketVersions:
+class BucketObjectVersions:
     """The versions of objects in one bucket."""
 
     def __init__(self, address: BucketAddress, credentials: Callable[[], S3Credentials], timeout_s: float) -> None:
@@ -413,7 +413,7 @@ class BucketVersions:
         """Remove all versions of all objects whose names begin with ``prefix``, after the node's own prefix.
 
         Raises:
-            VersionRetainedError: the bucket keeps some of them, because it is locked or this node may not delete
+            ObjectVersionRetainedError: the bucket keeps some of them, because it is locked or this node may not delete
             versions. VaultUnreachableError: the store does not answer.
         """
         whole = "/".join(part for part in (self._place.prefix, prefix) if part)
@@ -458,13 +458,13 @@ class BucketVersions:
             self._ask("DELETE", f"/{key}", {"versionId": version})
         except _RefusedError as error:
             if until := self._locked_until(key, version):
-                raise VersionRetainedError(f"the bucket is locked and keeps it until {until}") from None
+                raise ObjectVersionRetainedError(f"the bucket is locked and keeps it until {until}") from None
             if error.code != "AccessDenied":
                 raise VaultUnreachableError(f"the object store refuses to delete a version: {error.code}") from None
             detail = (
                 "the bucket keeps old versions: it is locked, or this node lacks the permission s3:DeleteObjectVersion"
             )
-            raise VersionRetainedError(detail) from None
+            raise ObjectVersionRetainedError(detail) from None
 
     def _locked_until(self, key: str, version: str) -> str:
         """Return when the lock of a version ends; empty if it has none, or if this node may not read it."""

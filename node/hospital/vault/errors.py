@@ -31,7 +31,7 @@ class VaultUnreachableError(VaultError):
     code = "vault.unreachable"
 
 
-class VersionRetainedError(VaultUnreachableError):
+class ObjectVersionRetainedError(VaultUnreachableError):
     """The bucket does not delete an old version. Otherwise the vault works."""
 
     code = "vault.keeps"

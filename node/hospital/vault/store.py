@@ -53,7 +53,7 @@ from node.hospital.vault.store_files import (
     translate_store_errors,
     write_store_metadata,
 )
-from node.hospital.vault.store_repair import check_index_at, rebuild_database
+from node.hospital.vault.store_repair import check_index_entries_beside_tag, rebuild_database
 from storage.sqlite import checkpoint_wal, find_corruption
 
 T = TypeVar("T")
@@ -68,7 +68,7 @@ _is_synced = ContextVar("is_synced", default=True)
 
 
 @contextmanager
-def deferred_sync() -> Iterator[None]:
+def deferred_fsync() -> Iterator[None]:
     """Let the writes of this task and its threads skip their sync. The next synced write makes them durable.
 
     They survive a crash of the process. A power failure loses the last ones, and never an earlier one alone.
@@ -210,7 +210,9 @@ class CustodyStore:
             for slot, tag, _, indexed in some:
                 if not after < slot == indexed:
                     raise DatabaseDamagedError("the index of the store differs from its rows")
-                check_index_at(files.reader, tag)  # The next entry may be that of a row which the table has lost.
+                check_index_entries_beside_tag(
+                    files.reader, tag
+                )  # The next entry may be that of a row which the table has lost.
             return [(slot, tag, files.keys.key(slot), encrypted) for slot, tag, encrypted, _ in some]
 
     def _rows_after(self, after: bytes, end: bytes) -> list[tuple[bytes, int, bytes, bytes]]:
@@ -287,7 +289,7 @@ class CustodyStore:
             except RowDamagedError:
                 # It may have been replaced, and its key overwritten, between the two reads.
                 if slot == failed:
-                    check_index_at(files.reader, tag)
+                    check_index_entries_beside_tag(files.reader, tag)
                     raise
                 failed = slot
                 continue
@@ -300,7 +302,7 @@ class CustodyStore:
     def _check_absence(self, files: StoreFiles, tag: bytes) -> None:
         if self._unrepaired:
             raise DatabaseDamagedError(self._unrepaired)
-        check_index_at(files.reader, tag)
+        check_index_entries_beside_tag(files.reader, tag)
 
     # --- Writing ------------------------------------------------------------------------------------------------------
 
@@ -636,7 +638,7 @@ def _commit(
 
 def _find(database: sqlite3.Connection, tag: bytes) -> list[tuple[int]]:
     """Return the slot of a tag, if it has one. A damaged index must neither hide a row, nor name another one."""
-    check_index_at(database, tag)
+    check_index_entries_beside_tag(database, tag)
     return database.execute("SELECT slot FROM items WHERE tag = ?", (tag,)).fetchall()
 
 

@@ -158,7 +158,7 @@ def count_data_keys_and_blob_rows(database: sqlite3.Connection) -> tuple[int, in
     return max(records - erasing, 0), blobs
 
 
-def create_database(path: Path) -> sqlite3.Connection:
+def open_or_create_database(path: Path) -> sqlite3.Connection:
     """Open a database for writing, and create it if it is missing."""
     is_new = not path.exists()
     database = SCHEMA.open(path)
@@ -205,7 +205,7 @@ class StoreFiles:
             may_be_new = writable and keys.is_unused
             if not paths.database.exists() and not may_be_new:
                 raise StoreOutdatedError(f"the database {paths.database} is missing; {REPAIR}")
-            self.writer = opened.enter_context(closing(create_database(paths.database))) if writable else None
+            self.writer = opened.enter_context(closing(open_or_create_database(paths.database))) if writable else None
             if self.writer and may_be_new and read_store_metadata(self.writer, "identity") in (None, keys.identity):
                 bind_database_to_key_file(self.writer, keys)
             self.reader = opened.enter_context(closing(self._open_reader()))
@@ -283,7 +283,7 @@ def open_store_accepting_loss(paths: StorePaths) -> StoreFiles:
     """Open a store although its database is missing, or one of its files is an old copy."""
     with (
         closing(RowKeyFile(paths.key_file, writable=True)) as keys,
-        closing(create_database(paths.database)) as database,
+        closing(open_or_create_database(paths.database)) as database,
     ):
         with database:
             # Their keys were overwritten since, or are lost.

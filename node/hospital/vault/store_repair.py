@@ -37,7 +37,7 @@ SELECT 1 FROM (
 """
 
 
-def check_index_at(database: sqlite3.Connection, tag: bytes) -> None:
+def check_index_entries_beside_tag(database: sqlite3.Connection, tag: bytes) -> None:
     """Compare the two entries of the index beside a tag with their rows.
 
     A binary search that a changed entry misleads always ends beside that entry. So this check proves that a search

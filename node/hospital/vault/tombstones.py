@@ -35,7 +35,7 @@ def bucket_start(bucket: int) -> bytes:
     return max((bucket << 244) - 1, 0).to_bytes(32)
 
 
-def digest_slice(bucket: int) -> slice:
+def bucket_digest_slice(bucket: int) -> slice:
     """Return where ``bucket_digests`` has a bucket."""
     return slice(bucket * DIGEST_BYTES, (bucket + 1) * DIGEST_BYTES)
 
@@ -97,7 +97,7 @@ class TombstoneFile:
             row, digests = 0, bytearray(BUCKETS * DIGEST_BYTES)
             query = "SELECT id FROM tombstones WHERE member = ? AND +rowid BETWEEN ? AND ?"
         for name in self._select(query, member, row + 1, last):
-            at = digest_slice(bucket_of(name))
+            at = bucket_digest_slice(bucket_of(name))
             digests[at] = (int.from_bytes(digests[at]) ^ int.from_bytes(name[-DIGEST_BYTES:])).to_bytes(DIGEST_BYTES)
         self._digests[member] = (last, self._select(id_at, last), bytes(digests))
         return bytes(digests)

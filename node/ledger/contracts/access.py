@@ -81,7 +81,7 @@ from node.ledger.contracts.signers import (
     enrolment_refusal_code,
     is_removed,
     load_key_owner,
-    reads_as_patient,
+    may_read_as_patient_or_delegate,
     require_patient,
     signing_person,
 )
@@ -174,7 +174,7 @@ def decide_request(
         purpose=arguments.purpose,
         case=arguments.case,
     )
-    is_own = reads_as_patient(state, record.patient, did, context.time_s)
+    is_own = may_read_as_patient_or_delegate(state, record.patient, did, context.time_s)
     claim_s = legal_hold_access_end_s(state, arguments.record, person, arguments.purpose, context.time_s)
     if claim_s is not None and not is_own and arguments.case is None and isinstance(person, Practitioner):
         if invalid := enrolment_refusal_code(person, context.time_s, state):
@@ -504,7 +504,7 @@ def request_reads(context: ExecutionContext, state: StateReader) -> StateChanges
     """Ask to read several records of one patient that have one custodian."""
     arguments: RequestReads = context.arguments
     did, person = signing_person(context, state)
-    common = require_one_patient_and_holder(arguments.records, state, context.height)
+    common = require_same_patient_and_custodian(arguments.records, state, context.height)
     if did != common.patient:
         most = max_decisions_per_transaction(state, common.patient, did, context.payer, context=context)
         if len(arguments.records) > most:
@@ -529,7 +529,7 @@ def request_reads(context: ExecutionContext, state: StateReader) -> StateChanges
     return decided.changes(event)
 
 
-def require_one_patient_and_holder(records: Sequence[bytes], state: StateReader, height: int) -> RecordEntry:
+def require_same_patient_and_custodian(records: Sequence[bytes], state: StateReader, height: int) -> RecordEntry:
     """Return the first of the records. All others must have the same patient and custodian."""
     first: RecordEntry | None = None
     for place, each in enumerate(records):

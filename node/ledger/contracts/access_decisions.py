@@ -31,7 +31,7 @@ from node.ledger.contracts.entries import (
     ConsentEntry,
     Practitioner,
     RecordEntry,
-    current_member_name,
+    latest_successor_or_self,
     moved_practitioner_grant_cutoff_ms,
     successors_of,
 )
@@ -43,7 +43,7 @@ from node.ledger.contracts.policy import (
     PolicyDecision,
     PolicyRequest,
     RecordFacts,
-    consents_deciding_treatment,
+    consents_for_treatment_access,
     day_range,
     decide_as_holder,
     decide_emergency,
@@ -63,7 +63,7 @@ from node.ledger.contracts.rule import ExecutionContext
 from node.ledger.contracts.signers import (
     DELEGATES,
     enrolment_refusal_code,
-    reads_as_patient,
+    may_read_as_patient_or_delegate,
 )
 from node.ledger.contracts.study import (
     has_accepted_participation_ticket,
@@ -71,7 +71,7 @@ from node.ledger.contracts.study import (
     is_study_open,
     withdrawn_ms,
 )
-from node.ledger.contracts.treatment import treatment_as_grant, treatment_for_staff
+from node.ledger.contracts.treatment import load_treatment_covering_staff, treatment_as_grant
 
 # --- The consents that apply ------------------------------------------------------------------------------------------
 # Each consent is in the list of the grantees that its root names. So a decision only reads a few exact keys, however
@@ -159,7 +159,7 @@ def _about(
         aspects=load_category_label_mask(state, versions, record_id, record) if version else request.aspects,
     )
     if version >= 4 and (delegates := DELEGATES.get(state, record.patient)):
-        exclusions = {each: exclusions_naming(state, record.patient, each, request.time_s) for each in delegates}
+        exclusions = {each: exclusions_naming_person(state, record.patient, each, request.time_s) for each in delegates}
         return _with_excluded_delegates(request, exclusions, None)
     return request
 
@@ -181,7 +181,7 @@ def applicable_consents(state: StateReader, patient: bytes, request: PolicyReque
                 entry = replace(entry, provision=_binding(entry.provision, request, is_exclusion=entry.is_exclusion))
             found[active.consent] = entry
     is_person = request.practitioner is not None and request.study is None
-    if is_person and (treatment := treatment_for_staff(state, patient, request.member, request.time_s)):
+    if is_person and (treatment := load_treatment_covering_staff(state, patient, request.member, request.time_s)):
         found[BY_TREATMENT] = treatment_as_grant(patient, request.member, treatment)
     return list(found.items())
 
@@ -331,7 +331,7 @@ def count_consent_use(state: StateReader, consent: bytes | None, request: Policy
 def releasing_members(state: StateReader, access: AccessEntry, record: RecordEntry) -> tuple[str, ...]:
     """Return the members that may serve a permit. For a legal claim, a hospital only serves its own copy."""
     if access.consent == BY_CLAIM:
-        return (current_member_name(access.member, state),)
+        return (latest_successor_or_self(access.member, state),)
     return members_with_valid_copy(state, access.record, load_holders(state, access.record, record))
 
 
@@ -351,7 +351,7 @@ def permit_refusal_code(state: StateReader, access: AccessEntry, record: RecordE
     if is_blocked_by_erasure(load_holders(state, access.record, record), is_own=_is_for_patient(access)):
         return "record.erased"
     if _is_for_patient(access):
-        is_own = reads_as_patient(state, record.patient, access.requester, time_ms // 1000)
+        is_own = may_read_as_patient_or_delegate(state, record.patient, access.requester, time_ms // 1000)
         return "" if is_own else "delegation.not_given"
     assert isinstance(person, Practitioner), "only practitioners read for others"
     invalid = enrolment_refusal_code(person, time_ms // 1000, state)
@@ -369,7 +369,7 @@ def permit_refusal_code(state: StateReader, access: AccessEntry, record: RecordE
             return "consent.denied"
         return decide_emergency(others, request).code.replace("ok", "")
     if access.consent == BY_TREATMENT:
-        return evaluate_consents(consents_deciding_treatment(others, request), request).code.replace("ok", "")
+        return evaluate_consents(consents_for_treatment_access(others, request), request).code.replace("ok", "")
     assert access.consent is not None, "without a consent only patients read, or for a study or in an emergency"
     consent = CONSENTS.get(state, access.consent)
     assert consent is not None, "a consent stays, also when it has been ended"
@@ -394,7 +394,7 @@ def is_denied_by_holder(
         return True
     ledgers = EMERGENCY if access.case is not None else PolicyDecision(True, "granted", access.consent)
     consents = applicable_consents(state, record.patient, request)
-    return not decide_at_holder(state, consents, request, facts, ledgers).is_permitted
+    return not decide_with_delegate_exclusions(state, consents, request, facts, ledgers).is_permitted
 
 
 def _is_for_patient(access: AccessEntry) -> bool:
@@ -454,7 +454,7 @@ def decide_for_study(
     else:
         decision = evaluate_consents([*exclusions, *(each for each in named if each[0] == permit.consent)], request)
     if facts is not None:
-        decision = decide_at_holder(state, [*exclusions, *named], request, facts, decision)
+        decision = decide_with_delegate_exclusions(state, [*exclusions, *named], request, facts, decision)
     return decision.code.replace("ok", ""), decision
 
 
@@ -476,7 +476,7 @@ _DELEGATES_PURPOSES = ("FAMRQT", "PATRQT")
 """A delegate may state any purpose. So a record that is hidden for one of these is hidden for all."""
 
 
-def exclusions_naming(state: StateReader, patient: bytes, did: bytes, time_s: int) -> Exclusions:
+def exclusions_naming_person(state: StateReader, patient: bytes, did: bytes, time_s: int) -> Exclusions:
     """Return a patient's exclusions whose root names a person, and that have not expired."""
     active_consents = (active for active in FOR_PRACTITIONER.get(state, patient, did) if active.is_exclusion)
     unexpired = (active.consent for active in active_consents if active.end_s is None or time_s <= active.end_s)
@@ -492,7 +492,7 @@ def exclusions_against_granting_delegate(state: StateReader, grant: ConsentEntry
     if grant.is_exclusion or grant.delegate is None:
         return []
     is_current = grant.delegate in DELEGATES.get(state, grant.patient)
-    named = exclusions_naming(state, grant.patient, grant.delegate, time_s)
+    named = exclusions_naming_person(state, grant.patient, grant.delegate, time_s)
     return [(consent, entry) for consent, entry in named if is_current or entry.height <= grant.height]
 
 
@@ -506,7 +506,7 @@ def decide_for_delegate(
     facts: RecordFacts | None,
 ) -> PolicyDecision:
     """Decide as a record holder about somebody who reads as the patient: only exclusions that name them apply."""
-    if did == record.patient or not (exclusions := exclusions_naming(state, record.patient, did, time_s)):
+    if did == record.patient or not (exclusions := exclusions_naming_person(state, record.patient, did, time_s)):
         return OWN
     request = with_record_facts(
         state, PolicyRequest.of_member("", action="read", purpose=purpose, time_s=time_s), record_id, record
@@ -515,7 +515,7 @@ def decide_for_delegate(
     return _decide_as_delegate(did, exclusions, request, facts)
 
 
-def decide_at_holder(
+def decide_with_delegate_exclusions(
     state: StateReader,
     consents: Sequence[tuple[bytes, ConsentEntry]],
     request: PolicyRequest,

@@ -70,12 +70,12 @@ from node.ledger.contracts.signers import (
     DELEGATIONS,
     FORMER_GUARDIANS,
     GUARDIANS,
-    ActingPatient,
+    PatientAndSigningDelegate,
     acting_member,
     acting_patient,
     is_guardian,
     is_recovery_confirmed,
-    is_unclaimed,
+    is_unclaimed_patient,
     may_act_for_patient,
     require_patient,
     signing_person,
@@ -93,7 +93,9 @@ def grant_consent(context: ExecutionContext, state: StateReader) -> StateChanges
     )
 
 
-def _granted(context: ExecutionContext, state: StateReader, arguments: Grant, acting: ActingPatient) -> StateChanges:
+def _granted(
+    context: ExecutionContext, state: StateReader, arguments: Grant, acting: PatientAndSigningDelegate
+) -> StateChanges:
     """Return the changes of a grant. It can be a transaction of its own, or the answer to a request.
 
     Raises:
@@ -161,7 +163,11 @@ def end_exclusion(context: ExecutionContext, state: StateReader) -> StateChanges
 
 
 def _consent_writes(
-    consent: bytes, arguments: Grant | Exclude, acting: ActingPatient, context: ExecutionContext, state: StateReader
+    consent: bytes,
+    arguments: Grant | Exclude,
+    acting: PatientAndSigningDelegate,
+    context: ExecutionContext,
+    state: StateReader,
 ) -> Writes:
     did, patient, delegate = acting
     provision, is_exclusion = arguments.provision, isinstance(arguments, Exclude)
@@ -523,7 +529,7 @@ def _check_hospital_may_end(entry: ConsentEntry, context: ExecutionContext, stat
         raise ContractError("guardian.rule_stays", field)
     attested = GUARDIANS.get(state, patient, author) or FORMER_GUARDIANS.get(state, patient, author)
     # Earlier versions kept no former guardians. But a patient without a key has had no other delegates.
-    if not attested and is_unclaimed(state, patient):
+    if not attested and is_unclaimed_patient(state, patient):
         attested = (require_patient(state, patient).member,)
     # After a death, nobody else could revoke a former delegate's grants. Ending an exclusion would open records.
     if context.version >= 6 and not (
@@ -668,7 +674,7 @@ def answer_consent_request(context: ExecutionContext, state: StateReader) -> Sta
     return StateChanges(changes.writes | writes, (*changes.events, RequestGranted(*about, consent)))
 
 
-def _answering(context: ExecutionContext, state: StateReader, entry: ConsentRequestEntry) -> ActingPatient:
+def _answering(context: ExecutionContext, state: StateReader, entry: ConsentRequestEntry) -> PatientAndSigningDelegate:
     """Return who answers a request, in the form in which a grant names the patient."""
     arguments: AnswerRequest = context.arguments
     did, _ = signing_person(context, state)

@@ -18,7 +18,7 @@ from node.ledger.contracts.access import (
     consent_parties_of_batch,
     decide_request,
     patient_of_record,
-    require_one_patient_and_holder,
+    require_same_patient_and_custodian,
 )
 from node.ledger.contracts.access_decisions import max_decisions_per_transaction, releasing_members
 from node.ledger.contracts.entries import ACCESSES, MEMBERS, Person
@@ -45,7 +45,7 @@ def disclose_records(context: ExecutionContext, state: StateReader) -> StateChan
     """
     arguments: DiscloseRecords = context.arguments
     did, person = _require_signers(context, state)
-    patient = require_one_patient_and_holder(arguments.records, state, context.height).patient
+    patient = require_same_patient_and_custodian(arguments.records, state, context.height).patient
     most = max_decisions_per_transaction(state, patient, did, context.payer, context=context)
     if did != patient and len(arguments.records) > most:
         raise ContractError("access.too_many", "records", most=most)

@@ -31,8 +31,8 @@ from node.ledger.contracts.entries import (
     Practitioner,
     StateEntry,
     are_same_member,
-    current_member_name,
     is_member_or_successor,
+    latest_successor_or_self,
     load_member,
     member_and_predecessors,
 )
@@ -48,11 +48,11 @@ from node.ledger.contracts.rule import (
 from node.ledger.contracts.signers import (
     KEPT_KEYS,
     acting_member,
-    active_member_names,
-    check_hosted_key_names_login,
+    active_members_or_successors,
     enrolment_refusal_code,
     load_key_owner,
     require_key_owner,
+    require_login_iff_hosted_key,
     require_patient,
     signing_person,
 )
@@ -211,7 +211,7 @@ def open_emergency(context: ExecutionContext, state: StateReader) -> StateChange
     if len(context.signers) > EMERGENCY_SIGNERS_MAX:
         raise ContractError("signers.count", "signers", most=EMERGENCY_SIGNERS_MAX, given=len(context.signers))
     did, person = require_key_owner(context.signers[0], state)
-    check_hosted_key_names_login(context, state, did)
+    require_login_iff_hosted_key(context, state, did)
     if arguments.reason not in EMERGENCY_REASONS:
         raise ContractError("reason.unknown", "reason")
     if context.version >= 1 and not arguments.words:
@@ -307,18 +307,20 @@ def reviewers_of(entry: EmergencyEntry, state: StateReader) -> tuple[str, ...]:
     """Return the current members that may review an emergency, by name."""
     patient = PEOPLE.get(state, entry.patient)
     assert isinstance(patient, Patient), "an emergency is about a patient"
-    own = current_member_name(entry.member, state)
+    own = latest_successor_or_self(entry.member, state)
     # Attack: a practitioner moves to the hospital that reviews their emergency, and judges it there.
     opener = PEOPLE.get(state, entry.practitioner)
-    partial = {own, current_member_name(opener.member, state) if opener else own}
-    reviewers = set(active_member_names((patient.member, *CUSTODIANS.get(state, entry.patient)), state)) - partial
+    partial = {own, latest_successor_or_self(opener.member, state) if opener else own}
+    reviewers = (
+        set(active_members_or_successors((patient.member, *CUSTODIANS.get(state, entry.patient)), state)) - partial
+    )
     # If only the practitioner's member knows the patient, another one reviews: if possible one that treats patients.
     others = reviewers or set(other_treating_members(state, own)) - partial or set(MEMBER_NAMES.get(state)) - partial
     return tuple(sorted(others))
 
 
 def _notices(emergency_id: bytes, members: tuple[str, ...], state: StateReader) -> tuple[NoticeGiven, ...]:
-    present = [(name, load_member(state, name)) for name in active_member_names(members, state)]
+    present = [(name, load_member(state, name)) for name in active_members_or_successors(members, state)]
     return tuple(NoticeGiven(emergency_id, name, entry.organisation_key) for name, entry in present[:NOTICES_MAX])
 
 
@@ -368,7 +370,7 @@ def _require_no_second(
     is_overdue = bool(waiting_cases) and context.time_ms > waiting_cases[0].review_by_ms
     # Attack: a member enrols a new physician for each emergency. So waiting emergencies and verdicts also count for the
     # member.
-    member = current_member_name(member, state)
+    member = latest_successor_or_self(member, state)
     waiting = sum(OPEN_CASE_COUNTS.get(state, name) for name in member_and_predecessors(member, state))
     is_crowded = waiting >= context.parameters.open_cases_per_member_max
     if context.version < 3:
@@ -490,4 +492,4 @@ def _reviewer(state: StateReader, subject: bytes) -> str | None:
 
 
 def _organisation(state: StateReader, member: str) -> bytes:
-    return load_member(state, current_member_name(member, state)).organisation_key
+    return load_member(state, latest_successor_or_self(member, state)).organisation_key

@@ -332,7 +332,7 @@ def successors_of(member: str, state: StateReader) -> tuple[str, ...]:
     return found
 
 
-def current_member_name(member: str, state: StateReader) -> str:
+def latest_successor_or_self(member: str, state: StateReader) -> str:
     """Return the member that does this member's work now: itself, or its last successor."""
     while (entry := SUCCESSORS.get(state, member)) is not None:
         member = entry.member
@@ -346,7 +346,7 @@ def member_and_predecessors(member: str, state: StateReader) -> tuple[str, ...]:
 
 def is_member_or_successor(acting: str, member: str, state: StateReader) -> bool:
     """Tell whether ``acting`` is ``member``, or its last successor. For equal names, this reads nothing."""
-    return acting == member or current_member_name(member, state) == acting
+    return acting == member or latest_successor_or_self(member, state) == acting
 
 
 def are_same_member(one: str, other: str, state: StateReader) -> bool:
@@ -354,7 +354,7 @@ def are_same_member(one: str, other: str, state: StateReader) -> bool:
 
     Attack: after a merger, two people of one hospital count as independent of each other.
     """
-    return one == other or current_member_name(one, state) == current_member_name(other, state)
+    return one == other or latest_successor_or_self(one, state) == latest_successor_or_self(other, state)
 
 
 # --- Proposals --------------------------------------------------------------------------------------------------------

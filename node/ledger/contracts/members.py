@@ -79,7 +79,7 @@ from node.ledger.contracts.entries import (
     ProposalIndex,
     StateEntry,
     SuccessorEntry,
-    current_member_name,
+    latest_successor_or_self,
     load_validators,
     member_and_predecessors,
 )
@@ -88,19 +88,19 @@ from node.ledger.contracts.protocol import PROTOCOL, ProtocolVersionEntry, versi
 from node.ledger.contracts.rule import ContractError, ExecutionContext, StateChanges, StateOverlay, rule
 from node.ledger.contracts.signers import (
     OFFICERS,
-    OfficersEntry,
+    SigningOfficersEntry,
     acting_member,
     is_key_in_recovery,
     load_key_owner,
     load_officers,
     member_signed_by_officers,
 )
-from node.ledger.contracts.study import appoint_to_board, check_ethics_board_change
+from node.ledger.contracts.study import apply_ethics_board_change, check_ethics_board_change
 from node.ledger.contracts.treatment import (
+    all_members_treating_writes,
     check_treating_status_change,
     check_treatment_access_change,
     default_treating_status_writes,
-    mark_all_treating,
     set_member_treating_status,
     set_treatment_based_access,
 )
@@ -122,7 +122,7 @@ def genesis_state(genesis: Genesis) -> dict[bytes, bytes]:
     if genesis.body.version > 0:
         state |= PROTOCOL.put(ProtocolVersionEntry(genesis.body.version, 0))
     if genesis.body.version >= 3:
-        state |= mark_all_treating(member.name for member in genesis.body.members)
+        state |= all_members_treating_writes(member.name for member in genesis.body.members)
     for member in genesis.body.members:
         state |= new_member_writes(
             MemberEntry(
@@ -391,7 +391,7 @@ def _carry_out(change: Change, context: ExecutionContext, state: StateReader) ->
     if isinstance(change, SetTreatmentGround):
         return set_treatment_based_access(change, context)
     if isinstance(change, Appoint):
-        return appoint_to_board(change, state)
+        return apply_ethics_board_change(change, state)
     if isinstance(change, AssignPrefix | SetRegulator):
         return apply_prefix_or_regulator_change(change, state)
     if isinstance(change, Succeed):
@@ -614,7 +614,7 @@ def _change_officers(context: ExecutionContext, member: MemberEntry, state: Stat
         raise ContractError("officers.same", "officers")
     if entry.next is None and not entry.by_vote and context.time_ms < entry.since_ms + REKEY_PAUSE_MS:
         raise ContractError("member.keys_too_soon")
-    after = OfficersEntry(officers=wanted, since_ms=context.time_ms, by_vote=False, next=None, next_ms=0)
+    after = SigningOfficersEntry(officers=wanted, since_ms=context.time_ms, by_vote=False, next=None, next_ms=0)
     return StateChanges(
         _with_officers(member, stored, after, context.time_ms), (_officers_set(member, wanted, context.time_ms),)
     )
@@ -655,7 +655,7 @@ def _retire_officers(member: MemberEntry, time_ms: int, state: StateReader) -> W
     return _officer_keys(load_officers(member, state).all_keys(), member, time_ms)
 
 
-def _check_officers(officers: Officers, entry: OfficersEntry, state: StateReader, where: str) -> None:
+def _check_officers(officers: Officers, entry: SigningOfficersEntry, state: StateReader, where: str) -> None:
     keys = officers.keys
     if not 1 <= officers.needed <= len(keys) or len(set(keys)) != len(keys):
         raise ContractError("officers.number", f"{where}needed", keys=len(set(keys)))
@@ -667,7 +667,9 @@ def _check_officers(officers: Officers, entry: OfficersEntry, state: StateReader
             raise ContractError("member.key_used", f"{where}keys")
 
 
-def _with_officers(member: MemberEntry, stored: OfficersEntry, after: OfficersEntry, time_ms: int) -> Writes:
+def _with_officers(
+    member: MemberEntry, stored: SigningOfficersEntry, after: SigningOfficersEntry, time_ms: int
+) -> Writes:
     """Return the writes for a new entry, and for the owner of each key.
 
     A key that could sign is retired. A key that was only appointed is free again: if a thief objects, the members can
@@ -703,7 +705,7 @@ def _check_succession(change: Succeed, state: StateReader) -> MemberEntry:
     if member is None:
         raise ContractError("member.unknown", "change.name")
     if SUCCESSORS.get(state, change.name) is not None:
-        raise ContractError("succession.done", "change.name", successor=current_member_name(change.name, state))
+        raise ContractError("succession.done", "change.name", successor=latest_successor_or_self(change.name, state))
     successor = MEMBERS.get(state, change.successor)
     if change.successor == change.name or successor is None or not successor.roles:
         raise ContractError("succession.no_successor", "change.successor")
@@ -738,7 +740,7 @@ def _hand_over(change: Succeed, context: ExecutionContext, state: StateReader) -
 HEIGHTS_BACK_MAX = 10_000
 
 
-class EvidenceEntry(StateEntry, frozen=True, kw_only=True):
+class EquivocationEvidenceEntry(StateEntry, frozen=True, kw_only=True):
     """Proof of two contradicting votes: the member, the key, the place, the transaction, and the previous evidence."""
 
     member: str
@@ -752,7 +754,9 @@ class EvidenceEntry(StateEntry, frozen=True, kw_only=True):
     previous: bytes | None
 
 
-EVIDENCE = Table(Key("evidence").by_id("evidence"), EvidenceEntry, "The evidence against one node key at one height")
+EVIDENCE = Table(
+    Key("evidence").by_id("evidence"), EquivocationEvidenceEntry, "The evidence against one node key at one height"
+)
 NEWEST_EVIDENCE = Table(Key("newest-evidence"), bytes, "The id of the newest evidence")
 
 
@@ -777,7 +781,7 @@ def prove_equivocation(context: ExecutionContext, state: StateReader) -> StateCh
         raise ContractError("evidence.forged", error.field) from None
     place = (arguments.epoch, arguments.view, arguments.height)
     previous = NEWEST_EVIDENCE.get(state)
-    entry = EvidenceEntry(
+    entry = EquivocationEvidenceEntry(
         member=key.member,
         node_key=arguments.node_key,
         reporter=reporter.name,

@@ -80,17 +80,17 @@ from node.ledger.contracts.signers import (
     RECOVERIES,
     RECOVERY_LIFETIME_MS,
     DelegationEntry,
-    KeyOwnerEntry,
+    KeyRecoveryEntry,
     PendingKeyRecovery,
-    RecoveryEntry,
+    ReplacementKeyOwnerEntry,
     acting_member,
     acting_patient,
     confirmed_recovery,
     find_key_recovery_desk,
     is_recovery_confirmed,
-    is_unclaimed,
+    is_unclaimed_patient,
     load_key_owner,
-    member_of_desk,
+    member_of_key_recovery_desk,
     pending_recoveries,
     require_current_key,
     require_patient,
@@ -249,7 +249,7 @@ def rotate_key(context: ExecutionContext, state: StateReader) -> StateChanges:
     if load_key_owner(state, new) is not None:
         raise ContractError("identity.key_in_use", "signers")
     after = replace(person, signing_key=new, sealing_key=arguments.sealing_key)
-    writes = PEOPLE.put(after, did) | KEY_OWNERS.put(KeyOwnerEntry(did, context.signers[0]), new)
+    writes = PEOPLE.put(after, did) | KEY_OWNERS.put(ReplacementKeyOwnerEntry(did, context.signers[0]), new)
     return StateChanges(writes, (KeyRotated(did, person.member),))
 
 
@@ -296,14 +296,14 @@ def choose_key_recovery_parties(context: ExecutionContext, state: StateReader) -
     if context.version < DESK_RECOVERY_SINCE:
         _check_parties(arguments.parties, None, did, state)
     else:
-        desks = [each for each in arguments.parties if member_of_desk(state, each)]
+        desks = [each for each in arguments.parties if member_of_key_recovery_desk(state, each)]
         if len(desks) > 1:
             raise ContractError("recovery.several_desks", "parties")
         if people := tuple(each for each in arguments.parties if each not in desks):
             _check_parties(people, desks[0] if desks else None, did, state)
     if pending_recoveries(RECOVERIES.get(state, did), context.time_ms):
         raise ContractError("recovery.under_way")
-    return StateChanges(RECOVERIES.put(RecoveryEntry(arguments.parties, ()), did), (RecoveryChosen(did),))
+    return StateChanges(RECOVERIES.put(KeyRecoveryEntry(arguments.parties, ()), did), (RecoveryChosen(did),))
 
 
 def _check_parties(parties: tuple[bytes, ...], desk: bytes | None, patient: bytes, state: StateReader) -> None:
@@ -322,7 +322,7 @@ def _check_parties(parties: tuple[bytes, ...], desk: bytes | None, patient: byte
 
 def _are_independent(one: bytes, other: bytes, state: StateReader) -> bool:
     """Tell whether two parties belong to different members, or are a desk and somebody who is not on its staff."""
-    has_desk = any(member_of_desk(state, each) for each in (one, other))
+    has_desk = any(member_of_key_recovery_desk(state, each) for each in (one, other))
     has_patient = any(isinstance(PEOPLE.get(state, each), Patient) for each in (one, other))
     return (has_desk and has_patient) or not are_same_member(_member_of(one, state), _member_of(other, state), state)
 
@@ -371,14 +371,14 @@ def _desk_party(state: StateReader, patient: bytes, member: str) -> bytes:
     return find_key_recovery_desk(state, patient, member) or load_member(state, member).organisation_key
 
 
-def _may_confirm(entry: RecoveryEntry, party: bytes, state: StateReader) -> bool:
+def _may_confirm(entry: KeyRecoveryEntry, party: bytes, state: StateReader) -> bool:
     """Tell whether a party is chosen, or is a desk while the patient has chosen only a desk."""
     return party in entry.parties or (
-        len(entry.parties) == 1 and all(member_of_desk(state, each) for each in (party, *entry.parties))
+        len(entry.parties) == 1 and all(member_of_key_recovery_desk(state, each) for each in (party, *entry.parties))
     )
 
 
-def list_keys_to_confirm(state: StateReader, patient: bytes, member: str, time_ms: int) -> list[bytes]:
+def list_recovery_keys_to_confirm(state: StateReader, patient: bytes, member: str, time_ms: int) -> list[bytes]:
     """List the new keys of a patient that a member's desk may confirm now."""
     entry = RECOVERIES.get(state, patient)
     if entry is None or not _may_confirm(entry, desk := _desk_party(state, patient, member), state):
@@ -419,7 +419,7 @@ def object_to_recovery(context: ExecutionContext, state: StateReader) -> StateCh
     if entry is None or not (recoveries := pending_recoveries(entry, context.time_ms)):
         raise ContractError("recovery.not_found")
     # Attack: a desk starts again at once, before the patient can withdraw their agreement. So the objection ends it.
-    desks = {recovery.first for recovery in recoveries if member_of_desk(state, recovery.first)}
+    desks = {recovery.first for recovery in recoveries if member_of_key_recovery_desk(state, recovery.first)}
     entry = replace(entry, parties=tuple(each for each in entry.parties if each not in desks))
     return StateChanges(_with_recoveries(did, entry), (RecoveryEnded(did),))
 
@@ -428,7 +428,7 @@ def object_to_recovery(context: ExecutionContext, state: StateReader) -> StateCh
 def finish_recovery(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Replace the patient's lost key after the waiting time. The new key signs, then a member's service key."""
     arguments: FinishRecovery = context.arguments
-    if is_unclaimed(state, arguments.patient):
+    if is_unclaimed_patient(state, arguments.patient):
         return _claim(context, state)
     acting_member(context, state, position=1, count=2)
     entry = RECOVERIES.get(state, arguments.patient)
@@ -446,13 +446,13 @@ def finish_recovery(context: ExecutionContext, state: StateReader) -> StateChang
     writes = (
         _with_recoveries(arguments.patient, entry)
         | PEOPLE.put(after, arguments.patient)
-        | KEY_OWNERS.put(KeyOwnerEntry(arguments.patient, patient.signing_key), recovery.signing_key)
+        | KEY_OWNERS.put(ReplacementKeyOwnerEntry(arguments.patient, patient.signing_key), recovery.signing_key)
     )
     return StateChanges(writes, (RecoveryEnded(arguments.patient), KeyRotated(arguments.patient, patient.member)))
 
 
 def _not_chosen_error(party: bytes, state: StateReader) -> ContractError:
-    if member_of_desk(state, party):
+    if member_of_key_recovery_desk(state, party):
         return ContractError("recovery.desk_not_chosen", "patient")
     return ContractError("recovery.not_chosen", "signers")
 
@@ -463,8 +463,8 @@ def _member_of(party: bytes, state: StateReader) -> str:
     return owner.member
 
 
-def _with_recoveries(patient: bytes, entry: RecoveryEntry, *recoveries: PendingKeyRecovery) -> Writes:
-    return RECOVERIES.put(RecoveryEntry(entry.parties, recoveries), patient)
+def _with_recoveries(patient: bytes, entry: KeyRecoveryEntry, *recoveries: PendingKeyRecovery) -> Writes:
+    return RECOVERIES.put(KeyRecoveryEntry(entry.parties, recoveries), patient)
 
 
 # --- Claims -----------------------------------------------------------------------------------------------------------
@@ -477,7 +477,7 @@ CLAIMS = Table(Key("claimed").by_id("patient"), int, "The height at which a pati
 
 def was_registered_without_key(state: StateReader, patient: bytes) -> bool:
     """Tell whether a hospital has registered a patient without a key. They may have claimed the chart since."""
-    return is_unclaimed(state, patient) or CLAIMS.get(state, patient) is not None
+    return is_unclaimed_patient(state, patient) or CLAIMS.get(state, patient) is not None
 
 
 def _claim(context: ExecutionContext, state: StateReader) -> StateChanges:
@@ -490,7 +490,7 @@ def _claim(context: ExecutionContext, state: StateReader) -> StateChanges:
         raise ContractError("identity.key_in_use", "signers")
     before = require_patient(state, did)
     writes = PEOPLE.put(replace(before, signing_key=key, sealing_key=arguments.sealing_key), did)
-    writes |= KEY_OWNERS.put(KeyOwnerEntry(did, before.signing_key), key)
+    writes |= KEY_OWNERS.put(ReplacementKeyOwnerEntry(did, before.signing_key), key)
     return StateChanges(
         writes | KEPT_KEYS.put(None, did) | CLAIMS.put(context.height, did), (KeyRotated(did, context.payer),)
     )
@@ -506,7 +506,7 @@ def _attesting_member(context: ExecutionContext, state: StateReader, patient: by
 
     One is enough for an unclaimed patient if it holds all their records, because it gains access to nothing new.
     """
-    is_alone = len(context.signers) == first + 1 and is_unclaimed(state, patient)
+    is_alone = len(context.signers) == first + 1 and is_unclaimed_patient(state, patient)
     count = first + (1 if is_alone else 2)
     acting_member(context, state, position=count - 1, count=count)
     other = context.payer if is_alone else _other_member(context, state, first)

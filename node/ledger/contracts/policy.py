@@ -321,11 +321,11 @@ def decide_as_holder(
             else evaluate_consents(counted, stricter)
         )
         if decision.consent == BY_TREATMENT:
-            decision = evaluate_consents(consents_deciding_treatment(consents, stricter), stricter)
+            decision = evaluate_consents(consents_for_treatment_access(consents, stricter), stricter)
     return decision
 
 
-def consents_deciding_treatment(
+def consents_for_treatment_access(
     consents: Iterable[tuple[bytes, ConsentEntry]], request: PolicyRequest
 ) -> list[tuple[bytes, ConsentEntry]]:
     """Return what decides whether a treatment permits a request: the treatment, exclusions, and grants that deny it."""

@@ -403,7 +403,7 @@ def unpack(context: ExecutionContext, state: StateReader) -> StateChanges:
     arguments: Unpack = context.arguments
     keys = _signing_holders(context, state)
     entry = _known_holding(state, arguments.holding)
-    check_held(state, entry, keys, context)
+    check_held_by_keys(state, entry, keys, context)
     if not entry.is_closed:
         raise ContractError("product.open", "holding")
     after = replace(entry, is_closed=False, transfer=None, transaction=context.tx_id)
@@ -550,7 +550,7 @@ def quarantine(context: ExecutionContext, state: StateReader) -> StateChanges:
         if context.version < 3 or not _is_party(
             load_outermost_holding(state, holding, into_closed=True), keys, context
         ):
-            check_held(state, holding, keys, context)
+            check_held_by_keys(state, holding, keys, context)
         if not contain(holding.runs_of(arguments.series), arguments.runs):
             raise ContractError("product.not_holder", "runs")
     if not is_orderly(arguments.runs) or not contain((Run(0, series.count),), arguments.runs):
@@ -700,7 +700,7 @@ def _in_hand(
     transfer = outer.on_its_way(context.time_ms)
     if transfer is not None and transfer.receiver in keys:
         return transfer.receiver, context.time_ms
-    check_held(state, holding, keys, context)
+    check_held_by_keys(state, holding, keys, context)
     assert outer.holder is not None, "the outermost holding has a holder"
     return outer.holder, outer.since_ms
 
@@ -1030,7 +1030,9 @@ def load_outermost_holding(state: StateReader, entry: HoldingEntry, *, into_clos
     return entry
 
 
-def check_held(state: StateReader, entry: HoldingEntry, keys: tuple[bytes, ...], context: ExecutionContext) -> None:
+def check_held_by_keys(
+    state: StateReader, entry: HoldingEntry, keys: tuple[bytes, ...], context: ExecutionContext
+) -> None:
     """Check that one of these keys holds a holding now.
 
     Raises:
@@ -1056,7 +1058,7 @@ def remove_units_from_holding(
     if not is_orderly(part.runs):
         raise ContractError("product.runs", "runs")
     entry = _known_holding(overlay, part.holding)
-    check_held(overlay, entry, keys, context)
+    check_held_by_keys(overlay, entry, keys, context)
     if entry.is_closed:
         raise ContractError("product.in_container", "holding", container=part.holding.hex())
     runs = entry.runs_of(part.series)
@@ -1105,7 +1107,7 @@ def _move(
     overlay: StateOverlay, holding: bytes, keys: tuple[bytes, ...], context: ExecutionContext, made: bytes
 ) -> int:
     entry = _known_holding(overlay, holding, "goods.holdings")
-    check_held(overlay, entry, keys, context)
+    check_held_by_keys(overlay, entry, keys, context)
     if not entry.is_closed:
         raise ContractError("product.open", "goods.holdings")
     if entry.inside is not None:

@@ -5,7 +5,7 @@ from caretrace.protocol.members import AssignPrefix, Upgrade, upgrade_of
 from caretrace.protocol.product_state import COMPANY_PREFIXES
 from caretrace.protocol.versions import FORM
 from node.ledger.contracts.entries import MEMBER_NAMES, PROPOSAL_LIST, PROPOSALS, StateEntry
-from node.ledger.contracts.treatment import mark_all_treating
+from node.ledger.contracts.treatment import all_members_treating_writes
 
 
 class ProtocolVersionEntry(StateEntry, frozen=True):
@@ -85,7 +85,7 @@ def protocol_version_writes(state: StateReader, version: int, height: int) -> Wr
         kept = tuple(each for each in prefixes if not _has_served(upgrade_of(each.prefix), version))
         writes |= COMPANY_PREFIXES.put(kept or None)
         if version == 3:
-            writes |= mark_all_treating(MEMBER_NAMES.get(state))
+            writes |= all_members_treating_writes(MEMBER_NAMES.get(state))
     return writes
 
 

@@ -48,8 +48,8 @@ from caretrace.protocol.signatures import SignatureError, verify_signature
 from caretrace.protocol.transaction import Transaction, derived_id, joint_ids
 from node.ledger.contracts.access_decisions import (
     applicable_consents,
-    decide_at_holder,
-    exclusions_naming,
+    decide_with_delegate_exclusions,
+    exclusions_naming_person,
     max_decisions_per_transaction,
     with_record_facts,
 )
@@ -62,9 +62,9 @@ from node.ledger.contracts.entries import (
     Practitioner,
     RecordEntry,
     StateEntry,
-    current_member_name,
     former_hospitals,
     is_member_or_successor,
+    latest_successor_or_self,
     load_member,
     member_and_predecessors,
     successors_of,
@@ -101,7 +101,7 @@ from node.ledger.contracts.signers import (
     is_removed,
     load_key_owner,
     may_act_for_patient,
-    reads_as_patient,
+    may_read_as_patient_or_delegate,
     require_patient,
     signing_patient,
     signing_person,
@@ -284,7 +284,7 @@ def add_record_holder(context: ExecutionContext, state: StateReader) -> StateCha
         raise ContractError("record.too_many_holders", "record", most=HOLDERS_MAX)
     if not serving_members(state, holders):
         raise ContractError("record.unservable", "record")
-    if not may_have_copy(state, context.payer, arguments.record, record, context.time_s):
+    if not is_copy_permitted(state, context.payer, arguments.record, record, context.time_s):
         raise ContractError("record.not_permitted", "record")
     # A copy that was not destroyed yet keeps its legal basis.
     holder = before if before and is_taken_back else Holder(context.payer)
@@ -332,10 +332,10 @@ def must_destroy_copy(
         member,
         *(holder.member for holder in holder_entries_of(state, holders, member) if holder.destroyed_ms is None),
     }
-    return is_copy and not any(may_have_copy(state, name, record_id, record, time_s, facts=facts) for name in names)
+    return is_copy and not any(is_copy_permitted(state, name, record_id, record, time_s, facts=facts) for name in names)
 
 
-def may_have_copy(
+def is_copy_permitted(
     state: StateReader,
     member: str,
     record_id: bytes,
@@ -356,7 +356,9 @@ def may_have_copy(
     reading = replace(sharing, action="read")
     consents = applicable_consents(state, record.patient, sharing)
     decision = evaluate_consents(consents, sharing)
-    if not (decision if facts is None else decide_at_holder(state, consents, sharing, facts, decision)).is_permitted:
+    if not (
+        decision if facts is None else decide_with_delegate_exclusions(state, consents, sharing, facts, decision)
+    ).is_permitted:
         return False
     # A member that may not read a record may not have a copy either. Version 0 does not check this.
     readings = reading.at_holder(facts) if facts else [reading] if version else []
@@ -514,7 +516,7 @@ def request_correction(context: ExecutionContext, state: StateReader) -> StateCh
     arguments: RequestCorrection = context.arguments
     did, _ = signing_person(context, state)
     record = require_record(state, arguments.record)
-    if not reads_as_patient(state, record.patient, did, context.time_s):
+    if not may_read_as_patient_or_delegate(state, record.patient, did, context.time_s):
         raise ContractError("record.not_yours", "record")
     if load_holders(state, arguments.record, record).requested_ms is not None:
         raise ContractError("record.erased", "record")
@@ -536,7 +538,7 @@ def request_correction(context: ExecutionContext, state: StateReader) -> StateCh
 
 
 def _with_correction_request(state: StateReader, record: bytes, patient: bytes, custodian: str) -> Writes:
-    member = load_member(state, current_member_name(custodian, state))
+    member = load_member(state, latest_successor_or_self(custodian, state))
     writes: Writes = {}
     for subject in (patient, member.organisation_key):
         number = CORRECTION_COUNTS.get(state, subject)
@@ -634,7 +636,7 @@ def _check_erasing_guardian(context: ExecutionContext, state: StateReader, patie
     ):
         raise ContractError("record.not_yours", "record")
     # Attack: a guardian destroys what the patient hides from them.
-    if exclusions_naming(state, patient, did, context.time_s):
+    if exclusions_naming_person(state, patient, did, context.time_s):
         raise ContractError("consent.binds_delegate", "record")
 
 
@@ -648,7 +650,7 @@ def request_copy_destruction(context: ExecutionContext, state: StateReader) -> S
         raise ContractError("record.not_yours", "record")
     if holders.requested_ms is not None:
         raise ContractError("record.erased", "record")
-    member = current_member_name(arguments.member, state)
+    member = latest_successor_or_self(arguments.member, state)
     if member in members_with_revoked_copy(state, arguments.record, holders):
         raise ContractError("record.taken_back_before", "member")
     keeping = members_with_valid_copy(state, arguments.record, holders)

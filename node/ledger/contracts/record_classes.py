@@ -14,7 +14,11 @@ from msgspec.structs import replace
 from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.erasure_certificate import HOLDERS
-from node.ledger.contracts.access_decisions import applicable_consents, build_practitioner_request, exclusions_naming
+from node.ledger.contracts.access_decisions import (
+    applicable_consents,
+    build_practitioner_request,
+    exclusions_naming_person,
+)
 from node.ledger.contracts.entries import PEOPLE, Practitioner, RecordEntry
 from node.ledger.contracts.policy import RecordFacts, has_usage_limits
 from node.ledger.contracts.protocol import version_in_force
@@ -111,7 +115,7 @@ class AccessDecisionCache(Generic[T]):
         rules = [entry for _, entry in applicable_consents(state, patient, asked)]
         grantors = [each.delegate for each in rules if each.delegate] if self._is_holder else []
         for delegate in dict.fromkeys((*DELEGATES.get(state, patient), *grantors)):
-            rules += [entry for _, entry in exclusions_naming(state, patient, delegate, time_s)]
+            rules += [entry for _, entry in exclusions_naming_person(state, patient, delegate, time_s)]
         provisions = list(_flatten(each.provision for each in rules))
         starts = {each.days.start for each in provisions if each.days.start is not None}
         ends = {each.days.end + 1 for each in provisions if each.days.end is not None}

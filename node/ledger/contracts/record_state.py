@@ -14,13 +14,13 @@ from node.ledger.contracts.entries import (
     Practitioner,
     RecordEntry,
     StateEntry,
-    current_member_name,
     is_member_or_successor,
+    latest_successor_or_self,
 )
 from node.ledger.contracts.policy import DAY_MAX, CategoryLabelMask, RecordFacts
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.rule import ContractError, ExecutionContext
-from node.ledger.contracts.signers import acting_member, active_member_names
+from node.ledger.contracts.signers import acting_member, active_members_or_successors
 
 # --- Versions ---------------------------------------------------------------------------------------------------------
 # A record and its corrections, in order. The id of any version identifies the same document.
@@ -208,7 +208,7 @@ def serving_members(state: StateReader, holders: HoldersEntry) -> tuple[str, ...
 
 
 def _serving(state: StateReader, holders: Iterable[Holder]) -> tuple[str, ...]:
-    return active_member_names([holder.member for holder in holders if holder.destroyed_ms is None], state)
+    return active_members_or_successors([holder.member for holder in holders if holder.destroyed_ms is None], state)
 
 
 def members_with_valid_copy(state: StateReader, record: bytes, holders: HoldersEntry) -> tuple[str, ...]:
@@ -224,7 +224,7 @@ def members_with_revoked_copy(state: StateReader, record: bytes, holders: Holder
     """Return the members that still have a copy which the patient has taken back."""
     taken_back = _taken_back(state, record, holders)
     keeping = members_with_valid_copy(state, record, holders) if taken_back else ()
-    names = dict.fromkeys(current_member_name(holder.member, state) for holder in taken_back)
+    names = dict.fromkeys(latest_successor_or_self(holder.member, state) for holder in taken_back)
     return tuple(name for name in names if name not in keeping)
 
 

@@ -23,7 +23,7 @@ RULES: dict[str, ContractRule] = DECLARED
 assert RULES.keys() == METHODS.keys(), f"methods without a rule: {sorted(METHODS.keys() - RULES.keys())}"
 
 
-def execute_rule(context: ExecutionContext, state: StateReader) -> StateChanges:
+def execute_contract_rule(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Apply the rule of a transaction, and return its changes. The given state does not change.
 
     Raises:
@@ -32,7 +32,7 @@ def execute_rule(context: ExecutionContext, state: StateReader) -> StateChanges:
     return RULES[context.method].execute(context, state)
 
 
-def is_emergency(transaction: Transaction, state: StateReader) -> bool:
+def is_emergency_transaction(transaction: Transaction, state: StateReader) -> bool:
     """Tell whether a transaction opens an emergency, agrees to one, or requests or serves a record in one."""
     in_emergency = RULES[transaction.method.name].in_emergency
     return in_emergency is not None and in_emergency(transaction.arguments, state)

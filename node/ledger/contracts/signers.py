@@ -16,7 +16,7 @@ from node.ledger.contracts.entries import (
     Person,
     Practitioner,
     StateEntry,
-    current_member_name,
+    latest_successor_or_self,
     load_member,
     moved_practitioner_grant_cutoff_ms,
 )
@@ -53,20 +53,20 @@ def member_signed_by_officers(context: ExecutionContext, state: StateReader) -> 
 
 def is_removed(member: str, state: StateReader) -> bool:
     """Tell whether a member has left the network without a successor. People and records may still name it."""
-    return active_member_name(member, state) is None
+    return active_member_or_successor(member, state) is None
 
 
-def active_member_names(members: Iterable[str], state: StateReader) -> tuple[str, ...]:
+def active_members_or_successors(members: Iterable[str], state: StateReader) -> tuple[str, ...]:
     """Return the current members that act for these members (themselves or successors), each once, in order."""
-    return tuple(dict.fromkeys(filter(None, [active_member_name(member, state) for member in members])))
+    return tuple(dict.fromkeys(filter(None, [active_member_or_successor(member, state) for member in members])))
 
 
-def active_member_name(member: str, state: StateReader) -> str | None:
+def active_member_or_successor(member: str, state: StateReader) -> str | None:
     """Return the current member that acts for a member: itself or its successor; None if there is none."""
     if load_member(state, member).roles:
         return member
-    successor = current_member_name(member, state)
-    return None if successor == member else active_member_name(successor, state)
+    successor = latest_successor_or_self(member, state)
+    return None if successor == member else active_member_or_successor(successor, state)
 
 
 def _present(member: MemberEntry) -> MemberEntry:
@@ -91,7 +91,7 @@ def signing_person(
     """
     _require_signers(context, count)
     did, person = require_key_owner(context.signers[0], state)
-    check_hosted_key_names_login(context, state, did)
+    require_login_iff_hosted_key(context, state, did)
     return did, person
 
 
@@ -171,7 +171,7 @@ def enrolment_refusal_code(person: Practitioner, time_s: int, state: StateReader
 # twice, and old signatures still lead to their person.
 
 
-class KeyOwnerEntry(StateEntry, frozen=True):
+class ReplacementKeyOwnerEntry(StateEntry, frozen=True):
     """The owner of a signing key that has replaced the key ``previous``."""
 
     person: bytes
@@ -180,7 +180,7 @@ class KeyOwnerEntry(StateEntry, frozen=True):
 
 KEY_OWNERS = Table(
     Key("speaks").by_id("signing_key"),
-    KeyOwnerEntry,
+    ReplacementKeyOwnerEntry,
     "The person whose signing key this is, or was; a first signing key has no entry",
 )
 
@@ -231,12 +231,12 @@ KEPT_KEYS = Table(
 _WITHOUT_LOGIN = (ReceiveAccess, ReceiveReads, RotateKey)
 
 
-def is_unclaimed(state: StateReader, did: bytes) -> bool:
+def is_unclaimed_patient(state: StateReader, did: bytes) -> bool:
     """Tell whether a patient was registered without a key, and has none yet. Then nobody can sign as them."""
     return KEPT_KEYS.get(state, did) and isinstance(PEOPLE.get(state, did), Patient)
 
 
-def check_hosted_key_names_login(context: ExecutionContext, state: StateReader, did: bytes) -> None:
+def require_login_iff_hosted_key(context: ExecutionContext, state: StateReader, did: bytes) -> None:
     """Check that a person's transaction names a login if, and only if, the hospital keeps the signer's key.
 
     Raises:
@@ -246,7 +246,7 @@ def check_hosted_key_names_login(context: ExecutionContext, state: StateReader, 
     if not KEPT_KEYS.get(state, did):
         if login is not None:
             raise ContractError("login.not_kept", "login")
-    elif is_unclaimed(state, did):
+    elif is_unclaimed_patient(state, did):
         raise ContractError("identity.unclaimed", "signers")
     elif login is None and not isinstance(context.arguments, _WITHOUT_LOGIN):
         raise ContractError("login.missing", "login" if hasattr(context.arguments, "login") else "signers")
@@ -257,7 +257,7 @@ def check_hosted_key_names_login(context: ExecutionContext, state: StateReader, 
 # found. From protocol version 3 on, a separate entry says who signs.
 
 
-class OfficersEntry(StateEntry, frozen=True, kw_only=True):
+class SigningOfficersEntry(StateEntry, frozen=True, kw_only=True):
     """A member's officers, since when they sign, and whether a vote appointed them.
 
     ``next`` are officers that the members have appointed for lost keys. They sign from ``next_ms`` on.
@@ -269,24 +269,26 @@ class OfficersEntry(StateEntry, frozen=True, kw_only=True):
     next: Officers | None
     next_ms: int
 
-    def at(self, time_ms: int) -> "OfficersEntry":
+    def at(self, time_ms: int) -> "SigningOfficersEntry":
         """Return the entry that applies at a time."""
         if self.next is None or time_ms < self.next_ms:
             return self
-        return OfficersEntry(officers=self.next, since_ms=self.next_ms, by_vote=True, next=None, next_ms=0)
+        return SigningOfficersEntry(officers=self.next, since_ms=self.next_ms, by_vote=True, next=None, next_ms=0)
 
     def all_keys(self) -> tuple[bytes, ...]:
         """Return the keys of the officers, and of the next ones."""
         return self.officers.keys + (self.next.keys if self.next else ())
 
 
-OFFICERS = Table(Key("officers").by_name("member"), OfficersEntry, "Who signs for a member, if not its first key")
+OFFICERS = Table(
+    Key("officers").by_name("member"), SigningOfficersEntry, "Who signs for a member, if not its first key"
+)
 
 
-def load_officers(member: MemberEntry, state: StateReader) -> OfficersEntry:
+def load_officers(member: MemberEntry, state: StateReader) -> SigningOfficersEntry:
     """Return a member's entry as it is stored. Without one, the organisation key signs alone."""
     stored = OFFICERS.get(state, member.name)
-    return stored or OfficersEntry(
+    return stored or SigningOfficersEntry(
         officers=Officers((member.organisation_key,), 1), since_ms=0, by_vote=False, next=None, next_ms=0
     )
 
@@ -317,7 +319,7 @@ class DelegationEntry(StateEntry, frozen=True, kw_only=True):
     ended_ms: int | None
 
 
-class ActingPatient(NamedTuple):
+class PatientAndSigningDelegate(NamedTuple):
     """The patient of a transaction, and the delegate who signed it; None if the patient signed."""
 
     did: bytes
@@ -382,14 +384,14 @@ def is_delegation_suspended(state: StateReader, patient: bytes, delegate: bytes,
     )
 
 
-def reads_as_patient(state: StateReader, patient: bytes, did: bytes, time_s: int) -> bool:
+def may_read_as_patient_or_delegate(state: StateReader, patient: bytes, did: bytes, time_s: int) -> bool:
     """Tell whether a person reads a patient's records without a consent: as the patient, or as a delegate."""
     return not KEPT_KEYS.get(state, did) if did == patient else may_act_for_patient(state, patient, did, "read", time_s)
 
 
 def acting_patient(
     context: ExecutionContext, state: StateReader, patient: bytes | None, scope: str, *, count: int = 1
-) -> ActingPatient:
+) -> PatientAndSigningDelegate:
     """Return the patient for whom this transaction acts: the signer, or the ``patient`` that a delegate names.
 
     Raises:
@@ -397,14 +399,14 @@ def acting_patient(
     """
     if patient is None:
         did, signer = signing_patient(context, state, count=count)
-        return ActingPatient(did=did, patient=signer, delegate=None)
+        return PatientAndSigningDelegate(did=did, patient=signer, delegate=None)
     did, _ = signing_person(context, state, count=count)
     person = require_patient(state, patient)
     if did == patient:
         raise ContractError("delegation.self", "patient")
     if not may_act_for_patient(state, patient, did, scope, context.time_s):
         raise ContractError("delegation.not_given", "signers", scope=scope)
-    return ActingPatient(did=patient, patient=person, delegate=did)
+    return PatientAndSigningDelegate(did=patient, patient=person, delegate=did)
 
 
 # --- Pending key recoveries -------------------------------------------------------------------------------------------
@@ -422,7 +424,7 @@ class PendingKeyRecovery(StateEntry, frozen=True, kw_only=True):
     confirmed_ms: int | None
 
 
-class RecoveryEntry(StateEntry, frozen=True):
+class KeyRecoveryEntry(StateEntry, frozen=True):
     """The people whom a patient has chosen, and the pending recoveries, or only the confirmed one."""
 
     parties: tuple[bytes, ...]
@@ -430,25 +432,31 @@ class RecoveryEntry(StateEntry, frozen=True):
 
 
 RECOVERIES = Table(
-    Key("recovery").by_id("patient"), RecoveryEntry, "Who may together give a patient another key, and what is pending"
+    Key("recovery").by_id("patient"),
+    KeyRecoveryEntry,
+    "Who may together give a patient another key, and what is pending",
 )
 AWAITED_KEYS = Table(
     Key("awaited").by_id("signing_key"), int, "Until when, in milliseconds, a new key may recover a patient"
 )
 
 
-def member_of_desk(state: StateReader, party: bytes) -> str | None:
+def member_of_key_recovery_desk(state: StateReader, party: bytes) -> str | None:
     """Return the member whose registration desk a recovery party stands for, or its successor; None for a person."""
     owner = None if PEOPLE.get(state, party) else MEMBER_KEYS.get(state, party)
     if owner is None or load_member(state, owner.member).organisation_key != party:
         return None
-    return current_member_name(owner.member, state)
+    return latest_successor_or_self(owner.member, state)
 
 
 def find_key_recovery_desk(state: StateReader, patient: bytes, member: str) -> bytes | None:
     """Return the party by which a patient lets this member's desk recover their key; None if they do not."""
     entry = RECOVERIES.get(state, patient)
-    return next((each for each in entry.parties if member_of_desk(state, each) == member), None) if entry else None
+    return (
+        next((each for each in entry.parties if member_of_key_recovery_desk(state, each) == member), None)
+        if entry
+        else None
+    )
 
 
 def is_key_in_recovery(state: StateReader, signing_key: bytes, time_ms: int) -> bool:
@@ -463,7 +471,7 @@ def is_recovery_confirmed(state: StateReader, patient: bytes, time_ms: int) -> b
     return entry is not None and confirmed_recovery(pending_recoveries(entry, time_ms)) is not None
 
 
-def pending_recoveries(entry: RecoveryEntry | None, time_ms: int) -> tuple[PendingKeyRecovery, ...]:
+def pending_recoveries(entry: KeyRecoveryEntry | None, time_ms: int) -> tuple[PendingKeyRecovery, ...]:
     """Return the recoveries that are pending at a block time."""
     recoveries = () if entry is None else entry.cases
     return tuple(recovery for recovery in recoveries if time_ms < recovery.started_ms + RECOVERY_LIFETIME_MS)

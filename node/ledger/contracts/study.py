@@ -64,8 +64,8 @@ from node.ledger.contracts.entries import (
     Practitioner,
     StateEntry,
     StudyEntry,
-    current_member_name,
     is_member_or_successor,
+    latest_successor_or_self,
     member_and_predecessors,
 )
 from node.ledger.contracts.rule import (
@@ -608,7 +608,7 @@ def index_encrypted_research_rule(state: StateReader, patient: bytes, member: st
 
 
 @rule(WithdrawSealed)
-def withdraw_from_unnamed_study(context: ExecutionContext, state: StateReader) -> StateChanges:
+def withdraw_without_naming_study(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Withdraw from a study without naming it. All of the patient's studies need a new ticket."""
     arguments: WithdrawSealed = context.arguments
     patient, _ = signing_patient(context, state)
@@ -909,7 +909,7 @@ def hospital_of(state: StateReader, patient: bytes) -> str:
     """Return the member that matches a registered patient's encrypted rule."""
     person = PEOPLE.get(state, patient)
     assert person is not None, "the patient is registered"
-    return current_member_name(person.member, state)
+    return latest_successor_or_self(person.member, state)
 
 
 def count_encrypted_rules_by_member(state: StateReader) -> dict[str, int]:
@@ -949,7 +949,7 @@ def check_ethics_board_change(change: Appoint, state: StateReader) -> None:
         raise ContractError("office.too_many", "change", most=BOARDS_MAX)
 
 
-def appoint_to_board(change: Appoint, state: StateReader) -> StateChanges:
+def apply_ethics_board_change(change: Appoint, state: StateReader) -> StateChanges:
     """Make or end an appointment. ``check_ethics_board_change`` must have checked it."""
     others = tuple(board for board in ETHICS_BOARDS.get(state) if board != change.practitioner)
     boards = others if change.office is None else (*others, change.practitioner)

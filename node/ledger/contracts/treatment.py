@@ -21,11 +21,11 @@ from node.ledger.contracts.entries import (
     ConsentEntry,
     MemberEntry,
     StateEntry,
-    current_member_name,
+    latest_successor_or_self,
     member_and_predecessors,
 )
 from node.ledger.contracts.rule import ContractError, ExecutionContext, StateChanges, rule
-from node.ledger.contracts.signers import acting_member, active_member_name, require_patient
+from node.ledger.contracts.signers import acting_member, active_member_or_successor, require_patient
 
 # --- Members that treat patients --------------------------------------------------------------------------------------
 # From protocol version 3 on, the members vote on who treats. A later observer has no entry until that vote.
@@ -34,7 +34,7 @@ from node.ledger.contracts.signers import acting_member, active_member_name, req
 TREATING = Table(Key("treating").by_name("member"), bool, "Whether a member treats patients, once that is decided")
 
 
-def mark_all_treating(members: Iterable[str]) -> Writes:
+def all_members_treating_writes(members: Iterable[str]) -> Writes:
     """Return the writes with which version 3 begins: every member treats, so that no hospital loses emergencies."""
     writes: Writes = {}
     for name in members:
@@ -45,23 +45,23 @@ def mark_all_treating(members: Iterable[str]) -> Writes:
 def default_treating_status_writes(member: MemberEntry, state: StateReader) -> Writes:
     """Return the writes for a member with a new role: a validator treats, unless the members have voted otherwise."""
     is_undecided = TREATING.get(state, member.name) is None
-    return mark_all_treating([member.name]) if is_undecided and "validator" in member.roles else {}
+    return all_members_treating_writes([member.name]) if is_undecided and "validator" in member.roles else {}
 
 
 def treats_patients(member: str, state: StateReader) -> bool | None:
     """Tell whether a member, or its successor, treats patients; None if that is not decided."""
-    return TREATING.get(state, current_member_name(member, state))
+    return TREATING.get(state, latest_successor_or_self(member, state))
 
 
 def other_treating_members(state: StateReader, member: str) -> tuple[str, ...]:
     """Return the other current members that treat patients. There are none before protocol version 3."""
-    member = current_member_name(member, state)
+    member = latest_successor_or_self(member, state)
     return tuple(name for name in MEMBER_NAMES.get(state) if name != member and TREATING.get(state, name))
 
 
 def has_other_treating_member(state: StateReader, member: str) -> bool:
     """Tell whether another member treats patients, and so could be the second hospital of an emergency."""
-    member = current_member_name(member, state)
+    member = latest_successor_or_self(member, state)
     return any(name != member and TREATING.get(state, name) for name in MEMBER_NAMES.get(state))
 
 
@@ -123,27 +123,29 @@ def set_treatment_based_access(change: SetTreatmentGround, context: ExecutionCon
     return StateChanges(TREATMENT_GROUND.put(since), (TreatmentGroundChanged(change.permits),))
 
 
-def load_treatment(state: StateReader, patient: bytes, member: str, time_s: int) -> TreatmentEntry | None:
+def load_unexpired_treatment(state: StateReader, patient: bytes, member: str, time_s: int) -> TreatmentEntry | None:
     """Return a member's treatment of a patient if it permits reads now, or will when it begins."""
     since = TREATMENT_GROUND.get(state)
     entry = None if since is None else TREATMENTS.get(state, patient, member)
     if since is None or entry is None or entry.height < since or entry.end_s < time_s:
         return None
-    acting = active_member_name(member, state)
+    acting = active_member_or_successor(member, state)
     return entry if acting and TREATING.get(state, acting) else None
 
 
-def treatment_for_staff(state: StateReader, patient: bytes, member: str, time_s: int) -> TreatmentEntry | None:
+def load_treatment_covering_staff(
+    state: StateReader, patient: bytes, member: str, time_s: int
+) -> TreatmentEntry | None:
     """Return the treatment under which the clinicians who were enrolled under a member's name may read.
 
     After a merger, that is one which the successor has declared since, or else one of their old hospital.
     """
     if TREATMENT_GROUND.get(state) is None:
         return None
-    own, merger = load_treatment(state, patient, member, time_s), SUCCESSORS.get(state, member)
+    own, merger = load_unexpired_treatment(state, patient, member, time_s), SUCCESSORS.get(state, member)
     if merger is None or (own is not None and own.start_s <= time_s):
         return own
-    later = treatment_for_staff(state, patient, merger.member, time_s)
+    later = load_treatment_covering_staff(state, patient, merger.member, time_s)
     return later if later is not None and later.height > merger.height else own
 
 
@@ -187,7 +189,7 @@ def declare_treatment(context: ExecutionContext, state: StateReader) -> StateCha
         raise ContractError("treatment.period", "end_s")
     if end_s > context.time_s + TREATMENT_DAYS_MAX * 24 * 3600:
         raise ContractError("treatment.too_long", "end_s", days=TREATMENT_DAYS_MAX)
-    if before := load_treatment(state, patient, context.payer, context.time_s):
+    if before := load_unexpired_treatment(state, patient, context.payer, context.time_s):
         if (before.start_s, before.end_s, before.reason) == (start_s, end_s, reason):
             raise ContractError("treatment.same", "patient")
         # Otherwise a planned next stay would lock the clinicians out of the present one.

@@ -46,15 +46,15 @@ from node.ledger.execution.quotas import (
     NO_DEMAND,
     BlockQuotas,
     QuotaDemand,
-    count_refusals,
+    count_quota_denials,
     remaining_denials_by_counter,
     signer_remaining_denial_quota,
 )
-from node.ledger.execution.transition import ParentLedger
+from node.ledger.execution.transition import LedgerForBlockCheck
 
 # --- Admission: may a transaction become pending? ---------------------------------------------------------------------
-# ``admit_transaction`` checks what needs no state. ``TransactionRelay`` then calls the other checks. This guarantees
-# nothing: each block is checked again.
+# ``decode_includable_transaction`` checks what needs no state. ``TransactionRelay`` then calls the other checks. This
+# guarantees nothing: each block is checked again.
 
 _STEP = re.compile(r"\[(\d+|\.\.\.)\]")
 _FIELDS = {"tx.version": "version", "tx.method_unknown": "method", "tx.signers": "signers"}
@@ -93,7 +93,7 @@ Submit = Callable[[Sequence[bytes]], Awaitable[Sequence[bytes | TransactionRejec
 """Submits envelopes, and returns the id or the rejection of each."""
 
 
-def admit_transaction(envelope: bytes, chain_id: bytes, now_s: int, *, verify: bool = False) -> Transaction:
+def decode_includable_transaction(envelope: bytes, chain_id: bytes, now_s: int, *, verify: bool = False) -> Transaction:
     """Decode untrusted bytes as a transaction of this network that may be included now.
 
     Without ``verify``, the caller must check the signatures; it checks many together.
@@ -125,7 +125,7 @@ def expiry_refusal_code(not_after_s: int, time_s: int) -> str:
     return "tx.too_far_future" if not_after_s > time_s + LIFETIME_S_MAX else ""
 
 
-def check_method(transaction: Transaction, state: StateReader) -> None:
+def check_method_in_protocol_version(transaction: Transaction, state: StateReader) -> None:
     """Check that the current protocol version has the transaction's method.
 
     Raises:
@@ -192,7 +192,9 @@ def _has_limited_refusals(transaction: Transaction, state: StateReader) -> bool:
     return RULES[transaction.method.name].patient_asked_about is not None and version_in_force(state) < 3
 
 
-def check_denial_quota_headroom(transaction: Transaction, ledger: ParentLedger, genesis: Genesis, time_ms: int) -> None:
+def check_denial_quota_headroom(
+    transaction: Transaction, ledger: LedgerForBlockCheck, genesis: Genesis, time_ms: int
+) -> None:
     """Check that a client's request will not be refused so often that the ledger blocks permitted requests too.
 
     From protocol version 3 on, the ledger blocks nothing. Requests from peers are not checked: their node has accepted
@@ -219,12 +221,12 @@ def check_denial_quota_headroom(transaction: Transaction, ledger: ParentLedger, 
     raise AdmissionError("access.denied_too_often", "", f"{why}; the ledger records no more such refusals for now")
 
 
-def would_permit_read(transaction: Transaction, ledger: ParentLedger, genesis: Genesis, time_ms: int) -> bool:
+def would_permit_read(transaction: Transaction, ledger: LedgerForBlockCheck, genesis: Genesis, time_ms: int) -> bool:
     """Tell whether the ledger would permit a read request now, so that it depends on no pending transaction."""
     return _dry_run(transaction, ledger, genesis, time_ms) == (0, "")
 
 
-def _dry_run(transaction: Transaction, ledger: ParentLedger, genesis: Genesis, time_ms: int) -> tuple[int, str]:
+def _dry_run(transaction: Transaction, ledger: LedgerForBlockCheck, genesis: Genesis, time_ms: int) -> tuple[int, str]:
     """Dry-run a transaction's rule. Return how many reads it refuses, and the reason if it refuses all of it."""
     body = transaction.body
     context = ExecutionContext(
@@ -241,9 +243,9 @@ def _dry_run(transaction: Transaction, ledger: ParentLedger, genesis: Genesis, t
         version=version_in_force(ledger.state),
     )
     try:
-        return count_refusals(RULES[body.method].execute(context, ledger.state).events), ""
+        return count_quota_denials(RULES[body.method].execute(context, ledger.state).events), ""
     except ContractError as error:
-        return count_refusals(error.events), REFUSALS[error.code].text(error.data)
+        return count_quota_denials(error.events), REFUSALS[error.code].text(error.data)
 
 
 def payer_refusal_code(body: Body, payer: MemberEntry | None, state: StateReader) -> str:
@@ -348,7 +350,7 @@ class TransactionSelection:
 class InclusionChecker:
     """Checks the transactions of one block in their order, and counts how much of its limits they use."""
 
-    def __init__(self, parent: ParentLedger, genesis: Genesis, time_ms: int) -> None:
+    def __init__(self, parent: LedgerForBlockCheck, genesis: Genesis, time_ms: int) -> None:
         """Check for a block of this time that follows ``parent``."""
         self._parent = parent
         self._state = parent.state
@@ -417,7 +419,9 @@ class InclusionChecker:
             self._quotas.take(claim)
 
 
-def check_block(header: Header, transactions: Sequence[Transaction], parent: ParentLedger, genesis: Genesis) -> None:
+def check_block(
+    header: Header, transactions: Sequence[Transaction], parent: LedgerForBlockCheck, genesis: Genesis
+) -> None:
     """Check a block against the state before it.
 
     Raises:
@@ -449,7 +453,7 @@ def check_block(header: Header, transactions: Sequence[Transaction], parent: Par
         raise BlockInvalidError("the header's tx_bytes does not match the size of the transactions")
 
 
-def _check_header(header: Header, parent: ParentLedger, genesis: Genesis) -> None:
+def _check_header(header: Header, parent: LedgerForBlockCheck, genesis: Genesis) -> None:
     head = parent.head
     validators = parent.validators
     for name, stated, expected in (
@@ -472,7 +476,7 @@ def _check_header(header: Header, parent: ParentLedger, genesis: Genesis) -> Non
 
 def select_transactions(
     pending: Sequence[Transaction],
-    parent: ParentLedger,
+    parent: LedgerForBlockCheck,
     genesis: Genesis,
     time_ms: int,
     size: int = 0,
@@ -531,7 +535,11 @@ def _servings_after_requests(included: Sequence[Transaction], state: StateReader
 
 
 def find_censored_transactions(
-    pending: Sequence[Transaction], block: Sequence[Transaction], time_ms: int, parent: ParentLedger, genesis: Genesis
+    pending: Sequence[Transaction],
+    block: Sequence[Transaction],
+    time_ms: int,
+    parent: LedgerForBlockCheck,
+    genesis: Genesis,
 ) -> list[Transaction]:
     """Return the transactions that an honest primary would have included, of those pending when the block was drafted.
 
@@ -552,7 +560,7 @@ class _Room:
     """The room that a block had left for one more ordinary or urgent transaction."""
 
     def __init__(
-        self, block: Sequence[Transaction], time_ms: int, parent: ParentLedger, genesis: Genesis, *, urgent: bool
+        self, block: Sequence[Transaction], time_ms: int, parent: LedgerForBlockCheck, genesis: Genesis, *, urgent: bool
     ) -> None:
         self._new_screen = partial(InclusionChecker, parent, genesis, time_ms)
         self._ahead = [each for each in block if each.method.urgent] if urgent else block
@@ -591,12 +599,12 @@ def _is_made_by_another(transaction: Transaction, made: set[bytes]) -> bool:
     return not RULES[transaction.method.name].registers_signer and transaction.body.signers[0] in made
 
 
-def _comes_too_early(transaction: Transaction, made: set[bytes], parent: ParentLedger) -> bool:
+def _comes_too_early(transaction: Transaction, made: set[bytes], parent: LedgerForBlockCheck) -> bool:
     """Return whether an urgent transaction is about something that another pending transaction creates."""
     # Attack: an enrolment that will be refused delays a revocation. Things that already exist never wait.
     return _missing_id(transaction, parent) in made
 
 
-def _missing_id(transaction: Transaction, parent: ParentLedger) -> bytes | None:
+def _missing_id(transaction: Transaction, parent: LedgerForBlockCheck) -> bytes | None:
     lacks = RULES[transaction.method.name].lacks
     return None if lacks is None else lacks(transaction.arguments, parent.state)

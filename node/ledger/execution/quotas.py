@@ -94,7 +94,7 @@ def _counters(transaction: Transaction, state: StateReader, parameters: Paramete
     return () if patient is None else _keys(transaction, patient, state, parameters)
 
 
-def count_refusals(events: Sequence[Event]) -> int:
+def count_quota_denials(events: Sequence[Event]) -> int:
     """Return how many refusals the events of one transaction add to the counts."""
     told = events[0] if events else None
     if type(told) not in _REFUSING:
@@ -196,7 +196,7 @@ class DenialCounts:
         them, with the count. A transaction that permits something keeps all its refusals, because its reader needs
         them.
         """
-        count = count_refusals(events)
+        count = count_quota_denials(events)
         if not count:
             return events
         told = events[0]

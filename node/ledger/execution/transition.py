@@ -18,7 +18,7 @@ from node.ledger.contracts.protocol import protocol_version_writes, version_in_f
 from node.ledger.contracts.registry import RULES
 from node.ledger.contracts.rule import ContractError, ExecutionContext, StateOverlay
 from node.ledger.contracts.signers import KEY_OWNERS
-from node.ledger.execution.details_of_version_0 import detail_of
+from node.ledger.execution.details_of_version_0 import version_0_refusal_detail
 from node.ledger.execution.quotas import DenialCounts
 from storage.state import PreparedState
 
@@ -56,7 +56,7 @@ class ParentHead(Protocol):
         ...
 
 
-class BlockHistory(Protocol):
+class BlockHistoryTree(Protocol):
     """The tree over digest and result of every block up to the head."""
 
     def root(self) -> bytes:
@@ -64,7 +64,7 @@ class BlockHistory(Protocol):
         ...
 
 
-class ExecutionInput(Protocol):
+class LedgerForExecution(Protocol):
     """What executing a block needs: the state, pending reopenings, and expired ids."""
 
     @property
@@ -82,7 +82,7 @@ class ExecutionInput(Protocol):
         ...
 
 
-class ParentLedger(ExecutionInput, Protocol):
+class LedgerForBlockCheck(LedgerForExecution, Protocol):
     """What checking a block needs in addition: the head, the history, and the ids of all transactions."""
 
     @property
@@ -91,7 +91,7 @@ class ParentLedger(ExecutionInput, Protocol):
         ...
 
     @property
-    def history(self) -> BlockHistory:
+    def history(self) -> BlockHistoryTree:
         """The history up to the head."""
         ...
 
@@ -136,7 +136,7 @@ class BlockExecution:
 
 
 def execute_block(
-    header: Header, transactions: Sequence[Transaction], parent: ExecutionInput, genesis: Genesis
+    header: Header, transactions: Sequence[Transaction], parent: LedgerForExecution, genesis: Genesis
 ) -> BlockExecution:
     """Compute what a checked block changes in the state before it, without changing it.
 
@@ -216,12 +216,12 @@ def _execute_one(
     try:
         changes = RULES[body.method].execute(context, overlay)
     except ContractError as error:
-        return error.code, refused_events(error, body.method, version)
+        return error.code, events_of_refusal(error, body.method, version)
     overlay.apply(changes.writes)
     return "ok", changes.events
 
 
-def refused_events(error: ContractError, method: str, version: int) -> tuple[Event, ...]:
+def events_of_refusal(error: ContractError, method: str, version: int) -> tuple[Event, ...]:
     """Return the events of a refused outcome: with an English text in version 0, with typed data in later versions."""
     field = error.field[:FIELD_CHARACTERS_MAX]
     if version > 0:
@@ -229,7 +229,7 @@ def refused_events(error: ContractError, method: str, version: int) -> tuple[Eve
     # In version 0, a refusal with events has no text unless a rule names an argument.
     if error.events and not field:
         return error.events
-    return (*error.events, Refused(field, detail_of(error.code, field, method, error.data)))
+    return (*error.events, Refused(field, version_0_refusal_detail(error.code, field, method, error.data)))
 
 
 def trail_index_entries(

@@ -42,9 +42,9 @@ from node.ledger.network.peers import (
     NetworkLimits,
     Peer,
     PeerFaultError,
+    PeerRequestError,
     PeerStatus,
     PeerUnreachableError,
-    RequestError,
     RequestHandler,
     TokenBucket,
 )
@@ -192,7 +192,7 @@ class PeerNetwork:
         """Send a request to a peer, and return the response. While responses keep arriving, ``timeout_s`` is extended.
 
         Raises:
-            RequestError: PeerUnreachableError, RequestRefusedError or RequestTimeoutError.
+            PeerRequestError: PeerUnreachableError, RequestRefusedError or RequestTimeoutError.
         """
         link = self._links.get(peer)
         if link is None:
@@ -201,7 +201,7 @@ class PeerNetwork:
             return await link.requester.ask(service, payload, timeout_s)
         except PeerFaultError as fault:
             link.drop(str(fault))
-            raise RequestError(str(fault)) from fault
+            raise PeerRequestError(str(fault)) from fault
 
     async def publish(self, topic: str, data: bytes) -> None:
         """Gossip a message to all members, without confirmation; one that is too large is a bug in this node."""

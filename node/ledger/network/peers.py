@@ -64,19 +64,19 @@ class PeerFaultError(Exception):
     code = "network.peer_fault"
 
 
-class RequestError(Exception):
+class PeerRequestError(Exception):
     """A peer did not answer a request; ask another one."""
 
     code = "network.request"
 
 
-class PeerUnreachableError(RequestError):
+class PeerUnreachableError(PeerRequestError):
     """There is no connection to the peer, or it ended before the response arrived."""
 
     code = "network.peer_unreachable"
 
 
-class RequestRefusedError(RequestError):
+class PeerRequestRefusedError(PeerRequestError):
     """The peer refused the request: it lacks the service or the content, or was asked too often.
 
     A handler of requests raises it to refuse. The asking peer receives its text, so it must contain nothing secret.
@@ -85,7 +85,7 @@ class RequestRefusedError(RequestError):
     code = "network.request_refused"
 
 
-class RequestTimeoutError(RequestError):
+class RequestTimeoutError(PeerRequestError):
     """The peer did not answer in time."""
 
     code = "network.request_timeout"
@@ -130,7 +130,7 @@ class PeerMessaging(Protocol):
         """Send a message to every peer, except those in ``but``."""
 
     async def request(self, peer: str, service: str, payload: bytes, timeout_s: float) -> bytes:
-        """Send a request; raises RequestError if there is no response. Arriving responses extend the timeout."""
+        """Send a request; raises PeerRequestError without a response. Arriving responses extend the timeout."""
 
     async def publish(self, topic: str, data: bytes) -> None:
         """Gossip a message to all members."""

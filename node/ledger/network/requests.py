@@ -16,9 +16,9 @@ from node.ledger.network.peers import (
     NO_SUCH_SERVICE,
     NetworkLimits,
     PeerFaultError,
+    PeerRequestRefusedError,
     PeerUnreachableError,
     RequestHandler,
-    RequestRefusedError,
     RequestTimeoutError,
     TokenBucket,
 )
@@ -138,7 +138,7 @@ class PeerRequester:
 def _content_of(response: bytes) -> bytes:
     if response[:1] == _REFUSED:
         message = response[1 : _REASON_BYTES_MAX + 1].decode("utf-8", "replace")
-        raise RequestRefusedError("".join(filter(str.isprintable, message)))  # It may be logged.
+        raise PeerRequestRefusedError("".join(filter(str.isprintable, message)))  # It may be logged.
     if response[:1] != _ANSWERED:
         raise PeerFaultError("sent a malformed response")
     return response[1:]
@@ -181,7 +181,7 @@ class PeerResponder:
         try:
             with trio.fail_after(self._limits.request_handling_s_max):
                 response = await handler(self._peer_name, request[name_end:])
-        except RequestRefusedError as refusal:
+        except PeerRequestRefusedError as refusal:
             return _REFUSED + str(refusal).encode()[:_REASON_BYTES_MAX]
         except trio.TooSlowError:
             return _REFUSED + b"took too long"

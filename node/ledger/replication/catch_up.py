@@ -27,8 +27,14 @@ from caretrace.protocol.codec import UINT_MAX, DecodeError, encode
 from caretrace.protocol.epochs import EpochError, ReopenedLink, ReopeningError
 from caretrace.protocol.signatures import SignatureError
 from caretrace.protocol.transaction import Transaction, decode_transaction
-from node.ledger.network.peers import NO_SUCH_SERVICE, PeerFaultError, PeerMessaging, RequestError, RequestRefusedError
-from node.ledger.replication.chain import Blockchain, NewBlock
+from node.ledger.network.peers import (
+    NO_SUCH_SERVICE,
+    PeerFaultError,
+    PeerMessaging,
+    PeerRequestError,
+    PeerRequestRefusedError,
+)
+from node.ledger.replication.chain import Blockchain, NewlyCommittedBlock
 from node.ledger.replication.driver import ConsensusDriver
 from node.ledger.replication.pace import AdaptiveBatchSize
 from node.ledger.replication.wire import (
@@ -109,7 +115,7 @@ class BlockSync:
         self._wanted = trio.Event()
         self._hints: dict[str, None] = {}
         self._hinted = trio.Event()
-        self._announced: NewBlock | None = None
+        self._announced: NewlyCommittedBlock | None = None
         self._applying = trio.Lock()
         self._pruned: set[str] = set()
         self._paces = defaultdict[str, AdaptiveBatchSize](
@@ -269,7 +275,7 @@ class BlockSync:
             async with self._applying:
                 for encoded in response.blocks:
                     await self._apply(holder, decode_certified_block(encoded))
-        except RequestError as error:
+        except PeerRequestError as error:
             log.log(
                 logging.INFO if service == BLOCKS_SERVICE else logging.DEBUG,
                 "%s did not send blocks: %s",
@@ -348,7 +354,7 @@ class BlockSync:
             self._paces[peer].record_duration(size, round((trio.current_time() - sent_s) * 1000))
         return self._paces[peer].size
 
-    def _on_commit(self, committed: NewBlock) -> None:
+    def _on_commit(self, committed: NewlyCommittedBlock) -> None:
         if committed.header.proposer == self._name:
             self._announced = committed
 
@@ -451,7 +457,7 @@ class ObserverFeedServer:
             while self._chain.head.height < height:
                 await self._committed.wait()
 
-    def _on_commit(self, _: NewBlock) -> None:
+    def _on_commit(self, _: NewlyCommittedBlock) -> None:
         self._committed.set()
         self._committed = trio.Event()
 
@@ -495,7 +501,7 @@ class ObserverFeedClient:
         self._too_old.discard(peer)
         self._changed.set()
 
-    def _on_commit(self, committed: NewBlock) -> None:
+    def _on_commit(self, committed: NewlyCommittedBlock) -> None:
         if committed.members_changed or committed.header.epoch != self._chain.ledger.validators.epoch:
             self._changed.set()
 
@@ -566,8 +572,8 @@ class ObserverFeedClient:
         request = encode(BlocksRequest(awaited, self._chain.ledger.validators.epoch))
         try:
             height = HEIGHT.decode(await self._network.request(peer, NEXT_HEIGHT_SERVICE, request, HELD_TIMEOUT_S))
-        except RequestError as error:
-            if isinstance(error, RequestRefusedError) and str(error) == NO_SUCH_SERVICE:
+        except PeerRequestError as error:
+            if isinstance(error, PeerRequestRefusedError) and str(error) == NO_SUCH_SERVICE:
                 self._too_old.add(peer)
             return None
         except DecodeError as error:
@@ -611,6 +617,6 @@ async def wait_for_quorum_height(chain: Blockchain, network: PeerMessaging) -> N
 
 
 async def _ask_head_height(peer: str, request: bytes, network: PeerMessaging, heights: dict[str, int]) -> None:
-    with suppress(RequestError, DecodeError):
+    with suppress(PeerRequestError, DecodeError):
         response = await network.request(peer, BLOCKS_SERVICE, request, HEIGHT_TIMEOUT_S)
         heights[peer] = BLOCKS_RESPONSE.decode(response).head_height

@@ -51,7 +51,7 @@ class DivergedError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class NewBlock:
+class NewlyCommittedBlock:
     """A block that has just been committed, as passed to listeners."""
 
     header: Header
@@ -78,7 +78,7 @@ class Blockchain:
         self._metrics = metrics
         self.left_out: str | None = None
         """Why this node's newest blocks are invalid, if a reopening has left them out."""
-        self._listeners: list[Callable[[NewBlock], None]] = []
+        self._listeners: list[Callable[[NewlyCommittedBlock], None]] = []
         self._known(version_in_force(ledger.state))
 
     @property
@@ -86,7 +86,7 @@ class Blockchain:
         """The newest committed block."""
         return self.ledger.head
 
-    def listen(self, listener: Callable[[NewBlock], None]) -> None:
+    def listen(self, listener: Callable[[NewlyCommittedBlock], None]) -> None:
         """Call ``listener`` after each commit. It must return quickly, and must not raise an error."""
         self._listeners.append(listener)
 
@@ -202,6 +202,6 @@ class Blockchain:
         self._metrics.synced_batches.inc(self.ledger.synced_batch_count - syncs_before)
         self._metrics.committed(len(transactions), execution.refused_count)
         members_changed = any(map(bytes.startswith, execution.writes, repeat(MEMBERS.key.word)))
-        committed = NewBlock(header, certificate, tuple(transactions), execution.outcomes, members_changed)
+        committed = NewlyCommittedBlock(header, certificate, tuple(transactions), execution.outcomes, members_changed)
         for listener in self._listeners:
             listener(committed)

@@ -1,7 +1,7 @@
 """Takes a block through consensus: runs the engine, and does the work that the engine asks for.
 
 Start with ``ConsensusDriver``. It passes events to the engine, and carries out the effects in order. ``BlockProposer``
-drafts a block, ``BlockBodyFetcher`` finds its transactions, and ``InFlightBlocks`` checks and executes it.
+drafts a block, ``BlockBodyFetcher`` finds its transactions, and ``InFlightBlockProcessor`` checks and executes it.
 
 One task owns engine, chain and vote log. A persist returns only after the data is on disk, so every later effect can
 rely on it.
@@ -45,8 +45,8 @@ from node.ledger.contracts.rule import record_count_of
 from node.ledger.execution.includable import BlockInvalidError, select_transactions
 from node.ledger.execution.transition import BlockExecution
 from node.ledger.mempool import Mempool
-from node.ledger.network.peers import PeerFaultError, PeerMessaging, RequestError
-from node.ledger.replication.chain import Blockchain, DivergedError, NewBlock
+from node.ledger.network.peers import PeerFaultError, PeerMessaging, PeerRequestError
+from node.ledger.replication.chain import Blockchain, DivergedError, NewlyCommittedBlock
 from node.ledger.replication.pace import AdaptiveBatchSize
 from node.ledger.replication.wire import BODIES, BODIES_SERVICE, LEAVES
 from node.metrics import Metrics
@@ -271,7 +271,7 @@ class BlockBodyFetcher:
             try:
                 response = await self._network.request(holder, BODIES_SERVICE, encode(missing), FETCH_TIMEOUT_S)
                 self._take(decode_bodies(response), wanted, found)
-            except RequestError:
+            except PeerRequestError:
                 continue
             except BlockBodyError as error:
                 # An honest peer only has transactions that it has verified. Drop everything that this one sent.
@@ -334,7 +334,7 @@ class _Block:
     execution: BlockExecution | None = None
 
 
-class InFlightBlocks:
+class InFlightBlockProcessor:
     """Works on blocks before they are committed, and passes the results to the engine with ``post``.
 
     Only one height is decided at a time, but each view may propose another block for it. The transactions of an earlier
@@ -615,7 +615,7 @@ class ConsensusDriver:
         self._wake = trio.Event()
         self._timers: dict[str, int] = {}
         self._to_execute: engine.ExecuteBlock | None = None
-        self._in_flight = InFlightBlocks(chain, bodies, metrics, wall_ms, self.post)
+        self._in_flight = InFlightBlockProcessor(chain, bodies, metrics, wall_ms, self.post)
         self._nursery: trio.Nursery | None = None
         self._was_waiting = False
         self._waiting_since_ms = 0
@@ -936,7 +936,7 @@ class LinearizableReads:
             for nonce in asked:
                 self._confirmed.pop(nonce, None)
 
-    def _on_commit(self, _: NewBlock) -> None:
+    def _on_commit(self, _: NewlyCommittedBlock) -> None:
         self._wake()
 
     def _wake(self) -> None:

@@ -23,8 +23,8 @@ from node.ledger.network.peers import (
     Peer,
     PeerFaultError,
     PeerMessaging,
-    RequestError,
-    RequestRefusedError,
+    PeerRequestError,
+    PeerRequestRefusedError,
 )
 from node.ledger.replication.chain import Blockchain
 
@@ -107,7 +107,7 @@ class PeerVotingAndClockMonitor:
         asked_ms = self._wall_ms()
         try:
             response = PRESENCE.decode(await self._network.request(peer, PRESENCE_SERVICE, b"", REQUEST_TIMEOUT_S))
-        except RequestError as error:
+        except PeerRequestError as error:
             log.debug("%s did not say whether it votes: %s", peer, error)
             return
         except DecodeError as error:
@@ -135,30 +135,30 @@ PROGRAM_SERVICE = "program"  # The service that tells a peer's release.
 PROGRAM_RETRY_S = 10.0
 
 
-class ReleaseInfo(Value, frozen=True):
+class SoftwareVersionInfo(Value, frozen=True):
     """A release of CareTrace, such as ``0.2.0``, and the newest protocol version that it supports."""
 
     release: Annotated[str, msgspec.Meta(pattern=r"\A[0-9A-Za-z.+-]{1,32}\Z")]
     newest_version: Uint
 
 
-PROGRAM: Form[ReleaseInfo] = Form(ReleaseInfo, 64)
+PROGRAM: Form[SoftwareVersionInfo] = Form(SoftwareVersionInfo, 64)
 # The first release does not have this service.
-_FIRST_PROGRAM = ReleaseInfo(FIRST_PROGRAMS[0], 0)
+_FIRST_PROGRAM = SoftwareVersionInfo(FIRST_PROGRAMS[0], 0)
 
 
-class PeerReleases:
+class PeerSoftwareVersions:
     """Tells the peers which release this node runs, and asks for theirs.
 
     Operators can see the responses before they vote for an upgrade.
     """
 
-    def __init__(self, own: ReleaseInfo, chain: Blockchain, network: PeerMessaging) -> None:
+    def __init__(self, own: SoftwareVersionInfo, chain: Blockchain, network: PeerMessaging) -> None:
         """Answer with ``own``. ``run`` asks the peers."""
         self.own = own
         self._chain = chain
         self._network = network
-        self._known: dict[str, ReleaseInfo] = {}
+        self._known: dict[str, SoftwareVersionInfo] = {}
         self._unasked: set[str] = set()
         self._wake = trio.Event()
 
@@ -167,7 +167,7 @@ class PeerReleases:
         self._network.on_request(PROGRAM_SERVICE, self._answer)
         self._network.on_connected(self._on_connected)
 
-    def of(self, peer: str) -> ReleaseInfo | None:
+    def of(self, peer: str) -> SoftwareVersionInfo | None:
         """Return the release that a peer ran when it last connected; None if it has not answered yet."""
         return self._known.get(peer)
 
@@ -190,18 +190,18 @@ class PeerReleases:
     async def _ask(self, peer: str) -> None:
         try:
             release = PROGRAM.decode(await self._network.request(peer, PROGRAM_SERVICE, b"", REQUEST_TIMEOUT_S))
-        except RequestRefusedError as error:
+        except PeerRequestRefusedError as error:
             if str(error) != NO_SUCH_SERVICE:
                 return
             release = _FIRST_PROGRAM
-        except RequestError as error:
+        except PeerRequestError as error:
             log.debug("%s did not say which release it runs: %s", peer, error)
             return
         except DecodeError as error:
             self._network.drop(peer, f"sent a malformed release version: {error}")
             return
         self._unasked.discard(peer)
-        release = ReleaseInfo(release.release, supported_version(release.release, release.newest_version))
+        release = SoftwareVersionInfo(release.release, supported_version(release.release, release.newest_version))
         self._known[peer] = release
         self._chain.releases.setdefault(release.newest_version, release.release)
 
@@ -334,11 +334,11 @@ class AddressBook:
         self._unasked.discard(peer)
         try:
             response = await self._network.request(peer, ADDRESS_SERVICE, self._encoded(), REQUEST_TIMEOUT_S)
-        except RequestRefusedError as error:
+        except PeerRequestRefusedError as error:
             if str(error) != NO_SUCH_SERVICE:  # Older releases do not have this service.
                 self._unasked.add(peer)
             return
-        except RequestError as error:
+        except PeerRequestError as error:
             self._unasked.add(peer)
             log.debug("%s did not say where members have moved to: %s", peer, error)
             return
@@ -461,7 +461,7 @@ class DuplicateNodeDetector:
                 self._network.drop(peer, "sent a malformed run id")
             elif rivals := self._note(peer, run_id):
                 await self._network.request(peer, RUN_SERVICE, encode(DuplicateNodeRuns(rivals)), REQUEST_TIMEOUT_S)
-        except RequestError as error:
+        except PeerRequestError as error:
             # Releases up to 0.4.0 do not have this service.
             log.debug("%s did not send its run id: %s", peer, error)
 

@@ -21,7 +21,7 @@ from caretrace.protocol.codec import DecodeError, Form, encode
 from caretrace.protocol.epochs import Epochs
 from caretrace.protocol.transaction import decode_transaction
 from node.ledger.execution.transition import trail_index_entries
-from node.ledger.network.peers import PeerFaultError, PeerMessaging, RequestError, RequestRefusedError
+from node.ledger.network.peers import PeerFaultError, PeerMessaging, PeerRequestError, PeerRequestRefusedError
 from node.ledger.replication.chain import Blockchain
 from node.ledger.replication.wire import (
     HISTORY,
@@ -36,10 +36,10 @@ from node.ledger.replication.wire import (
     SEEN_REQUEST,
     SEEN_SERVICE,
     SNAPSHOT_SERVICE,
-    HistoryRequest,
-    SeenIdsRequest,
+    BackfillRequest,
+    SeenTransactionIdsRequest,
     SnapshotPartsRequest,
-    part_size_bytes,
+    snapshot_chunk_size_bytes,
 )
 from storage.blocks import ReceiptBuilder, height_key
 from storage.database import BODY, CERTIFICATE, HEADER, OUTCOMES, RESULT, DatabaseCorruptError
@@ -52,12 +52,12 @@ from storage.snapshot import (
     OutgoingSnapshot,
     SeenTransactionIds,
     SnapshotChunk,
-    SnapshotError,
     SnapshotManifest,
-    VerifiedBlock,
+    SnapshotVerificationError,
+    VerifiedBackfillBlock,
     backfill_block,
-    check_past_block,
     prune_lowest_block,
+    verify_backfill_block,
     verify_manifest,
 )
 
@@ -127,7 +127,7 @@ class SnapshotServer:
         await trio.lowlevel.checkpoint()
         head, now = self._chain.head, trio.current_time()
         if head.certificate is None:
-            raise RequestRefusedError("no block is committed yet")
+            raise PeerRequestRefusedError("no block is committed yet")
         newest = self._held.get(max(self._held, default=0))
         if newest is None or (newest.snapshot.height < head.height and now - newest.made_at > FRESH_S):
             while len(self._held) >= HELD_MAX:
@@ -150,7 +150,7 @@ class SnapshotServer:
                 entries: list[tuple[bytes, bytes]] = []
                 for entry in held.entries(part, b"" if parts else request.behind):
                     entries.append(entry)
-                    size_bytes += part_size_bytes((entry,))
+                    size_bytes += snapshot_chunk_size_bytes((entry,))
                     if size_bytes >= PARTS_BYTES_MAX:
                         return parts or [tuple(entries)]
                 parts.append(tuple(entries))
@@ -180,7 +180,7 @@ class SnapshotServer:
     async def _history(self, _peer: str, payload: bytes) -> bytes:
         request, ledger = _decoded(HISTORY_REQUEST, payload), self._chain.ledger
         if not ledger.history_from <= request.height <= ledger.head.height:
-            raise RequestRefusedError("this node does not store that block")
+            raise PeerRequestRefusedError("this node does not store that block")
 
         def read() -> list[bytes]:
             blocks: list[bytes] = []
@@ -198,7 +198,7 @@ class SnapshotServer:
     def _snapshot_at(self, height: int) -> OutgoingSnapshot:
         held = self._held.get(height)
         if held is None:
-            raise RequestRefusedError("the snapshot of that height is no longer available")
+            raise PeerRequestRefusedError("the snapshot of that height is no longer available")
         held.used_at = trio.current_time()
         return held.snapshot
 
@@ -362,9 +362,9 @@ class SnapshotFetcher:
         try:
             offer = SNAPSHOT_MANIFEST.decode(await self._network.request(peer, SNAPSHOT_SERVICE, b"", OFFER_TIMEOUT_S))
             verify_manifest(offer, self._chain.genesis)
-        except RequestError as error:
+        except PeerRequestError as error:
             log.info("%s offers no snapshot: %s", peer, error)
-        except (DecodeError, SnapshotError) as error:
+        except (DecodeError, SnapshotVerificationError) as error:
             self._network.drop(peer, f"offered an invalid snapshot: {error}")
         else:
             offers[peer] = offer
@@ -403,11 +403,11 @@ class SnapshotFetcher:
                     await trio.to_thread.run_sync(incoming.add_chunks, found)
                 given = requested[: len(response)]
                 self._report_progress(incoming)
-            except RequestError as error:
+            except PeerRequestError as error:
                 log.info("%s did not send snapshot parts: %s", peer, error)
                 self._slow.add(peer)
                 return
-            except (DecodeError, SnapshotError) as error:
+            except (DecodeError, SnapshotVerificationError) as error:
                 self._network.drop(peer, f"sent invalid snapshot parts: {error}")
                 return
             finally:
@@ -423,12 +423,12 @@ class SnapshotFetcher:
             request = encode(SnapshotPartsRequest(height, begun[-1][0] if begun else bytes(32), tuple(requested)))
             response = PARTS.decode(await self._network.request(peer, PARTS_SERVICE, request, REQUEST_TIMEOUT_S))
             if not 0 < len(response) <= len(requested):
-                raise SnapshotError("the response has no parts, or more than requested")
+                raise SnapshotVerificationError("the response has no parts, or more than requested")
             begun += response[0]
-            if part_size_bytes(response[0]) < PARTS_BYTES_MAX:
+            if snapshot_chunk_size_bytes(response[0]) < PARTS_BYTES_MAX:
                 return (begun, *response[1:])
-            if part_size_bytes(begun) > PART_BYTES_MAX:
-                raise SnapshotError("a part exceeds the size limit")
+            if snapshot_chunk_size_bytes(begun) > PART_BYTES_MAX:
+                raise SnapshotVerificationError("a part exceeds the size limit")
             requested = requested[:1]
 
     async def _fetch_seen(self, incoming: IncomingSnapshot, offers: Mapping[str, SnapshotManifest]) -> bool:
@@ -438,15 +438,15 @@ class SnapshotFetcher:
         for peer in sorted(peer for peer, offer in offers.items() if offer.header.height == height):
             try:
                 while not incoming.is_every_list_here:
-                    request = encode(SeenIdsRequest(height, *incoming.last_seen))
+                    request = encode(SeenTransactionIdsRequest(height, *incoming.last_seen))
                     response = SEEN.decode(await self._network.request(peer, SEEN_SERVICE, request, REQUEST_TIMEOUT_S))
                     if not response:
-                        raise SnapshotError("lists of seen transaction ids are missing")
+                        raise SnapshotVerificationError("lists of seen transaction ids are missing")
                     await trio.to_thread.run_sync(incoming.add_seen, response)
-            except RequestError as error:
+            except PeerRequestError as error:
                 log.info("%s did not send the seen transaction ids: %s", peer, error)
                 self._slow.add(peer)
-            except (DecodeError, SnapshotError) as error:
+            except (DecodeError, SnapshotVerificationError) as error:
                 # It is unknown which ids this member left out, so start again with the next member.
                 incoming.drop_seen()
                 self._network.drop(peer, f"sent invalid lists of seen transaction ids: {error}")
@@ -521,13 +521,13 @@ class HistoryBackfill:
         ledger, before = self._chain.ledger, self._chain.ledger.history_from
         began = trio.current_time()
         try:
-            request = encode(HistoryRequest(before - 1))
+            request = encode(BackfillRequest(before - 1))
             blocks = HISTORY.decode(await self._network.request(peer, HISTORY_SERVICE, request, REQUEST_TIMEOUT_S))
             for block in blocks:
                 if not self._is_whole():
                     self._take(block)
                     await trio.lowlevel.checkpoint()
-        except RequestError as error:
+        except PeerRequestError as error:
             history_log.debug("%s did not send historical blocks: %s", peer, error)
         except (DecodeError, HistoryMismatchError) as error:
             self._network.drop(peer, f"sent an invalid historical block: {error}")
@@ -537,7 +537,7 @@ class HistoryBackfill:
 
     def _take(self, data: bytes) -> None:
         ledger = self._chain.ledger
-        past = check_past_block(data, ledger.link_below, ledger.epochs)
+        past = verify_backfill_block(data, ledger.link_below, ledger.epochs)
         ids = [transaction.id for transaction in past.transactions]
         backfill_block(ledger, past.block, ids, trail_index_entries(past.transactions, past.outcomes))
         height = past.block.header.height
@@ -563,21 +563,21 @@ RECEIPTS_KEPT_MAX = 4096
 
 async def _request_block(
     network: PeerMessaging, peer: str, height: int, link: tuple[bytes, bytes] | None, epochs: Epochs, timeout_s: float
-) -> VerifiedBlock:
-    """Request one past block from a member, and check it as ``check_past_block`` does.
+) -> VerifiedBackfillBlock:
+    """Request one past block from a member, and check it as ``verify_backfill_block`` does.
 
     Raises:
-        RequestError: the member does not send it.
+        PeerRequestError: the member does not send it.
         DecodeError, HistoryMismatchError: the member sent something else.
     """
-    response = HISTORY.decode(await network.request(peer, HISTORY_SERVICE, encode(HistoryRequest(height)), timeout_s))
-    past = check_past_block(response[0], link, epochs) if response else None
+    response = HISTORY.decode(await network.request(peer, HISTORY_SERVICE, encode(BackfillRequest(height)), timeout_s))
+    past = verify_backfill_block(response[0], link, epochs) if response else None
     if past is None or past.block.header.height != height:
         raise HistoryMismatchError("it is not the block of that height")
     return past
 
 
-class PastBlockFetcher:
+class PastTransactionFetcher:
     """Finds transactions in blocks of other members, and keeps their receipts for a while.
 
     A node lacks old blocks if it removed them (``HistoryPruner``), or while it fetches its history. The ledger's state
@@ -588,7 +588,7 @@ class PastBlockFetcher:
         """Fetch over ``network``."""
         self._chain = chain
         self._network = network
-        self._blocks: OrderedDict[int, VerifiedBlock] = OrderedDict()
+        self._blocks: OrderedDict[int, VerifiedBackfillBlock] = OrderedDict()
         self._proofs = ReceiptBuilder(lambda height: self._blocks[height].block)
         self._receipts: OrderedDict[bytes, bytes] = OrderedDict()
 
@@ -610,14 +610,14 @@ class PastBlockFetcher:
         """Return the receipt of a transaction that ``creator`` has found lately."""
         return self._receipts.get(tx_id)
 
-    async def _fetch(self, height: int) -> VerifiedBlock | None:
+    async def _fetch(self, height: int) -> VerifiedBackfillBlock | None:
         for peer in self._network.statuses():
             if not peer.connected:
                 continue
             try:
                 epochs = self._chain.ledger.epochs
                 past = await _request_block(self._network, peer.name, height, None, epochs, READER_TIMEOUT_S)
-            except RequestError as error:
+            except PeerRequestError as error:
                 history_log.debug("%s did not send block %d: %s", peer.name, height, error)
             except (DecodeError, HistoryMismatchError) as error:
                 self._network.drop(peer.name, f"sent an invalid historical block: {error}")
@@ -675,7 +675,7 @@ class HistoryPruner:
                     # A member that has a block also has all blocks above it.
                     await _request_block(self._network, peer.name, lowest, link, ledger.epochs, REQUEST_TIMEOUT_S)
                     holders.append(peer.name)
-                except (RequestError, DecodeError, HistoryMismatchError):
+                except (PeerRequestError, DecodeError, HistoryMismatchError):
                     continue
         return holders
 

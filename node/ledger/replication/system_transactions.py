@@ -21,7 +21,7 @@ from node.ledger.contracts.members import EVIDENCE, HEIGHTS_BACK_MAX, has_valida
 from node.ledger.contracts.signers import load_officers
 from node.ledger.contracts.study import ENROLLING, PORTIONS_PER_BLOCK_MAX, EnrolmentCursor
 from node.ledger.execution.includable import Submit, TransactionRejection
-from node.ledger.replication.chain import Blockchain, NewBlock
+from node.ledger.replication.chain import Blockchain, NewlyCommittedBlock
 
 # If any member could submit a transaction, they take turns of this length.
 TURN_S = 3.0
@@ -62,7 +62,7 @@ class StudyEnrolmentSubmitter:
         self._submitted: tuple[bytes, int] = (b"", 0)
         chain.listen(self._on_block)
 
-    def _on_block(self, _committed: NewBlock) -> None:
+    def _on_block(self, _committed: NewlyCommittedBlock) -> None:
         if self._chain.ledger.state.get(ENROLLING.key()) is not None:
             self._wake.set()
 
@@ -150,7 +150,7 @@ class ValidatorRoleAcceptor:
         self._seen_ms: int | None = None
         chain.listen(self._on_block)
 
-    def _on_block(self, committed: NewBlock) -> None:
+    def _on_block(self, committed: NewlyCommittedBlock) -> None:
         if committed.header.version >= 3 and self._due_ms() != self._seen_ms:
             self._wake.set()
 

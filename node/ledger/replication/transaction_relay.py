@@ -26,19 +26,19 @@ from caretrace.protocol.transaction import LIFETIME_S_MAX, Transaction, decode_t
 from node.ledger.execution.includable import (
     AdmissionError,
     TransactionRejection,
-    admit_transaction,
     check_delegate_exclusions,
     check_denial_limit,
     check_denial_quota_headroom,
-    check_method,
+    check_method_in_protocol_version,
     check_payer,
+    decode_includable_transaction,
     find_censored_transactions,
     select_transactions,
     would_permit_read,
 )
 from node.ledger.mempool import Mempool, MempoolFullError
 from node.ledger.network.peers import PeerFaultError, PeerMessaging
-from node.ledger.replication.chain import Blockchain, NewBlock
+from node.ledger.replication.chain import Blockchain, NewlyCommittedBlock
 from node.ledger.replication.wire import BATCH, TRANSACTIONS_TOPIC, encode_batches
 from node.metrics import Metrics
 from storage.accepted_log import PendingTransactionLog
@@ -173,7 +173,7 @@ class TransactionRelay:
     def _is_pressing(self, envelope: bytes) -> bool:
         try:
             return self._mempool.is_pressing(
-                admit_transaction(envelope, self._chain.genesis.chain_id, self._wall_ms() // 1000)
+                decode_includable_transaction(envelope, self._chain.genesis.chain_id, self._wall_ms() // 1000)
             )
         except (AdmissionError, DecodeError, SignatureError):
             return False  # Its sender learns why when the batch is taken.
@@ -282,7 +282,7 @@ class TransactionRelay:
         return results
 
     def _decoded(self, envelope: bytes) -> Transaction | TransactionRejection:
-        transaction = admit_transaction(envelope, self._chain.genesis.chain_id, self._wall_ms() // 1000)
+        transaction = decode_includable_transaction(envelope, self._chain.genesis.chain_id, self._wall_ms() // 1000)
         if self._chain.ledger.is_replay(transaction.id, transaction.body.not_after_s):
             return TransactionRejection("tx.replayed", "this transaction is already on the ledger")
         return transaction
@@ -295,7 +295,7 @@ class TransactionRelay:
         if transaction.id in self._mempool:
             return transaction
         chain, state = self._chain, self._chain.ledger.state
-        check_method(transaction, state)
+        check_method_in_protocol_version(transaction, state)
         check_payer(transaction, state)
         # Use the current time, because in an idle network the last block may be minutes old. The quota may have reset
         # since.
@@ -453,7 +453,7 @@ class TransactionRelay:
         self._mempool.drop(dropped)
         return bool(dropped)
 
-    def _on_commit(self, committed: NewBlock) -> None:
+    def _on_commit(self, committed: NewlyCommittedBlock) -> None:
         pending = len(self._accepted.envelopes)
         self._accepted.forget([transaction.id for transaction in committed.transactions])
         self._commits.append((self._wall_ms(), pending - len(self._accepted.envelopes)))

@@ -91,7 +91,7 @@ class SnapshotPartsRequest(Value, frozen=True):
     parts: Annotated[tuple[Annotated[int, msgspec.Meta(ge=0, lt=PARTS_MAX)], ...], msgspec.Meta(max_length=PARTS_MAX)]
 
 
-class SeenIdsRequest(Value, frozen=True):
+class SeenTransactionIdsRequest(Value, frozen=True):
     """Asks for the state's lists of known transaction ids at a height, after the list of this minute and block."""
 
     height: Uint
@@ -99,7 +99,7 @@ class SeenIdsRequest(Value, frozen=True):
     block: Uint
 
 
-class HistoryRequest(Value, frozen=True):
+class BackfillRequest(Value, frozen=True):
     """Asks for the block of a height, and for those below it, each with its outcomes."""
 
     height: Uint
@@ -116,9 +116,9 @@ HEIGHT: Form[int] = Form(Uint, 9)
 BLOCKS_RESPONSE: Form[BlocksResponse] = Form(BlocksResponse, 2 * BLOCKS_BYTES_MAX)
 PARTS_REQUEST: Form[SnapshotPartsRequest] = Form(SnapshotPartsRequest, 3 * PARTS_MAX + 64)
 PARTS: Form[tuple[SnapshotChunk, ...]] = Form(tuple[tuple[_Entry, ...], ...], 2 * PARTS_BYTES_MAX + VALUE_BYTES_MAX)
-SEEN_REQUEST: Form[SeenIdsRequest] = Form(SeenIdsRequest, 32)
+SEEN_REQUEST: Form[SeenTransactionIdsRequest] = Form(SeenTransactionIdsRequest, 32)
 SEEN: Form[tuple[SeenTransactionIds, ...]] = Form(tuple[SeenTransactionIds, ...], PARTS_BYTES_MAX + SEEN_BYTES_MAX)
-HISTORY_REQUEST: Form[HistoryRequest] = Form(HistoryRequest, 16)
+HISTORY_REQUEST: Form[BackfillRequest] = Form(BackfillRequest, 16)
 HISTORY: Form[tuple[bytes, ...]] = Form(tuple[bytes, ...], HISTORY_BYTES_MAX + PAST_BLOCK_BYTES_MAX)
 
 
@@ -138,6 +138,6 @@ def encode_batches(envelopes: list[bytes]) -> list[bytes]:
     return batches
 
 
-def part_size_bytes(part: SnapshotChunk) -> int:
+def snapshot_chunk_size_bytes(part: SnapshotChunk) -> int:
     """Return how much of a response the entries of a part use. If they use all of it, the part may have more."""
     return sum(40 + len(value) for _, value in part)

@@ -1,6 +1,6 @@
 """Shows the results of requests to read records, and whether somebody could read a record now.
 
-``PractitionerAccess`` tells until when a practitioner may read a patient's records, and which of them they see in
+``PractitionerChartRights`` tells until when a practitioner may read a patient's records, and which of them they see in
 lists.
 """
 
@@ -29,9 +29,9 @@ from node.ledger.contracts.access_decisions import (
     build_practitioner_request,
     build_read_request,
     count_consent_use,
-    decide_at_holder,
     decide_for_delegate,
     decide_for_study,
+    decide_with_delegate_exclusions,
     exhausted_consents,
     permit_refusal_code,
     with_record_facts,
@@ -49,7 +49,7 @@ from node.ledger.contracts.entries import (
     Practitioner,
     RecordEntry,
     StudyEntry,
-    current_member_name,
+    latest_successor_or_self,
 )
 from node.ledger.contracts.policy import (
     BECAUSE_OWN,
@@ -75,7 +75,7 @@ from node.ledger.contracts.record_state import (
     serving_members,
 )
 from node.ledger.contracts.rule import StateOverlay
-from node.ledger.contracts.signers import enrolment_refusal_code, reads_as_patient
+from node.ledger.contracts.signers import enrolment_refusal_code, may_read_as_patient_or_delegate
 from node.ledger.views.emergency import list_emergencies
 from node.ledger.views.rendering import format_id, format_time_ms, show_permit_basis
 
@@ -165,12 +165,14 @@ def _result_of(state: StateReader, access: AccessEntry, time_ms: int, unreachabl
     record = RECORDS.get(state, access.record)
     assert record is not None, "a permit is for a record that exists"
     code = permit_refusal_code(state, access, record, time_ms)
-    since = unreachable.get(current_member_name(record.custodian, state))
+    since = unreachable.get(latest_successor_or_self(record.custodian, state))
     is_why = since is not None and since <= format_time_ms(access.until_ms)
     return _Result("not-served" if code else "permitted", code or UNSET, since if since and is_why else UNSET)
 
 
-def show_access(state: StateReader, access: bytes, time_ms: int, unreachable: Mapping[str, str]) -> AccessPermit | None:
+def show_access_permit(
+    state: StateReader, access: bytes, time_ms: int, unreachable: Mapping[str, str]
+) -> AccessPermit | None:
     """Show one permit and its result; None if there is none."""
     entry = ACCESSES.get(state, access)
     if entry is None:
@@ -210,7 +212,7 @@ _BECAUSE_CLAIM = "their hospital holds the record for a legal claim"
 _BECAUSE_OF_DELEGATE = {True: BECAUSE_DELEGATED, False: "they read for the patient, but an exclusion names them"}
 
 
-def check_consent(
+def predict_access_decision(
     state: StateReader,
     requester: bytes,
     record_id: bytes,
@@ -232,7 +234,7 @@ def check_consent(
         return _checked(found)
     decision, shown = found.decision, _checked(found.decision.code)
     if decision.is_permitted and decision not in (OWN, CLAIM) and (facts is None or facts.is_partial):
-        shown.may_refuse = holders_deciding(state, record_id)
+        shown.may_refuse = list_key_releasing_holders(state, record_id)
     if is_for_patient:
         _add_reasons(shown, state, decision, found.because())
     return shown
@@ -300,7 +302,10 @@ def _decide(
         return "record.not_found"
     if purpose not in PURPOSES:
         return "purpose.unknown"
-    holders, is_own = load_holders(state, record_id, record), reads_as_patient(state, record.patient, requester, time_s)
+    holders, is_own = (
+        load_holders(state, record_id, record),
+        may_read_as_patient_or_delegate(state, record.patient, requester, time_s),
+    )
     is_claim = (
         not is_own and case is None and legal_hold_access_end_s(state, record_id, person, purpose, time_s) is not None
     )
@@ -341,7 +346,7 @@ def _by_consents(
         if code := emergency_read_refusal_code(cited, request, patient, categories, time_ms):
             return code
         ledgers = decide_emergency(consents, request)
-    decision = decide_at_holder(state, consents, request, facts, ledgers)
+    decision = decide_with_delegate_exclusions(state, consents, request, facts, ledgers)
     uses = count_consent_use(state, ledgers.consent, request) if decision.is_permitted else {}
     return _ExplainedDecision(decision, lambda: explain_decision(decision, consents, request), uses)
 
@@ -356,7 +361,7 @@ def check_study_may_read(
     facts: RecordFacts | None = None,
     is_for_patient: bool = False,
 ) -> ReadCheck:
-    """Return whether a study's researcher could read this for the study, like ``check_consent``."""
+    """Return whether a study's researcher could read this for the study, like ``predict_access_decision``."""
     person, record, study = PEOPLE.get(state, requester), RECORDS.get(state, record_id), STUDIES.get(state, study_id)
     if record is None:
         return _checked("record.not_found")
@@ -377,14 +382,14 @@ def check_study_may_read(
     if code == "consent.denied":
         shown.hint = LEAVE_OUT_OF_STUDY
     if not code and (facts is None or facts.is_partial):
-        shown.may_refuse = holders_deciding(state, record_id)
+        shown.may_refuse = list_key_releasing_holders(state, record_id)
     if is_for_patient:
         because = _why_for_study(state, record, study, request.with_facts(facts) if facts else request, code, decision)
         _add_reasons(shown, state, decision, because)
     return shown
 
 
-def holders_deciding(state: StateReader, record_id: bytes) -> list[str]:
+def list_key_releasing_holders(state: StateReader, record_id: bytes) -> list[str]:
     """Return the holders of a record, which check all its categories, labels and days before they release the key."""
     record = RECORDS.get(state, record_id)
     assert record is not None, "the caller has found the record"
@@ -430,7 +435,7 @@ def _add_reasons(shown: ReadCheck, state: StateReader, decision: PolicyDecision,
 # --- Until when a practitioner may read -------------------------------------------------------------------------------
 
 
-class PractitionerAccess:
+class PractitionerChartRights:
     """One practitioner and one patient: the consents and emergencies that give access."""
 
     def __init__(
@@ -463,7 +468,7 @@ class PractitionerAccess:
         ]
         self._purposes = {purpose for grant in self._grants for purpose in grant.purposes}
 
-    def by_consent(self, *, with_emergencies: bool, since_ms: int = 0) -> "PractitionerAccess":
+    def by_consent(self, *, with_emergencies: bool, since_ms: int = 0) -> "PractitionerChartRights":
         """Return what is left without a declared treatment and older grants, and perhaps without emergencies."""
         rest = copy(self)
         rest._consents = [
@@ -523,7 +528,7 @@ class PractitionerAccess:
         """Whether an exclusion forbids the practitioner every read for a treatment."""
         return self._is_shut_out("TREAT")
 
-    def is_treating(self, *other_charts: "PractitionerAccess") -> bool:
+    def is_treating(self, *other_charts: "PractitionerChartRights") -> bool:
         """Tell whether the practitioner may now read for a treatment or an emergency, and no chart forbids that."""
         return ("TREAT" in self.purposes and not any(each.is_blocked for each in other_charts)) or (
             self.is_emergency
@@ -589,7 +594,9 @@ class PractitionerAccess:
         return with_record_facts(self._state, self._asked, record_id, record)
 
     def _is_served(self, request: PolicyRequest, facts: RecordFacts | None, ledger_decision: PolicyDecision) -> bool:
-        return decide_at_holder(self._state, self._consents, request, facts, ledger_decision).is_permitted
+        return decide_with_delegate_exclusions(
+            self._state, self._consents, request, facts, ledger_decision
+        ).is_permitted
 
 
 def has_care_relationship(
@@ -598,7 +605,7 @@ def has_care_relationship(
     """Tell whether a practitioner may read for a patient's treatment, or has lately opened an emergency about them."""
     if not isinstance(PEOPLE.get(state, patient), Patient):
         return False
-    if "TREAT" in PractitionerAccess(state, did, practitioner, patient, time_ms).purposes:
+    if "TREAT" in PractitionerChartRights(state, did, practitioner, patient, time_ms).purposes:
         return True
     about = format_id("patient", patient)
     return any(each.patient == about for each in list_emergencies(state, did, time_ms).cases)

@@ -13,7 +13,7 @@ from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import split_names_clause
 from caretrace.protocol.transaction import derived_id
-from node.formats.fhir.consent import ParsedConsent, write_consent
+from node.formats.fhir.consent import ParsedConsent, build_fhir_consent
 from node.formats.fhir.elements import LedgerNameMapper
 from node.ledger.contracts.access_decisions import (
     applicable_consents,
@@ -52,9 +52,9 @@ from node.ledger.contracts.policy import (
     provision_name,
 )
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.registry import execute_rule
+from node.ledger.contracts.registry import execute_contract_rule
 from node.ledger.contracts.rule import ExecutionContext, StateOverlay
-from node.ledger.views.access import holders_deciding
+from node.ledger.views.access import list_key_releasing_holders
 from node.ledger.views.delegates import RestrictedDelegate
 from node.ledger.views.rendering import (
     LIST_LENGTH_MAX,
@@ -74,7 +74,7 @@ READINGS_MAX = 10_000
 _DRAFT = derived_id(bytes(32))
 
 
-class DraftReplayLedger(Protocol):
+class ConsentPreviewLedger(Protocol):
     """The parts of the ledger on which a draft is tried."""
 
     def header(self, height: int) -> Header:
@@ -190,7 +190,7 @@ def show_as_fhir(
         "dateTime": format_time_ms(entry.time_ms),
         "sourceReference": names.write_reference(name, "Consent"),
     }
-    return by_the_ledger | write_consent(stated, names)
+    return by_the_ledger | build_fhir_consent(stated, names)
 
 
 def show_care_team(state: StateReader, team: bytes) -> CareTeam | None:
@@ -212,7 +212,7 @@ def list_care_teams(state: StateReader, patient: bytes, entry_filter: EntryFilte
     return [shown for team in teams if (shown := show_care_team(state, team)) is not None]
 
 
-def apply_draft_consent(
+def simulate_draft_consent(
     state: StateReader, header: Header, genesis: Genesis, patient: bytes, arguments: Grant | Exclude
 ) -> StateOverlay:
     """Return the state after a patient's grant or exclusion, by the ledger's own rule; nothing is written.
@@ -235,12 +235,12 @@ def apply_draft_consent(
         version=version_in_force(state),
     )
     overlay = StateOverlay(state)
-    overlay.apply(execute_rule(context, state).writes)
+    overlay.apply(execute_contract_rule(context, state).writes)
     return overlay
 
 
 def replay_reads_under_draft(
-    ledger: DraftReplayLedger, state: StateOverlay, patient: bytes, load_facts: Callable[[bytes], RecordFacts | None]
+    ledger: ConsentPreviewLedger, state: StateOverlay, patient: bytes, load_facts: Callable[[bytes], RecordFacts | None]
 ) -> Iterator[TriedRead]:
     """Yield each past request of a practitioner for a patient's records, with the result of the draft alone.
 
@@ -305,7 +305,7 @@ def _try_on(
         provision=None if decision.consent is None else provision_name(decision.path),
         because=_because(decision, consents, request),
         excluded_by=format_id("exclusion", excluded_by),
-        may_refuse=holders_deciding(state, event.record) if decision.is_permitted and is_partial else [],
+        may_refuse=list_key_releasing_holders(state, event.record) if decision.is_permitted and is_partial else [],
     )
 
 

@@ -12,7 +12,7 @@ from typing_extensions import override
 from caretrace.protocol.block import Event, Outcome, single_outcomes
 from caretrace.protocol.consent import ALWAYS, ConsentGranted, ExclusionSet, Provision
 from caretrace.protocol.declaring import StateReader
-from node.ledger.contracts.access_decisions import decide_for_delegate, exclusions_naming
+from node.ledger.contracts.access_decisions import decide_for_delegate, exclusions_naming_person
 from node.ledger.contracts.entries import CONSENTS, RECORDS, ConsentEntry
 from node.ledger.contracts.policy import RecordFacts
 from node.ledger.contracts.signers import DELEGATES
@@ -69,7 +69,7 @@ def find_delegate_restrictions(
     """Return a person as an excluded delegate of a patient; None if they are no delegate, or nothing is hidden."""
     if did not in DELEGATES.get(state, patient):
         return None
-    roots = [entry.provision for _, entry in exclusions_naming(state, patient, did, time_s)]
+    roots = [entry.provision for _, entry in exclusions_naming_person(state, patient, did, time_s)]
     if not roots:
         return None
     categories = frozenset(category for root in roots for category in root.categories)

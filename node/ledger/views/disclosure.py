@@ -85,7 +85,7 @@ def find_disclosure_of(ledger: Ledger, access: bytes) -> Disclosure | None:
     return next(_disclosures_matching(ledger, access[1:].hex(), 1), None)
 
 
-def disclosed_accesses_matching(ledger: Ledger, prefix: str) -> list[bytes]:
+def disclosed_access_ids_by_prefix(ledger: Ledger, prefix: str) -> list[bytes]:
     """Return the access ids of disclosed records whose typed id begins with ``prefix``, such as ``a-mfrgg``."""
     digits = prefix.removeprefix(IdKind.ACCESS.prefix)
     try:
@@ -104,7 +104,7 @@ def _disclosures_matching(ledger: Ledger, hex_digits: str, limit: int) -> Iterat
                 yield disclosure
 
 
-class StateWithDisclosures:
+class StateWithDisclosurePermits:
     """The newest state, in which ``ACCESSES`` also has the permits of disclosed records. No ledger rule reads it."""
 
     def __init__(self, ledger: Ledger) -> None:

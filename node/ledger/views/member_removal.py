@@ -8,7 +8,7 @@ from itertools import islice
 from caretrace.answers.members import RemovalEffect
 from node.ledger.contracts.entries import CUSTODIANS, RECORDS
 from node.ledger.contracts.record_state import load_holders, members_with_valid_copy
-from node.ledger.contracts.signers import active_member_name
+from node.ledger.contracts.signers import active_member_or_successor
 from node.ledger.views.people import all_patients
 from node.ledger.views.rendering import walk_linked_list
 from storage.ledger import Ledger
@@ -27,7 +27,7 @@ def _records_held_only_by(ledger: Ledger, member: str) -> Iterator[bytes]:
     state = ledger.state
     for did, patient in all_patients(ledger):
         # Of a custodian that has left, this member may have the last copy.
-        if not any(active_member_name(each, state) in (member, None) for each in CUSTODIANS.get(state, did)):
+        if not any(active_member_or_successor(each, state) in (member, None) for each in CUSTODIANS.get(state, did)):
             continue
         for record, entry in walk_linked_list(patient.newest_record, partial(RECORDS.get, state), sys.maxsize):
             holders = load_holders(state, record, entry)

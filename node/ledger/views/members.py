@@ -183,7 +183,7 @@ def _status(entry: ProposalEntry, time_ms: int) -> str:
     return "expired" if entry.until_ms < time_ms else "open"
 
 
-def show_evidence(state: StateReader, evidence: bytes) -> Evidence | None:
+def show_equivocation_evidence(state: StateReader, evidence: bytes) -> Evidence | None:
     """Show which member signed two contradicting votes, and the transaction that proves it; None if there is none."""
     entry = EVIDENCE.get(state, evidence)
     if entry is None:
@@ -201,7 +201,9 @@ def show_evidence(state: StateReader, evidence: bytes) -> Evidence | None:
     )
 
 
-def list_evidence(state: StateReader, limit: int = LIST_LENGTH_MAX, before: bytes | None = None) -> list[Evidence]:
+def list_equivocation_evidence(
+    state: StateReader, limit: int = LIST_LENGTH_MAX, before: bytes | None = None
+) -> list[Evidence]:
     """List all evidence, the newest first, or that which is older than ``before``."""
     found = walk_linked_list(NEWEST_EVIDENCE.get(state), lambda evidence: EVIDENCE.get(state, evidence), limit, before)
-    return [shown for evidence, _ in found if (shown := show_evidence(state, evidence)) is not None]
+    return [shown for evidence, _ in found if (shown := show_equivocation_evidence(state, evidence)) is not None]

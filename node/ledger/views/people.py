@@ -43,7 +43,7 @@ from node.ledger.contracts.entries import (
     SUCCESSORS,
     Patient,
     Practitioner,
-    current_member_name,
+    latest_successor_or_self,
     member_and_predecessors,
     successors_of,
 )
@@ -60,13 +60,13 @@ from node.ledger.contracts.signers import (
     enrolment_refusal_code,
     is_delegation_suspended,
     is_removed,
-    is_unclaimed,
+    is_unclaimed_patient,
     load_key_owner,
     may_act_for_patient,
-    member_of_desk,
+    member_of_key_recovery_desk,
     pending_recoveries,
 )
-from node.ledger.views.access import PractitionerAccess
+from node.ledger.views.access import PractitionerChartRights
 from node.ledger.views.consent import grantees_paused_by_hospital_change, list_consent_requests
 from node.ledger.views.emergency import list_emergencies
 from node.ledger.views.index import LedgerIndex
@@ -96,17 +96,19 @@ def show_person(state: StateReader, did: bytes, time_s: int) -> Person | None:
         did=format_id("patient", did),
         kind="patient",
         member=person.member,
-        present_member=current_member_name(person.member, state),
+        present_member=latest_successor_or_self(person.member, state),
         signing_key=person.signing_key.hex(),
         sealing_key=person.sealing_key.hex(),
     )
     if isinstance(person, Patient):
-        shown.custodians = list(dict.fromkeys(current_member_name(name, state) for name in CUSTODIANS.get(state, did)))
+        shown.custodians = list(
+            dict.fromkeys(latest_successor_or_self(name, state) for name in CUSTODIANS.get(state, did))
+        )
         shown.successions = _show_successions(state, did, person, time_s)
         shown.delegates = [
             found for each in DELEGATES.get(state, did) if (found := _delegation(state, did, each, time_s))
         ]
-        shown.recovery, shown.unclaimed = _recovery(state, did, time_s), is_unclaimed(state, did)
+        shown.recovery, shown.unclaimed = _recovery(state, did, time_s), is_unclaimed_patient(state, did)
         return shown
     shown.kind, shown.role, shown.kept_by_member = "practitioner", person.role, KEPT_KEYS.get(state, did)
     shown.valid_from, shown.valid_until = format_time_s(person.valid_from_s), format_time_s(person.valid_until_s)
@@ -136,12 +138,12 @@ def _recovery(state: StateReader, patient: bytes, time_s: int) -> Recovery | Non
     if entry is None:
         return None
     hospitals = {
-        current_member_name(person.member, state) for each in entry.parties if (person := PEOPLE.get(state, each))
+        latest_successor_or_self(person.member, state) for each in entry.parties if (person := PEOPLE.get(state, each))
     }
-    desks = filter(None, (member_of_desk(state, party) for party in entry.parties))
+    desks = filter(None, (member_of_key_recovery_desk(state, party) for party in entry.parties))
     desk = next((each for each in desks if not is_removed(each, state)), None)
     return Recovery(
-        parties=[format_id("party", party) for party in entry.parties if not member_of_desk(state, party)],
+        parties=[format_id("party", party) for party in entry.parties if not member_of_key_recovery_desk(state, party)],
         shared_hospital=hospitals.pop() if len(hospitals) == 1 and not desk else None,
         under_way=[_recovery_case(state, case) for case in pending_recoveries(entry, time_s * 1000)],
         desk=desk or UNSET,
@@ -156,8 +158,8 @@ def _recovery_case(state: StateReader, recovery: PendingKeyRecovery) -> PendingR
         confirmed_by=format_id("party", recovery.second),
         finishes=None if finishes_ms is None else format_time_ms(finishes_ms),
         ends=format_time_ms(recovery.started_ms + RECOVERY_LIFETIME_MS),
-        desk=member_of_desk(state, recovery.first) or UNSET,
-        confirming_desk=(member_of_desk(state, recovery.second) if recovery.second else None) or UNSET,
+        desk=member_of_key_recovery_desk(state, recovery.first) or UNSET,
+        confirming_desk=(member_of_key_recovery_desk(state, recovery.second) if recovery.second else None) or UNSET,
     )
 
 
@@ -354,7 +356,7 @@ def show_consenting_patient(
 
     Return None unless one of them names the practitioner.
     """
-    treatment = PractitionerAccess(state, did, practitioner, patient, time_ms)
+    treatment = PractitionerChartRights(state, did, practitioner, patient, time_ms)
     return _shown(state, patient, treatment) if treatment.is_by_name and treatment.purposes else None
 
 
@@ -368,13 +370,13 @@ def list_recent_patients(ledger: Ledger, did: bytes, practitioner: Practitioner)
     emergencies = {case.patient: case.until for case in cases if case.permits}
     recent = []
     for patient, last_ms in islice(_dealt_with(ledger, did, time_ms - RECENT_MS), RECENT_MAX):
-        shown = _shown(state, patient, PractitionerAccess(state, did, practitioner, patient, time_ms))
+        shown = _shown(state, patient, PractitionerChartRights(state, did, practitioner, patient, time_ms))
         shown.last, shown.emergency_until = format_time_ms(last_ms), emergencies.get(shown.patient)
         recent.append(shown)
     return recent
 
 
-def _shown(state: StateReader, patient: bytes, treatment: PractitionerAccess) -> PractitionersPatient:
+def _shown(state: StateReader, patient: bytes, treatment: PractitionerChartRights) -> PractitionersPatient:
     until_s = treatment.until_s
     return PractitionersPatient(
         patient=format_id("patient", patient),

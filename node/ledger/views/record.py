@@ -11,7 +11,7 @@ from caretrace.answers.record import (
 )
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.erasure_certificate import Holder, HoldersEntry
-from node.ledger.contracts.entries import RECORDS, current_member_name, member_and_predecessors
+from node.ledger.contracts.entries import RECORDS, latest_successor_or_self, member_and_predecessors
 from node.ledger.contracts.record import (
     CORRECTION_COUNTS,
     CORRECTION_PLACES,
@@ -49,7 +49,7 @@ def show_record(state: StateReader, record: bytes, *, is_in_list: bool = False) 
         record=format_id("record", record),
         patient=format_id("patient", entry.patient),
         custodian=entry.custodian,
-        present_custodian=current_member_name(entry.custodian, state),
+        present_custodian=latest_successor_or_self(entry.custodian, state),
         servable=holders.requested_ms is None and bool(serving_members(state, holders)),
         category=entry.category,
         categories=list(kinds.categories),
@@ -63,7 +63,7 @@ def show_record(state: StateReader, record: bytes, *, is_in_list: bool = False) 
         amends=format_id("record", versions[place - 1]) if place else None,
         newest=format_id("record", versions[-1]),
         versions=[format_id("record", version) for version in named],
-        holders=list(dict.fromkeys(current_member_name(name, state) for name in keeping)),
+        holders=list(dict.fromkeys(latest_successor_or_self(name, state) for name in keeping)),
         taken_back=list(members_with_revoked_copy(state, record, holders)),
         erasure=_erasure_status(state, holders),
     )
@@ -92,7 +92,7 @@ def show_erasure(state: StateReader, record: bytes) -> Erasure | None:
     )
 
 
-def list_erasures(state: StateReader, member: str, first: int, limit: int) -> list[Erasure]:
+def list_outstanding_erasures(state: StateReader, member: str, first: int, limit: int) -> list[Erasure]:
     """List the records that a member still has to erase, from an index on, also those that it must keep for a time."""
     places = (
         (number, name)
@@ -118,14 +118,14 @@ def _answer(state: StateReader, holder: Holder) -> HolderAnswer:
         basis=holder.basis,
         until=None if holder.until_s is None else format_time_s(holder.until_s),
         transaction=None if holder.transaction is None else holder.transaction.hex(),
-        present_member=current_member_name(holder.member, state),
+        present_member=latest_successor_or_self(holder.member, state),
     )
 
 
 # --- Corrections ------------------------------------------------------------------------------------------------------
 
 
-def show_correction(state: StateReader, record: bytes) -> Correction | None:
+def show_newest_correction_request(state: StateReader, record: bytes) -> Correction | None:
     """Show the newest request to correct a record; None if there was none.
 
     Its status is ``open`` until the hospital has answered, then ``corrected`` or ``refused``.
@@ -152,12 +152,12 @@ def _shown_correction(state: StateReader, record: bytes, entry: CorrectionReques
     )
 
 
-def list_corrections(
+def list_requested_corrections(
     state: StateReader, subject: bytes, *, before: int | None, limit: int, is_open: bool
 ) -> tuple[list[Correction], int | None]:
     """List a patient's correction requests, or a custodian's by its organisation key, the newest record first.
 
     Returns them with the ``before`` of the next page, None after the last. ``is_open``: only those without an answer.
     """
-    tables, show = (CORRECTION_COUNTS, CORRECTION_PLACES), partial(show_correction, state)
+    tables, show = (CORRECTION_COUNTS, CORRECTION_PLACES), partial(show_newest_correction_request, state)
     return numbered_page(state, subject, tables, show, before=before, limit=limit, is_open=is_open)

@@ -26,7 +26,7 @@ from node.ledger.contracts.entries import (
     ProposalEntry,
     RecordEntry,
 )
-from node.ledger.contracts.members import EvidenceEntry
+from node.ledger.contracts.members import EquivocationEvidenceEntry
 from node.ledger.contracts.policy import format_day_number
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -156,7 +156,7 @@ def _fields(struct: msgspec.Struct) -> dict[str, Any]:
 LIST_LENGTH_MAX = 1000
 PAGE_LENGTH_MAX = 100
 PLACES_READ_MAX = 1000
-T = TypeVar("T", Practitioner, RecordEntry, ConsentEntry, EvidenceEntry, ProposalEntry)
+T = TypeVar("T", Practitioner, RecordEntry, ConsentEntry, EquivocationEvidenceEntry, ProposalEntry)
 
 
 class _WithStatus(Protocol):

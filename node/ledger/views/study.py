@@ -156,11 +156,11 @@ def show_participation(state: StateReader, study: bytes, patient: bytes) -> Part
         time=format_time_ms(entry.time_ms),
         ending=entry.ending if entry.ending or takes else "new-version",
         ended=None if entry.ended_ms is None else format_time_ms(entry.ended_ms),
-        results=show_results(state, study, patient),
+        results=show_latest_returned_result(state, study, patient),
     )
 
 
-def show_results(state: StateReader, study: bytes, patient: bytes) -> StudyResult | None:
+def show_latest_returned_result(state: StateReader, study: bytes, patient: bytes) -> StudyResult | None:
     """Show the last result that a study returned to a patient by name; None if there is none."""
     results = RESULTS.get(state, study, patient)
     if results is None:

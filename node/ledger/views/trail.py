@@ -70,11 +70,11 @@ from node.ledger.contracts.entries import (
 from node.ledger.contracts.people import CLAIMS
 from node.ledger.contracts.signers import (
     DELEGATES,
-    is_unclaimed,
+    is_unclaimed_patient,
     load_key_owner,
     load_signing_keys,
     may_act_for_patient,
-    member_of_desk,
+    member_of_key_recovery_desk,
 )
 from node.ledger.views.rendering import format_id, format_time_ms, format_time_s, show_events, show_permit_basis
 from node.ledger.views.study import add_study_fields
@@ -160,7 +160,7 @@ def audit_trail(ledger: LedgerReader, subject: bytes, head_height: int, **select
     Fields as in docs/spec/contracts/audit.md.
     """
     for found in trail_outcomes(ledger, subject, head_height, **selection):
-        yield from show_outcome(ledger, *found, subject)
+        yield from trail_entries_of_outcome(ledger, *found, subject)
 
 
 def trail_outcomes(
@@ -245,7 +245,7 @@ def find_disclosures(ledger: LedgerReader, record: bytes, start: int) -> Iterato
                 yield place
 
 
-def show_outcome(
+def trail_entries_of_outcome(
     ledger: LedgerReader, height: int, index: int, time_ms: int, outcome: Outcome, subject: bytes = b""
 ) -> Iterator[TrailLine]:
     """Yield the entries of an outcome in the trail of ``subject``, or of the whole network.
@@ -435,7 +435,7 @@ def _add_details(line: TrailLine, state: StateReader, event: Event) -> None:
             line.practitioner, line.other_member = encode_did(event.practitioner), event.other_member
         case TreatmentDeclared():
             line.reason, line.start, line.until = event.reason, format_time_s(event.start_s), format_time_s(event.end_s)
-        case PatientRegistered() if is_unclaimed(state, event.patient) or CLAIMS.get(state, event.patient):
+        case PatientRegistered() if is_unclaimed_patient(state, event.patient) or CLAIMS.get(state, event.patient):
             line.without_key = True
         case KeyRotated() if CLAIMS.get(state, event.person) == line.height:
             line.without_key = True
@@ -527,7 +527,7 @@ def _of_people(state: StateReader, people: Iterable[bytes]) -> Parties:
     for did in people:
         if (person := PEOPLE.get(state, did)) is not None:
             yield from (person.member, did)
-        elif member := member_of_desk(state, did):
+        elif member := member_of_key_recovery_desk(state, did):
             yield member
 
 
@@ -610,7 +610,9 @@ def audit_trail_for_viewer(
         if not seen:
             yield HIDDEN
         for each in seen:
-            yield from ((height, line) for line in show_outcome(ledger, height, index, time_ms, each, subject))
+            yield from (
+                (height, line) for line in trail_entries_of_outcome(ledger, height, index, time_ms, each, subject)
+            )
 
 
 # --- The trail of the network -----------------------------------------------------------------------------------------
@@ -646,7 +648,7 @@ def network_audit_trail(
         for index, encoded in reversed(outcomes) if is_newest_first else outcomes:
             outcome = OUTCOME.decode(encoded)
             seen = visible_outcomes(viewer, ledger, height, index, outcome)
-            lines = [line for part in seen for line in show_outcome(ledger, height, index, time_ms, part)]
+            lines = [line for part in seen for line in trail_entries_of_outcome(ledger, height, index, time_ms, part)]
             if not lines:
                 yield nothing
                 continue

@@ -9,7 +9,7 @@ from node.ledger.contracts.policy import (
     PolicyRequest,
     first_unmatched_criterion,
 )
-from node.ledger.contracts.treatment import TREATMENT_PURPOSE, TreatmentEntry, load_treatment
+from node.ledger.contracts.treatment import TREATMENT_PURPOSE, TreatmentEntry, load_unexpired_treatment
 from node.ledger.views.rendering import format_id, format_time_s
 
 
@@ -33,7 +33,7 @@ def list_treatments(state: StateReader, patient: bytes, time_s: int, only_for: s
     shown = []
     members = (only_for,) if only_for else MEMBER_NAMES.get(state)
     for member in (name for each in members for name in member_and_predecessors(each, state)):
-        if entry := load_treatment(state, patient, member, time_s):
+        if entry := load_unexpired_treatment(state, patient, member, time_s):
             moments = (max(time_s, entry.start_s), entry.end_s)
             shown.append(show_treatment(patient, member, entry, time_s))
             if not only_for and _is_excluded(state, patient, member, moments):

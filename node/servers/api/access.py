@@ -30,11 +30,11 @@ from node.hospital.member.custodian import CiphertextChunk, ReleaseRefusedError
 from node.hospital.records.fetcher import CustodianUnreachableError
 from node.hospital.records.read_messages import ReleasedKeys, ReleasedKeyWithContent
 from node.hospital.services import NodeServices, find_creating_transaction
-from node.ledger.contracts.entries import CUSTODIANS, RECORDS, current_member_name
+from node.ledger.contracts.entries import CUSTODIANS, RECORDS, latest_successor_or_self
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.views.access import SAME, show_access
+from node.ledger.views.access import SAME, show_access_permit
 from node.ledger.views.access import AccessHistory as Lines
-from node.ledger.views.disclosure import StateWithDisclosures, find_disclosure_of
+from node.ledger.views.disclosure import StateWithDisclosurePermits, find_disclosure_of
 from node.ledger.views.rendering import format_id, format_time_ms
 from node.ledger.views.trail import audit_trail_for_viewer
 from node.servers.api import authorization
@@ -63,7 +63,7 @@ from node.servers.api.routes import (
     OFFICER,
     OPTIONAL,
     PACKED,
-    Reveals,
+    DisclosureLevel,
     filtered_view_policy,
     route,
 )
@@ -95,7 +95,7 @@ class ReadRequestListRoutes:
 
     @route(
         operations.ACCESSES.name,
-        reveals=Reveals.TRAIL,
+        reveals=DisclosureLevel.TRAIL,
         people=authorization.allow_trail_subject,
         offices=[OFFICER],
         view=filtered_view_policy("patient", "practitioner"),
@@ -137,7 +137,7 @@ class ReadRequestListRoutes:
         state = self._ledger.state
         custodians = [
             CustodianReach(member=name, unreachable_since=unreachable.get(name))
-            for name in dict.fromkeys(current_member_name(each, state) for each in CUSTODIANS.get(state, subject))
+            for name in dict.fromkeys(latest_successor_or_self(each, state) for each in CUSTODIANS.get(state, subject))
             if viewer is None or name == viewer.member
         ]
         names, folded_by = ActorNameCache(self._services), list(SAME) if fold else []
@@ -147,7 +147,7 @@ class ReadRequestListRoutes:
             accesses=entries.lines, next=following, folded_by=folded_by, custodians=custodians, height=head.height
         )
 
-    @route(operations.PERMIT.name, reveals=Reveals.TRAIL, people=authorization.allow_permit_parties)
+    @route(operations.PERMIT.name, reveals=DisclosureLevel.TRAIL, people=authorization.allow_permit_parties)
     async def access(self, request: Request, access: AccessId) -> AccessPermit:
         """One permit and its result."""
         if await is_object_hidden(
@@ -155,7 +155,7 @@ class ReadRequestListRoutes:
         ):
             raise hidden_from_delegate_error()
         raw, time_ms = parse_id_param(IdKind.ACCESS, access, "access"), self._ledger.head.header.time_ms
-        shown = show_access(StateWithDisclosures(self._ledger), raw, time_ms, self._unreachable())
+        shown = show_access_permit(StateWithDisclosurePermits(self._ledger), raw, time_ms, self._unreachable())
         if shown is None:
             if version_in_force(self._ledger.state) >= DISCLOSURES_SINCE:
                 self._ledger.check_history()  # A pruned block may have disclosed it.
@@ -206,7 +206,7 @@ class RecordReadRoutes:
 
     @route(
         operations.RECORD_KEY.name,
-        reveals=Reveals.CONTENT,
+        reveals=DisclosureLevel.CONTENT,
         people=authorization.allow_permit_holder,
         body=OPTIONAL.of(KeyQuestion),
     )
@@ -227,7 +227,7 @@ class RecordReadRoutes:
             size=released.size_bytes,
         )
 
-    @route(operations.STUDY_VIEW.name, reveals=Reveals.CONTENT, people=authorization.allow_permit_holder)
+    @route(operations.STUDY_VIEW.name, reveals=DisclosureLevel.CONTENT, people=authorization.allow_permit_holder)
     async def view(self, access: AccessId) -> StudyView:
         """Have the custodian serve a study's access and return the de-identified record, encrypted for the reader."""
         try:
@@ -238,7 +238,7 @@ class RecordReadRoutes:
 
     @route(
         operations.CIPHERTEXT.name,
-        reveals=Reveals.CONTENT,
+        reveals=DisclosureLevel.CONTENT,
         people=authorization.allow_permit_holder,
         other_statuses=[206],
     )
@@ -295,7 +295,7 @@ class RecordReadRoutes:
 
     @route(
         operations.READ_MANY.name,
-        reveals=Reveals.CONTENT,
+        reveals=DisclosureLevel.CONTENT,
         people=authorization.allow_signed_body,
         view=filtered_view_policy("patient", "practitioner"),
         body=PACKED,

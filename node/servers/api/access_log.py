@@ -71,12 +71,12 @@ from node.hospital.access_log.ingest import (
 )
 from node.hospital.access_log.patient_queries import (
     PAGE_LINES_MAX,
-    CheckpointsQuery,
     DisclosedEntry,
     EntriesQuery,
     EntriesResponse,
+    EntryProofQuery,
+    LogPageQuery,
     PeerLogUnavailableError,
-    ProofQuery,
 )
 from node.hospital.access_log.store import END_MS, AccessLogStorageError
 from node.hospital.access_log.summary import group_access_events
@@ -84,16 +84,16 @@ from node.hospital.ehr.discovery import sponsor_of_chart
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
 from node.hospital.vault.errors import VaultError
-from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, current_member_name, former_hospitals
-from node.ledger.contracts.signers import is_unclaimed
+from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, former_hospitals, latest_successor_or_self
+from node.ledger.contracts.signers import is_unclaimed_patient
 from node.ledger.views.access import AccessHistory, mark_if_study_export
 from node.ledger.views.delegates import DelegateViewer
 from node.ledger.views.rendering import format_time_ms
-from node.ledger.views.trail import LedgerViewer, show_outcome, trail_outcomes, visible_outcomes
+from node.ledger.views.trail import LedgerViewer, trail_entries_of_outcome, trail_outcomes, visible_outcomes
 from node.servers.api import authorization
-from node.servers.api.authorization import caller_acts_for_patient, caller_did, viewer_of
-from node.servers.api.client_versions import may_omit_disclosures
-from node.servers.api.delegates import caller_if_records_hidden, refuse_if_records_hidden, viewer_if_trail_filtered
+from node.servers.api.authorization import caller_did, caller_may_read_for_patient, viewer_of
+from node.servers.api.client_versions import client_would_miss_disclosures
+from node.servers.api.delegates import caller_as_restricted_delegate, refuse_if_records_hidden, viewer_if_trail_filtered
 from node.servers.api.people import list_patient_links
 from node.servers.api.responses import (
     FHIR_MEDIA_TYPE,
@@ -111,7 +111,7 @@ from node.servers.api.routes import (
     JSON,
     OWN_DATA,
     BodySpec,
-    Reveals,
+    DisclosureLevel,
     SmartScopes,
     route,
 )
@@ -147,7 +147,7 @@ class AccessLogIngestRoutes:
 
     @route(
         "POST /v1/audit/events",
-        reveals=Reveals.NOTHING,
+        reveals=DisclosureLevel.NOTHING,
         programs=SmartScopes(exact_scope="system/AuditEvent.c"),
         body=_EVENTS,
     )
@@ -167,7 +167,10 @@ class AccessLogIngestRoutes:
         return Receipt(intake.report, intake.results, delivery.bundle_type)
 
     @route(
-        "POST /v1/audit/messages", reveals=Reveals.NOTHING, certified=True, body=JSON.of(Messages).up_to(BODY_BYTES_MAX)
+        "POST /v1/audit/messages",
+        reveals=DisclosureLevel.NOTHING,
+        certified=True,
+        body=JSON.of(Messages).up_to(BODY_BYTES_MAX),
     )
     async def messages(self, request: Request) -> Report:
         """Add the ATNA ``messages`` (base64) of a client. The settings must have one of its ``names``."""
@@ -177,7 +180,7 @@ class AccessLogIngestRoutes:
         intake = await _storing(lambda: self._take(name, list(_events_in(messages, self._services.log_sources[name]))))
         return intake.report
 
-    @route("POST /v1/audit/gaps", reveals=Reveals.NOTHING, certified=True, body=JSON.of(GapReport))
+    @route("POST /v1/audit/gaps", reveals=DisclosureLevel.NOTHING, certified=True, body=JSON.of(GapReport))
     async def gap(self, request: Request) -> NotedGap:
         """Log a ``gap`` in the ATNA messages of the client with these ``names``, or without names of all clients."""
         report = await read_body(request, GapReport)
@@ -209,7 +212,7 @@ class AccessLogIngestRoutes:
         except SealError:
             return None
 
-    @route("GET /v1/audit/queue-key", reveals=Reveals.NOTHING, certified=True)
+    @route("GET /v1/audit/queue-key", reveals=DisclosureLevel.NOTHING, certified=True)
     async def queue_key(self) -> QueueKey:
         """The member's public ``key`` (base64). The gateway encrypts queued ATNA messages (``sealed``) for it."""
         return QueueKey(self._services.custodian.encryption_key)
@@ -237,7 +240,9 @@ class AccessLogIngestRoutes:
             self._log.record_rejected(name, unplaced, reason, now_ms())
         return intake
 
-    @route("POST /v1/audit/owners", reveals=Reveals.IDENTITY, body=JSON.of(OwnersQuestion).up_to(BODY_BYTES_MAX))
+    @route(
+        "POST /v1/audit/owners", reveals=DisclosureLevel.IDENTITY, body=JSON.of(OwnersQuestion).up_to(BODY_BYTES_MAX)
+    )
     async def owners(self, request: Request) -> KnownOwners:
         """Resolve ``names`` (MRNs, and a log source's record ids) to the patients that this node knows."""
         body = await read_body(request, OwnersQuestion)
@@ -269,7 +274,7 @@ class AccessLogIngestRoutes:
         patients = {entry.patient for entry in entries if entry}
         return patients.pop() if len(patients) == 1 else None
 
-    @route("POST /v1/audit/lines", reveals=Reveals.NOTHING, body=JSON.of(Batch).up_to(BODY_BYTES_MAX))
+    @route("POST /v1/audit/lines", reveals=DisclosureLevel.NOTHING, body=JSON.of(Batch).up_to(BODY_BYTES_MAX))
     async def lines(self, request: Request) -> StoredLines:
         """Add ``accesses`` from `caretrace audit import` to this member's access log. Report which were ``new``."""
         batch, now_ms = await read_body(request, Batch), self._services.wall_ms()
@@ -282,12 +287,12 @@ class AccessLogIngestRoutes:
 
         return await _storing(store)
 
-    @route("GET /v1/audit/sources", reveals=Reveals.NETWORK)
+    @route("GET /v1/audit/sources", reveals=DisclosureLevel.NETWORK)
     async def sources(self) -> Sources:
         """When each source of the access log last delivered, its refused events, and its newest ``gaps``."""
         return Sources(await _storing(self._log.sources), hospital_time_zone_name(self._services.log_sources))
 
-    @route("POST /v1/audit/forget", reveals=Reveals.IDENTITY, body=JSON.of(IdsToForget))
+    @route("POST /v1/audit/forget", reveals=DisclosureLevel.IDENTITY, body=JSON.of(IdsToForget))
     async def forget(self, request: Request) -> ForgottenIds:
         """Make this member's access log forget a ``patient`` (a DID, with all their MRNs), or MRNs (``numbers``)."""
         body = await read_body(request, IdsToForget)
@@ -379,7 +384,12 @@ class AccessLogEntryRoutes:
         """Use a node's components."""
         self._services = services
 
-    @route(REPEATED_OPENINGS.name, reveals=Reveals.TRAIL, people=authorization.allow_patient_in_path, view=OWN_DATA)
+    @route(
+        REPEATED_OPENINGS.name,
+        reveals=DisclosureLevel.TRAIL,
+        people=authorization.allow_path_patient_or_delegates,
+        view=OWN_DATA,
+    )
     async def log(self, request: Request, did: PathDid, seal: CheckpointCursor = None) -> LogPage:
         """This member's repeated key releases for a patient's records, with proofs against its checkpoints."""
         await refuse_if_records_hidden(request, self._services, parse_did_param(did, "did"))
@@ -468,7 +478,9 @@ class AccessHistoryRoutes:
         self._ledger = services.ledger
         self._member = services.custodian.member
 
-    @route(LOOKS.name, reveals=Reveals.TRAIL, people=authorization.allow_patient_or_read_delegates, view=OWN_DATA)
+    @route(
+        LOOKS.name, reveals=DisclosureLevel.TRAIL, people=authorization.allow_patient_or_read_delegates, view=OWN_DATA
+    )
     async def looks(
         self,
         request: Request,
@@ -500,7 +512,7 @@ class AccessHistoryRoutes:
                 viewer = delegate if is_withheld else self._viewer(request, who, did)
                 parts.append(await self._trail(viewer, parse_did(did), query))
         # The trail of a matched chart is on the ledger. Its hospital's own log opens only with the claim.
-        matches = {each for part in parts for each in part.matches if is_unclaimed(self._ledger.state, each)}
+        matches = {each for part in parts for each in part.matches if is_unclaimed_patient(self._ledger.state, each)}
         for did in sorted({*map(encode_did, matches)} - {*dids}):
             dids.append(did)
             await ask(sponsor_of_chart(self._ledger.state, parse_did(did)), did)
@@ -509,7 +521,7 @@ class AccessHistoryRoutes:
                 parts.append(await self._trail(viewer, parse_did(did), query))
         entries, following = _merged(parts, limit)
         self._add_names(entries)
-        if first and trails != "all" and may_omit_disclosures(request, self._ledger, first):
+        if first and trails != "all" and client_would_miss_disclosures(request, self._ledger, first):
             is_withheld = True  # Release 0.7.0 then says that accesses may be hidden, also in an export.
         return LookPage(
             looks=entries,
@@ -523,7 +535,7 @@ class AccessHistoryRoutes:
 
     @route(
         "GET /v1/looks/summary",
-        reveals=Reveals.TRAIL,
+        reveals=DisclosureLevel.TRAIL,
         people=authorization.allow_patient_or_read_delegates,
         view=OWN_DATA,
     )
@@ -548,23 +560,29 @@ class AccessHistoryRoutes:
         )
 
     @route(
-        SEALED_LOOKS.name, reveals=Reveals.TRAIL, people=authorization.allow_patient_or_read_delegates, view=OWN_DATA
+        SEALED_LOOKS.name,
+        reveals=DisclosureLevel.TRAIL,
+        people=authorization.allow_patient_or_read_delegates,
+        view=OWN_DATA,
     )
     async def seals(
         self, request: Request, whose: PatientSelector, member: Member, log: Short, seal: Start = None
     ) -> LogPage:
         """A patient's entries in one access log, with proofs that none was changed or omitted after its checkpoint."""
-        page = await self._first(request, whose, member, CheckpointsQuery(log, seal), LogPage)
+        page = await self._first(request, whose, member, LogPageQuery(log, seal), LogPage)
         if page is None:
             raise not_found_error("log", "log.not_found")
         return page
 
     @route(
-        PROOF_OF_LOOK.name, reveals=Reveals.TRAIL, people=authorization.allow_patient_or_read_delegates, view=OWN_DATA
+        PROOF_OF_LOOK.name,
+        reveals=DisclosureLevel.TRAIL,
+        people=authorization.allow_patient_or_read_delegates,
+        view=OWN_DATA,
     )
     async def proof(self, request: Request, whose: PatientSelector, member: Member, line: Short) -> EntryProofResponse:
         """The inclusion proof of one access log entry in a checkpoint, as MessagePack (spec/access-log.md)."""
-        proof = await self._first(request, whose, member, ProofQuery(line), bytes)
+        proof = await self._first(request, whose, member, EntryProofQuery(line), bytes)
         if proof is None:
             hint = "hospitals checkpoint their access logs hourly, from protocol version 3 on"
             raise ProblemError(
@@ -584,9 +602,9 @@ class AccessHistoryRoutes:
         dids = [first]
         for did in dids:
             dids += {link.other for link in list_patient_links(services, did) if link.other and link.other not in dids}
-        dids = [did for did in dids if not await caller_if_records_hidden(request, services, did)]
+        dids = [did for did in dids if not await caller_as_restricted_delegate(request, services, did)]
         # What is hidden from a delegate is known only for the chart for which they were appointed.
-        is_delegate = caller_did(request) != first and caller_acts_for_patient(request, first)
+        is_delegate = caller_did(request) != first and caller_may_read_for_patient(request, first)
         merged = dids if is_delegate else await in_thread(self._add_merged_charts, dids, reads_only=True)
         signed = ((services.patient_logs.patient_of(each, self._member), each) for each in selector.passes)
         passes = {encode_did(did): each for did, each in signed if did}
@@ -601,7 +619,7 @@ class AccessHistoryRoutes:
         try:
             for chart in charts:
                 links = (each for each in relations(chart).graded if each.is_own_match and each.chart not in charts)
-                unclaimed = (each.chart for each in links if is_unclaimed(self._ledger.state, each.chart))
+                unclaimed = (each.chart for each in links if is_unclaimed_patient(self._ledger.state, each.chart))
                 charts += [each for each in unclaimed if mrns_of(each) and mrns_of(chart)]
         except VaultError as error:
             log.error("an access history lacks the patient's merged charts: %s", error)
@@ -625,14 +643,14 @@ class AccessHistoryRoutes:
         state, did = self._ledger.state, parse_did(patient)
         found = PEOPLE.get(state, did)
         names = (*([found.member] if found else ()), *former_hospitals(state, did), *CUSTODIANS.get(state, did))
-        return {self._member, *(current_member_name(name, state) for name in names)}
+        return {self._member, *(latest_successor_or_self(name, state) for name in names)}
 
     async def _ask(
         self,
         who: _PatientIdentifiers,
         member: str,
         patient: str,
-        query: EntriesQuery | CheckpointsQuery | ProofQuery,
+        query: EntriesQuery | LogPageQuery | EntryProofQuery,
         form: type[T],
     ) -> T | None:
         logs = self._services.patient_logs
@@ -654,7 +672,7 @@ class AccessHistoryRoutes:
         request: Request,
         selector: _PatientSelector,
         member: str,
-        query: CheckpointsQuery | ProofQuery,
+        query: LogPageQuery | EntryProofQuery,
         form: type[T],
     ) -> T | None:
         """Return a member's response for the first of a person's ids that has one."""
@@ -721,7 +739,7 @@ class AccessHistoryRoutes:
                 break
             for seen in visible_outcomes(viewer, ledger, height, index, outcome):
                 # A patient's trail also has what they have read for somebody else.
-                for entry in show_outcome(ledger, height, index, time_ms, seen, did):
+                for entry in trail_entries_of_outcome(ledger, height, index, time_ms, seen, did):
                     if mark_if_study_export(entry, text).patient == text:
                         lines.add(mark_if_study_export(entry, text), ACTIONS_SEEN)
             times += [time_ms] * (len(lines.lines) - len(times))

@@ -52,7 +52,7 @@ from node.servers.api.network import NetworkMonitorRoutes
 from node.servers.api.officer import PrivacyOfficerRoutes
 from node.servers.api.patient_index import MrnMoveRoutes, MrnRoutes, PatientNameRoutes
 from node.servers.api.people import (
-    GuardianAndClaimAttestRoutes,
+    GuardianAndChartClaimRoutes,
     KeyBackupRoutes,
     KeyRecoveryRoutes,
     PeopleRoutes,
@@ -83,8 +83,8 @@ from node.servers.api.routes import (
     DESK,
     OFFICER,
     OWN_DATA,
+    DisclosureLevel,
     OpenApiApp,
-    Reveals,
     Route,
     RouteTable,
     add_routes,
@@ -96,7 +96,7 @@ from node.servers.api.study import StudyRoutes
 from node.servers.api.trail import AuditTrailRoutes
 from node.servers.api.treatment import TreatmentRoutes
 from node.servers.api.unclaimed import UnclaimedChartRoutes
-from node.servers.api.vault import RefusedRegistrationRoutes
+from node.servers.api.vault import RefusedRecordRoutes
 from node.servers.api.web_pages import ListCompressionMiddleware, WebPagesMiddleware
 from node.servers.api.worklist import IdentityWorklistRoutes
 from storage.database import DatabaseError, HistoryIncompleteError
@@ -109,13 +109,13 @@ _OF_GOODS = (ProductRoutes, DispensingRoutes, GoodsReceivingRoutes, PharmacyNoti
 ROUTE_GROUPS = (
     *(TransactionRoutes, LedgerLookupRoutes, BlockStreamRoutes, VerificationRoutes),
     *(IngestRoutes, ClassificationReviewRoutes, RecordMixupRoutes),
-    RefusedRegistrationRoutes,
+    RefusedRecordRoutes,
     EhrRoutes,
     *(RecordRoutes, CopyAndErasureRoutes, CorrectionRoutes),
     *(
         PeopleRoutes,
         KeyRecoveryRoutes,
-        GuardianAndClaimAttestRoutes,
+        GuardianAndChartClaimRoutes,
         KeyBackupRoutes,
         MailSubscriptionRoutes,
         StaffListRoutes,
@@ -141,7 +141,7 @@ ROUTE_GROUPS = (
 )
 """All routes except those of the node itself and of FHIR, with one line for each file."""
 DOCUMENTATION = [
-    Route(f"GET {path}", reveals=Reveals.NETWORK, people=authorization.allow_any_person, view=OWN_DATA)
+    Route(f"GET {path}", reveals=DisclosureLevel.NETWORK, people=authorization.allow_any_person, view=OWN_DATA)
     for path in ("/openapi.json", "/docs", "/docs/oauth2-redirect", "/redoc")
 ]
 """The routes that FastAPI adds."""
@@ -168,7 +168,7 @@ class NodeRoutes:
         """Use a node's components."""
         self._services = services
 
-    @route(STATUS.name, reveals=Reveals.NETWORK, people=authorization.allow_any_person, offices=[DESK, OFFICER])
+    @route(STATUS.name, reveals=DisclosureLevel.NETWORK, people=authorization.allow_any_person, offices=[DESK, OFFICER])
     async def status(self, request: Request) -> Status:
         """The node's status."""
         status = self._services.status()
@@ -182,7 +182,7 @@ class NodeRoutes:
         if request.method == "POST" and _PROVEN_WRITES.fullmatch(request.scope["path"]):
             record_client_version(self._services.older_programs, request, self._services.wall_ms())
 
-    @route("GET /v1/confirmed", reveals=Reveals.NETWORK, people=authorization.allow_any_person)
+    @route("GET /v1/confirmed", reveals=DisclosureLevel.NETWORK, people=authorization.allow_any_person)
     async def confirmed(self) -> ConfirmedHeight:
         """Wait until this node has everything that was committed before the request.
 
@@ -196,17 +196,17 @@ class NodeRoutes:
             )
         return ConfirmedHeight(height=height)
 
-    @route(GENESIS_FILE.name, reveals=Reveals.NETWORK, anybody=True)
+    @route(GENESIS_FILE.name, reveals=DisclosureLevel.NETWORK, anybody=True)
     async def genesis(self) -> GenesisFile:
         """The genesis file of the network, byte for byte."""
         return Response(self._services.genesis_file, media_type="application/json")
 
-    @route(EPOCHS_FILE.name, reveals=Reveals.NETWORK, anybody=True)
+    @route(EPOCHS_FILE.name, reveals=DisclosureLevel.NETWORK, anybody=True)
     async def epochs(self) -> EpochsFile:
         """The file of epochs, which proves every later validator set from genesis on."""
         return Response(self._services.ledger.epochs.render(), media_type=OCTETS)
 
-    @route("GET /v1/hospitals", reveals=Reveals.NETWORK, anybody=True)
+    @route("GET /v1/hospitals", reveals=DisclosureLevel.NETWORK, anybody=True)
     async def hospitals(self) -> Hospitals:
         """The current members, with the names and contacts that they give to patients."""
         lists = map(self._services.staff.of, MEMBER_NAMES.get(self._services.ledger.state))
@@ -225,7 +225,7 @@ class NodeRoutes:
             desk_recovery=version_in_force(self._services.ledger.state) >= DESK_RECOVERY_SINCE or UNSET,
         )
 
-    @route("GET /metrics", reveals=Reveals.NETWORK)
+    @route("GET /metrics", reveals=DisclosureLevel.NETWORK)
     async def metrics(self) -> Metrics:
         """Metrics for Prometheus."""
         return _metrics_reply(self._services.metrics())
@@ -323,12 +323,12 @@ class _Health:
         self._why_not_ready = why_not_ready
         self._is_live = is_live
 
-    @route("GET /livez", reveals=Reveals.NETWORK, anybody=True, other_statuses=[503])
+    @route("GET /livez", reveals=DisclosureLevel.NETWORK, anybody=True, other_statuses=[503])
     async def live(self, _: Request) -> JsonResponse[Liveness]:
         """200 while the process and its disk respond; else 503, and the node should move to another machine."""
         return json_response(Liveness(live=True)) if self._is_live() else json_response(Liveness(live=False), 503)
 
-    @route("GET /readyz", reveals=Reveals.NETWORK, anybody=True, other_statuses=[503])
+    @route("GET /readyz", reveals=DisclosureLevel.NETWORK, anybody=True, other_statuses=[503])
     async def ready(self, _: Request) -> JsonResponse[Readiness]:
         """200 if the node can do its work; else 503 with the reasons."""
         reasons = list(self._why_not_ready())

@@ -9,10 +9,10 @@ from typing_extensions import override
 
 from caretrace.keys.did import encode_did
 from node.hospital.access_log.anomaly_rules import OFFICER as OFFICERS_PATH
-from node.hospital.access_log.officer import OfficerIdentity
+from node.hospital.access_log.officer import PrivacyOfficerIdentity
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import Practitioner
-from node.ledger.views.disclosure import StateWithDisclosures
+from node.ledger.views.disclosure import StateWithDisclosurePermits
 from node.servers.api.authorization import (
     AuthorizationContext,
     Caller,
@@ -87,10 +87,10 @@ class OperatorAuthenticator(NodeAuthenticator):
         staff_role = request.headers.get(OFFICE_HEADER, "")
         if route and staff_role in route.offices and not route.path.startswith(OFFICERS_PATH):
             # The log keeps one role for each id.
-            operator = OfficerIdentity(f"operator as {staff_role}", "operator", logged_in=False)
+            operator = PrivacyOfficerIdentity(f"operator as {staff_role}", "operator", logged_in=False)
             request.scope["who"], request.scope["office"] = {"user": operator.name}, StaffRoleUser(staff_role, operator)
         if route and not route.anybody and (viewer := viewer_in_header(request, self._services)):
-            enforce_view_policy(route.view, request, viewer, StateWithDisclosures(self._services.ledger))
+            enforce_view_policy(route.view, request, viewer, StateWithDisclosurePermits(self._services.ledger))
         yield
 
 

@@ -48,8 +48,8 @@ from node.ledger.contracts.record_classes import AccessDecisionCache
 from node.ledger.contracts.record_state import legal_hold_access_end_s, require_record
 from node.ledger.contracts.signers import DELEGATES, RECOVERIES, load_key_owner, may_act_for_patient
 from node.ledger.contracts.study import OPEN_STUDIES
-from node.ledger.views.access import PractitionerAccess
-from node.ledger.views.disclosure import StateWithDisclosures
+from node.ledger.views.access import PractitionerChartRights
+from node.ledger.views.disclosure import StateWithDisclosurePermits
 from node.ledger.views.trail import LedgerViewer
 from node.servers.api.responses import (
     ProblemError,
@@ -59,7 +59,7 @@ from node.servers.api.responses import (
     parse_hex_id,
     parse_id_param,
 )
-from node.servers.api.routes import OWN_DATA, WHOLE_LEDGER, ViewPolicy
+from node.servers.api.routes import OWN_DATA, WHOLE_LEDGER, MemberFilterPolicy
 from storage.ledger import Ledger
 
 # --- What a rule knows of a request -----------------------------------------------------------------------------------
@@ -108,12 +108,12 @@ class AuthorizationContext:
         is_party = recovery is not None and self.caller.did in recovery.parties
         return is_party or any(self.acts_for_patient(patient, scope) for scope in DELEGATED)
 
-    def treatment(self, patient: bytes) -> PractitionerAccess | None:
+    def treatment(self, patient: bytes) -> PractitionerChartRights | None:
         """Return what the caller may read of the patient, if they are a practitioner with a consent or an emergency."""
         did, who = self.caller.did, self.caller.person
         if not isinstance(who, Practitioner):
             return None
-        found = PractitionerAccess(self.state, did, who, patient, self.time_ms)
+        found = PractitionerChartRights(self.state, did, who, patient, self.time_ms)
         return found if found.is_under_way else None
 
 
@@ -181,7 +181,7 @@ def allow_patient_or_team_delegates(context: AuthorizationContext) -> bool:
     return _is_named(context, "care-team")
 
 
-def allow_patient_in_path(context: AuthorizationContext) -> bool:
+def allow_path_patient_or_delegates(context: AuthorizationContext) -> bool:
     """The patient in the path, and delegates who read for them."""
     return context.acts_for_patient(parse_did_param(context.path["did"], "did"))
 
@@ -289,7 +289,7 @@ def allow_patient_of_consent(context: AuthorizationContext) -> bool:
     )
 
 
-def may_list_consent_requests(context: AuthorizationContext) -> bool:
+def allow_consent_request_listing(context: AuthorizationContext) -> bool:
     """The practitioner in the query; or the patient, and delegates for their consents."""
     if practitioner := context.query.get("practitioner", ""):
         return context.caller.did == parse_did_param(practitioner, "practitioner")
@@ -318,7 +318,7 @@ def allow_care_team_parties(context: AuthorizationContext) -> bool:
 def allow_permit_holder(context: AuthorizationContext) -> bool:
     """Only the reader who has this permit."""
     access = ACCESSES.get(
-        StateWithDisclosures(context.ledger), parse_id_param(IdKind.ACCESS, context.path["access"], "access")
+        StateWithDisclosurePermits(context.ledger), parse_id_param(IdKind.ACCESS, context.path["access"], "access")
     )
     return access is None or access.requester == context.caller.did
 
@@ -326,7 +326,7 @@ def allow_permit_holder(context: AuthorizationContext) -> bool:
 def allow_permit_parties(context: AuthorizationContext) -> bool:
     """The reader, the record's patient, and delegates who read for them."""
     access = ACCESSES.get(
-        StateWithDisclosures(context.ledger), parse_id_param(IdKind.ACCESS, context.path["access"], "access")
+        StateWithDisclosurePermits(context.ledger), parse_id_param(IdKind.ACCESS, context.path["access"], "access")
     )
     record = None if access is None else RECORDS.get(context.state, access.record)
     return allow_permit_holder(context) or (record is not None and context.acts_for_patient(record.patient))
@@ -438,7 +438,7 @@ def caller_did(request: Request) -> bytes | None:
     return None if context is None else context.caller.did
 
 
-def caller_acts_for_patient(request: Request, patient: bytes) -> bool:
+def caller_may_read_for_patient(request: Request, patient: bytes) -> bool:
     """Tell whether the caller is the patient, or somebody who may read for them."""
     context: AuthorizationContext | None = request.scope.get("asked")
     return context is not None and context.acts_for_patient(patient)
@@ -679,7 +679,7 @@ def viewer_may_see_id(request: Request, ledger: Ledger, typed_id: str) -> bool:
     if thing is None:
         return is_transaction_visible(request, ledger, bytes.fromhex(typed_id))
     return thing.parameter not in _PARAMETERS or _is_own(
-        viewer, StateWithDisclosures(ledger), thing.parameter, typed_id
+        viewer, StateWithDisclosurePermits(ledger), thing.parameter, typed_id
     )
 
 
@@ -711,7 +711,7 @@ def viewer_in_header(request: Request, services: NodeServices) -> LedgerViewer |
     return LedgerViewer(member, frozenset(each[0] for each in speakers if each), services.wall_ms() // 1000)
 
 
-def enforce_view_policy(view: ViewPolicy, request: Request, viewer: LedgerViewer, state: StateReader) -> None:
+def enforce_view_policy(view: MemberFilterPolicy, request: Request, viewer: LedgerViewer, state: StateReader) -> None:
     """Check the parameters of a viewer's request, and tell the route if it must filter its response.
 
     Raises:
@@ -746,7 +746,9 @@ def _is_own(viewer: LedgerViewer, state: StateReader, name: str, text: str) -> b
     return is_member_or_successor(viewer.member, text, state)
 
 
-def _require_concerned(viewer: LedgerViewer, state: StateReader, view: ViewPolicy, given: Mapping[str, str]) -> None:
+def _require_concerned(
+    viewer: LedgerViewer, state: StateReader, view: MemberFilterPolicy, given: Mapping[str, str]
+) -> None:
     for name, thing in _PARAMETERS.items():
         if given.get(name) and not _is_own(viewer, state, name, given[name]):
             raise not_found_error(_PERSONAL[thing], f"{name}.not_found")

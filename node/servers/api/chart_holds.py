@@ -16,13 +16,13 @@ from node.hospital.member.threads import in_thread
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.chart_holds import StoredHold
 from node.hospital.services import NodeServices
-from node.ledger.contracts.entries import PEOPLE, current_member_name
+from node.ledger.contracts.entries import PEOPLE, latest_successor_or_self
 from node.ledger.contracts.people import CLAIMS
-from node.ledger.contracts.signers import is_unclaimed
+from node.ledger.contracts.signers import is_unclaimed_patient
 from node.ledger.views.rendering import format_time_ms
-from node.servers.api.patient_index import build_change_cause, require_patient_did, translate_index_errors
+from node.servers.api.patient_index import build_change_attribution, require_patient_did, translate_mpi_errors
 from node.servers.api.responses import PatientDid, ProblemError, read_body
-from node.servers.api.routes import JSON, Reveals, route
+from node.servers.api.routes import JSON, DisclosureLevel, route
 
 log = logging.getLogger("caretrace.custody")
 
@@ -35,19 +35,19 @@ class ChartHoldRoutes:
         self._services = services
         self._chart_holds, self._charts = services.clearance.holds, services.clearance.relation_store
 
-    @route(operations.CHANGE_FREEZE.name, reveals=Reveals.REGISTRATION, body=JSON.of(FreezeChange))
+    @route(operations.CHANGE_FREEZE.name, reveals=DisclosureLevel.REGISTRATION, body=JSON.of(FreezeChange))
     async def freeze(self, request: Request) -> Freezes:
         """Block all access to a chart at once, or lift this member's freeze. Return the chart's freezes."""
         body = await read_body(request, FreezeChange)
         did, cause = (
             require_patient_did(self._services, body.patient),
-            build_change_cause(self._services, request, body.by, body.reason),
+            build_change_attribution(self._services, request, body.by, body.reason),
         )
         await self._chart_holds.freeze(did, cause, is_frozen=body.frozen)
         log.warning("%s has %s the chart %s", cause.by, "frozen" if body.frozen else "unfrozen", body.patient)
         return self._shown(await in_thread(self._chart_holds.freezes, did, reads_only=True))
 
-    @route(operations.FREEZES.name, reveals=Reveals.REGISTRATION)
+    @route(operations.FREEZES.name, reveals=DisclosureLevel.REGISTRATION)
     async def freezes(self) -> Freezes:
         """The charts that any member has frozen, the newest first."""
         return self._shown(await in_thread(self._chart_holds.frozen_charts, reads_only=True))
@@ -57,7 +57,7 @@ class ChartHoldRoutes:
             freezes=[
                 Freeze(
                     patient=encode_did(each.signed.closure.subject),
-                    member=current_member_name(each.signed.closure.member, self._services.ledger.state),
+                    member=latest_successor_or_self(each.signed.closure.member, self._services.ledger.state),
                     time=format_time_ms(each.signed.closure.time_ms),
                     by=each.cause.by if each.cause else None,
                     reason=each.cause.reason if each.cause else None,
@@ -67,7 +67,7 @@ class ChartHoldRoutes:
             ]
         )
 
-    @route(operations.UNDO_CLAIM.name, reveals=Reveals.IDENTITY, body=JSON.of(WrongClaim))
+    @route(operations.UNDO_CLAIM.name, reveals=DisclosureLevel.IDENTITY, body=JSON.of(WrongClaim))
     async def undo_claim(self, request: Request) -> UndoneClaim:
         """Freeze a chart that the wrong person has claimed. Without a ``patient``, register a new one without a key.
 
@@ -77,7 +77,7 @@ class ChartHoldRoutes:
         right = require_patient_did(services, body.patient) if body.patient else None
         mrn = await in_thread(services.patient_search.names.qualify_mrn, sanitise_text(body.number))
         wrong, moved_to = await in_thread(self._wrongly_claimed, mrn, right)
-        await self._chart_holds.freeze(wrong, build_change_cause(services, request, body.by, body.reason))
+        await self._chart_holds.freeze(wrong, build_change_attribution(services, request, body.by, body.reason))
         try:
             right = moved_to or right or await services.registrar.register_in_place_of(wrong)
         except PatientRegistrationError as error:
@@ -91,7 +91,7 @@ class ChartHoldRoutes:
         owner, moves = numbers.owner(mrn), numbers.moves(mrn)
         if owner is None:
             raise ProblemError(404, "patient.unknown", "this hospital has no patient with this MRN", field="number")
-        is_target = owner == right or (right is None and is_unclaimed(state, owner))
+        is_target = owner == right or (right is None and is_unclaimed_patient(state, owner))
         if is_target and moves and CLAIMS.get(state, moves[-1].source) and self._chart_holds.freezes(moves[-1].source):
             return moves[-1].source, owner
         if owner == right or CLAIMS.get(state, owner) is None:
@@ -100,7 +100,7 @@ class ChartHoldRoutes:
             raise ProblemError(409, "claim.none", detail, field="number", hint=hint)
         return owner, None
 
-    @route(operations.OTHER_FILES.name, reveals=Reveals.REGISTRATION)
+    @route(operations.OTHER_FILES.name, reveals=DisclosureLevel.REGISTRATION)
     async def other_files(self, patient: PatientDid) -> OtherFileList:
         """The charts that may belong to the same person as this one. Their exclusions apply to it."""
         state = self._services.ledger.state
@@ -111,7 +111,7 @@ class ChartHoldRoutes:
         files = [
             OtherFile(
                 patient=encode_did(did),
-                member=current_member_name(person.member, state),
+                member=latest_successor_or_self(person.member, state),
                 separated_by=separated.get(did),
                 grade=known.grade_of(did) or UNSET,
             )
@@ -122,7 +122,7 @@ class ChartHoldRoutes:
             patient=patient, files=files, unanswered=sorted(known.unanswered | (known.to_ask - known.discovered_at))
         )
 
-    @route(operations.SEPARATE_FILES.name, reveals=Reveals.REGISTRATION, body=JSON.of(Separation))
+    @route(operations.SEPARATE_FILES.name, reveals=DisclosureLevel.REGISTRATION, body=JSON.of(Separation))
     async def separate(self, request: Request) -> OtherFileList:
         """Mark a possible match as another person's chart. Its exclusions then stop applying, permanently."""
         body = await read_body(request, Separation)
@@ -135,10 +135,10 @@ class ChartHoldRoutes:
             )
             raise ProblemError(404, "file.not_found", detail, field="other", hint=hint)
         if other in (*known.possible_charts, *known.matched):
-            new = other, build_change_cause(self._services, request, body.by, body.reason)
+            new = other, build_change_attribution(self._services, request, body.by, body.reason)
             await in_thread(self._charts.change, did, lambda now: replace(now, separated=(*now.separated, new)))
             if known.link_to(other):
-                with translate_index_errors():
+                with translate_mpi_errors():
                     await self._services.source.index.link_charts(did, other, "distinct", new[1].by or "operator")
             log.warning("%s says that %s and %s are different people", new[1].by, body.patient, body.other)
         return await self.other_files(body.patient)

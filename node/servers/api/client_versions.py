@@ -33,7 +33,7 @@ async def refuse_old_client_erasure_proof(request: Request, ledger: Ledger, reco
         raise ProblemError(409, "program.too_old", detail, hint=hint)
 
 
-def may_omit_disclosures(request: Request, ledger: Ledger, patient: bytes) -> bool:
+def client_would_miss_disclosures(request: Request, ledger: Ledger, patient: bytes) -> bool:
     """Tell whether the client would miss reads if it derived this patient's accesses from the trail's proof."""
     return _predates_disclosures(request) and any(ledger.trail(disclosures_subject(patient), limit=1))
 

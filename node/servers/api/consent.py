@@ -39,11 +39,10 @@ from node.hospital.records.delayed_release import WAITS, format_delay_message
 from node.hospital.records.labels import SEALED_RULE
 from node.hospital.records.sensitive import current_records, find_sensitive_topics
 from node.hospital.services import NodeServices, decrypt_justification
-from node.ledger.contracts.entries import CONSENTS, RECORDS, current_member_name
+from node.ledger.contracts.entries import CONSENTS, RECORDS, latest_successor_or_self
 from node.ledger.contracts.rule import ContractError
-from node.ledger.views.access import check_consent, check_study_may_read, predict_refused_reads
+from node.ledger.views.access import check_study_may_read, predict_access_decision, predict_refused_reads
 from node.ledger.views.consent import (
-    apply_draft_consent,
     list_care_teams,
     list_consent_requests,
     list_consents,
@@ -51,16 +50,17 @@ from node.ledger.views.consent import (
     show_care_team,
     show_consent,
     show_consent_request,
+    simulate_draft_consent,
 )
 from node.ledger.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX
 from node.servers.api import authorization
 from node.servers.api.authorization import visibility_filter
 from node.servers.api.delegates import (
     caller_if_consent_redacted,
-    caller_if_excluded_delegate,
+    caller_if_restricted_delegate,
     consent_visibility_filter,
     hidden_from_delegate_error,
-    is_record_hidden,
+    is_record_hidden_from_delegate,
     refuse_excluded_delegate,
     refuse_if_records_hidden,
 )
@@ -88,7 +88,7 @@ from node.servers.api.routes import (
     OFFICER,
     PACKED,
     WHOLE_LEDGER,
-    Reveals,
+    DisclosureLevel,
     filtered_view_policy,
     route,
 )
@@ -121,7 +121,7 @@ class ConsentRoutes:
 
     @route(
         operations.CONSENTS.name,
-        reveals=Reveals.CONSENTS,
+        reveals=DisclosureLevel.CONSENTS,
         people=authorization.allow_patient_or_consent_delegates,
         view=filtered_view_policy("patient"),
     )
@@ -137,12 +137,12 @@ class ConsentRoutes:
         if last and entry and (entry.patient != did or (keep and not keep(last))):
             raise not_found_error("consent", "consent.not_found")
         listed = list_consents(
-            state, did, self._time_s, limit + 1, last, keep, caller_if_excluded_delegate(request, self._services, did)
+            state, did, self._time_s, limit + 1, last, keep, caller_if_restricted_delegate(request, self._services, did)
         )
         await self._name_labels(did, listed)
         return ConsentPage(consents=listed[:limit], next=next_page_cursor(listed, limit, lambda each: each.consent))
 
-    @route(operations.CONSENT.name, reveals=Reveals.CONSENTS, people=authorization.allow_patient_of_consent)
+    @route(operations.CONSENT.name, reveals=DisclosureLevel.CONSENTS, people=authorization.allow_patient_of_consent)
     async def consent(self, request: Request, consent: TypedId) -> Consent:
         """A consent (c-…) or an exclusion (x-…)."""
         state = self._ledger.state
@@ -164,7 +164,7 @@ class ConsentRoutes:
 
     @route(
         operations.CARE_TEAMS.name,
-        reveals=Reveals.CONSENTS,
+        reveals=DisclosureLevel.CONSENTS,
         people=authorization.allow_patient_or_team_delegates,
         offices=[OFFICER],
         view=filtered_view_policy("patient"),
@@ -175,7 +175,7 @@ class ConsentRoutes:
         teams = list_care_teams(state, parse_did_param(patient, "patient"), visibility_filter(request, state, "team"))
         return CareTeams(care_teams=teams)
 
-    @route(operations.CARE_TEAM.name, reveals=Reveals.CONSENTS, people=authorization.allow_care_team_parties)
+    @route(operations.CARE_TEAM.name, reveals=DisclosureLevel.CONSENTS, people=authorization.allow_care_team_parties)
     async def care_team(self, team: TypedId) -> CareTeam:
         """The members of a care team (t-…)."""
         raw = parse_id_param(IdKind.TEAM, team, "team")
@@ -183,7 +183,7 @@ class ConsentRoutes:
 
     @route(
         operations.CHECK_READ.name,
-        reveals=Reveals.CONSENTS,
+        reveals=DisclosureLevel.CONSENTS,
         people=authorization.may_check_consent,
         with_login="any app",
         view=WHOLE_LEDGER,
@@ -204,10 +204,12 @@ class ConsentRoutes:
             raise ProblemError(400, "request.invalid", "name either a purpose or a study", field="purpose")
         if entry is not None and body.study:
             refuse_excluded_delegate(request, self._services, entry.patient)
-        if await is_record_hidden(request, self._services, raw):
+        if await is_record_hidden_from_delegate(request, self._services, raw):
             raise hidden_from_delegate_error()
         # The explanation describes the provision that decides, and the conditions that others lack.
-        is_for_patient &= entry is not None and not caller_if_excluded_delegate(request, self._services, entry.patient)
+        is_for_patient &= entry is not None and not caller_if_restricted_delegate(
+            request, self._services, entry.patient
+        )
         question = (self._ledger.state, parse_did_param(body.requester, "requester"), raw)
         await self._wholes.refresh_for([raw])
         known = None if entry is None else await in_thread(self._held.known, raw, reads_only=True)
@@ -223,7 +225,9 @@ class ConsentRoutes:
             )
         else:
             about = (body.purpose, self._time_s)
-            shown = check_consent(*question, *about, action=body.action, facts=known, is_for_patient=is_for_patient)
+            shown = predict_access_decision(
+                *question, *about, action=body.action, facts=known, is_for_patient=is_for_patient
+            )
         if shown.decision == "permit" and await self._is_closed_to(question[1], raw):
             code = "consent.denied"
             shown = ReadCheck(decision="deny", code=code, message=message_for_code(code), hint=hint_for_code(code))
@@ -269,7 +273,7 @@ class ConsentRoutes:
 
     @route(
         operations.TRY_DRAFT.name,
-        reveals=Reveals.CONSENTS,
+        reveals=DisclosureLevel.CONSENTS,
         people=authorization.allow_patient_or_consent_delegates,
         body=PACKED,
     )
@@ -281,7 +285,7 @@ class ConsentRoutes:
         await refuse_if_records_hidden(request, self._services, did)
         try:
             arguments = _DRAFTED[kind].decode(await request.body())
-            state = apply_draft_consent(self._ledger.state, head, self._genesis, did, arguments)
+            state = simulate_draft_consent(self._ledger.state, head, self._genesis, did, arguments)
         except DecodeError as error:
             raise ProblemError(400, error.code, str(error)) from None
         except ContractError as error:
@@ -324,7 +328,11 @@ class SensitivityTagRoutes:
         self._services = services
         self._labels = services.labels
 
-    @route(operations.LABEL_TAG.name, reveals=Reveals.CONSENTS, people=authorization.allow_patient_or_consent_delegates)
+    @route(
+        operations.LABEL_TAG.name,
+        reveals=DisclosureLevel.CONSENTS,
+        people=authorization.allow_patient_or_consent_delegates,
+    )
     async def label(self, request: Request, patient: PatientDid, sensitivity: Code) -> LabelTag:
         """The tag of a sensitivity under the patient's label key. ``/v1/label-rules`` covers all hospitals' keys.
 
@@ -341,7 +349,9 @@ class SensitivityTagRoutes:
         )
 
     @route(
-        operations.LABEL_KEEPER.name, reveals=Reveals.CONSENTS, people=authorization.allow_patient_or_consent_delegates
+        operations.LABEL_KEEPER.name,
+        reveals=DisclosureLevel.CONSENTS,
+        people=authorization.allow_patient_or_consent_delegates,
     )
     async def label_keeper(self, patient: PatientDid) -> LabelKeeper:
         """The member that writes the tags of a patient's rules by label, and the key for encrypting requests to it."""
@@ -351,7 +361,7 @@ class SensitivityTagRoutes:
 
     @route(
         operations.SEAL_LABEL_RULE.name,
-        reveals=Reveals.CONSENTS,
+        reveals=DisclosureLevel.CONSENTS,
         people=authorization.allow_patient_or_consent_delegates,
         body=PACKED,
     )
@@ -369,7 +379,11 @@ class SensitivityTagRoutes:
             answer = await self._labels.write_rule(parse_did_param(patient, "patient"), encrypted)
         return SealedLabelRule(patient=patient, answer=answer.hex())
 
-    @route("GET /v1/sensitive-records", reveals=Reveals.RECORDS, people=authorization.allow_patient_or_read_delegates)
+    @route(
+        "GET /v1/sensitive-records",
+        reveals=DisclosureLevel.RECORDS,
+        people=authorization.allow_patient_or_read_delegates,
+    )
     async def sensitive_records(self, request: Request, patient: PatientDid) -> SensitiveRecords:
         """A patient's sensitive records, the newest first, with the topics whose exclusion would hide each.
 
@@ -383,7 +397,7 @@ class SensitivityTagRoutes:
                 raise ProblemError(409, "labels.other_hospital", detail, hint=hint)
             denials, not_covered = await services.labels.denials(did)
         gaps, _ = await services.gaps.find(
-            did, SyncCoverageQuery(is_own=authorization.caller_acts_for_patient(request, did))
+            did, SyncCoverageQuery(is_own=authorization.caller_may_read_for_patient(request, did))
         )
         state, known = services.ledger.state, services.held.knowledge().known
         if request.scope.get("asked") is None:
@@ -404,7 +418,7 @@ class SensitivityTagRoutes:
             shown += [
                 SensitiveRecord(
                     record=IdKind.RECORD.id(record),
-                    custodian=current_member_name(some[record].custodian, state),
+                    custodian=latest_successor_or_self(some[record].custodian, state),
                     category=some[record].category,
                     topics=topics[record],
                 )
@@ -430,8 +444,8 @@ class ConsentRequestRoutes:
 
     @route(
         operations.REQUESTS.name,
-        reveals=Reveals.CONSENTS,
-        people=authorization.may_list_consent_requests,
+        reveals=DisclosureLevel.CONSENTS,
+        people=authorization.allow_consent_request_listing,
         view=filtered_view_policy("patient", "practitioner"),
     )
     async def requests(
@@ -456,7 +470,9 @@ class ConsentRequestRoutes:
         listed, following = await in_thread(listing, reads_only=True) if keep else listing()
         return ConsentRequestPage(requests=[self._told(each) for each in listed], next=following)
 
-    @route(operations.REQUEST.name, reveals=Reveals.CONSENTS, people=authorization.allow_consent_request_parties)
+    @route(
+        operations.REQUEST.name, reveals=DisclosureLevel.CONSENTS, people=authorization.allow_consent_request_parties
+    )
     async def request(self, request: RequestId) -> ConsentRequest:
         """One request, and the practitioner's reason if it was encrypted for this node's member."""
         shown = show_consent_request(

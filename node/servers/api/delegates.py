@@ -14,7 +14,7 @@ from node.hospital.records.guardian_limits import NOTHING_CLOSED
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import ACCESSES, CONSENTS, PEOPLE, RECORDS, Patient
 from node.ledger.views.delegates import DelegateViewer, RestrictedDelegate, find_delegate_restrictions
-from node.ledger.views.disclosure import StateWithDisclosures
+from node.ledger.views.disclosure import StateWithDisclosurePermits
 from node.ledger.views.rendering import EntryFilter, walk_linked_list
 from node.ledger.views.trail import LedgerViewer
 from node.servers.api.authorization import caller_did, viewer_of, visibility_filter
@@ -23,7 +23,9 @@ from node.servers.api.responses import ProblemError, hint_for_code, message_for_
 _ALL = 1 << 40
 
 
-def caller_if_excluded_delegate(request: Request, services: NodeServices, patient: bytes) -> RestrictedDelegate | None:
+def caller_if_restricted_delegate(
+    request: Request, services: NodeServices, patient: bytes
+) -> RestrictedDelegate | None:
     """Return the caller if they are a delegate from whom this patient hides something."""
     did, ledger = caller_did(request), services.ledger
     return (
@@ -33,11 +35,11 @@ def caller_if_excluded_delegate(request: Request, services: NodeServices, patien
     )
 
 
-async def caller_if_records_hidden(
+async def caller_as_restricted_delegate(
     request: Request, services: NodeServices, patient: bytes
 ) -> RestrictedDelegate | None:
     """Return the caller if records of this patient are hidden from them: by an exclusion, or as a guardian."""
-    did, delegate = caller_did(request), caller_if_excluded_delegate(request, services, patient)
+    did, delegate = caller_did(request), caller_if_restricted_delegate(request, services, patient)
     closed = NOTHING_CLOSED if did is None else await services.guardian_limits.hidden_from(did, patient)
     if did is None or closed == NOTHING_CLOSED:
         return delegate
@@ -56,7 +58,7 @@ def refuse_excluded_delegate(request: Request, services: NodeServices, patient: 
     Raises:
         ProblemError: the caller is an excluded delegate.
     """
-    if caller_if_excluded_delegate(request, services, patient):
+    if caller_if_restricted_delegate(request, services, patient):
         raise hidden_from_delegate_error()
 
 
@@ -66,13 +68,13 @@ async def refuse_if_records_hidden(request: Request, services: NodeServices, pat
     Raises:
         ProblemError: some records are hidden.
     """
-    if await caller_if_records_hidden(request, services, patient):
+    if await caller_as_restricted_delegate(request, services, patient):
         raise hidden_from_delegate_error()
 
 
 def consent_visibility_filter(request: Request, services: NodeServices, patient: bytes) -> EntryFilter:
     """Return a function that tells whether the caller may know of a patient's consent; None if they may know all."""
-    delegate, state = caller_if_excluded_delegate(request, services, patient), services.ledger.state
+    delegate, state = caller_if_restricted_delegate(request, services, patient), services.ledger.state
     return visibility_filter(request, state, "consent") if delegate is None else partial(delegate.sees_rule, state)
 
 
@@ -84,13 +86,13 @@ def caller_if_consent_redacted(request: Request, services: NodeServices, consent
     """
     entry = CONSENTS.get(services.ledger.state, consent)
     assert entry is not None, "the caller has found it"
-    delegate = caller_if_excluded_delegate(request, services, entry.patient)
+    delegate = caller_if_restricted_delegate(request, services, entry.patient)
     if delegate and not delegate.sees_rule(services.ledger.state, consent):
         raise hidden_from_delegate_error()
     return delegate
 
 
-async def is_record_hidden(
+async def is_record_hidden_from_delegate(
     request: Request, services: NodeServices, record: bytes, patient: bytes | None = None
 ) -> bool:
     """Tell whether a record is hidden from the caller, as a delegate of its patient or of the linked ``patient``."""
@@ -98,9 +100,9 @@ async def is_record_hidden(
     entry = RECORDS.get(state, record) if caller_did(request) else None
     if entry is None:
         return False
-    delegate = await caller_if_records_hidden(request, services, patient or entry.patient)
+    delegate = await caller_as_restricted_delegate(request, services, patient or entry.patient)
     if delegate is None and patient not in (None, entry.patient):
-        delegate = await caller_if_records_hidden(request, services, entry.patient)
+        delegate = await caller_as_restricted_delegate(request, services, entry.patient)
     if delegate is None:
         return False
     await services.wholes.refresh_for([record])
@@ -135,35 +137,35 @@ async def _is_outcome_hidden(request: Request, services: NodeServices, outcome: 
     record = getattr(event, "record", b"")
     about = RECORDS.get(state, record) if record else None
     patient = about.patient if about else getattr(event, "patient", None)
-    delegate = await caller_if_records_hidden(request, services, patient) if patient else None
+    delegate = await caller_as_restricted_delegate(request, services, patient) if patient else None
     if delegate is None:
         return False
-    seen = {record} if about and not await is_record_hidden(request, services, record) else set()
+    seen = {record} if about and not await is_record_hidden_from_delegate(request, services, record) else set()
     return not DelegateViewer("", delegate=delegate, records=frozenset(seen)).sees_entry(state, outcome)
 
 
 async def is_object_hidden(request: Request, services: NodeServices, id_kind: IdKind, object_id: bytes) -> bool:
     """Tell whether a record, a permit or a consent that exists is hidden from the caller."""
-    state = StateWithDisclosures(services.ledger)
+    state = StateWithDisclosurePermits(services.ledger)
     if (
         id_kind is IdKind.ACCESS
         and (access := ACCESSES.get(state, object_id))
         and access.requester != caller_did(request)
     ):
         record = RECORDS.get(state, access.record)
-        is_research = access.study and record and caller_if_excluded_delegate(request, services, record.patient)
-        return bool(is_research) or await is_record_hidden(request, services, access.record)
+        is_research = access.study and record and caller_if_restricted_delegate(request, services, record.patient)
+        return bool(is_research) or await is_record_hidden_from_delegate(request, services, access.record)
     if id_kind is IdKind.CONSENT and (consent := CONSENTS.get(state, object_id)):
-        delegate = caller_if_excluded_delegate(request, services, consent.patient)
+        delegate = caller_if_restricted_delegate(request, services, consent.patient)
         return delegate is not None and not delegate.sees_rule(state, object_id)
-    return id_kind is IdKind.RECORD and await is_record_hidden(request, services, object_id)
+    return id_kind is IdKind.RECORD and await is_record_hidden_from_delegate(request, services, object_id)
 
 
 async def viewer_if_trail_filtered(
     request: Request, services: NodeServices, subject: bytes | None
 ) -> LedgerViewer | None:
     """Return the viewer for whom the trail of a person must be filtered; None if the caller may see all of it."""
-    delegate = None if subject is None else await caller_if_records_hidden(request, services, subject)
+    delegate = None if subject is None else await caller_as_restricted_delegate(request, services, subject)
     if delegate is None:
         return viewer_of(request)
     await services.wholes.refresh(delegate.patient)

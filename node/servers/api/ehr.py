@@ -42,7 +42,7 @@ from node.servers.api.responses import (
     parse_id_param,
     read_body,
 )
-from node.servers.api.routes import BINARY, JSON, Reveals, route
+from node.servers.api.routes import BINARY, JSON, DisclosureLevel, route
 
 EXPORT_BYTES_MAX = 160 << 20
 UNCLEAR = "record.unclear"
@@ -67,7 +67,7 @@ class EhrRoutes:
         """Use a node's EHR connector."""
         self._services, self._ehr = services, services.source
 
-    @route(operations.SOURCE.name, reveals=Reveals.NOTHING)
+    @route(operations.SOURCE.name, reveals=DisclosureLevel.NOTHING)
     async def source(self) -> SourceStatus:
         """Whether the node can read the EHR, and how far behind it is."""
         ehr = self._ehr
@@ -86,18 +86,18 @@ class EhrRoutes:
             problems=figures.problems,
         )
 
-    @route(operations.PROBLEMS.name, reveals=Reveals.IDENTITY)
+    @route(operations.PROBLEMS.name, reveals=DisclosureLevel.IDENTITY)
     async def source_problems(self, limit: Annotated[int, Query(ge=1, le=10_000)] = 200) -> SourceProblems:
         """The entries of the EHR that were not ingested, and the messages that were refused, the newest first."""
         found = await self._ehr.problems()
         return SourceProblems(problems=[await self._shown(*each) for each in found[:limit]], count=len(found))
 
-    @route(operations.COPIED_FILE.name, reveals=Reveals.IDENTITY)
+    @route(operations.COPIED_FILE.name, reveals=DisclosureLevel.IDENTITY)
     async def source_file(self, patient: MrnOrDid) -> SourceFile:
         """How far a patient's chart is synchronised from the EHR."""
         return await self._file(await self._patient(patient))
 
-    @route(operations.PULL_FILE.name, reveals=Reveals.IDENTITY, body=JSON.of(FileToPull), status=202)
+    @route(operations.PULL_FILE.name, reveals=DisclosureLevel.IDENTITY, body=JSON.of(FileToPull), status=202)
     async def pull_file(self, request: Request) -> SourceFile:
         """Synchronise the chart of a ``patient`` from the EHR now. ``answers`` maps entries to ``new`` or a record.
 
@@ -122,7 +122,7 @@ class EhrRoutes:
         await self._ehr.request_sync(patient, body.answers)
         return await self._file(patient)
 
-    @route(operations.FILE_EXPORT.name, reveals=Reveals.IDENTITY, body=BINARY.up_to(EXPORT_BYTES_MAX))
+    @route(operations.FILE_EXPORT.name, reveals=DisclosureLevel.IDENTITY, body=BINARY.up_to(EXPORT_BYTES_MAX))
     async def take_export(self, request: Request) -> ExportedPatient:
         """Ingest one patient's part of a Bulk Data export. Doing it again changes nothing.
 
@@ -156,7 +156,7 @@ class EhrRoutes:
             problems=len(done.sync_result.problems),
         )
 
-    @route(operations.REPORT_EXPORT.name, reveals=Reveals.NOTHING, body=JSON.of(ExportReport))
+    @route(operations.REPORT_EXPORT.name, reveals=DisclosureLevel.NOTHING, body=JSON.of(ExportReport))
     async def take_report(self, request: Request) -> SourceStatus:
         """Log what an export covers, and its ``failures``. Readers see these as gaps until an export repeats them."""
         report = await read_body(request, ExportReport)
@@ -164,7 +164,7 @@ class EhrRoutes:
             await self._ehr.exports.inventories.report(report)
         return await self.source()
 
-    @route(operations.WITHDRAW_DELETED.name, reveals=Reveals.NOTHING, body=JSON.of(DeletedResources))
+    @route(operations.WITHDRAW_DELETED.name, reveals=DisclosureLevel.NOTHING, body=JSON.of(DeletedResources))
     async def take_deletions(self, request: Request) -> Withdrawals:
         """Withdraw the records of the deleted resources in ``names``, also those that came from ``system``."""
         stated = await read_body(request, DeletedResources)

@@ -40,7 +40,7 @@ from node.servers.api.responses import (
 )
 from node.servers.api.routes import (
     OFFICER,
-    Reveals,
+    DisclosureLevel,
     filtered_view_policy,
     route,
 )
@@ -68,7 +68,7 @@ class EmergencyRoutes:
 
     @route(
         operations.EMERGENCIES.name,
-        reveals=Reveals.TRAIL,
+        reveals=DisclosureLevel.TRAIL,
         people=authorization.allow_trail_subject,
         offices=[OFFICER],
         view=filtered_view_policy("patient", "practitioner", "member", is_own_by_default=True),
@@ -105,7 +105,7 @@ class EmergencyRoutes:
 
     @route(
         operations.EMERGENCY.name,
-        reveals=Reveals.TRAIL,
+        reveals=DisclosureLevel.TRAIL,
         people=authorization.allow_emergency_parties,
         offices=[OFFICER],
     )
@@ -125,7 +125,9 @@ class EmergencyRoutes:
         shown.actor = shown.practitioner
         return add_actor_names(self._services, shown, shown.practitioner, shown.member)
 
-    @route(operations.LINKED_FILES.name, reveals=Reveals.TRAIL, people=authorization.allow_emergency_practitioners)
+    @route(
+        operations.LINKED_FILES.name, reveals=DisclosureLevel.TRAIL, people=authorization.allow_emergency_practitioners
+    )
     async def linked(self, case: TypedId) -> LinkedFiles:
         """Other charts of the patient in an open emergency that this member or the patient's hospital knows.
 
@@ -141,7 +143,7 @@ class EmergencyRoutes:
         ]
         return LinkedFiles(linked=charts, unanswered=unanswered)
 
-    @route(operations.REFUSED_EMERGENCY.name, reveals=Reveals.TRAIL, people=authorization.allow_practitioners)
+    @route(operations.REFUSED_EMERGENCY.name, reveals=DisclosureLevel.TRAIL, people=authorization.allow_practitioners)
     async def refused(self, number: Number) -> RefusedEmergency:
         """An emergency of the last hour that was refused without a second hospital: physician, patient and reason.
 

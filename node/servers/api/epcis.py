@@ -16,7 +16,7 @@ from node.hospital.services import NodeServices
 from node.hospital.supply_chain.epcis.document import EpcisError, read_document, read_single_event
 from node.hospital.supply_chain.epcis.model import Json
 from node.hospital.supply_chain.epcis.operations import OWN_NAMESPACE
-from node.hospital.supply_chain.epcis.store import CapturedEvent, QueryError, parse_event_query
+from node.hospital.supply_chain.epcis.store import CapturedEvent, InvalidEventQueryError, parse_event_query
 from node.ledger.views.rendering import format_time_ms
 from node.servers.api.responses import (
     JSON_TYPE,
@@ -29,7 +29,7 @@ from node.servers.api.responses import (
 )
 from node.servers.api.routes import (
     JSON,
-    Reveals,
+    DisclosureLevel,
     route,
 )
 
@@ -63,7 +63,7 @@ class EpcisRoutes:
         """Use the store of captured events."""
         self._capture = services.capture
 
-    @route(CAPTURE.name, reveals=Reveals.GOODS, body=_DOCUMENT.also(OCTETS), status=202)
+    @route(CAPTURE.name, reveals=DisclosureLevel.GOODS, body=_DOCUMENT.also(OCTETS), status=202)
     async def capture(self, request: Request) -> JsonResponse[CaptureStart] | Refusal:
         """Capture a document. Its job shows the result of each event."""
         # GS1's default is "rollback". The command line sends octets, and promises that one bad event does not stop the
@@ -85,7 +85,7 @@ class EpcisRoutes:
             )
         return _reply(CaptureStart(capture_id=job), 202, {"location": CAPTURE_JOB.path(job=job), BEHAVIOUR: behaviour})
 
-    @route(CAPTURE_JOB.name, reveals=Reveals.GOODS)
+    @route(CAPTURE_JOB.name, reveals=DisclosureLevel.GOODS)
     async def job(self, job: str) -> JsonResponse[CaptureJob] | Refusal:
         """The progress of a capture, with the reason for each refused event."""
         found = await trio.to_thread.run_sync(self._capture.job, job)
@@ -109,7 +109,7 @@ class EpcisRoutes:
         )
         return _reply(shown, headers={BEHAVIOUR: behaviour})
 
-    @route("POST /epcis/events", reveals=Reveals.GOODS, body=_DOCUMENT.of(_EVENT), status=201)
+    @route("POST /epcis/events", reveals=DisclosureLevel.GOODS, body=_DOCUMENT.of(_EVENT), status=201)
     async def capture_event(self, request: Request) -> JsonResponse[CaptureResult] | Refusal:
         """Capture one event, and respond when this is done."""
         try:
@@ -123,7 +123,7 @@ class EpcisRoutes:
         location = f"{EPCIS_EVENTS.path()}/{quote(result['eventID'], safe='')}"
         return _reply(msgspec.convert(result, CaptureResult), 201, {"location": location})
 
-    @route(EPCIS_EVENTS.name, reveals=Reveals.GOODS)
+    @route(EPCIS_EVENTS.name, reveals=DisclosureLevel.GOODS)
     async def events(self, request: Request) -> EpcisResults:
         """Find events by the standard's parameters.
 
@@ -132,7 +132,7 @@ class EpcisRoutes:
         parameters, store = request.query_params.multi_items(), self._capture.store
         try:
             query = await trio.to_thread.run_sync(parse_event_query, parameters, store.mentions)
-        except QueryError as error:
+        except InvalidEventQueryError as error:
             return _refusal(400, "QueryParameterException", "request.invalid", str(error))
         newest = query.newest if query.newest is not None else await trio.to_thread.run_sync(store.newest)
         found = await trio.to_thread.run_sync(
@@ -148,7 +148,7 @@ class EpcisRoutes:
         answer["epcisBody"]["queryResults"]["resultsBody"]["caretrace:nextPageToken"] = token
         return _reply(answer, headers={"link": f'<{EPCIS_EVENTS.path()}?{link}>; rel="next"'})
 
-    @route("GET /epcis/events/{event:path}", reveals=Reveals.GOODS)
+    @route("GET /epcis/events/{event:path}", reveals=DisclosureLevel.GOODS)
     async def event(self, event: str, request: Request) -> EpcisEvent:
         """One event, by its hash or by its sender's identifier."""
         # Some clients do not quote the ``?`` in an identifier.

@@ -46,7 +46,7 @@ from node.servers.api.authorization import parse_post_search, person_in_search, 
 from node.servers.api.consent import require_consent_id
 from node.servers.api.delegates import (
     caller_if_consent_redacted,
-    caller_if_excluded_delegate,
+    caller_if_restricted_delegate,
     consent_visibility_filter,
     viewer_if_trail_filtered,
 )
@@ -54,7 +54,7 @@ from node.servers.api.responses import FHIR_MEDIA_TYPE, FHIR_PATH, ProblemError,
 from node.servers.api.routes import (
     FORM,
     BodySpec,
-    Reveals,
+    DisclosureLevel,
     SmartScopes,
     filtered_view_policy,
     route,
@@ -107,7 +107,7 @@ class FhirRoutes:
         self._labels = services.labels
         self._url = people_url.rstrip("/")
 
-    @route("GET /fhir/metadata", reveals=Reveals.NETWORK, people=authorization.allow_any_person)
+    @route("GET /fhir/metadata", reveals=DisclosureLevel.NETWORK, people=authorization.allow_any_person)
     async def metadata(self) -> FhirCapabilities:
         """The CapabilityStatement of this server."""
         time = format_time_ms(self._ledger.head.header.time_ms)
@@ -115,7 +115,7 @@ class FhirRoutes:
 
     @route(
         "GET /fhir/AuditEvent",
-        reveals=Reveals.TRAIL,
+        reveals=DisclosureLevel.TRAIL,
         people=authorization.allow_audit_search_subject,
         programs=SmartScopes("rs", "AuditEvent"),
         view=filtered_view_policy(),
@@ -130,7 +130,7 @@ class FhirRoutes:
 
     @route(
         "POST /fhir/AuditEvent/_search",
-        reveals=Reveals.TRAIL,
+        reveals=DisclosureLevel.TRAIL,
         people=authorization.rule_for_post_search(authorization.allow_audit_search_subject),
         with_login="any app",
         programs=SmartScopes("rs", "AuditEvent"),
@@ -212,7 +212,7 @@ class FhirRoutes:
 
     @route(
         "GET /fhir/Consent",
-        reveals=Reveals.CONSENTS,
+        reveals=DisclosureLevel.CONSENTS,
         people=authorization.allow_consent_search_patient,
         programs=SmartScopes("rs", "Consent"),
         view=filtered_view_policy(),
@@ -224,7 +224,7 @@ class FhirRoutes:
 
     @route(
         "POST /fhir/Consent/_search",
-        reveals=Reveals.CONSENTS,
+        reveals=DisclosureLevel.CONSENTS,
         people=authorization.rule_for_post_search(authorization.allow_consent_search_patient),
         with_login="any app",
         programs=SmartScopes("rs", "Consent"),
@@ -247,7 +247,7 @@ class FhirRoutes:
             raise ProblemError(400, "request.invalid", "name a patient", field=format_search_parameter("patient"))
         newest = parse_id_param(IdKind.CONSENT, search.page, PAGE) if search.page else entry.newest_consent
         keep = consent_visibility_filter(search.request, self._services, patient)
-        viewer = caller_if_excluded_delegate(search.request, self._services, patient)
+        viewer = caller_if_restricted_delegate(search.request, self._services, patient)
         # Attack: a page that starts with another person's consent, or with a hidden one.
         first = CONSENTS.get(state, newest) if newest and search.page and (not keep or keep(newest)) else None
         if search.page and (first is None or first.patient != patient):
@@ -270,11 +270,11 @@ class FhirRoutes:
 
     @route(
         "GET /fhir/Consent/{consent}",
-        reveals=Reveals.CONSENTS,
+        reveals=DisclosureLevel.CONSENTS,
         people=authorization.allow_patient_of_consent,
         programs=SmartScopes("rs", "Consent"),
     )
-    @route(CONSENT_AS_FHIR.name, reveals=Reveals.CONSENTS, people=authorization.allow_patient_of_consent)
+    @route(CONSENT_AS_FHIR.name, reveals=DisclosureLevel.CONSENTS, people=authorization.allow_patient_of_consent)
     async def consent(
         self, request: Request, consent: Annotated[str, Path(max_length=64, description="c-… or x-…")]
     ) -> FhirConsent:

@@ -50,7 +50,7 @@ from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.log_checkpoints import LOG_CHECKPOINTS
 from node.ledger.contracts.signers import load_key_owner
 from node.ledger.execution.includable import TransactionRejection
-from node.ledger.views.disclosure import disclosed_accesses_matching
+from node.ledger.views.disclosure import disclosed_access_ids_by_prefix
 from node.ledger.views.rendering import format_id, format_time_ms, show_events
 from node.ledger.views.trail import LedgerViewer, show_transaction
 from node.servers.api import authorization
@@ -67,7 +67,7 @@ from node.servers.api.client_versions import record_client_version, refuse_old_c
 from node.servers.api.delegates import (
     hidden_from_delegate_error,
     is_object_hidden,
-    is_record_hidden,
+    is_record_hidden_from_delegate,
     visible_outcome_parts,
 )
 from node.servers.api.life_events import life_event_refusal_code
@@ -89,7 +89,7 @@ from node.servers.api.routes import (
     OFFICER,
     PACKED,
     WHOLE_LEDGER,
-    Reveals,
+    DisclosureLevel,
     SmartScopes,
     filtered_view_policy,
     route,
@@ -133,7 +133,7 @@ class TransactionRoutes:
 
     @route(
         operations.SUBMIT.name,
-        reveals=Reveals.NOTHING,
+        reveals=DisclosureLevel.NOTHING,
         people=authorization.allow_signed_body,
         offices=[DESK, OFFICER],
         body=PACKED.up_to(BATCH_BYTES_MAX),
@@ -182,7 +182,7 @@ class TransactionRoutes:
 
     @route(
         operations.TRANSACTION.name,
-        reveals=Reveals.TRANSACTIONS,
+        reveals=DisclosureLevel.TRANSACTIONS,
         people=authorization.allow_anyone_with_id,
         programs=SmartScopes("cu"),
         offices=[DESK, OFFICER],
@@ -202,7 +202,7 @@ class TransactionRoutes:
 
     @route(
         operations.RECEIPT_FILE.name,
-        reveals=Reveals.TRANSACTIONS,
+        reveals=DisclosureLevel.TRANSACTIONS,
         people=authorization.allow_anyone_with_id,
         offices=[DESK, OFFICER],
     )
@@ -251,7 +251,7 @@ class TransactionRoutes:
         if not self._ledger.contains(tx_id) and not self._commits.why_dropped(tx_id):
             await self._commits.wait_for(tx_id, wait_s)
 
-    @route(operations.SPONSOR.name, reveals=Reveals.NOTHING, offices=[DESK, OFFICER], body=PACKED)
+    @route(operations.SPONSOR.name, reveals=DisclosureLevel.NOTHING, offices=[DESK, OFFICER], body=PACKED)
     async def sponsor(self, request: Request) -> answers.MemberSignature:
         """Add this member's signature, as the last one, to a transaction that its operator approves.
 
@@ -381,14 +381,14 @@ class LedgerLookupRoutes:
         self._services = services
         self._ledger = services.ledger
 
-    @route(operations.RESOLVE.name, reveals=Reveals.TRANSACTIONS, people=authorization.allow_anyone_filtered)
+    @route(operations.RESOLVE.name, reveals=DisclosureLevel.TRANSACTIONS, people=authorization.allow_anyone_filtered)
     async def resolve(self, request: Request, text: Annotated[str, Path(max_length=128)]) -> answers.Matches:
         """Complete ids that begin with a prefix, at most 20. People only get ids that concern them."""
         if (thing := kind_of_id(text)) in GUARDED_TABLES:
             subjects = self._ledger.subjects_matching(text.removeprefix(thing.prefix), MATCHES_MAX)
             found = [raw for raw in subjects if id_exists(self._ledger.state, thing, raw)]
             if thing is IdKind.ACCESS:
-                found = sorted(found + disclosed_accesses_matching(self._ledger, text))[:MATCHES_MAX]
+                found = sorted(found + disclosed_access_ids_by_prefix(self._ledger, text))[:MATCHES_MAX]
             # Attack: a delegate tries all short prefixes, to find the records that their lists leave out.
             seen = [raw for raw in found if not await is_object_hidden(request, self._services, thing, raw)]
             return self._matches(request, [thing.id(raw) for raw in seen])
@@ -406,7 +406,7 @@ class LedgerLookupRoutes:
             self._ledger.check_history()
         return answers.Matches(matches=matches)
 
-    @route(operations.BLOCK.name, reveals=Reveals.TRANSACTIONS)
+    @route(operations.BLOCK.name, reveals=DisclosureLevel.TRANSACTIONS)
     async def block(self, height: Annotated[str, Path(max_length=20, description="height, or head")]) -> answers.Block:
         """A committed block: header, certificate, roots, and the outcome of each transaction."""
         head = self._ledger.head.header.height
@@ -443,7 +443,10 @@ class LedgerLookupRoutes:
         return shown
 
     @route(
-        operations.STATE.name, reveals=Reveals.TRANSACTIONS, people=authorization.may_get_state_proof, view=WHOLE_LEDGER
+        operations.STATE.name,
+        reveals=DisclosureLevel.TRANSACTIONS,
+        people=authorization.may_get_state_proof,
+        view=WHOLE_LEDGER,
     )
     async def state(
         self, request: Request, key: Annotated[str, Path(max_length=KEY_HEX_MAX)], proof: bool = False
@@ -457,7 +460,7 @@ class LedgerLookupRoutes:
         except ValueError:
             raise ProblemError(400, "id.malformed", "the key is not hexadecimal", field="key") from None
         record = raw.removeprefix(HOLDERS.key.word)
-        if record != raw and await is_record_hidden(request, self._services, record):
+        if record != raw and await is_record_hidden_from_delegate(request, self._services, record):
             raise hidden_from_delegate_error()
         if record != raw and proof and self._ledger.state.get(raw):
             await refuse_old_client_erasure_proof(request, self._ledger, record)
@@ -493,7 +496,7 @@ class BlockStreamRoutes:
         self._commits = services.commits
         self._subscribers = 0
 
-    @route(operations.EVENT_STREAM.name, reveals=Reveals.TRANSACTIONS, view=filtered_view_policy())
+    @route(operations.EVENT_STREAM.name, reveals=DisclosureLevel.TRANSACTIONS, view=filtered_view_policy())
     async def follow(self, request: Request) -> BlockStream:
         """One message for each block, with its height as id; ``Last-Event-ID`` resumes above a height.
 
@@ -519,7 +522,7 @@ class BlockStreamRoutes:
             while not self._commits.closed:
                 if height < self._commits.height:
                     height += 1
-                    await write(encode_block_event(self._ledger, height, viewer))
+                    await write(encode_block_sse_message(self._ledger, height, viewer))
                     continue
                 with trio.move_on_after(HEARTBEAT_S) as wait:
                     await self._commits.wait_above(height)
@@ -531,7 +534,7 @@ class BlockStreamRoutes:
             self._subscribers -= 1
 
 
-def encode_block_event(ledger: Ledger, height: int, viewer: LedgerViewer | None = None) -> bytes:
+def encode_block_sse_message(ledger: Ledger, height: int, viewer: LedgerViewer | None = None) -> bytes:
     """Return the message about a block. A viewer gets every block, but only the outcomes that they may see."""
     block = ledger.block(height)
     outcomes = [
@@ -581,12 +584,12 @@ class VerificationRoutes:
         self._services = services
         self._busy = {name: trio.CapacityLimiter(1) for name in ("ledger", "vault", "log")}
 
-    @route(operations.VERIFY_LEDGER.name, reveals=Reveals.NETWORK)
+    @route(operations.VERIFY_LEDGER.name, reveals=DisclosureLevel.NETWORK)
     async def verify_ledger(self) -> LedgerLines:
         """Verify every block: progress from time to time, then the report."""
         return self._answer("ledger", self._tell_ledger)
 
-    @route(VERIFY_VAULT.name, reveals=Reveals.RECORDS)
+    @route(VERIFY_VAULT.name, reveals=DisclosureLevel.RECORDS)
     async def verify_vault(self, backup: Backup = None, discard: bool = False) -> VaultLines:
         """Decrypt this member's records, compare them with the ledger, and restore them from a backup; with progress.
 
@@ -596,7 +599,7 @@ class VerificationRoutes:
             raise ProblemError(400, "request.invalid", "the node has no such backup folder", field="backup")
         return self._answer("vault", partial(self._tell_vault, FilePath(backup) if backup else None, discard))
 
-    @route(VERIFY_LOG.name, reveals=Reveals.NETWORK)
+    @route(VERIFY_LOG.name, reveals=DisclosureLevel.NETWORK)
     async def verify_log(self) -> AccessLogLines:
         """Compare this member's whole access log with its checkpoints on the ledger; with progress."""
         return self._answer("log", self._tell_log)
@@ -619,7 +622,7 @@ class VerificationRoutes:
                 report = answers.StoppedJob(stopped=str(errors.exceptions[0]))
         await write(_line(report))
 
-    @route(operations.PRUNE_LEDGER.name, reveals=Reveals.NETWORK)
+    @route(operations.PRUNE_LEDGER.name, reveals=DisclosureLevel.NETWORK)
     async def prune_ledger(self) -> PruningLines:
         """Remove blocks that are older than the setting, if enough other members have them; with progress."""
         pruning = self._services.pruning

@@ -14,7 +14,7 @@ from node.hospital.people.unclaimed import IdentityCheckStore
 from node.hospital.records.guardian_limits import ADULT_AGE, age_on
 from node.ledger.contracts.entries import CONSENTS
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.signers import DELEGATIONS, FORMER_GUARDIANS, GUARDIANS, is_unclaimed
+from node.ledger.contracts.signers import DELEGATIONS, FORMER_GUARDIANS, GUARDIANS, is_unclaimed_patient
 
 _DAY_S = 86_400
 _CENTURY_S = 36_525 * _DAY_S
@@ -64,5 +64,7 @@ def _find_overruled_patient(transaction: Transaction, state: StateReader) -> byt
         pair = consent.patient, consent.delegate
     else:
         return None
-    is_appointed = GUARDIANS.get(state, *pair) or FORMER_GUARDIANS.get(state, *pair) or is_unclaimed(state, pair[0])
+    is_appointed = (
+        GUARDIANS.get(state, *pair) or FORMER_GUARDIANS.get(state, *pair) or is_unclaimed_patient(state, pair[0])
+    )
     return pair[0] if version_in_force(state) >= 6 and DELEGATIONS.get(state, *pair) and not is_appointed else None

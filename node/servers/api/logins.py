@@ -9,7 +9,7 @@ from node.hospital.access_log.login_journal import Proof, find_login_proof
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
 from node.servers.api.responses import ProblemError
-from node.servers.api.routes import Reveals, route
+from node.servers.api.routes import DisclosureLevel, route
 
 LoginDigest = Annotated[str, Path(pattern="^[0-9a-f]{64}$", description="the digest that the ledger has")]
 
@@ -21,7 +21,7 @@ class LoginProofRoutes:
         """Use a node's components."""
         self._services = services
 
-    @route(LOGIN_PROOF.name, reveals=Reveals.NOTHING)
+    @route(LOGIN_PROOF.name, reveals=DisclosureLevel.NOTHING)
     async def proof(self, login: LoginDigest) -> Proof:
         """Who was logged in for a transaction: SHA-256 of ``key`` and ``said`` is the ``login`` on the ledger."""
         folder, secrets = self._services.logins_folder, self._services.custodian.encryption_secrets

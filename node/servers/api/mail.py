@@ -11,7 +11,7 @@ from caretrace.operations.mail import MailChoice, MailCode
 from node.hospital.mail.mailer import NotificationAddress, Subscriber
 from node.hospital.mail.messages import MailError, format_email_address
 from node.hospital.services import NodeServices
-from node.ledger.contracts.entries import PEOPLE, current_member_name
+from node.ledger.contracts.entries import PEOPLE, latest_successor_or_self
 from node.servers.api import authorization
 from node.servers.api.responses import (
     ProblemError,
@@ -20,7 +20,7 @@ from node.servers.api.responses import (
 )
 from node.servers.api.routes import (
     JSON,
-    Reveals,
+    DisclosureLevel,
     route,
 )
 
@@ -35,7 +35,7 @@ class MailSubscriptionRoutes:
         self._mail = services.mailer.subscriptions
         self._ledger = services.ledger
 
-    @route(operations.MAIL.name, reveals=Reveals.REGISTRATION, people=authorization.allow_person_in_path)
+    @route(operations.MAIL.name, reveals=DisclosureLevel.REGISTRATION, people=authorization.allow_person_in_path)
     async def mail(self, did: Addressee) -> MailAddresses:
         """A person's ``confirmed`` address, and a ``pending`` one that waits for its code."""
         who = parse_did_param(did, "did")
@@ -43,7 +43,7 @@ class MailSubscriptionRoutes:
 
     @route(
         operations.CHOOSE_MAIL.name,
-        reveals=Reveals.REGISTRATION,
+        reveals=DisclosureLevel.REGISTRATION,
         people=authorization.allow_person_in_path,
         body=JSON.of(MailChoice),
     )
@@ -54,7 +54,7 @@ class MailSubscriptionRoutes:
 
     @route(
         operations.CONFIRM_MAIL.name,
-        reveals=Reveals.REGISTRATION,
+        reveals=DisclosureLevel.REGISTRATION,
         people=authorization.allow_person_in_path,
         body=JSON.of(MailCode),
     )
@@ -63,7 +63,7 @@ class MailSubscriptionRoutes:
         who, typed = parse_did_param(did, "did"), await read_body(request, MailCode)
         return await self._answer(who, self._mail.confirm(who, typed.code))
 
-    @route(operations.END_MAIL.name, reveals=Reveals.REGISTRATION, people=authorization.allow_person_in_path)
+    @route(operations.END_MAIL.name, reveals=DisclosureLevel.REGISTRATION, people=authorization.allow_person_in_path)
     async def end_mail(self, did: Addressee) -> MailAddresses:
         """Remove the addresses. The confirmed one is notified."""
         who = parse_did_param(did, "did")
@@ -78,7 +78,7 @@ class MailSubscriptionRoutes:
         known = PEOPLE.get(self._ledger.state, who)
         if known is None:
             raise ProblemError(404, "identity.unknown", "nobody is registered under this DID")
-        hospital = current_member_name(known.member, self._ledger.state)
+        hospital = latest_successor_or_self(known.member, self._ledger.state)
         is_available = self._mail.is_on and hospital == self._mail.member
         confirmed, pending = (_show_mailbox(each, known.signing_key) for each in (entry.confirmed, entry.pending))
         return MailAddresses(hospital=hospital, available=is_available, confirmed=confirmed, pending=pending)

@@ -21,10 +21,10 @@ from node.ledger.contracts.entries import PROPOSALS
 from node.ledger.contracts.members import EVIDENCE
 from node.ledger.views.member_removal import show_removal_effect
 from node.ledger.views.members import (
-    list_evidence,
+    list_equivocation_evidence,
     list_members,
     list_proposals,
-    show_evidence,
+    show_equivocation_evidence,
     show_member,
     show_proposal,
 )
@@ -43,7 +43,7 @@ from node.servers.api.responses import (
 from node.servers.api.routes import (
     DESK,
     OFFICER,
-    Reveals,
+    DisclosureLevel,
     route,
 )
 
@@ -63,7 +63,10 @@ class MemberRoutes:
         return self._ledger.head.header.time_ms
 
     @route(
-        operations.MEMBERS.name, reveals=Reveals.NETWORK, people=authorization.allow_any_person, offices=[DESK, OFFICER]
+        operations.MEMBERS.name,
+        reveals=DisclosureLevel.NETWORK,
+        people=authorization.allow_any_person,
+        offices=[DESK, OFFICER],
     )
     async def members(
         self,
@@ -75,7 +78,7 @@ class MemberRoutes:
         page.members, page.height = list(map(self._located, page.members)), self._ledger.head.header.height
         return page
 
-    @route(operations.MEMBER.name, reveals=Reveals.NETWORK, people=authorization.allow_any_person)
+    @route(operations.MEMBER.name, reveals=DisclosureLevel.NETWORK, people=authorization.allow_any_person)
     async def member(self, name: Name) -> Member:
         """One member, also a removed one."""
         shown = show_member(self._ledger.state, name)
@@ -83,7 +86,7 @@ class MemberRoutes:
             raise not_found_error("member", "member.unknown")
         return self._located(shown)
 
-    @route(operations.REMOVAL_EFFECT.name, reveals=Reveals.NETWORK)
+    @route(operations.REMOVAL_EFFECT.name, reveals=DisclosureLevel.NETWORK)
     async def removal_effect(self, name: Name) -> RemovalEffect:
         """How many records would become unreadable if this member were removed without a successor."""
         require_found(show_member(self._ledger.state, name), "member", "member.unknown")
@@ -95,7 +98,7 @@ class MemberRoutes:
             member.addresses = list(moved_to)
         return member
 
-    @route(operations.PROPOSALS.name, reveals=Reveals.NETWORK)
+    @route(operations.PROPOSALS.name, reveals=DisclosureLevel.NETWORK)
     async def proposals(
         self,
         before: Annotated[str, Query(max_length=64, description="list the proposals older than this one")] = "",
@@ -107,7 +110,7 @@ class MemberRoutes:
             raise not_found_error("proposal", "proposal.not_found")
         return list_proposals(self._ledger.state, self._time_ms, raw, limit)
 
-    @route(operations.PROPOSAL.name, reveals=Reveals.NETWORK)
+    @route(operations.PROPOSAL.name, reveals=DisclosureLevel.NETWORK)
     async def proposal(self, proposal: TypedId) -> Proposal:
         """One proposal with its votes."""
         shown = show_proposal(self._ledger.state, parse_id_param(IdKind.PROPOSAL, proposal, "proposal"), self._time_ms)
@@ -115,17 +118,17 @@ class MemberRoutes:
             raise not_found_error("proposal", "proposal.not_found")
         return shown
 
-    @route(operations.EVIDENCE.name, reveals=Reveals.NETWORK)
+    @route(operations.EVIDENCE.name, reveals=DisclosureLevel.NETWORK)
     async def all_evidence(self, before: Before = "", limit: Limit = LIST_LENGTH_MAX) -> EvidencePage:
         """Members whose keys signed two contradicting votes, the newest first, a page at a time."""
         last = parse_id_param(IdKind.EVIDENCE, before, "before") if before else None
         if last is not None and EVIDENCE.get(self._ledger.state, last) is None:
             raise not_found_error("evidence", "evidence.not_found")
-        listed = list_evidence(self._ledger.state, limit + 1, last)
+        listed = list_equivocation_evidence(self._ledger.state, limit + 1, last)
         return EvidencePage(evidence=listed[:limit], next=next_page_cursor(listed, limit, lambda each: each.evidence))
 
-    @route(operations.PIECE_OF_EVIDENCE.name, reveals=Reveals.NETWORK)
+    @route(operations.PIECE_OF_EVIDENCE.name, reveals=DisclosureLevel.NETWORK)
     async def evidence(self, evidence: TypedId) -> Evidence:
         """The evidence against one member's key at one height."""
         raw = parse_id_param(IdKind.EVIDENCE, evidence, "evidence")
-        return require_found(show_evidence(self._ledger.state, raw), "evidence", "evidence.not_found")
+        return require_found(show_equivocation_evidence(self._ledger.state, raw), "evidence", "evidence.not_found")

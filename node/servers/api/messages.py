@@ -29,8 +29,8 @@ from node.hospital.access_log.days import hospital_time_zone_name, time_zone_by_
 from node.hospital.access_log.ingest import sanitise_text
 from node.hospital.access_log.officer import (
     AccessReviewLog,
-    OfficerIdentity,
     OfficerQueryDetails,
+    PrivacyOfficerIdentity,
     PrivacyOfficerQueries,
 )
 from node.hospital.member.threads import in_thread
@@ -46,15 +46,15 @@ from node.hospital.messages.exchange import (
     SignedPatientRequest,
 )
 from node.hospital.messages.notices import build_notice
-from node.hospital.messages.store import DUE_MS, MessageDetails, MessageText, StoredMessage
+from node.hospital.messages.store import DUE_MS, MessageText, PrivateMessageDetails, StoredMessage
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import MEMBER_NAMES, MEMBERS, PEOPLE, RECORDS, is_member_or_successor
 from node.ledger.contracts.record import CORRECTIONS, is_correction_pending, next_record_version
-from node.ledger.contracts.signers import active_member_name, active_member_names, is_unclaimed
+from node.ledger.contracts.signers import active_member_or_successor, active_members_or_successors, is_unclaimed_patient
 from node.ledger.views.record import show_erasure
 from node.ledger.views.rendering import format_id, format_time_ms
 from node.servers.api import authorization
-from node.servers.api.delegates import caller_if_records_hidden
+from node.servers.api.delegates import caller_as_restricted_delegate
 from node.servers.api.record_corrections import CorrectionRoutes
 from node.servers.api.responses import (
     PatientDid,
@@ -65,7 +65,7 @@ from node.servers.api.responses import (
     parse_id_param,
     read_body,
 )
-from node.servers.api.routes import JSON, OFFICER, OWN_DATA, Reveals, route
+from node.servers.api.routes import JSON, OFFICER, OWN_DATA, DisclosureLevel, route
 from node.servers.api.staff_access_events import calling_officer
 
 MessageId = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{32}\Z")]
@@ -113,13 +113,18 @@ class PatientMessageRoutes:
         self._messages = services.messages
 
     @route(
-        "POST /v1/messages", reveals=Reveals.NOTHING, people=authorization.allow_signed_body, body=JSON.of(NewRequest)
+        "POST /v1/messages",
+        reveals=DisclosureLevel.NOTHING,
+        people=authorization.allow_signed_body,
+        body=JSON.of(NewRequest),
     )
     async def send(self, request: Request) -> SentRequest:
         """Send a request to a hospital, or withdraw one and erase its text. Sending it again is safe."""
         body, author, ledger = await read_body(request, NewRequest), _caller(request), self._services.ledger
         member = (
-            active_member_name(body.hospital, ledger.state) if body.hospital in MEMBER_NAMES.get(ledger.state) else None
+            active_member_or_successor(body.hospital, ledger.state)
+            if body.hospital in MEMBER_NAMES.get(ledger.state)
+            else None
         )
         if member is None:
             raise ProblemError(404, "member.unknown", "the network has no such hospital now", field="hospital")
@@ -145,7 +150,7 @@ class PatientMessageRoutes:
 
     @route(
         "POST /v1/messages/list",
-        reveals=Reveals.RECORDS,
+        reveals=DisclosureLevel.RECORDS,
         people=authorization.allow_anyone_filtered,
         body=JSON.of(MessagesQuestion),
     )
@@ -173,18 +178,18 @@ class PatientMessageRoutes:
             messages=sorted(found, key=lambda each: (each.ended or each.time, each.id), reverse=True),
             unanswered=sorted(unanswered),
             more=sum(more),
-            withheld=authorization.caller_acts_for_patient(request, patient)
-            and bool(await caller_if_records_hidden(request, services, patient)),
+            withheld=authorization.caller_may_read_for_patient(request, patient)
+            and bool(await caller_as_restricted_delegate(request, services, patient)),
         )
 
-    @route("GET /v1/patient-recalls", reveals=Reveals.RECORDS, people=authorization.allow_chart_readers)
+    @route("GET /v1/patient-recalls", reveals=DisclosureLevel.RECORDS, people=authorization.allow_chart_readers)
     async def recalled_products(self, request: Request, patient: PatientDid) -> RecalledProducts:
         """The recalled products that a patient got, for a clinician who may read all their medicines and devices.
 
         The audit trail shows this as a listing of the patient's records.
         """
         did, reader = parse_did_param(patient, "patient"), authorization.caller_did(request)
-        if reader is None or authorization.caller_acts_for_patient(request, did):
+        if reader is None or authorization.caller_may_read_for_patient(request, did):
             raise ProblemError(403, "http.not_yours", "this is for clinicians; patients get recalls as messages")
         await self._services.listings.log_listing(did, reader)
         return await self._services.messages.recall_lookup.find(did, reader)
@@ -194,10 +199,10 @@ class PatientMessageRoutes:
         state, own = self._services.ledger.state, self._services.custodian.member
         entry, senders = PEOPLE.get(state, reader), defaultdict[str, dict[bytes, None]](dict)
         is_home = entry is not None and is_member_or_successor(own, entry.member, state)
-        for member in (own,) if is_home else active_member_names(MEMBER_NAMES.get(state), state):
+        for member in (own,) if is_home else active_members_or_successors(MEMBER_NAMES.get(state), state):
             senders[member] = dict.fromkeys((patient, reader))
         for each in await self._messages.announcements.senders(reader):
-            if name := active_member_name(each.member, state):
+            if name := active_member_or_successor(each.member, state):
                 senders[name][each.patient] = None
         return senders
 
@@ -281,7 +286,7 @@ async def _add_ledgers_corrections(services: NodeServices, request: Request) -> 
                     id=entry.transaction[:16],
                     kind="correction",
                     time_ms=entry.time_ms,
-                    details=MessageDetails(words=each.reason or ""),
+                    details=PrivateMessageDetails(words=each.reason or ""),
                     author=parse_did(each.requested_by),
                     record=record,
                 )
@@ -304,13 +309,13 @@ class OfficerMessageRoutes:
         )
         self._reviews = AccessReviewLog(log, services.custodian, services.ledger, services.wall_ms)
 
-    def _note(self, act: str, officer: OfficerIdentity, patients: Iterable[bytes]) -> None:
+    def _note(self, act: str, officer: PrivacyOfficerIdentity, patients: Iterable[bytes]) -> None:
         numbers = self._services.own_log.ensure_row_ids([*dict.fromkeys(map(encode_did, patients))])
         self._reviews.record_activity(act, OfficerQueryDetails(officer, patients=tuple(numbers)))
 
     @route(
         "POST /v1/officer/requests",
-        reveals=Reveals.IDENTITY,
+        reveals=DisclosureLevel.IDENTITY,
         offices=[OFFICER],
         view=OWN_DATA,
         body=JSON.of(RequestsQuestion),
@@ -359,7 +364,11 @@ class OfficerMessageRoutes:
         )
 
     @route(
-        "POST /v1/officer/answer", reveals=Reveals.IDENTITY, offices=[OFFICER], view=OWN_DATA, body=JSON.of(NewAnswer)
+        "POST /v1/officer/answer",
+        reveals=DisclosureLevel.IDENTITY,
+        offices=[OFFICER],
+        view=OWN_DATA,
+        body=JSON.of(NewAnswer),
     )
     async def answer(self, request: Request) -> ReceivedRequest:
         """Answer a request, once. A declined correction is also refused on the ledger."""
@@ -408,7 +417,9 @@ class OfficerMessageRoutes:
         text = answered.details.answer.replace("\0", "") if answered.id == entry.transaction[:16] else _SEE_MESSAGES
         member = MEMBERS.get(state, about.custodian)
         assert member is not None, "a custodian is a member, or was one"
-        people = (PEOPLE.get(state, did) for did in (patient, entry.delegate) if did and not is_unclaimed(state, did))
+        people = (
+            PEOPLE.get(state, did) for did in (patient, entry.delegate) if did and not is_unclaimed_patient(state, did)
+        )
         readers = (custodian.encryption_key, *(each.sealing_key for each in people if each))
         subject = SealedAbout(custodian.chain_id, patient, member.organisation_key)
         cut = text.encode()[:WORDS_BYTES_MAX].decode(errors="ignore")
@@ -419,7 +430,11 @@ class OfficerMessageRoutes:
             )
 
     @route(
-        "POST /v1/officer/notice", reveals=Reveals.NOTHING, offices=[OFFICER], view=OWN_DATA, body=JSON.of(NewNotice)
+        "POST /v1/officer/notice",
+        reveals=DisclosureLevel.NOTHING,
+        offices=[OFFICER],
+        view=OWN_DATA,
+        body=JSON.of(NewNotice),
     )
     async def tell(self, request: Request) -> SentNotice:
         """Tell a patient that an access was not justified. The same notice is stored once."""
@@ -427,7 +442,7 @@ class OfficerMessageRoutes:
         officer, patient = calling_officer(request, body.by), parse_did_param(body.patient, "patient")
         if PEOPLE.get(state, patient) is None:
             raise ProblemError(404, "patient.unknown", "this hospital knows no such patient", field="patient")
-        details = MessageDetails(words=body.words.strip(), time=sanitise_text(body.look_time))
+        details = PrivateMessageDetails(words=body.words.strip(), time=sanitise_text(body.look_time))
         message = build_notice("unjustified", details, self._services.wall_ms(), details.time, details.words)
         await in_thread(self._note, "notice", officer, [patient])
         await self._store.add(patient, message)

@@ -10,7 +10,7 @@ from caretrace.operations import node as operations
 from node.hospital.services import NodeServices
 from node.ledger.views.blocks import summarise_block
 from node.servers.api.authorization import viewer_of
-from node.servers.api.routes import Reveals, filtered_view_policy, route
+from node.servers.api.routes import DisclosureLevel, filtered_view_policy, route
 
 BLOCKS_MAX = 20
 CALLS_MAX = 100
@@ -23,7 +23,7 @@ class NetworkMonitorRoutes:
         """Use a node's components."""
         self._services = services
 
-    @route(operations.BLOCKS.name, reveals=Reveals.TRANSACTIONS, view=filtered_view_policy())
+    @route(operations.BLOCKS.name, reveals=DisclosureLevel.TRANSACTIONS, view=filtered_view_policy())
     async def blocks(
         self,
         request: Request,
@@ -42,7 +42,7 @@ class NetworkMonitorRoutes:
             await trio.lowlevel.checkpoint()
         return BlockList(blocks=blocks)
 
-    @route("GET /v1/last-hour", reveals=Reveals.NETWORK)
+    @route("GET /v1/last-hour", reveals=DisclosureLevel.NETWORK)
     async def last_hour(self) -> LastHour:
         """Transactions, commit latency, lag, failures, leader changes and votes, as this node has seen them.
 

@@ -76,7 +76,7 @@ from node.formats.fhir.patient_matching import parse_birth_dates
 from node.hospital.access_log.anomaly_rules import (
     DAY_MS,
     NOTICE_MS,
-    ReviewScope,
+    AnomalyReviewScope,
     Tables,
     UserAccount,
     normalise_user_id,
@@ -94,10 +94,10 @@ from node.hospital.access_log.officer import (
     AnomalySearchCounts,
     AssessedAccess,
     LoggedReview,
-    OfficerIdentity,
     OfficerQueryDetails,
     OpenPrivacyCase,
     PatientIdentity,
+    PrivacyOfficerIdentity,
     PrivacyOfficerQueries,
     StoredAccessVerdict,
     accessed_resource_type,
@@ -126,7 +126,7 @@ from node.servers.api.routes import (
     JSON,
     OFFICER,
     OWN_DATA,
-    Reveals,
+    DisclosureLevel,
     route,
 )
 from node.servers.api.staff_access_events import calling_officer
@@ -151,10 +151,12 @@ ForPatient = Annotated[bool, Query(description="withhold the names of staff as t
 
 A = TypeVar("A", bound=OfficerQuestion)
 R = TypeVar("R")
-_Work = Callable[["PrivacyOfficerRoutes", A, OfficerIdentity], R]
+_Work = Callable[["PrivacyOfficerRoutes", A, PrivacyOfficerIdentity], R]
 
 
-def _for_officers(operation: Operation[A, R], reveals: Reveals, fresh: str = "") -> Callable[[_Work[A, R]], object]:
+def _for_officers(
+    operation: Operation[A, R], reveals: DisclosureLevel, fresh: str = ""
+) -> Callable[[_Work[A, R]], object]:
     """Declare the route of an operation. Its method runs in a thread, and gets the request and the officer."""
     body = JSON.of(operation.question)
     # A node that stops does not wait for a long list. Its log entry is stored whole or not at all.
@@ -197,13 +199,13 @@ class PrivacyOfficerRoutes:
             False: AccessHistoryRoutes(dataclasses.replace(services, patient_logs=with_names)),
         }
 
-    def _note_patients(self, act: str, officer: OfficerIdentity, patients: Sequence[str]) -> None:
+    def _note_patients(self, act: str, officer: PrivacyOfficerIdentity, patients: Sequence[str]) -> None:
         self._reviews.record_activity(
             act, OfficerQueryDetails(officer, patients=tuple(self._log.ensure_row_ids(patients)))
         )
 
-    @_for_officers(operations.PATIENTS, Reveals.IDENTITY)
-    def patients(self, search: OfficerSearch, officer: OfficerIdentity) -> FoundPatients:
+    @_for_officers(operations.PATIENTS, DisclosureLevel.IDENTITY)
+    def patients(self, search: OfficerSearch, officer: PrivacyOfficerIdentity) -> FoundPatients:
         """Find patients by a ``text``: an MRN, a complaint's number, a DID, a transaction, or a name."""
         days = parse_birth_dates(search.birth_date, self._services.patient_search.today)
         if search.birth_date.strip() and not days:
@@ -219,7 +221,7 @@ class PrivacyOfficerRoutes:
         shown.complaints = [*map(_show_complaint, self._log.complaints_of(patient.ids))]
         return shown
 
-    @route(OFFICERS_LOOKS.name, reveals=Reveals.TRAIL, offices=[OFFICER], view=OWN_DATA)
+    @route(OFFICERS_LOOKS.name, reveals=DisclosureLevel.TRAIL, offices=[OFFICER], view=OWN_DATA)
     async def looks(
         self,
         request: Request,
@@ -235,7 +237,7 @@ class PrivacyOfficerRoutes:
         await in_thread(self._note_patients, "patient", calling_officer(request, by), [whose.patient or whose.mrn])
         return response
 
-    @route("GET /v1/officer/seals", reveals=Reveals.TRAIL, offices=[OFFICER], view=OWN_DATA)
+    @route("GET /v1/officer/seals", reveals=DisclosureLevel.TRAIL, offices=[OFFICER], view=OWN_DATA)
     async def seals(
         self, request: Request, whose: PatientSelector, member: Member, log: Short, seal: Start = None, by: By = ""
     ) -> LogPage:
@@ -244,8 +246,8 @@ class PrivacyOfficerRoutes:
         await in_thread(self._note_patients, "patient", calling_officer(request, by), [whose.patient or whose.mrn])
         return response
 
-    @_for_officers(operations.COMPLAINT, Reveals.IDENTITY)
-    def complaint(self, asked: NewComplaint, officer: OfficerIdentity) -> KnownPatient:
+    @_for_officers(operations.COMPLAINT, DisclosureLevel.IDENTITY)
+    def complaint(self, asked: NewComplaint, officer: PrivacyOfficerIdentity) -> KnownPatient:
         """Store a complaint's ``number`` for a ``patient``. ``replace`` takes the number from another patient."""
         if not any(each.isalnum() for each in asked.number):
             raise ProblemError(400, "request.invalid", "give the complaint's number", field="number")
@@ -266,8 +268,8 @@ class PrivacyOfficerRoutes:
         self._log.keep_complaint(asked.patient, complaint)
         return self._with_complaints(patient)
 
-    @_for_officers(operations.COMPLAINTS, Reveals.IDENTITY)
-    def complaints(self, asked: PeriodQuestion, officer: OfficerIdentity) -> OpenComplaints:
+    @_for_officers(operations.COMPLAINTS, DisclosureLevel.IDENTITY)
+    def complaints(self, asked: PeriodQuestion, officer: PrivacyOfficerIdentity) -> OpenComplaints:
         """The complaints of any time that are not answered yet, the oldest first, and when each answer is due."""
         found = self._log.open_complaints()
         self._note_patients("complaints", officer, [patient for patient, _ in found[: asked.limit]])
@@ -281,18 +283,18 @@ class PrivacyOfficerRoutes:
         ]
         return OpenComplaints(complaints=shown, total=len(found))
 
-    @_for_officers(operations.ACCOUNTS, Reveals.STAFF)
-    def accounts(self, search: OfficerSearch, _: OfficerIdentity) -> FoundAccounts:
+    @_for_officers(operations.ACCOUNTS, DisclosureLevel.STAFF)
+    def accounts(self, search: OfficerSearch, _: PrivacyOfficerIdentity) -> FoundAccounts:
         """Find the accounts of people and service clients by a ``text``: an id in the log, a DID, or a name."""
         found = self._inquiry.find_accounts(_required(search.text, "text"))
         return FoundAccounts(accounts=[*map(_account, found[:FOUND_MAX])], more=len(found) > FOUND_MAX)
 
-    def _scope(self, query: PeriodQuestion) -> ReviewScope:
+    def _scope(self, query: PeriodQuestion) -> AnomalyReviewScope:
         end_ms = self._services.wall_ms() if query.until_ms is None else query.until_ms
         from_ms = max(0, end_ms - _PERIOD_MS) if query.from_ms is None else query.from_ms
         if query.until_ms is not None and query.until_ms <= from_ms:
             raise ProblemError(400, "period.reversed", "the period ends before it begins", field="until_ms")
-        return ReviewScope(from_ms, query.until_ms)
+        return AnomalyReviewScope(from_ms, query.until_ms)
 
     def _chosen(self, query: AccountsQuestion) -> list[UserAccount]:
         known = self._inquiry.accounts()
@@ -303,8 +305,8 @@ class PrivacyOfficerRoutes:
             )
         return list(dict.fromkeys(filter(None, found.values())))
 
-    @_for_officers(operations.PERSON, Reveals.TRAIL)
-    def person(self, asked: AccountsQuestion, officer: OfficerIdentity) -> AccountActivity:
+    @_for_officers(operations.PERSON, DisclosureLevel.TRAIL)
+    def person(self, asked: AccountsQuestion, officer: PrivacyOfficerIdentity) -> AccountActivity:
         """What some ``accounts`` have accessed in a period, and whom they have searched for; newest first."""
         accounts, scope, counts = self._chosen(asked), self._scope(asked), Counter[str]()
         self._reviews.record_activity(
@@ -330,7 +332,7 @@ class PrivacyOfficerRoutes:
         )
 
     def _searches(
-        self, accounts: Sequence[UserAccount], scope: ReviewScope, limit: int
+        self, accounts: Sequence[UserAccount], scope: AnomalyReviewScope, limit: int
     ) -> tuple[list[AccountSearch], int, int]:
         """Return the newest searches of some accounts, their total count, and the count of damaged log entries."""
         ids, until_ms = (
@@ -355,8 +357,8 @@ class PrivacyOfficerRoutes:
         ]
         return shown, len(own), notes.count(None)
 
-    @_for_officers(operations.UNUSUAL, Reveals.TRAIL)
-    def unusual(self, asked: PeriodQuestion, officer: OfficerIdentity) -> UnusualLooks:
+    @_for_officers(operations.UNUSUAL, DisclosureLevel.TRAIL)
+    def unusual(self, asked: PeriodQuestion, officer: PrivacyOfficerIdentity) -> UnusualLooks:
         """The unusual accesses of a period, or those since the last review. ``gaps`` says what was not checked."""
         (scope, judged), tally = self._to_review(asked), AnomalySearchCounts()
         first = heapq.nlargest(
@@ -383,7 +385,7 @@ class PrivacyOfficerRoutes:
             looks=access_events,
         )
 
-    @route("GET /v1/officer/inbox", reveals=Reveals.NETWORK, offices=[OFFICER])
+    @route("GET /v1/officer/inbox", reveals=DisclosureLevel.NETWORK, offices=[OFFICER])
     async def inbox(self, request: Request) -> InboxCounts:
         """Counts of the officer's pending work. They name nobody, so a page can poll them and no access is logged."""
         return await in_thread(
@@ -405,8 +407,8 @@ class PrivacyOfficerRoutes:
         complaints = len(self._log.open_complaints())
         return InboxCounts(emergencies=emergencies, complaints=complaints, changes=changes, requests=requests)
 
-    @_for_officers(operations.CASES, Reveals.TRAIL)
-    def cases(self, asked: CasesQuestion, officer: OfficerIdentity) -> OfficerCases:
+    @_for_officers(operations.CASES, DisclosureLevel.TRAIL)
+    def cases(self, asked: CasesQuestion, officer: PrivacyOfficerIdentity) -> OfficerCases:
         """The privacy cases among the accesses of a period, or since the last review, each with its reasons."""
         scope, judged = self._to_review(asked)
         if asked.list_id:
@@ -466,7 +468,7 @@ class PrivacyOfficerRoutes:
             ],
         )
 
-    def _to_review(self, query: PeriodQuestion) -> tuple[ReviewScope, dict[str, str]]:
+    def _to_review(self, query: PeriodQuestion) -> tuple[AnomalyReviewScope, dict[str, str]]:
         """Return the scope of a list, and the digest of each access event's newest verdict."""
         reviews = [each.review for each in self._reviews.all() if each.review]
         is_pending = query.from_ms is None and query.until_ms is None
@@ -474,13 +476,13 @@ class PrivacyOfficerRoutes:
         judged = {access_event: digest for review in reviews for access_event, _, digest in review.findings}
         return msgspec.structs.replace(scope, seal=None if settled < 0 else settled), judged
 
-    def _pending(self, reviews: Sequence[AccessReview]) -> ReviewScope:
+    def _pending(self, reviews: Sequence[AccessReview]) -> AnomalyReviewScope:
         last = max((each for each in reviews if each.scope.is_pending), key=lambda each: each.listed_ms, default=None)
         if last is None:
-            return ReviewScope(max(0, self._services.wall_ms() - FIRST_REVIEW_MS), is_pending=True)
+            return AnomalyReviewScope(max(0, self._services.wall_ms() - FIRST_REVIEW_MS), is_pending=True)
         if last.scope.seal is None:
-            return ReviewScope(max(0, last.newest_ms - LATE_MS), is_pending=True)
-        return ReviewScope(after_seal=last.scope.seal, is_pending=True)
+            return AnomalyReviewScope(max(0, last.newest_ms - LATE_MS), is_pending=True)
+        return AnomalyReviewScope(after_seal=last.scope.seal, is_pending=True)
 
     def _look(self, access_event: AssessedAccess, digest: str | None) -> UnusualLook:
         finding = self._reviews.finding(digest) if digest else None
@@ -492,7 +494,9 @@ class PrivacyOfficerRoutes:
             reason=finding.judged.reason if finding else None,
         )
 
-    def _seen_list(self, officer: OfficerIdentity, list_id: str) -> tuple[Line, OfficerQueryDetails, ReviewScope]:
+    def _seen_list(
+        self, officer: PrivacyOfficerIdentity, list_id: str
+    ) -> tuple[Line, OfficerQueryDetails, AnomalyReviewScope]:
         seen = self._reviews.find_list(officer, list_id)
         if seen is None or seen[1].scope is None:
             detail = f"no such list of accesses to review was shown to {officer.name}"
@@ -500,8 +504,8 @@ class PrivacyOfficerRoutes:
             raise ProblemError(404, "review.no_list", detail, field="list_id", hint=hint)
         return *seen, seen[1].scope
 
-    @_for_officers(operations.REVIEW, Reveals.TRAIL, fresh="a signed review")
-    def review(self, asked: NewReview, officer: OfficerIdentity) -> SignedReview:
+    @_for_officers(operations.REVIEW, DisclosureLevel.TRAIL, fresh="a signed review")
+    def review(self, asked: NewReview, officer: PrivacyOfficerIdentity) -> SignedReview:
         """Sign a review of a list of unusual accesses that the sender has seen: ``list_id``, or else their newest."""
         if not officer.logged_in:
             _required(asked.by, "by")
@@ -535,7 +539,7 @@ class PrivacyOfficerRoutes:
         return self._signed(self._reviews.sign(officer, sanitise_text(asked.note, 512), (line, note), found), [])
 
     def _listed(
-        self, act: str, scope: ReviewScope, is_wanted: Callable[[AssessedAccess], bool], names: Collection[str]
+        self, act: str, scope: AnomalyReviewScope, is_wanted: Callable[[AssessedAccess], bool], names: Collection[str]
     ) -> tuple[dict[str, AssessedAccess], dict[str, OpenPrivacyCase]]:
         """Return the wanted access events of a list, and the privacy cases in ``names`` with all their events."""
         if act == "unusual":
@@ -552,7 +556,7 @@ class PrivacyOfficerRoutes:
         return {each.id: each for each in access_events}, {name: each for name, each in cases.items() if name in names}
 
     def _require_not_own(
-        self, officer: OfficerIdentity, access_events: Mapping[str, AssessedAccess], judged: Collection[str]
+        self, officer: PrivacyOfficerIdentity, access_events: Mapping[str, AssessedAccess], judged: Collection[str]
     ) -> None:
         """Refuse a verdict on one's own access, and the review of a list with one that nobody else has judged."""
         if own := {
@@ -565,8 +569,8 @@ class PrivacyOfficerRoutes:
                 hint = "ask a deputy to sign a review with a verdict on it"
                 raise ProblemError(403, "review.own", detail, field="findings", hint=hint)
 
-    @_for_officers(operations.REVIEWS, Reveals.TRAIL)
-    def reviews(self, asked: PeriodQuestion, officer: OfficerIdentity) -> ReviewHistory:
+    @_for_officers(operations.REVIEWS, DisclosureLevel.TRAIL)
+    def reviews(self, asked: PeriodQuestion, officer: PrivacyOfficerIdentity) -> ReviewHistory:
         """Check all reviews, and show the newest. ``is_intact`` is false if one was changed, added or removed."""
         services, every = self._services, self._reviews.all()
         self._reviews.record_activity("reviews", OfficerQueryDetails(officer))
@@ -603,8 +607,8 @@ class PrivacyOfficerRoutes:
         shown.forgotten = sum(not self._log.id_of(patient) for _, patient, _ in review.findings)
         return shown
 
-    @_for_officers(operations.BREACH, Reveals.TRAIL)
-    def breach(self, asked: BreachQuestion, officer: OfficerIdentity) -> BreachReport:
+    @_for_officers(operations.BREACH, DisclosureLevel.TRAIL)
+    def breach(self, asked: BreachQuestion, officer: PrivacyOfficerIdentity) -> BreachReport:
         """Whose data some ``accounts`` have reached in a period, and when the notice is due after ``noticed_ms``."""
         accounts, scope, now_ms = self._chosen(asked), self._scope(asked), self._services.wall_ms()
         if asked.noticed_ms > now_ms + 300_000:
@@ -653,16 +657,16 @@ class PrivacyOfficerRoutes:
             patients=patients,
         )
 
-    @_for_officers(operations.DELIVERIES, Reveals.NETWORK)
-    def deliveries(self, asked: PeriodQuestion, _: OfficerIdentity) -> LogDeliveries:
+    @_for_officers(operations.DELIVERIES, DisclosureLevel.NETWORK)
+    def deliveries(self, asked: PeriodQuestion, _: PrivacyOfficerIdentity) -> LogDeliveries:
         """The files that were imported into the log in a period, and the days that each source has delivered."""
         scope = self._scope(asked)
         found = [each for each in self._log.deliveries() if scope.from_ms <= each.time_ms < (scope.until_ms or END_MS)]
         shown = [*map(_show_delivery, found[: asked.limit])]
         return LogDeliveries(deliveries=shown, total=len(found), coverage=self._log.coverage(self._zone))
 
-    @_for_officers(operations.MISTAKE, Reveals.TRAIL, fresh="a mark on the access log")
-    def mistake(self, asked: NewMistake, officer: OfficerIdentity) -> MarkedLines:
+    @_for_officers(operations.MISTAKE, DisclosureLevel.TRAIL, fresh="a mark on the access log")
+    def mistake(self, asked: NewMistake, officer: PrivacyOfficerIdentity) -> MarkedLines:
         """Mark a ``delivery``, or an entry (``line``) of a ``patient``, as mistaken. Patients see the ``reason``."""
         line_id = asked.line.strip().lower()
         if bool(asked.delivery) == bool(line_id) or (line_id and not _is_id(asked.patient)):
@@ -704,8 +708,8 @@ class PrivacyOfficerRoutes:
             raise ProblemError(404, "log.not_found", detail, field="line")
         return MarkedLines(**count._asdict())
 
-    @_for_officers(operations.NOTES, Reveals.TRAIL)
-    def notes(self, asked: PeriodQuestion, officer: OfficerIdentity) -> OfficerNotes:
+    @_for_officers(operations.NOTES, DisclosureLevel.TRAIL)
+    def notes(self, asked: PeriodQuestion, officer: PrivacyOfficerIdentity) -> OfficerNotes:
         """What the officers have accessed in a period, the newest first."""
         scope = self._scope(asked)
         self._reviews.record_activity("notes", OfficerQueryDetails(officer, scope=scope))
@@ -713,7 +717,9 @@ class PrivacyOfficerRoutes:
         shown = [
             OfficerNote(
                 time=format_time_ms(line.time_ms),
-                officer=_show_officer(note.officer if note else OfficerIdentity(line.who, line.name, logged_in=False)),
+                officer=_show_officer(
+                    note.officer if note else PrivacyOfficerIdentity(line.who, line.name, logged_in=False)
+                ),
                 act=line.act,
                 accounts=list(note.accounts) if note else [],
                 patients=[
@@ -724,8 +730,8 @@ class PrivacyOfficerRoutes:
         ]
         return OfficerNotes(notes=shown, more=len(notes) > asked.limit)
 
-    @_for_officers(operations.SIGNATURES, Reveals.TRANSACTIONS)
-    def signatures(self, asked: PeriodQuestion, officer: OfficerIdentity) -> OfficeSignatures:
+    @_for_officers(operations.SIGNATURES, DisclosureLevel.TRANSACTIONS)
+    def signatures(self, asked: PeriodQuestion, officer: PrivacyOfficerIdentity) -> OfficeSignatures:
         """Which desk staff and officers had the hospital's key sign transactions in a period, the newest first."""
         scope = self._scope(asked)
         self._reviews.record_activity("signatures", OfficerQueryDetails(officer, scope=scope))
@@ -749,7 +755,7 @@ class PrivacyOfficerRoutes:
         ]
         return OfficeSignatures(signatures=shown, more=len(found) > asked.limit)
 
-    @route(STORE_TABLES.name, reveals=Reveals.NOTHING, body=JSON.of(Tables).up_to(_TABLES_BYTES_MAX))
+    @route(STORE_TABLES.name, reveals=DisclosureLevel.NOTHING, body=JSON.of(Tables).up_to(_TABLES_BYTES_MAX))
     async def tables(self, request: Request) -> StoredTables:
         """Store rows of ``staff``, ``patients`` and ``encounters``. ``refused`` lists MRNs of other people."""
         tables = await read_body(request, Tables)
@@ -775,7 +781,7 @@ def _day(time_ms: int) -> date:
     return datetime.fromtimestamp(time_ms // 1000, UTC).date()
 
 
-def _show_scope(scope: ReviewScope) -> ListScope:
+def _show_scope(scope: AnomalyReviewScope) -> ListScope:
     until = None if scope.until_ms is None else format_time_ms(scope.until_ms)
     return ListScope(
         from_=format_time_ms(scope.from_ms),
@@ -786,7 +792,7 @@ def _show_scope(scope: ReviewScope) -> ListScope:
     )
 
 
-def _show_officer(officer: OfficerIdentity) -> ActingOfficer:
+def _show_officer(officer: PrivacyOfficerIdentity) -> ActingOfficer:
     return ActingOfficer(id=officer.id, name=officer.name, logged_in=officer.logged_in)
 
 

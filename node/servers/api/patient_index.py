@@ -52,7 +52,7 @@ from node.hospital.records.misfiled import MrnMover, MrnMoveRequest
 from node.hospital.services import NodeServices
 from node.ledger.contracts.emergency import emergency_opener_refusal_code
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, Practitioner
-from node.ledger.contracts.signers import is_unclaimed
+from node.ledger.contracts.signers import is_unclaimed_patient
 from node.ledger.views.rendering import format_time_ms, walk_linked_list
 from node.servers.api import authorization
 from node.servers.api.authorization import AuthorizationContext
@@ -65,7 +65,7 @@ from node.servers.api.routes import (
     OFFICER,
     OPTIONAL,
     OWN_DATA,
-    Reveals,
+    DisclosureLevel,
     SmartScopes,
     route,
 )
@@ -101,7 +101,7 @@ class MrnRoutes:
 
     @route(
         operations.COMPARE_NUMBERS.name,
-        reveals=Reveals.IDENTITY,
+        reveals=DisclosureLevel.IDENTITY,
         staff=SmartScopes("cu", "Patient"),
         programs=SmartScopes("cu", "Patient"),
         view=OWN_DATA,
@@ -138,18 +138,18 @@ class MrnRoutes:
         if not stated.same_person:
             await self._require_fit(did, number, stated)
         if keep:
-            cause = build_change_cause(
+            cause = build_change_attribution(
                 self._services, request, stated.by, "confirmed in place of a link that nobody had confirmed"
             )
             await mrn_index.remember(did, number, cause if confirmed else None)
-            with translate_index_errors():
+            with translate_mpi_errors():
                 await index.store_delivery(did, number, stated.people, is_confirmed=stated.same_person)
         ignored = [each for each in number if not mrn_index.may_identify(each)]
         return NumberComparison(patient=encode_did(did), standing=standing, ignored=ignored or UNSET)
 
     @route(
         "POST /v1/patient-numbers/check",
-        reveals=Reveals.NOTHING,
+        reveals=DisclosureLevel.NOTHING,
         staff=SmartScopes("cu", "Patient"),
         programs=SmartScopes("cu", "record"),
         view=OWN_DATA,
@@ -159,7 +159,7 @@ class MrnRoutes:
         """Refuse ``people`` whose name or birth date conflicts with these MRNs. Otherwise store their new details."""
         did, stated = parse_did_param(patient, "patient"), await read_body(request, PeopleOfFile)
         await self._require_fit(did, number, stated)
-        with translate_index_errors():
+        with translate_mpi_errors():
             await self._services.source.index.store_delivery(did, number, stated.people, is_confirmed=False)
         return MatchingPatient(patient=patient)
 
@@ -170,7 +170,7 @@ class MrnRoutes:
 
     @route(
         "GET /v1/patient-numbers",
-        reveals=Reveals.IDENTITY,
+        reveals=DisclosureLevel.IDENTITY,
         staff=SmartScopes("crus"),
         programs=SmartScopes("crus"),
         view=OWN_DATA,
@@ -211,7 +211,7 @@ class MrnRoutes:
 
 
 @contextmanager
-def translate_index_errors() -> Iterator[None]:
+def translate_mpi_errors() -> Iterator[None]:
     """Turn the errors of the master patient index into responses. The request can be repeated."""
     try:
         with translate_ingest_errors():
@@ -223,8 +223,8 @@ def translate_index_errors() -> Iterator[None]:
 
 async def _match_shown_code(services: NodeServices, request: Request, by: str, chart: bytes, shown: bytes) -> None:
     """Match an unclaimed chart with the DID that its patient has shown."""
-    who = build_change_cause(services, request, by, "").by or "operator"
-    with translate_index_errors():
+    who = build_change_attribution(services, request, by, "").by or "operator"
+    with translate_mpi_errors():
         await services.source.index.link_charts(chart, shown, "match", who)
 
 
@@ -236,7 +236,7 @@ def require_patient_did(services: NodeServices, text: str) -> bytes:
     return did
 
 
-def build_change_cause(services: NodeServices, request: Request, author: str, reason: str) -> ChangeAttribution:
+def build_change_attribution(services: NodeServices, request: Request, author: str, reason: str) -> ChangeAttribution:
     """Say who changes a link, and why. A token proves who it is; on the operator's socket, the sender states it."""
     if login := request.scope.get("login"):
         author = " at ".join(filter(None, (getattr(login, "subject", ""), login.client)))
@@ -260,7 +260,7 @@ class MrnMoveRoutes:
         self._mover = MrnMover(services.filing)
         self._moving = trio.Lock()
 
-    @route(operations.NUMBER_HISTORY.name, reveals=Reveals.IDENTITY)
+    @route(operations.NUMBER_HISTORY.name, reveals=DisclosureLevel.IDENTITY)
     async def trace(self, number: Number) -> NumberHistory:
         """Whose MRN this is, and how it was moved between patients."""
         number = await in_thread(self._whole_number, number)
@@ -279,7 +279,7 @@ class MrnMoveRoutes:
 
     @route(
         operations.MOVE_NUMBERS.name,
-        reveals=Reveals.IDENTITY,
+        reveals=DisclosureLevel.IDENTITY,
         programs=SmartScopes("u", "Patient"),
         view=OWN_DATA,
         body=JSON.of(NumbersToMove),
@@ -289,8 +289,8 @@ class MrnMoveRoutes:
         body = await read_body(request, NumbersToMove)
         target = require_patient_did(self._services, body.patient)
         async with self._moving:
-            with translate_index_errors():
-                cause = build_change_cause(self._services, request, body.by, body.reason)
+            with translate_mpi_errors():
+                cause = build_change_attribution(self._services, request, body.by, body.reason)
                 mrns = await in_thread(lambda: tuple(map(self._whole_number, body.numbers)))
                 move_request = MrnMoveRequest(
                     numbers=mrns, only=body.only, records=body.records, all=body.all, dry_run=body.dry_run
@@ -369,7 +369,7 @@ class PatientNameRoutes:
         self._mrn_index = services.patient_numbers
         self._stating = trio.Lock()
 
-    @route(operations.NAME_PATIENT.name, reveals=Reveals.IDENTITY, offices=[DESK], body=JSON.of(TypedName))
+    @route(operations.NAME_PATIENT.name, reveals=DisclosureLevel.IDENTITY, offices=[DESK], body=JSON.of(TypedName))
     async def state(self, request: Request) -> PatientMatch:
         """Store a name, a birth date and an address under an MRN. ``patient`` links it to a DID."""
         stated, names = await read_body(request, TypedName), self._search.names
@@ -392,13 +392,15 @@ class PatientNameRoutes:
                 _require_same(await self._mrn_index.differences(did, [mrn], traits))
             mistyped = await in_thread(self._mistyped, stated.replaces, mrn, did) if stated.replaces else []
             if did:
-                await self._mrn_index.link(did, [mrn], build_change_cause(self._services, request, stated.by, "typed"))
+                await self._mrn_index.link(
+                    did, [mrn], build_change_attribution(self._services, request, stated.by, "typed")
+                )
                 await self._mrn_index.learn(did, [mrn], traits)
             await in_thread(partial(names.store_manually_entered, mrn, typed, is_new_link=known is None))
             for each in mistyped:
                 await in_thread(self._mrn_index.unlink, each)
             await in_thread(names.forget, mistyped)
-            with translate_index_errors():
+            with translate_mpi_errors():
                 if stated.same_person:
                     await self._services.source.index.confirm_person(mrn, typed)
                 if did:
@@ -430,7 +432,7 @@ class PatientNameRoutes:
         """Refuse to link an MRN to a DID if it has another owner."""
         if not owner or did in (None, owner):
             return
-        if is_unclaimed(self._services.ledger.state, owner):
+        if is_unclaimed_patient(self._services.ledger.state, owner):
             detail, hint = "this MRN has an unclaimed chart", "let the patient claim it: caretrace patient claim"
             raise ProblemError(409, "patient.unclaimed", detail, field="number", hint=hint)
         hint = "check the MRN; if the earlier link is wrong, use caretrace patient move-number"
@@ -439,7 +441,7 @@ class PatientNameRoutes:
 
     async def _note_found(self, request: Request, stated: TypedName, found: tuple[str, ...]) -> None:
         """Log the request as a search, because its response reveals what the hospital knew about these MRNs."""
-        cause = build_change_cause(self._services, request, stated.by or "operator", "")
+        cause = build_change_attribution(self._services, request, stated.by or "operator", "")
         member, mrn = self._services.custodian.member, sanitise_text(stated.number)
         note = SearchLogEntry(time_ms=cause.time_ms, who=cause.by, member=member, number=mrn, found=found)
         await in_thread(self._search.search_log.add, note)
@@ -491,7 +493,7 @@ class PatientNameRoutes:
 
     @route(
         operations.FIND_PATIENTS.name,
-        reveals=Reveals.IDENTITY,
+        reveals=DisclosureLevel.IDENTITY,
         people=authorization.allow_practitioners,
         with_login="any app",
         offices=[DESK, OFFICER],
@@ -507,7 +509,7 @@ class PatientNameRoutes:
         who = (
             self._clinician(context)
             if context
-            else build_change_cause(self._services, request, search.by or "operator", "").by
+            else build_change_attribution(self._services, request, search.by or "operator", "").by
         )
         if search.everywhere:
             state, now_s = self._services.ledger.state, self._services.wall_ms() // 1000
@@ -530,7 +532,7 @@ class PatientNameRoutes:
 
     @route(
         "POST /v1/patient-names/show",
-        reveals=Reveals.IDENTITY,
+        reveals=DisclosureLevel.IDENTITY,
         people=authorization.allow_anyone_filtered,
         with_login="any app",
         offices=[OFFICER],
@@ -565,7 +567,7 @@ class PatientNameRoutes:
             raise ProblemError(403, "search.not_clinician", "only this hospital's clinicians can search for patients")
         return context.caller.did
 
-    @route(operations.FORGET_NAME.name, reveals=Reveals.IDENTITY, body=JSON.of(NameToForget))
+    @route(operations.FORGET_NAME.name, reveals=DisclosureLevel.IDENTITY, body=JSON.of(NameToForget))
     async def forget(self, request: Request) -> ForgottenName:
         """Remove name, birth date, address and e-mail address of a ``patient``, or of the person with a ``number``."""
         body, names = await read_body(request, NameToForget), self._search.names
@@ -595,7 +597,7 @@ class PatientNameRoutes:
             searches_done=done.is_search_log_redacted,
         )
 
-    @route(operations.SEARCHES.name, reveals=Reveals.TRAIL, offices=[OFFICER])
+    @route(operations.SEARCHES.name, reveals=DisclosureLevel.TRAIL, offices=[OFFICER])
     async def searches(
         self,
         first: Annotated[date | None, Query(alias="from", description="local date; default: 30 days ago")] = None,

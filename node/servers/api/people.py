@@ -1,6 +1,6 @@
 """The routes about patients and practitioners as people: who they are, who acts for them, and their keys.
 
-``PeopleRoutes`` shows a person, and the patients of a practitioner or a delegate. ``GuardianAndClaimAttestRoutes``
+``PeopleRoutes`` shows a person, and the patients of a practitioner or a delegate. ``GuardianAndChartClaimRoutes``
 attests a guardian. ``KeyRecoveryRoutes`` and ``KeyBackupRoutes`` help patients to get their key back.
 ``StaffListRoutes`` gives practitioners their names. Patients' names and MRNs are in ``patient_index``.
 """
@@ -39,10 +39,10 @@ from node.ledger.contracts.entries import (
     PEOPLE,
     Person,
     Practitioner,
-    current_member_name,
     is_member_or_successor,
+    latest_successor_or_self,
 )
-from node.ledger.contracts.signers import enrolment_refusal_code, is_unclaimed, load_key_owner
+from node.ledger.contracts.signers import enrolment_refusal_code, is_unclaimed_patient, load_key_owner
 from node.ledger.execution.includable import expiry_refusal_code
 from node.ledger.views.people import (
     list_moved_practitioners,
@@ -78,7 +78,7 @@ from node.servers.api.routes import (
     JSON,
     OFFICER,
     PACKED,
-    Reveals,
+    DisclosureLevel,
     SmartScopes,
     filtered_view_policy,
     route,
@@ -112,7 +112,7 @@ class PeopleRoutes:
 
     @route(
         operations.PERSON.name,
-        reveals=Reveals.REGISTRATION,
+        reveals=DisclosureLevel.REGISTRATION,
         people=authorization.may_look_up_person,
         programs=SmartScopes("cu"),
         offices=[DESK, OFFICER],
@@ -161,7 +161,7 @@ class PeopleRoutes:
         if not may_see_name:
             shown.name, shown.name_withheld = None, True
 
-    @route(operations.PRACTITIONERS.name, reveals=Reveals.STAFF, people=authorization.allow_any_person)
+    @route(operations.PRACTITIONERS.name, reveals=DisclosureLevel.STAFF, people=authorization.allow_any_person)
     async def practitioners(
         self, member: Annotated[str, Query(max_length=32)] = "", before: Before = "", limit: Limit = LIST_LENGTH_MAX
     ) -> answers.PractitionerPage:
@@ -180,7 +180,7 @@ class PeopleRoutes:
 
     @route(
         "POST /v1/practitioners/find",
-        reveals=Reveals.STAFF,
+        reveals=DisclosureLevel.STAFF,
         people=authorization.allow_anyone_filtered,
         body=JSON.of(PhysicianSearch),
     )
@@ -207,12 +207,14 @@ class PeopleRoutes:
                 continue
             if context is None or await self._names.may_learn(context, did, who.member, is_picking_grantee=True):
                 found.append(
-                    answers.Physician(did=encode_did(did), name=name, member=current_member_name(who.member, state))
+                    answers.Physician(
+                        did=encode_did(did), name=name, member=latest_successor_or_self(who.member, state)
+                    )
                 )
         is_limit_reached = context is not None and self._names.is_limit_reached(context)
         return answers.Physicians(physicians=found, limit_reached=is_limit_reached)
 
-    @route(operations.PATIENTS.name, reveals=Reveals.CONSENTS, people=authorization.allow_person_in_path)
+    @route(operations.PATIENTS.name, reveals=DisclosureLevel.CONSENTS, people=authorization.allow_person_in_path)
     async def patients(self, did: PathDid, after: After = "", limit: Limit = LIST_LENGTH_MAX) -> answers.PatientPage:
         """The patients whose consents name a practitioner, a page at a time.
 
@@ -232,7 +234,7 @@ class PeopleRoutes:
             page.recent = await trio.to_thread.run_sync(list_recent_patients, self._ledger, raw, who)
         return page
 
-    @route(operations.REPRESENTED.name, reveals=Reveals.REGISTRATION, people=authorization.allow_person_in_path)
+    @route(operations.REPRESENTED.name, reveals=DisclosureLevel.REGISTRATION, people=authorization.allow_person_in_path)
     async def represented(
         self, did: PathDid, after: After = "", limit: Limit = LIST_LENGTH_MAX
     ) -> answers.RepresentedPage:
@@ -254,7 +256,11 @@ class PeopleRoutes:
             raise not_found_error("person", "identity.unknown")
         return speaker
 
-    @route(operations.LINKS.name, reveals=Reveals.REGISTRATION, people=authorization.allow_patient_or_read_delegates)
+    @route(
+        operations.LINKS.name,
+        reveals=DisclosureLevel.REGISTRATION,
+        people=authorization.allow_patient_or_read_delegates,
+    )
     async def links(self, patient: PatientDid) -> answers.PatientLinks:
         """A patient's encrypted links; ``other`` is the other DID, if the patient has told this member."""
         found = [
@@ -292,7 +298,7 @@ def list_patient_links(services: NodeServices, patient: bytes) -> Iterator[Decry
 _decode_appointment = msgspec.msgpack.Decoder(bytes).decode
 
 
-class GuardianAndClaimAttestRoutes:
+class GuardianAndChartClaimRoutes:
     """The route by which a member attests a guardian, or the claim of a chart, as the first of two."""
 
     def __init__(self, services: NodeServices) -> None:
@@ -301,7 +307,7 @@ class GuardianAndClaimAttestRoutes:
         self._custodian = services.custodian
         self._wall_ms = services.wall_ms
 
-    @route(operations.ATTEST.name, reveals=Reveals.NOTHING, body=PACKED)
+    @route(operations.ATTEST.name, reveals=DisclosureLevel.NOTHING, body=PACKED)
     async def attest(self, request: Request) -> MemberSignature:
         """Sign the appointment of a guardian, or the claim of an unclaimed chart, as the first of two members.
 
@@ -317,7 +323,7 @@ class GuardianAndClaimAttestRoutes:
             raise ProblemError(400, "bytes.malformed", str(error), hint=hint_for_code("bytes.malformed")) from None
         expired = expiry_refusal_code(call.body.not_after_s, self._wall_ms() // 1000)
         said, state = call.arguments, self._services.ledger.state
-        is_claim = isinstance(said, FinishRecovery) and is_unclaimed(state, said.patient)
+        is_claim = isinstance(said, FinishRecovery) and is_unclaimed_patient(state, said.patient)
         for is_wrong, code, field, detail in (
             (
                 not (is_claim or isinstance(said, AppointGuardian)),
@@ -377,7 +383,7 @@ class KeyRecoveryRoutes:
         self._ledger = services.ledger
         self._boxes = services.key_boxes
 
-    @route("GET /v1/recovery", reveals=Reveals.REGISTRATION, anybody=True)
+    @route("GET /v1/recovery", reveals=DisclosureLevel.REGISTRATION, anybody=True)
     async def recovery(self, patient: PatientDid, new_key: NewKey) -> answers.RecoveryProgress:
         """How many people have confirmed a patient's new key, and from when to when it can replace the lost one.
 
@@ -385,10 +391,10 @@ class KeyRecoveryRoutes:
         """
         about = parse_did_param(patient, "patient"), parse_did_param(new_key, "new_key")
         shown = show_recovery_progress(self._ledger.state, *about, self._ledger.head.header.time_ms)
-        shown.unclaimed = is_unclaimed(self._ledger.state, about[0])
+        shown.unclaimed = is_unclaimed_patient(self._ledger.state, about[0])
         return shown
 
-    @route("POST /v1/key-box", reveals=Reveals.REGISTRATION, anybody=True, body=BINARY)
+    @route("POST /v1/key-box", reveals=DisclosureLevel.REGISTRATION, anybody=True, body=BINARY)
     async def key_box(self, request: Request) -> SealedKey:
         """The wrapped key with a lookup id (``place``). The id is the body, so that it appears in no log."""
         place = await request.body()
@@ -406,7 +412,11 @@ class KeyBackupRoutes:
         """Use a node's key boxes."""
         self._boxes = services.key_boxes
 
-    @route("GET /v1/people/{did}/key-boxes", reveals=Reveals.REGISTRATION, people=authorization.allow_person_in_path)
+    @route(
+        "GET /v1/people/{did}/key-boxes",
+        reveals=DisclosureLevel.REGISTRATION,
+        people=authorization.allow_person_in_path,
+    )
     async def key_boxes(self, did: PatientInPath) -> answers.KeyBackups:
         """A patient's key boxes, and whether the other hospital has the same."""
         with _key_box_problems():
@@ -414,7 +424,7 @@ class KeyBackupRoutes:
 
     @route(
         "POST /v1/people/{did}/key-boxes",
-        reveals=Reveals.REGISTRATION,
+        reveals=DisclosureLevel.REGISTRATION,
         people=authorization.allow_person_in_path,
         body=PACKED,
     )
@@ -479,7 +489,11 @@ class StaffListRoutes:
         self._ledger = services.ledger
         self._member = services.custodian.member
 
-    @route(operations.STAFF.name, reveals=Reveals.STAFF, view=filtered_view_policy("member", is_own_by_default=True))
+    @route(
+        operations.STAFF.name,
+        reveals=DisclosureLevel.STAFF,
+        view=filtered_view_policy("member", is_own_by_default=True),
+    )
     async def staff(
         self, request: Request, member: Annotated[str, Query(max_length=32, description="whose list")] = ""
     ) -> answers.StaffNames:
@@ -496,7 +510,7 @@ class StaffListRoutes:
 
     @route(
         operations.CHANGE_STAFF.name,
-        reveals=Reveals.STAFF,
+        reveals=DisclosureLevel.STAFF,
         view=filtered_view_policy("member", is_own_by_default=True),
         body=JSON.of(StaffChange),
     )

@@ -24,10 +24,10 @@ from caretrace.keys.did import encode_did, parse_did
 from caretrace.operations.goods import Receive, Unpack
 from caretrace.protocol import gs1
 from caretrace.protocol.product_state import LOTS, SERIES
-from node.hospital.access_log.notices import ChartNoticeLogger
+from node.hospital.access_log.notices import PatientNoticeLogger
 from node.hospital.services import NodeServices
 from node.hospital.supply_chain.sending import Submission
-from node.hospital.supply_chain.serials import Unit, is_placeholder_serial
+from node.hospital.supply_chain.serials import LedgerUnitId, is_placeholder_serial
 from node.hospital.supply_chain.stock import Pack, PharmacistDispensingAction, SupplyChainError
 from node.hospital.supply_chain.verification import (
     PackVerificationFacts,
@@ -45,7 +45,7 @@ from node.ledger.views.rendering import format_time_s
 from node.servers.api import authorization
 from node.servers.api.product_operations import submit_operation
 from node.servers.api.responses import ProblemError, decode_json, hint_for_code, message_for_code, parse_did_param
-from node.servers.api.routes import JSON, Reveals, route
+from node.servers.api.routes import JSON, DisclosureLevel, route
 from node.servers.api.scanning import BarcodeReader, InQuery, PackFactCollector, Scanned, translate_supply_chain_errors
 
 log = logging.getLogger("caretrace.trade")
@@ -90,7 +90,7 @@ class DispensingRoutes:
         self._barcodes = BarcodeReader(services.ledger, services.trade)
         self._verdicts = PackFactCollector(services)
 
-    @route("GET /v1/counter/scan", reveals=Reveals.GOODS, people=authorization.allow_own_pharmacists)
+    @route("GET /v1/counter/scan", reveals=DisclosureLevel.GOODS, people=authorization.allow_own_pharmacists)
     async def scan(
         self, text: Scanned, sure: bool = True, handover: Annotated[str | None, Query(max_length=128)] = None
     ) -> CounterVerdict:
@@ -116,7 +116,7 @@ class DispensingRoutes:
             return Pack(named.gtin, named.serial, named.lot, named.expiry)
         series, _, rest = (named.handover or "").partition(".")
         try:
-            given = self._trade.handovers.current(Unit(bytes.fromhex(series), int(rest.partition(".")[0][:9])))
+            given = self._trade.handovers.current(LedgerUnitId(bytes.fromhex(series), int(rest.partition(".")[0][:9])))
         except ValueError:
             return None
         # After an undo, the same unit may stand for the pack of another patient.
@@ -150,7 +150,7 @@ class DispensingRoutes:
                 shown.unconfirmed, shown.may_undo = True, False
         return shown
 
-    @route("GET /v1/counter/custody", reveals=Reveals.GOODS, people=authorization.allow_own_pharmacists)
+    @route("GET /v1/counter/custody", reveals=DisclosureLevel.GOODS, people=authorization.allow_own_pharmacists)
     async def custody(self, gtin: InQuery, serial: InQuery | None = None, lot: InQuery | None = None) -> Custody:
         """The members that had a pack, or the packs of a lot without serial numbers, as far as this member knows."""
 
@@ -179,7 +179,7 @@ class DispensingRoutes:
 
     @route(
         "POST /v1/counter/give",
-        reveals=Reveals.GOODS,
+        reveals=DisclosureLevel.GOODS,
         people=authorization.allow_own_pharmacists,
         with_login="pages",
         body=JSON.of(CounterPack),
@@ -216,7 +216,7 @@ class DispensingRoutes:
 
     @route(
         "POST /v1/counter/undo",
-        reveals=Reveals.GOODS,
+        reveals=DisclosureLevel.GOODS,
         people=authorization.allow_own_pharmacists,
         with_login="pages",
         body=JSON.of(CounterPack),
@@ -282,14 +282,14 @@ class GoodsReceivingRoutes:
         """Use a node's components."""
         self._trade = services.trade
 
-    @route("GET /v1/counter/arrivals", reveals=Reveals.GOODS, people=authorization.allow_own_pharmacists)
+    @route("GET /v1/counter/arrivals", reveals=DisclosureLevel.GOODS, people=authorization.allow_own_pharmacists)
     async def arrivals(self) -> Arrivals:
         """The shipments that are on their way to this member, and its closed containers."""
         return await trio.to_thread.run_sync(self._trade.arrivals.listed)
 
     @route(
         "POST /v1/counter/receive",
-        reveals=Reveals.GOODS,
+        reveals=DisclosureLevel.GOODS,
         people=authorization.allow_own_pharmacists,
         with_login="pages",
         body=JSON.of(Receive),
@@ -304,7 +304,7 @@ class GoodsReceivingRoutes:
 
     @route(
         "POST /v1/counter/unpack",
-        reveals=Reveals.GOODS,
+        reveals=DisclosureLevel.GOODS,
         people=authorization.allow_own_pharmacists,
         with_login="pages",
         body=JSON.of(Unpack),
@@ -336,9 +336,9 @@ class PharmacyNoticeRoutes:
         """Use a node's components."""
         self._services = services
         self._trade = services.trade
-        self._access_log = ChartNoticeLogger(services.context, services.own_log, services.staff)
+        self._access_log = PatientNoticeLogger(services.context, services.own_log, services.staff)
 
-    @route("GET /v1/counter/notices", reveals=Reveals.GOODS, people=authorization.allow_own_pharmacists)
+    @route("GET /v1/counter/notices", reveals=DisclosureLevel.GOODS, people=authorization.allow_own_pharmacists)
     async def notices(self, request: Request) -> CounterNotices:
         """Recalls that concern this member's stock or patients, and packs that were dispensed but are not reported."""
         since_s = self._services.wall_ms() // 1000 - UNDO_DAYS * 86_400
@@ -376,7 +376,7 @@ class PharmacyNoticeRoutes:
 
     @route(
         "POST /v1/counter/tasks",
-        reveals=Reveals.GOODS,
+        reveals=DisclosureLevel.GOODS,
         people=authorization.allow_own_pharmacists,
         with_login="pages",
         body=JSON.of(TaskState),

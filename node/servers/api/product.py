@@ -63,7 +63,7 @@ from node.servers.api.responses import (
 from node.servers.api.routes import (
     JSON,
     OWN_DATA,
-    Reveals,
+    DisclosureLevel,
     route,
 )
 from node.servers.api.scanning import (
@@ -98,7 +98,7 @@ class ProductRoutes:
 
     @route(
         ACT.name,
-        reveals=Reveals.GOODS,
+        reveals=DisclosureLevel.GOODS,
         body=JSON.of(reduce(or_, FORMS.values())).up_to(ACT_BYTES_MAX),
         status=202,
     )
@@ -126,7 +126,7 @@ class ProductRoutes:
 
     @route(
         "GET /verify/gtin/{gtin}/lot/{lot:path}/ser/{serial:path}",
-        reveals=Reveals.GOODS,
+        reveals=DisclosureLevel.GOODS,
         people=authorization.allow_any_person,
     )
     async def verify(
@@ -144,7 +144,11 @@ class ProductRoutes:
             lot, serial = unquote(steps[5]), unquote(steps[7])
         return await self._verify(self._pack(gtin, serial, lot), request, proof=proof)
 
-    @route("GET /verify/gtin/{gtin}/ser/{serial:path}", reveals=Reveals.GOODS, people=authorization.allow_any_person)
+    @route(
+        "GET /verify/gtin/{gtin}/ser/{serial:path}",
+        reveals=DisclosureLevel.GOODS,
+        people=authorization.allow_any_person,
+    )
     async def verify_without_lot(
         self, request: Request, gtin: InPath, serial: InPath, proof: bool = True
     ) -> PackVerdict:
@@ -176,7 +180,7 @@ class ProductRoutes:
         self._add_responder(shown, query)
         return shown
 
-    @route(operations.LOT_VERDICT.name, reveals=Reveals.GOODS, people=authorization.allow_any_person)
+    @route(operations.LOT_VERDICT.name, reveals=DisclosureLevel.GOODS, people=authorization.allow_any_person)
     async def verify_lot(
         self, request: Request, gtin: InQuery, lot: InQuery, exp: InQuery | None = None, guessed: bool = False
     ) -> LotVerdict:
@@ -213,7 +217,7 @@ class ProductRoutes:
     def _add_responder(self, shown: Gs1Responder, query: QueryParams) -> None:
         shown.responder_gln, shown.corr_uuid = self._gln or UNSET, query.get("corrUUID", "")[:64] or UNSET
 
-    @route("GET /checkConnectivity", reveals=Reveals.GOODS, people=authorization.allow_any_person)
+    @route("GET /checkConnectivity", reveals=DisclosureLevel.GOODS, people=authorization.allow_any_person)
     async def check_connectivity(self, request: Request, gtin: InQuery) -> Gs1Responder:
         """Whether packs of this product can be verified here (GS1 Lightweight Messaging Standard)."""
         if not is_made_by_a_member(self._ledger.state, self._pack(gtin, "0", None).gtin):
@@ -222,7 +226,7 @@ class ProductRoutes:
         self._add_responder(shown, request.query_params)
         return shown
 
-    @route(operations.BARCODE.name, reveals=Reveals.GOODS, people=authorization.allow_any_person)
+    @route(operations.BARCODE.name, reveals=DisclosureLevel.GOODS, people=authorization.allow_any_person)
     async def barcode(self, text: Scanned) -> Barcode:
         """The content of a pack's barcode.
 
@@ -245,7 +249,7 @@ class ProductRoutes:
         except gs1.Gs1Error as error:
             raise ProblemError(400, error.code, str(error), field=error.field, hint=READ_AGAIN) from None
 
-    @route(operations.TRACE.name, reveals=Reveals.GOODS)
+    @route(operations.TRACE.name, reveals=DisclosureLevel.GOODS)
     async def trace(self, gtin: InQuery, serial: InQuery) -> PackHistory:
         """The history of a pack that this member holds or has dispensed, oldest first."""
 
@@ -255,17 +259,21 @@ class ProductRoutes:
 
         return PackHistory(gtin=gtin, serial=serial, history=await translate_supply_chain_errors(found()))
 
-    @route(operations.STOCK.name, reveals=Reveals.GOODS)
+    @route(operations.STOCK.name, reveals=DisclosureLevel.GOODS)
     async def stock(self) -> StockList:
         """The packs that this member holds, by lot, and its closed containers."""
         return await trio.to_thread.run_sync(self._trade.inventory.held)
 
-    @route(operations.CATALOG.name, reveals=Reveals.GOODS)
+    @route(operations.CATALOG.name, reveals=DisclosureLevel.GOODS)
     async def catalog(self) -> Catalog:
         """The names and strengths that this member has given to products."""
         return Catalog(products=await trio.to_thread.run_sync(self._trade.stock_store.products))
 
-    @route(operations.NAME_PRODUCTS.name, reveals=Reveals.GOODS, body=JSON.of(ProductTable).up_to(CATALOG_BYTES_MAX))
+    @route(
+        operations.NAME_PRODUCTS.name,
+        reveals=DisclosureLevel.GOODS,
+        body=JSON.of(ProductTable).up_to(CATALOG_BYTES_MAX),
+    )
     async def name_products(self, request: Request) -> CatalogChanges:
         """Store names and strengths of products, for the pharmacy's pages. Each replaces the one with its GTIN."""
         body, book = decode_json(await request.body(), ProductTable), self._trade.stock_store
@@ -283,21 +291,21 @@ class ProductRoutes:
 
         return await translate_supply_chain_errors(trio.to_thread.run_sync(store))
 
-    @route(operations.SHIPMENTS.name, reveals=Reveals.GOODS)
+    @route(operations.SHIPMENTS.name, reveals=DisclosureLevel.GOODS)
     async def shipments(self) -> Shipments:
         """Shipments from and to this member, with their terms, the newest first."""
         return Shipments(shipments=await trio.to_thread.run_sync(self._trade.inventory.shipments))
 
     @route(
         operations.RIGHTS.name,
-        reveals=Reveals.GOODS,
+        reveals=DisclosureLevel.GOODS,
         openapi={"operationId": "rights_v1_products_rights_get", "summary": "Rights"},
     )
     async def trade_rights(self) -> ProductRights:
         """The members that make products, with their company prefixes, and the regulators."""
         return show_prefix_owners_and_regulators(self._ledger.state)
 
-    @route(operations.LOT.name, reveals=Reveals.GOODS)
+    @route(operations.LOT.name, reveals=DisclosureLevel.GOODS)
     async def lot(self, gtin: InPath, lot: InPath) -> LotStatus:
         """One lot. The member that recalled it and the regulators also see how much of it each member has, or had."""
         pack = self._pack(gtin, "0", lot)
@@ -311,7 +319,7 @@ class ProductRoutes:
         shown.given_unusable = await trio.to_thread.run_sync(self._trade.inventory.given_unusable, name) or UNSET
         return shown
 
-    @route(operations.QUARANTINES.name, reveals=Reveals.GOODS)
+    @route(operations.QUARANTINES.name, reveals=DisclosureLevel.GOODS)
     async def quarantines(self, overdue: bool = False) -> QuarantineList:
         """Packs in quarantine without a decision. With ``overdue``, only those that have waited for more than a day.
 
@@ -320,7 +328,7 @@ class ProductRoutes:
         found = await trio.to_thread.run_sync(partial(self._trade.quarantines.waiting, overdue=overdue))
         return QuarantineList(quarantines=found, from_=self._ledger.history_from)
 
-    @route(operations.QUARANTINE.name, reveals=Reveals.GOODS)
+    @route(operations.QUARANTINE.name, reveals=DisclosureLevel.GOODS)
     async def quarantine(self, quarantine: InPath) -> QuarantinedPacks:
         """Packs in quarantine: the reason, the time, and the decision."""
         raw = parse_id_param(IdKind.QUARANTINE, quarantine, "quarantine")
@@ -348,13 +356,13 @@ class ImplantRoutes:
         self._services = services
         self._implants = services.trade.implants
 
-    @route(operations.IMPLANTS.name, reveals=Reveals.RECORDS, view=OWN_DATA)
+    @route(operations.IMPLANTS.name, reveals=DisclosureLevel.RECORDS, view=OWN_DATA)
     async def listed(self, patient: OptionalDid = None, recalled: bool = False) -> ImplantList:
         """The implants that this member follows. For a patient, it includes all DIDs that this member knows."""
         named = None if patient is None else parse_did_param(patient, "patient")
         return ImplantList(implants=await self._lines(named, recalled=recalled))
 
-    @route(operations.FOLLOW_IMPLANTS.name, reveals=Reveals.RECORDS, body=JSON.of(ImplantSource))
+    @route(operations.FOLLOW_IMPLANTS.name, reveals=DisclosureLevel.RECORDS, body=JSON.of(ImplantSource))
     async def follow(self, request: Request) -> ImplantList:
         """Fetch a patient's implants from the hospital that implanted them, so that this member sees recalls too.
 

@@ -28,7 +28,7 @@ from node.hospital.ehr.unserved import gaps_of_departed_members
 from node.hospital.member.batching import run_both, run_concurrently
 from node.hospital.records.conversion_status import ConversionStatus
 from node.hospital.records.delayed_release import DelayedReleaseError
-from node.hospital.records.record_search import FOUND_MAX, RecordSearchRequest, RelevanceRequest
+from node.hospital.records.record_search import FOUND_MAX, RecordRelevanceRequest, RecordSearchRequest
 from node.hospital.services import NodeServices, add_custodian_fields, find_creating_transaction
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
 from node.ledger.contracts.people import LINKS_MAX
@@ -39,12 +39,16 @@ from node.ledger.views.rendering import LIST_LENGTH_MAX, walk_linked_list
 from node.servers.api import authorization
 from node.servers.api.authorization import (
     RecordFilter,
-    caller_acts_for_patient,
     caller_did,
+    caller_may_read_for_patient,
     not_a_party_error,
     record_visibility_filter,
 )
-from node.servers.api.delegates import caller_if_records_hidden, hidden_from_delegate_error, is_record_hidden
+from node.servers.api.delegates import (
+    caller_as_restricted_delegate,
+    hidden_from_delegate_error,
+    is_record_hidden_from_delegate,
+)
 from node.servers.api.people import list_patient_links
 from node.servers.api.responses import (
     Limit,
@@ -58,7 +62,7 @@ from node.servers.api.responses import (
     parse_did_param,
     parse_id_param,
 )
-from node.servers.api.routes import PACKED, Reveals, route
+from node.servers.api.routes import PACKED, DisclosureLevel, route
 
 # --- Lists of records, and releases -----------------------------------------------------------------------------------
 
@@ -86,7 +90,7 @@ class RecordRoutes:
         self._services = services
         self._ledger = services.ledger
 
-    @route(operations.LIST_RECORDS.name, reveals=Reveals.RECORDS, people=authorization.allow_chart_readers)
+    @route(operations.LIST_RECORDS.name, reveals=DisclosureLevel.RECORDS, people=authorization.allow_chart_readers)
     async def records(
         self,
         request: Request,
@@ -108,7 +112,7 @@ class RecordRoutes:
         Only a record's newest version names more than 64 ``versions``.
         """
         did = parse_did_param(patient, "patient")
-        is_own = caller_acts_for_patient(request, did)
+        is_own = caller_may_read_for_patient(request, did)
         is_for_patient = is_own or self._has_pass(request, did, signed_pass)
         others = [link.other for link in list_patient_links(self._services, did) if link.other] if linked else []
         patients = list(dict.fromkeys([did, *others]))
@@ -126,7 +130,7 @@ class RecordRoutes:
         found.ehr_copies = [copy for each in charts for copy in each.ehr_copies] or UNSET
         await add_custodian_fields(self._services, found.records)
         if not overview:
-            found.withheld = bool(await caller_if_records_hidden(request, self._services, did)) or UNSET
+            found.withheld = bool(await caller_as_restricted_delegate(request, self._services, did)) or UNSET
             return found
         shown = await _show_overview(self._services, did, reader, found.records, overview, conversions)
         shown.newest = found.records[0].record if found.records else UNSET
@@ -163,7 +167,7 @@ class RecordRoutes:
         logs, member = self._services.patient_logs, self._services.custodian.member
         return bool(signed_pass) and caller_did(request) is None and logs.patient_of(signed_pass, member) == patient
 
-    @route(operations.RECORD.name, reveals=Reveals.RECORDS, people=authorization.allow_record_readers)
+    @route(operations.RECORD.name, reveals=DisclosureLevel.RECORDS, people=authorization.allow_record_readers)
     async def record(self, request: Request, record: TypedId) -> Record | Refusal:
         """The ledger's data about a record; practitioners only get it if this member would let them read the record."""
         raw = parse_id_param(IdKind.RECORD, record, "record")
@@ -175,13 +179,18 @@ class RecordRoutes:
         select_visible = record_visibility_filter(request, parse_did_param(shown.patient, "patient"), self._services)
         if not await select_visible([raw]):
             raise not_a_party_error()
-        if await is_record_hidden(request, self._services, raw):
+        if await is_record_hidden_from_delegate(request, self._services, raw):
             raise hidden_from_delegate_error()
         await add_custodian_fields(self._services, [shown])
         shown.transaction = await find_creating_transaction(self._services, raw, shown.height)
         return shown
 
-    @route(operations.RELEASE_RECORD.name, reveals=Reveals.NOTHING, people=authorization.allow_signed_body, body=PACKED)
+    @route(
+        operations.RELEASE_RECORD.name,
+        reveals=DisclosureLevel.NOTHING,
+        people=authorization.allow_signed_body,
+        body=PACKED,
+    )
     async def release(self, record: RecordId, request: Request) -> RecordRelease:
         """Let a patient read a delayed record. The body is a MessagePack array with a clinician's key and signature."""
         try:
@@ -205,8 +214,12 @@ def _seen_by(request: Request, services: NodeServices, patient: bytes) -> Record
     async def select_seen(records: Sequence[bytes]) -> Sequence[bytes]:
         visible = await select_visible(records)
         for chart in {patient, require_record(services.ledger.state, visible[0]).patient} if visible else ():
-            if await caller_if_records_hidden(request, services, chart):
-                return [each for each in visible if not await is_record_hidden(request, services, each, patient)]
+            if await caller_as_restricted_delegate(request, services, chart):
+                return [
+                    each
+                    for each in visible
+                    if not await is_record_hidden_from_delegate(request, services, each, patient)
+                ]
         return visible
 
     return select_seen
@@ -367,7 +380,7 @@ async def _relevances(
     found = dict[str, Relevance]()
 
     async def ask(records: tuple[bytes, ...]) -> None:
-        request = RelevanceRequest(patient, reader, services.ledger.head.header.height, records)
+        request = RecordRelevanceRequest(patient, reader, services.ledger.head.header.height, records)
         relevances = await services.catalogue.relevances(request)
         found.update({IdKind.RECORD.id(raw): each for raw, each in relevances.items()})
 

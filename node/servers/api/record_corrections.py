@@ -12,10 +12,10 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import decode_transaction
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import MEMBERS
-from node.ledger.views.record import list_corrections, show_correction
+from node.ledger.views.record import list_requested_corrections, show_newest_correction_request
 from node.ledger.views.rendering import PAGE_LENGTH_MAX
 from node.servers.api import authorization
-from node.servers.api.delegates import hidden_from_delegate_error, is_record_hidden
+from node.servers.api.delegates import hidden_from_delegate_error, is_record_hidden_from_delegate
 from node.servers.api.responses import (
     BeforeNumber,
     QueryDid,
@@ -25,7 +25,7 @@ from node.servers.api.responses import (
     parse_did_param,
     parse_id_param,
 )
-from node.servers.api.routes import Reveals, route
+from node.servers.api.routes import DisclosureLevel, route
 from storage.database import HistoryIncompleteError
 
 Open = Annotated[bool, Query(alias="open", description="only those without an answer")]
@@ -40,7 +40,11 @@ class CorrectionRoutes:
         self._ledger = services.ledger
         self._custodian = services.custodian
 
-    @route(operations.CORRECTIONS.name, reveals=Reveals.RECORDS, people=authorization.allow_patient_or_read_delegates)
+    @route(
+        operations.CORRECTIONS.name,
+        reveals=DisclosureLevel.RECORDS,
+        people=authorization.allow_patient_or_read_delegates,
+    )
     async def corrections(
         self,
         request: Request,
@@ -55,21 +59,21 @@ class CorrectionRoutes:
         """
         state = self._ledger.state
         subject = parse_did_param(patient, "patient") if patient else self._organisation(self._custodian.member)
-        listed, following = list_corrections(state, subject, before=before, limit=limit, is_open=is_open)
+        listed, following = list_requested_corrections(state, subject, before=before, limit=limit, is_open=is_open)
         listed = [
             each
             for each in listed
-            if not await is_record_hidden(request, self._services, IdKind.RECORD.parse(each.record))
+            if not await is_record_hidden_from_delegate(request, self._services, IdKind.RECORD.parse(each.record))
         ]
         return CorrectionPage(corrections=[self._with_reasons(each) for each in listed], next=following)
 
-    @route(operations.CORRECTION.name, reveals=Reveals.RECORDS, people=authorization.allow_patient_of_record)
+    @route(operations.CORRECTION.name, reveals=DisclosureLevel.RECORDS, people=authorization.allow_patient_of_record)
     async def correction(self, request: Request, record: RecordId) -> Correction:
         """What a patient wants corrected in a record, and what the hospital has answered."""
         raw = parse_id_param(IdKind.RECORD, record, "record")
-        if await is_record_hidden(request, self._services, raw):
+        if await is_record_hidden_from_delegate(request, self._services, raw):
             raise hidden_from_delegate_error()
-        shown = show_correction(self._ledger.state, raw)
+        shown = show_newest_correction_request(self._ledger.state, raw)
         if shown is None:
             raise not_found_error("request for a correction", "correction.not_found")
         return self._with_reasons(shown)

@@ -17,11 +17,15 @@ from node.hospital.member.threads import in_thread
 from node.hospital.records.conversion import RecordConverter
 from node.hospital.records.copies import RecordCopyError
 from node.hospital.services import NodeServices
-from node.ledger.contracts.entries import PEOPLE, RECORDS, current_member_name
-from node.ledger.views.record import list_erasures, show_erasure
+from node.ledger.contracts.entries import PEOPLE, RECORDS, latest_successor_or_self
+from node.ledger.views.record import list_outstanding_erasures, show_erasure
 from node.ledger.views.trail import audit_trail, show_member_removal
 from node.servers.api import authorization
-from node.servers.api.delegates import caller_if_excluded_delegate, hidden_from_delegate_error, is_record_hidden
+from node.servers.api.delegates import (
+    caller_if_restricted_delegate,
+    hidden_from_delegate_error,
+    is_record_hidden_from_delegate,
+)
 from node.servers.api.responses import (
     ProblemError,
     RecordId,
@@ -30,7 +34,7 @@ from node.servers.api.responses import (
     parse_did_param,
     parse_id_param,
 )
-from node.servers.api.routes import PACKED, Reveals, route
+from node.servers.api.routes import PACKED, DisclosureLevel, route
 from node.servers.api.trail import add_actor_names, yield_periodically
 
 log = logging.getLogger("caretrace.custody")
@@ -53,7 +57,12 @@ class CopyAndErasureRoutes:
         self._member = services.custodian.member
         self._copies = services.copies
 
-    @route(operations.FORGET_RECORD.name, reveals=Reveals.NOTHING, people=authorization.allow_signed_body, body=PACKED)
+    @route(
+        operations.FORGET_RECORD.name,
+        reveals=DisclosureLevel.NOTHING,
+        people=authorization.allow_signed_body,
+        body=PACKED,
+    )
     async def forget(self, record: RecordId, request: Request) -> ForgottenRecord:
         """Remove the digests by which this member recognises an erased version. An import can then add it again.
 
@@ -69,7 +78,7 @@ class CopyAndErasureRoutes:
             verify_signature(patient.signing_key, forget_preimage(self._services.custodian.chain_id, raw), signature)
         except (msgspec.DecodeError, SignatureError):
             raise ProblemError(403, "http.not_yours", "the patient has not signed this request") from None
-        if (custodian := current_member_name(entry.custodian, self._ledger.state)) != self._member:
+        if (custodian := latest_successor_or_self(entry.custodian, self._ledger.state)) != self._member:
             detail = f"only {custodian} has digests of this record; send the request to its node"
             raise ProblemError(409, "access.not_custodian", detail)
         if not known.is_erased(raw):
@@ -80,7 +89,7 @@ class CopyAndErasureRoutes:
         log.info("removed the digests of record %s at its patient's request", raw.hex())
         return ForgottenRecord(record=record, forgotten=True)
 
-    @route(operations.COPY_RECORD.name, reveals=Reveals.NOTHING)
+    @route(operations.COPY_RECORD.name, reveals=DisclosureLevel.NOTHING)
     async def copy(self, record: RecordId, anew: Anew = False) -> CopyProgress:
         """Continue to fetch a copy for this node's member. With ``anew``, replace a damaged copy.
 
@@ -96,26 +105,26 @@ class CopyAndErasureRoutes:
             raise ProblemError(status, error.code, str(error), hint=hint_for_code(error.code)) from None
         return CopyProgress(record=record, member=self._member, bytes=size_bytes, fetched=come_bytes)
 
-    @route(operations.ERASURES.name, reveals=Reveals.RECORDS)
+    @route(operations.ERASURES.name, reveals=DisclosureLevel.RECORDS)
     async def erasures(self, first: From = 0) -> ErasurePage:
         """The records that this node's member still has to erase.
 
         It includes those that a law makes it keep for a time.
         """
-        found = list_erasures(self._ledger.state, self._member, first, ERASURES_PER_PAGE_MAX)
+        found = list_outstanding_erasures(self._ledger.state, self._member, first, ERASURES_PER_PAGE_MAX)
         following = first + ERASURES_PER_PAGE_MAX if len(found) == ERASURES_PER_PAGE_MAX else None
         return ErasurePage(erasures=found, next=following, height=self._ledger.head.header.height)
 
-    @route(operations.ERASURE.name, reveals=Reveals.RECORDS, people=authorization.allow_patient_of_record)
+    @route(operations.ERASURE.name, reveals=DisclosureLevel.RECORDS, people=authorization.allow_patient_of_record)
     async def erasure(self, request: Request, record: RecordId) -> Erasure:
         """Each holder's answer to an erasure, the missing answers, and the people who had read the record."""
         raw = parse_id_param(IdKind.RECORD, record, "record")
         shown = show_erasure(self._ledger.state, raw)
         if shown is None:
             raise not_found_error("record", "record.not_found")
-        if await is_record_hidden(request, self._services, raw):
+        if await is_record_hidden_from_delegate(request, self._services, raw):
             raise hidden_from_delegate_error()
-        is_excluded = caller_if_excluded_delegate(request, self._services, parse_did_param(shown.patient, "patient"))
+        is_excluded = caller_if_restricted_delegate(request, self._services, parse_did_param(shown.patient, "patient"))
         height, readers = self._ledger.head.header.height, []
         for holder in shown.holders:
             is_gone = holder.member in shown.never_answered

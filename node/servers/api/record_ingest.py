@@ -25,10 +25,10 @@ from node.hospital.member.custodian import wait_for_outcome
 from node.hospital.member.threads import in_thread
 from node.hospital.records.ingest import IngestService, log_reclassification
 from node.hospital.records.ingest_planner import (
-    DeliveredContent,
     IngestEntryError,
     IngestError,
     IngestErrorKind,
+    IngestItem,
     pair_resources_with_records,
 )
 from node.hospital.records.ingest_request import IMPORT, IngestEntry, IngestOptions, IngestResult
@@ -57,7 +57,7 @@ from node.servers.api.responses import (
     parse_id_param,
     patient_cache_stamp,
 )
-from node.servers.api.routes import BINARY, ONE_RECORD, OWN_DATA, PACKED, Reveals, SmartScopes, route
+from node.servers.api.routes import BINARY, ONE_RECORD, OWN_DATA, PACKED, DisclosureLevel, SmartScopes, route
 
 T = TypeVar("T")
 
@@ -121,7 +121,7 @@ class IngestRoutes:
 
     @route(
         operations.FILE_RECORDS.name,
-        reveals=Reveals.RECORDS,
+        reveals=DisclosureLevel.RECORDS,
         programs=SmartScopes("cu", "record"),
         view=OWN_DATA,
         body=BINARY.up_to(ONE_RECORD),
@@ -225,7 +225,7 @@ class IngestRoutes:
 
     @route(
         operations.PAIR_RECORDS.name,
-        reveals=Reveals.RECORDS,
+        reveals=DisclosureLevel.RECORDS,
         programs=SmartScopes("cu", "record"),
         body=PACKED.up_to(PAIRINGS_BYTES_MAX),
     )
@@ -300,7 +300,7 @@ def _entry(request: Request, stated: RecordUpload, about: RecordMetadata, system
     if (stated.put == "identifier") != bool(stated.target):
         raise ProblemError(400, "request.invalid", "put=identifier and target require each other", field="target")
     how = DeliveryOptions(put=stated.put, target=stated.target, record=stated.record, is_new=stated.new)
-    delivery = DeliveredContent(
+    delivery = IngestItem(
         content=stated.content,
         resource=None,
         facts=NO_IDENTITY_KEYS,
@@ -335,7 +335,7 @@ def _system(request: Request, stated: str) -> str:
 
 def _loosened(request: Request, about: RecordMetadata, not_about: tuple[str, ...]) -> RecordMetadata:
     """Let a person's correction remove labels, and replace categories and days. A service client can only add."""
-    require_detectable_sensitivities(not_about)
+    require_known_sensitive_topics(not_about)
     if not_about:
         _require_person(request, "not_about")
     stated = {"category": about.categories, "date": about.days != UNDATED}
@@ -369,7 +369,7 @@ async def _read_msgpack(request: Request, kind: type[T], bytes_max: int) -> T:
         raise ProblemError(400, "bytes.malformed", str(error), hint=hint_for_code("bytes.malformed")) from None
 
 
-def require_detectable_sensitivities(names: Sequence[str]) -> None:
+def require_known_sensitive_topics(names: Sequence[str]) -> None:
     """Check that a record's text can suggest these topics.
 
     Raises:

@@ -44,7 +44,7 @@ from node.servers.api.record_ingest import (
     By,
     NotAbout,
     ingest_response,
-    require_detectable_sensitivities,
+    require_known_sensitive_topics,
     translate_ingest_errors,
 )
 from node.servers.api.responses import (
@@ -56,7 +56,7 @@ from node.servers.api.responses import (
     parse_did_param,
     parse_id_param,
 )
-from node.servers.api.routes import Reveals, route
+from node.servers.api.routes import DisclosureLevel, route
 
 # --- Misfiled records -------------------------------------------------------------------------------------------------
 # Their classification does not match their content. The operator lists them, and corrects them one by one.
@@ -80,7 +80,7 @@ class ClassificationReviewRoutes:
         self._services = services
         self._ingest_components = IngestService(services.filing)
 
-    @route(operations.MISFILED_RECORDS.name, reveals=Reveals.RECORDS)
+    @route(operations.MISFILED_RECORDS.name, reveals=DisclosureLevel.RECORDS)
     async def list_records(self, after: After = "", unstated: Unstated = ()) -> MisfiledPage:
         """The next records of this member that are misclassified, entered in error, or about another patient.
 
@@ -117,20 +117,20 @@ class ClassificationReviewRoutes:
             next=following,
         )
 
-    @route(operations.REFILE.name, reveals=Reveals.RECORDS, status=202, other_statuses=[200])
+    @route(operations.REFILE.name, reveals=DisclosureLevel.RECORDS, status=202, other_statuses=[200])
     async def refile(
         self, record: RecordId, unstated: Unstated = (), not_about: NotAbout = (), by: By = ""
     ) -> JsonResponse[FiledRecord]:
         """Replace a record by one with the same content and the right classification, unless it is already right."""
         _require_categories(unstated)
-        require_detectable_sensitivities(not_about)
+        require_known_sensitive_topics(not_about)
         raw = parse_id_param(IdKind.RECORD, record, "record")
         if RECORDS.get(self._services.ledger.state, raw) is None:
             raise not_found_error("record", "record.not_found")
         with translate_ingest_errors():
             return ingest_response(await self._ingest_components.reclassify(raw, unstated, not_about, by))
 
-    @route(operations.CONVERT.name, reveals=Reveals.RECORDS)
+    @route(operations.CONVERT.name, reveals=DisclosureLevel.RECORDS)
     async def convert(self, record: RecordId, again: Again = False) -> RecordConversion:
         """Derive FHIR records from a C-CDA document or an HL7 v2 message, and wait for their commits.
 
@@ -214,13 +214,13 @@ class RecordMixupRoutes:
         """Use a node's components."""
         self._review = IngestMistakeReviewer(services.filing)
 
-    @route(operations.MIXED_UP_RECORDS.name, reveals=Reveals.RECORDS)
+    @route(operations.MIXED_UP_RECORDS.name, reveals=DisclosureLevel.RECORDS)
     async def list_records(self, patient: PatientDid) -> MixedUpRecords:
         """A patient's records that are duplicated, merged or wrongly replaced, or lack labels or their medicine."""
         found = await self._review.find(parse_did_param(patient, "patient"))
         return MixedUpRecords(records=[_show_mixup(each, is_corrected=False) for each in found])
 
-    @route(operations.REPAIR_MIXUPS.name, reveals=Reveals.RECORDS)
+    @route(operations.REPAIR_MIXUPS.name, reveals=DisclosureLevel.RECORDS)
     async def correct(self, patient: PatientDid, join: Join = (), split: Split = (), by: By = "") -> MixedUpRecords:
         """Correct those that are ``sure``, and those in ``join`` and ``split``. This waits for the commits."""
         did = parse_did_param(patient, "patient")

@@ -42,7 +42,7 @@ class RouteDeclarationError(Exception):
     """A route lacks its declaration, or has one that is not safe. The program must not start."""
 
 
-class Reveals(Enum):
+class DisclosureLevel(Enum):
     """The most that a route's response reveals. ``noted_as`` names patient data in the patient's access history."""
 
     NOTHING = "only whether the request was carried out", ""
@@ -110,7 +110,7 @@ class SmartScopes:
 
 
 @dataclass(frozen=True, slots=True)
-class ViewPolicy:
+class MemberFilterPolicy:
     """How a route limits a member's staff and service clients to what concerns that member. See the values below."""
 
     kind: Literal["concerned", "own files", "whole ledger", "filtered"]
@@ -118,17 +118,17 @@ class ViewPolicy:
     is_own_by_default: bool = False
 
 
-CONCERNED = ViewPolicy("concerned")
+CONCERNED = MemberFilterPolicy("concerned")
 """The middleware refuses the request unless each person and object in its parameters concerns the member."""
-OWN_DATA = ViewPolicy("own files")
+OWN_DATA = MemberFilterPolicy("own files")
 """The response comes from the member's own data, so it may be about a patient of any hospital."""
-WHOLE_LEDGER = ViewPolicy("whole ledger")
+WHOLE_LEDGER = MemberFilterPolicy("whole ledger")
 """The response can be about anybody, so the middleware refuses staff and service clients."""
 
 
-def filtered_view_policy(*subject: str, is_own_by_default: bool = False) -> ViewPolicy:
+def filtered_view_policy(*subject: str, is_own_by_default: bool = False) -> MemberFilterPolicy:
     """The route omits what ``authorization.viewer_of`` may not see, unless the ``subject`` parameters are its own."""
-    return ViewPolicy("filtered", subject, is_own_by_default)
+    return MemberFilterPolicy("filtered", subject, is_own_by_default)
 
 
 @dataclass(frozen=True, eq=False, kw_only=True)
@@ -152,7 +152,7 @@ class Route:
     """
 
     name: str = field(kw_only=False)
-    reveals: Reveals
+    reveals: DisclosureLevel
     anybody: bool = False
     people: "AuthorizationRule | None" = None
     with_login: Literal["", "any app", "pages"] = ""
@@ -162,7 +162,7 @@ class Route:
     tokens: bool = False
     certified: bool = False
     fresh: str = ""
-    view: ViewPolicy = CONCERNED
+    view: MemberFilterPolicy = CONCERNED
     body: BodySpec = OPTIONAL
     status: int = 200
     other_statuses: Sequence[int] = ()
@@ -170,7 +170,9 @@ class Route:
 
     def __post_init__(self) -> None:
         """Refuse a declaration that would release a record without an entry in its patient's trail."""
-        if self.reveals is Reveals.CONTENT and (self.anybody or self.programs or self.offices or self.certified):
+        if self.reveals is DisclosureLevel.CONTENT and (
+            self.anybody or self.programs or self.offices or self.certified
+        ):
             raise RouteDeclarationError(f"{self.name}: only people may get the content of records")
 
     @property

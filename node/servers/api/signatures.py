@@ -30,7 +30,7 @@ from caretrace.protocol.declaring import StateReader
 from node.ledger.contracts.entries import (
     Practitioner,
 )
-from node.ledger.contracts.signers import enrolment_refusal_code, is_unclaimed, load_key_owner
+from node.ledger.contracts.signers import enrolment_refusal_code, is_unclaimed_patient, load_key_owner
 from node.servers.api.authorization import Caller
 from node.servers.api.responses import RETRY_AFTER_S, ProblemError, hint_for_code
 
@@ -91,7 +91,7 @@ class _SignedParts:
     headers: Headers
 
 
-class SignedRequest(NamedTuple):
+class SignatureVerifiedRequest(NamedTuple):
     """A request whose signature verifies. Its body is not checked yet."""
 
     parts: _SignedParts
@@ -132,7 +132,7 @@ class RequestSignatureVerifier:
         self._verifier = _Verifier(signature_algorithm=algorithms.ED25519, key_resolver=_Keys())
         self._seen: dict[tuple[str, str], int] = {}
 
-    def verify(self, scope: Scope) -> SignedRequest:
+    def verify(self, scope: Scope) -> SignatureVerifiedRequest:
         """Verify the signature of a request's head."""
         query = scope["query_string"].decode("latin-1")
         target = scope["raw_path"].decode("latin-1") + (f"?{query}" if query else "")
@@ -153,9 +153,9 @@ class RequestSignatureVerifier:
             )
         except HTTPMessageSignaturesException as error:
             raise self._invalid(error) from None
-        return SignedRequest(signed_parts, result)
+        return SignatureVerifiedRequest(signed_parts, result)
 
-    def require_valid(self, signed: SignedRequest, caller: Caller) -> None:
+    def require_valid(self, signed: SignatureVerifiedRequest, caller: Caller) -> None:
         """Check that the caller's enrolment is valid, and that the request is not a replay.
 
         Attack: somebody fills the memory with nonces, signed with new keys. So this comes after ``caller``.
@@ -177,7 +177,7 @@ class RequestSignatureVerifier:
             raise SignatureProblemError("signature.repeated", "this request was already sent")
         self._seen[name] = now_ms
 
-    def check_body(self, signed: SignedRequest, body: bytes) -> None:
+    def check_body(self, signed: SignatureVerifiedRequest, body: bytes) -> None:
         """Check that the signature covers this body."""
         try:
             self._verifier.verify_body(signed.parts, [signed.result], body)
@@ -188,13 +188,13 @@ class RequestSignatureVerifier:
         detail = f"{str(error)[:200] or 'the signature is invalid'}; this node expects requests signed for {self._url}"
         return SignatureProblemError("signature.invalid", detail, hint=_HOW)
 
-    def caller(self, signed: SignedRequest) -> Caller:
+    def caller(self, signed: SignatureVerifiedRequest) -> Caller:
         """Return the person whose current key has signed a request."""
         key = parse_did(str(signed.result.parameters["keyid"]))
         spoken = load_key_owner(self._state(), key)
         if spoken is None or spoken[1].signing_key != key:
             detail = "nobody is registered under this key" if spoken is None else "this key has been replaced"
             raise SignatureProblemError("signature.unknown_key", detail)
-        if is_unclaimed(self._state(), spoken[0]):
+        if is_unclaimed_patient(self._state(), spoken[0]):
             raise ProblemError(403, "identity.unclaimed", "the key of an unclaimed chart cannot sign requests")
         return Caller(*spoken)

@@ -15,12 +15,12 @@ from caretrace.keys.did import DidError, encode_did, parse_did
 from node.hospital.access_log.anomaly_rules import OFFICER as OFFICERS_PATH
 from node.hospital.access_log.entries import LIST, OFFICES_SOURCE, Access, Line
 from node.hospital.access_log.ingest import sanitise_text
-from node.hospital.access_log.officer import AccessReviewLog, OfficerIdentity, OfficerQueryDetails
+from node.hospital.access_log.officer import AccessReviewLog, OfficerQueryDetails, PrivacyOfficerIdentity
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import Patient
 from node.ledger.contracts.signers import load_key_owner
-from node.servers.api.routes import OFFICER, Reveals, Route
+from node.servers.api.routes import OFFICER, DisclosureLevel, Route
 
 SAME_ACCESS_MS = 10 * 60_000
 """Pages repeat their requests. The same access is logged once in this time."""
@@ -32,13 +32,13 @@ class StaffRoleUser(NamedTuple):
     """A user with a staff role. On the operator's socket, they only state their name."""
 
     staff_role: str
-    person: OfficerIdentity
+    person: PrivacyOfficerIdentity
 
 
-def calling_officer(request: Request, stated_name: str) -> OfficerIdentity:
+def calling_officer(request: Request, stated_name: str) -> PrivacyOfficerIdentity:
     """Return the calling officer. On the operator's socket that is ``stated_name``, whose accesses are logged too."""
     name = sanitise_text(stated_name) or "operator"
-    stated = StaffRoleUser(OFFICER, OfficerIdentity(name, name, logged_in=False))
+    stated = StaffRoleUser(OFFICER, PrivacyOfficerIdentity(name, name, logged_in=False))
     request.scope.setdefault("who", {"user": name})
     user: StaffRoleUser = request.scope.setdefault("office", stated)
     return user.person
@@ -73,7 +73,7 @@ class StaffAccessLogger:
         log, person, noted = self._services.own_log, user.person, self._noted
         chosen = self._patients(dict(parameters))
         shown = chosen | self._patients(_decoded(response_body))
-        if len(shown) == 1 and route.reveals is Reveals.IDENTITY:
+        if len(shown) == 1 and route.reveals is DisclosureLevel.IDENTITY:
             chosen = shown
         whats = {each: route.reveals.noted_as if each in chosen else LIST for each in shown}
         new = {each: what for each, what in whats.items() if (user, each, what) not in noted}
@@ -120,7 +120,7 @@ def _ids_in(value: object, field: str = "") -> Iterator[str]:
         yield from [value] if field in _NUMBER_FIELDS and "|" in value else _DID.findall(value)
 
 
-def _line(person: OfficerIdentity, what: str, now_ms: int) -> Line:
+def _line(person: PrivacyOfficerIdentity, what: str, now_ms: int) -> Line:
     return Line(
         time_ms=now_ms,
         who=sanitise_text(person.id),

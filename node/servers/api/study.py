@@ -37,7 +37,7 @@ from node.hospital.research.export_participants import participating_hospitals
 from node.hospital.research.exports import ExportRequest
 from node.hospital.research.study import EncryptedParticipantLists, load_research_profile
 from node.hospital.services import NodeServices
-from node.ledger.contracts.entries import PEOPLE, STUDIES, Patient, StudyEntry, current_member_name
+from node.ledger.contracts.entries import PEOPLE, STUDIES, Patient, StudyEntry, latest_successor_or_self
 from node.ledger.contracts.study import (
     count_encrypted_rules_by_member,
     hospital_of,
@@ -51,9 +51,9 @@ from node.ledger.views.study import (
     list_anonymous_participant_results,
     list_ethics_boards,
     list_studies,
+    show_latest_returned_result,
     show_participation,
     show_research_of,
-    show_results,
     show_study,
 )
 from node.servers.api import authorization
@@ -73,7 +73,7 @@ from node.servers.api.responses import (
 )
 from node.servers.api.routes import (
     JSON,
-    Reveals,
+    DisclosureLevel,
     route,
 )
 
@@ -108,7 +108,7 @@ class StudyRoutes:
     def _time_s(self) -> int:
         return self._ledger.head.header.time_ms // 1000
 
-    @route(operations.STUDIES.name, reveals=Reveals.NETWORK, people=authorization.allow_any_person)
+    @route(operations.STUDIES.name, reveals=DisclosureLevel.NETWORK, people=authorization.allow_any_person)
     async def studies(
         self,
         before: Annotated[str, Query(max_length=64, description="list the studies older than this one")] = "",
@@ -128,7 +128,7 @@ class StudyRoutes:
         shown.contact, shown.hospital = texts["contact"] or staff.contact or None, staff.hospital or None
         return shown
 
-    @route(operations.DESCRIBE_STUDY.name, reveals=Reveals.NOTHING, body=JSON.of(StudyDescription))
+    @route(operations.DESCRIBE_STUDY.name, reveals=DisclosureLevel.NOTHING, body=JSON.of(StudyDescription))
     async def describe(self, study: TypedId, request: Request) -> Study:
         """Tell participants about a study that this member leads: `title`, `summary`, `contact`; empty removes one."""
         given = msgspec.structs.asdict(decode_json(await request.body(), StudyDescription))
@@ -145,14 +145,18 @@ class StudyRoutes:
             raise not_found_error("study", "study.not_found")
         return raw
 
-    @route(operations.STUDY.name, reveals=Reveals.NETWORK, people=authorization.allow_any_person)
+    @route(operations.STUDY.name, reveals=DisclosureLevel.NETWORK, people=authorization.allow_any_person)
     async def study(self, study: TypedId) -> Study:
         """The newest version of a study, its description, and the progress of its enrolment."""
         shown = show_study(self._ledger.state, self._known(study), self._time_s, self._count_min)
         assert shown is not None, "it is known"
         return self._described(shown)
 
-    @route(operations.PARTICIPATION.name, reveals=Reveals.RESEARCH, people=authorization.allow_patient_in_path)
+    @route(
+        operations.PARTICIPATION.name,
+        reveals=DisclosureLevel.RESEARCH,
+        people=authorization.allow_path_patient_or_delegates,
+    )
     async def participant(self, request: Request, study: TypedId, did: PathDid) -> Participation:
         """A patient's current or past part in a study, and the reasons."""
         state, raw, patient = self._ledger.state, self._known(study), parse_did_param(did, "did")
@@ -164,12 +168,14 @@ class StudyRoutes:
         if profile is not None and not (shown and shown.takes_part):
             filed = next(each for each in profile.studies if each.study == raw)
             if profile.rule is not None and (encrypted := self._view(profile).show_participation(filed)):
-                shown, encrypted.results = encrypted, show_results(state, raw, patient)
+                shown, encrypted.results = encrypted, show_latest_returned_result(state, raw, patient)
         if shown is None:
             raise not_found_error("participant", "study.not_participant")
         return shown
 
-    @route(operations.RESEARCH.name, reveals=Reveals.RESEARCH, people=authorization.allow_patient_in_path)
+    @route(
+        operations.RESEARCH.name, reveals=DisclosureLevel.RESEARCH, people=authorization.allow_path_patient_or_delegates
+    )
     async def research(self, request: Request, did: PathDid) -> PatientResearch:
         """A patient's research rule, and their open studies. Only the patient's hospital decrypts an encrypted rule."""
         state, patient = self._ledger.state, parse_did_param(did, "did")
@@ -179,13 +185,19 @@ class StudyRoutes:
             return show_research_of(state, patient, self._time_s)
         shown = self._view(profile).show()
         for part in shown.studies:
-            part.results = show_results(state, parse_id_param(IdKind.STUDY, part.study, "study"), patient)
+            part.results = show_latest_returned_result(
+                state, parse_id_param(IdKind.STUDY, part.study, "study"), patient
+            )
         return shown
 
     def _view(self, profile: PatientResearchProfile) -> ResearchProfileView:
         return ResearchProfileView(profile, self._matching.choices(self._ledger.state, profile.patient), format_time_ms)
 
-    @route(operations.SEALED_CHOICES.name, reveals=Reveals.RESEARCH, people=authorization.allow_patient_in_path)
+    @route(
+        operations.SEALED_CHOICES.name,
+        reveals=DisclosureLevel.RESEARCH,
+        people=authorization.allow_path_patient_or_delegates,
+    )
     async def file(
         self,
         request: Request,
@@ -202,7 +214,9 @@ class StudyRoutes:
             raise not_found_error("patient", "identity.not_patient")
         return Response(encode(profile), media_type=MSGPACK)
 
-    @route(operations.SECRETS.name, reveals=Reveals.RESEARCH, people=authorization.allow_patient_in_path)
+    @route(
+        operations.SECRETS.name, reveals=DisclosureLevel.RESEARCH, people=authorization.allow_path_patient_or_delegates
+    )
     async def secrets(self, request: Request, did: PathDid, reader: PathDid) -> ChoiceSecrets:
         """The secrets of a patient's choices, which their hospital wraps for the patient or a delegate."""
         state, patient = self._ledger.state, parse_did_param(did, "did")
@@ -216,7 +230,7 @@ class StudyRoutes:
             secrets=[ChoiceSecret(commitment=each.commitment.hex(), sealed=each.sealed.hex()) for each in secrets]
         )
 
-    @route(operations.TICKET.name, reveals=Reveals.RESEARCH, people=authorization.allow_study_researcher)
+    @route(operations.TICKET.name, reveals=DisclosureLevel.RESEARCH, people=authorization.allow_study_researcher)
     async def ticket(self, study: TypedId, did: PathDid) -> StudyTicket:
         """Whether a patient with an encrypted rule takes part: their hospital's response, for the researcher only."""
         state, patient = self._ledger.state, parse_did_param(did, "did")
@@ -230,7 +244,7 @@ class StudyRoutes:
             is_named=is_known_participant(state, raw, patient), sealed=None if encrypted is None else encrypted.hex()
         )
 
-    @route(operations.COHORT.name, reveals=Reveals.RESEARCH, people=authorization.allow_study_researcher)
+    @route(operations.COHORT.name, reveals=DisclosureLevel.RESEARCH, people=authorization.allow_study_researcher)
     async def cohort(self, study: TypedId) -> SealedCohort:
         """The participants with encrypted rules, encrypted for the researcher. This requires `study.pull`."""
         lists = await self._lists(*self._entry(study))
@@ -240,7 +254,7 @@ class StudyRoutes:
         """Return the hospitals' lists of participants, unless too few take part."""
         if not count_encrypted_rules_by_member(self._ledger.state):
             return EncryptedParticipantLists([], 0, [])
-        if (leader := current_member_name(entry.member, self._ledger.state)) != self._member:
+        if (leader := latest_successor_or_self(entry.member, self._ledger.state)) != self._member:
             detail = f"hospitals list their participants only for the node of {leader}"
             raise ProblemError(403, "access.other_member", detail, hint=f"use --node with the node of {leader}")
         lists = await self._matching.lists(raw)
@@ -250,7 +264,11 @@ class StudyRoutes:
             raise _refused(403, "study.too_few", REFUSALS["study.too_few"].text({"least": self._count_min}))
         return lists
 
-    @route(operations.EXPORTING_HOSPITALS.name, reveals=Reveals.NETWORK, people=authorization.allow_study_researcher)
+    @route(
+        operations.EXPORTING_HOSPITALS.name,
+        reveals=DisclosureLevel.NETWORK,
+        people=authorization.allow_study_researcher,
+    )
     async def export_hospitals(
         self, study: TypedId, count: Annotated[bool, Query(description="refuse if too few take part")] = False
     ) -> ExportHospitals:
@@ -264,7 +282,7 @@ class StudyRoutes:
 
     @route(
         operations.EXPORT_STEP.name,
-        reveals=Reveals.CONTENT,
+        reveals=DisclosureLevel.CONTENT,
         people=authorization.allow_study_researcher,
         body=JSON.of(ExportStep),
     )
@@ -280,7 +298,7 @@ class StudyRoutes:
             raise _refused(_EXPORT_STATUSES.get(refusal_of(error.code).kind, 502), error.code, str(error)) from None
         return SealedExportStep(sealed=encrypted.hex())
 
-    @route(operations.RESULTS.name, reveals=Reveals.RESEARCH, people=authorization.allow_anyone_filtered)
+    @route(operations.RESULTS.name, reveals=DisclosureLevel.RESEARCH, people=authorization.allow_anyone_filtered)
     async def results(
         self, study: TypedId, before: Annotated[int | None, Query(ge=0, description="`next` of the last page")] = None
     ) -> StudyResultPage:
@@ -293,7 +311,7 @@ class StudyRoutes:
         assert entry is not None, "it is known"
         return raw, entry
 
-    @route(operations.ETHICS_BOARDS.name, reveals=Reveals.NETWORK, people=authorization.allow_any_person)
+    @route(operations.ETHICS_BOARDS.name, reveals=DisclosureLevel.NETWORK, people=authorization.allow_any_person)
     async def boards(self) -> EthicsBoards:
         """The practitioners whom the members have appointed as ethics boards."""
         return EthicsBoards(ethics_boards=list_ethics_boards(self._ledger.state))

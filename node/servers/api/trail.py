@@ -26,7 +26,7 @@ from node.ledger.contracts.entries import (
     MemberEntry,
     Patient,
     Practitioner,
-    current_member_name,
+    latest_successor_or_self,
 )
 from node.ledger.contracts.signers import KEPT_KEYS
 from node.ledger.views.delegates import DelegateViewer
@@ -37,7 +37,7 @@ from node.servers.api import authorization
 from node.servers.api.authorization import viewer_of
 from node.servers.api.delegates import (
     hidden_from_delegate_error,
-    is_record_hidden,
+    is_record_hidden_from_delegate,
     refuse_if_records_hidden,
     viewer_if_trail_filtered,
 )
@@ -53,7 +53,7 @@ from node.servers.api.responses import (
 )
 from node.servers.api.routes import (
     OFFICER,
-    Reveals,
+    DisclosureLevel,
     filtered_view_policy,
     route,
 )
@@ -166,14 +166,14 @@ class AuditTrailRoutes:
 
     @route(
         PATIENT_TRAIL.name,
-        reveals=Reveals.TRAIL,
-        people=authorization.allow_patient_in_path,
+        reveals=DisclosureLevel.TRAIL,
+        people=authorization.allow_path_patient_or_delegates,
         offices=[OFFICER],
         view=filtered_view_policy("did"),
     )
     @route(
         PRACTITIONER_TRAIL.name,
-        reveals=Reveals.TRAIL,
+        reveals=DisclosureLevel.TRAIL,
         people=authorization.allow_person_in_path,
         view=filtered_view_policy("did"),
     )
@@ -185,7 +185,7 @@ class AuditTrailRoutes:
         page.withheld = isinstance(viewer, DelegateViewer) or UNSET
         return page
 
-    @route(PROOF_OF_TRAIL.name, reveals=Reveals.TRAIL, people=authorization.allow_patient_in_path)
+    @route(PROOF_OF_TRAIL.name, reveals=DisclosureLevel.TRAIL, people=authorization.allow_path_patient_or_delegates)
     async def proof(
         self, request: Request, did: PathDid, limit: Outcomes = 150, before: Before = None, bytes_max: BytesMax = None
     ) -> TrailProof:
@@ -208,20 +208,20 @@ class AuditTrailRoutes:
 
     @route(
         RECORD_TRAIL.name,
-        reveals=Reveals.TRAIL,
+        reveals=DisclosureLevel.TRAIL,
         people=authorization.allow_patient_of_record,
         view=filtered_view_policy("record"),
     )
     async def record(self, request: Request, record: TypedId, part: RequestedPage) -> TrailPage:
         """Who read or changed a record."""
         raw = parse_id_param(IdKind.RECORD, record, "record")
-        if await is_record_hidden(request, self._services, raw):
+        if await is_record_hidden_from_delegate(request, self._services, raw):
             raise hidden_from_delegate_error()
         entry = RECORDS.get(self._ledger.state, raw)
         viewer = await viewer_if_trail_filtered(request, self._services, entry.patient if entry else None)
         return await self._page(partial(audit_trail_for_viewer, viewer, self._ledger, raw), part)
 
-    @route("GET /v1/audit/studies/{study}", reveals=Reveals.TRAIL, view=filtered_view_policy())
+    @route("GET /v1/audit/studies/{study}", reveals=DisclosureLevel.TRAIL, view=filtered_view_policy())
     async def study(self, request: Request, study: TypedId, part: RequestedPage) -> TrailPage:
         """What happened to a study."""
         raw = parse_id_param(IdKind.STUDY, study, "study")
@@ -229,7 +229,7 @@ class AuditTrailRoutes:
             raise not_found_error("study", "study.not_found")
         return await self._trail(request, raw, part)
 
-    @route("GET /v1/audit/proposals/{proposal}", reveals=Reveals.NETWORK)
+    @route("GET /v1/audit/proposals/{proposal}", reveals=DisclosureLevel.NETWORK)
     async def proposal(self, proposal: TypedId, part: RequestedPage) -> TrailPage:
         """What happened to a proposal. It concerns every member."""
         return await self._page(
@@ -237,12 +237,12 @@ class AuditTrailRoutes:
             part,
         )
 
-    @route("GET /v1/audit/members/{name}", reveals=Reveals.TRAIL, view=filtered_view_policy("name"))
+    @route("GET /v1/audit/members/{name}", reveals=DisclosureLevel.TRAIL, view=filtered_view_policy("name"))
     async def member(self, request: Request, name: Name, part: RequestedPage) -> TrailPage:
         """The transactions of a member's organisation, and the decisions about the member."""
         return await self._trail(request, self._known(name).organisation_key, part)
 
-    @route(NETWORK_TRAIL.name, reveals=Reveals.TRAIL, offices=[OFFICER], view=filtered_view_policy("member"))
+    @route(NETWORK_TRAIL.name, reveals=DisclosureLevel.TRAIL, offices=[OFFICER], view=filtered_view_policy("member"))
     async def network(
         self,
         request: Request,
@@ -290,7 +290,7 @@ def add_actor_names(services: NodeServices, response: N, actor: str, member: str
         response.actor_name, response.actor_role = services.staff.name_of(did, person.member), person.role
         response.logged_in = bool(KEPT_KEYS.get(state, did)) or UNSET
     # After a merger, the entry keeps the old hospital's name, and the successor answers questions about it.
-    response.ask = services.staff.of(current_member_name(member, state)).contact or None
+    response.ask = services.staff.of(latest_successor_or_self(member, state)).contact or None
     return response
 
 

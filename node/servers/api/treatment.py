@@ -18,7 +18,7 @@ from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.services import NodeServices
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.signers import load_key_owner
-from node.ledger.contracts.treatment import TREATMENT_GROUND, load_treatment
+from node.ledger.contracts.treatment import TREATMENT_GROUND, load_unexpired_treatment
 from node.ledger.views.rendering import format_id
 from node.ledger.views.treatment import list_treatments, show_treatment
 from node.servers.api import authorization
@@ -26,7 +26,7 @@ from node.servers.api.authorization import viewer_of
 from node.servers.api.responses import ProblemError, QueryDid, decode_json, hint_for_code, parse_did_param
 from node.servers.api.routes import (
     JSON,
-    Reveals,
+    DisclosureLevel,
     SmartScopes,
     filtered_view_policy,
     route,
@@ -52,7 +52,7 @@ class TreatmentRoutes:
 
     @route(
         operations.TREATMENTS.name,
-        reveals=Reveals.CONSENTS,
+        reveals=DisclosureLevel.CONSENTS,
         people=authorization.allow_patient_or_delegates,
         programs=SmartScopes(exact_scope="__declare-treatments"),
         view=filtered_view_policy("patient"),
@@ -68,7 +68,7 @@ class TreatmentRoutes:
 
     @route(
         DECLARE_TREATMENT.name,
-        reveals=Reveals.CONSENTS,
+        reveals=DisclosureLevel.CONSENTS,
         programs=SmartScopes(exact_scope="__declare-treatments"),
         view=filtered_view_policy("patient"),
         body=JSON.of(TreatmentToDeclare),
@@ -80,7 +80,7 @@ class TreatmentRoutes:
         """
         wanted = await _read_json(request, TreatmentToDeclare)
         patient, now_s = self._patient(wanted.patient), self._now_s
-        before = load_treatment(self._services.ledger.state, patient, self._member, now_s)
+        before = load_unexpired_treatment(self._services.ledger.state, patient, self._member, now_s)
         start_s = min(now_s, before.start_s) if before else now_s
         if wanted.start is not None:
             start_s = _seconds(wanted.start, "start")
@@ -91,7 +91,7 @@ class TreatmentRoutes:
 
     @route(
         END_TREATMENT.name,
-        reveals=Reveals.CONSENTS,
+        reveals=DisclosureLevel.CONSENTS,
         programs=SmartScopes(exact_scope="__declare-treatments"),
         body=JSON.of(TreatmentToEnd),
     )

@@ -26,12 +26,12 @@ from node.hospital.people.protections import protection_flags_from_delivery
 from node.hospital.people.unclaimed import IdentityCheck, PatientRegistrationError
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import member_and_predecessors
-from node.ledger.contracts.people import CLAIMS, list_keys_to_confirm, sponsor_and_custodians
-from node.ledger.contracts.signers import find_key_recovery_desk, is_unclaimed
+from node.ledger.contracts.people import CLAIMS, list_recovery_keys_to_confirm, sponsor_and_custodians
+from node.ledger.contracts.signers import find_key_recovery_desk, is_unclaimed_patient
 from node.ledger.views.rendering import format_time_ms
-from node.servers.api.patient_index import build_change_cause, require_patient_did
+from node.servers.api.patient_index import build_change_attribution, require_patient_did
 from node.servers.api.responses import FhirPatient, PatientDid, ProblemError, hint_for_code, parse_did_param, read_body
-from node.servers.api.routes import DESK, JSON, OFFICER, OWN_DATA, Reveals, SmartScopes, route
+from node.servers.api.routes import DESK, JSON, OFFICER, OWN_DATA, DisclosureLevel, SmartScopes, route
 
 
 class FileToRegister(msgspec.Struct, forbid_unknown_fields=True):
@@ -52,7 +52,7 @@ class UnclaimedChartRoutes:
 
     @route(
         operations.REGISTER_FILE.name,
-        reveals=Reveals.IDENTITY,
+        reveals=DisclosureLevel.IDENTITY,
         programs=SmartScopes("cu", "Patient"),
         offices=[DESK],
         view=OWN_DATA,
@@ -76,10 +76,10 @@ class UnclaimedChartRoutes:
             raise ProblemError(status, error.code, str(error), hint=hint_for_code(error.code)) from None
         if is_new:
             await self._services.source.index.rematch_chart(did)
-        unclaimed = is_unclaimed(self._services.ledger.state, did)
+        unclaimed = is_unclaimed_patient(self._services.ledger.state, did)
         return FileRegistration(patient=encode_did(did), new=is_new, unclaimed=unclaimed)
 
-    @route(operations.PATIENT_FILE.name, reveals=Reveals.IDENTITY, offices=[DESK, OFFICER], view=OWN_DATA)
+    @route(operations.PATIENT_FILE.name, reveals=DisclosureLevel.IDENTITY, offices=[DESK, OFFICER], view=OWN_DATA)
     async def file(self, patient: PatientDid) -> PatientFile:
         """Whether a chart is unclaimed, whether its claim needs a second hospital, and who has checked whom here.
 
@@ -88,7 +88,10 @@ class UnclaimedChartRoutes:
         ``keys_to_confirm``: new keys that somebody else has named, and that this desk may confirm.
         """
         did, state = require_patient_did(self._services, patient), self._services.ledger.state
-        unclaimed, own = is_unclaimed(state, did), {*member_and_predecessors(self._services.custodian.member, state)}
+        unclaimed, own = (
+            is_unclaimed_patient(state, did),
+            {*member_and_predecessors(self._services.custodian.member, state)},
+        )
         may_recover = find_key_recovery_desk(state, did, self._services.custodian.member) is not None
         awaited = self._list_keys_to_confirm(did)
         known = await in_thread(self._names.by_did, did) if unclaimed or may_recover or awaited else None
@@ -121,7 +124,7 @@ class UnclaimedChartRoutes:
 
     @route(
         operations.NOTE_CHECK.name,
-        reveals=Reveals.NOTHING,
+        reveals=DisclosureLevel.NOTHING,
         offices=[DESK],
         view=OWN_DATA,
         body=JSON.of(CheckedIdentity),
@@ -141,7 +144,9 @@ class UnclaimedChartRoutes:
                 detail = "this hospital has no name for this account to compare with the identity document"
                 hint = "ask for proof that the account is theirs, then store their name: caretrace patient name"
                 raise ProblemError(404, "patient.unknown", detail, field="patient", hint=hint)
-        elif not (is_unclaimed(state, did) or find_key_recovery_desk(state, did, self._services.custodian.member)):
+        elif not (
+            is_unclaimed_patient(state, did) or find_key_recovery_desk(state, did, self._services.custodian.member)
+        ):
             hint = "a lost key needs caretrace patient recover, and a guardian needs a second hospital"
             raise ProblemError(409, "claim.has_key", "this patient already has a key", field="patient", hint=hint)
         check = IdentityCheck(key, stated.evidence, self._cause(request, stated.by))
@@ -150,7 +155,7 @@ class UnclaimedChartRoutes:
 
     @route(
         operations.CHANGE_OBJECTION.name,
-        reveals=Reveals.IDENTITY,
+        reveals=DisclosureLevel.IDENTITY,
         offices=[DESK],
         view=OWN_DATA,
         body=JSON.of(ObjectionChange),
@@ -175,12 +180,12 @@ class UnclaimedChartRoutes:
             objected=not body.withdraw,
             known=known is not None,
             patient=encode_did(did) if did else None,
-            unclaimed=did is not None and is_unclaimed(self._services.ledger.state, did),
+            unclaimed=did is not None and is_unclaimed_patient(self._services.ledger.state, did),
             closed=did is not None and await self._registrar.has_objected(did),
             kept_by=kept_by,
         )
 
-    @route(operations.OBJECTIONS.name, reveals=Reveals.IDENTITY)
+    @route(operations.OBJECTIONS.name, reveals=DisclosureLevel.IDENTITY)
     async def objections(self) -> ObjectionNotes:
         """The MRNs of the patients who object to an unclaimed chart, the newest first."""
         found = await in_thread(self._registrar.objections.all, reads_only=True)
@@ -193,7 +198,9 @@ class UnclaimedChartRoutes:
 
     def _list_keys_to_confirm(self, patient: bytes) -> list[bytes]:
         services = self._services
-        return list_keys_to_confirm(services.ledger.state, patient, services.custodian.member, services.wall_ms())
+        return list_recovery_keys_to_confirm(
+            services.ledger.state, patient, services.custodian.member, services.wall_ms()
+        )
 
     async def _whole(self, typed: str) -> str:
         if not sanitise_text(typed).rpartition("|")[2]:
@@ -201,7 +208,7 @@ class UnclaimedChartRoutes:
         return await in_thread(self._names.qualify_mrn, sanitise_text(typed))
 
     def _cause(self, request: Request, by: str) -> ChangeAttribution:
-        cause = build_change_cause(self._services, request, sanitise_text(by), "")
+        cause = build_change_attribution(self._services, request, sanitise_text(by), "")
         if not cause.by:
             raise ProblemError(400, "request.invalid", "give your name, for the log", field="by")
         name = getattr(request.scope.get("login"), "name", "")

@@ -8,29 +8,29 @@ from node.hospital.records.registrations import PendingRegistration
 from node.hospital.services import NodeServices
 from node.ledger.views.rendering import format_time_ms
 from node.servers.api.responses import message_for_code
-from node.servers.api.routes import Reveals, route
+from node.servers.api.routes import DisclosureLevel, route
 
 
-class RefusedRegistrationRoutes:
+class RefusedRecordRoutes:
     """The routes that list, retry or destroy refused records. Each response lists those that are left."""
 
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._registrations = services.deposits.registrations
 
-    @route(operations.REFUSED_REGISTRATIONS.name, reveals=Reveals.RECORDS)
+    @route(operations.REFUSED_REGISTRATIONS.name, reveals=DisclosureLevel.RECORDS)
     async def refused_records(self) -> RefusedRegistrations:
         """Accepted records that the ledger has refused after their sender had stopped waiting."""
         shown = [self._show(record, pending) for pending in self._registrations.refused() for record in pending.records]
         return RefusedRegistrations(records=shown)
 
-    @route(operations.RETRY_REFUSED.name, reveals=Reveals.RECORDS)
+    @route(operations.RETRY_REFUSED.name, reveals=DisclosureLevel.RECORDS)
     async def retry_refused_records(self) -> RefusedRegistrations:
         """Sign the refused registrations again. Those that the ledger refuses again come back into the list."""
         await self._registrations.retry_refused()
         return await self.refused_records()
 
-    @route(operations.DISCARD_REFUSED.name, reveals=Reveals.RECORDS)
+    @route(operations.DISCARD_REFUSED.name, reveals=DisclosureLevel.RECORDS)
     async def discard_refused_records(self) -> RefusedRegistrations:
         """Destroy the refused records now, instead of after 30 days."""
         await self._registrations.discard_refused()

@@ -10,15 +10,15 @@ from caretrace.keys.did import encode_did
 from caretrace.operations import worklist as operations
 from caretrace.operations.worklist import HospitalToAsk, TaskDecision
 from node.formats.fhir.patient_matching import sanitise_text
-from node.hospital.ehr.discovery import DiscoveryError, is_sponsor_or_custodian, sponsor_of_chart
+from node.hospital.ehr.discovery import PatientDiscoveryError, is_sponsor_or_custodian, sponsor_of_chart
 from node.hospital.ehr.matched_charts import LINKED
 from node.hospital.ehr.worklist import WorklistError
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
 from node.servers.api import authorization
-from node.servers.api.patient_index import build_change_cause, require_patient_did, translate_index_errors
+from node.servers.api.patient_index import build_change_attribution, require_patient_did, translate_mpi_errors
 from node.servers.api.responses import PatientDid, ProblemError, parse_did_param, read_body
-from node.servers.api.routes import DESK, JSON, OWN_DATA, Reveals, route
+from node.servers.api.routes import DESK, JSON, OWN_DATA, DisclosureLevel, route
 
 log = logging.getLogger("caretrace.custody")
 
@@ -30,20 +30,24 @@ class IdentityWorklistRoutes:
         """Use a node's components."""
         self._services = services
 
-    @route(operations.WORKLIST.name, reveals=Reveals.IDENTITY, offices=[DESK], view=OWN_DATA)
+    @route(operations.WORKLIST.name, reveals=DisclosureLevel.IDENTITY, offices=[DESK], view=OWN_DATA)
     async def worklist(self) -> Worklist:
         """The questions of identity that wait for the desk, each with both entries. At most 100 are listed."""
         return await self._services.source.worklist.show_tasks()
 
     @route(
-        operations.DECIDE_TASK.name, reveals=Reveals.IDENTITY, offices=[DESK], view=OWN_DATA, body=JSON.of(TaskDecision)
+        operations.DECIDE_TASK.name,
+        reveals=DisclosureLevel.IDENTITY,
+        offices=[DESK],
+        view=OWN_DATA,
+        body=JSON.of(TaskDecision),
     )
     async def decide_task(self, request: Request) -> Worklist:
         """Decide a task: the ``same`` person, ``different`` people, or ``done``. The response has the other tasks."""
         stated = await read_body(request, TaskDecision)
-        by = build_change_cause(self._services, request, sanitise_text(stated.by) or "operator", "").by
+        by = build_change_attribution(self._services, request, sanitise_text(stated.by) or "operator", "").by
         try:
-            with translate_index_errors():
+            with translate_mpi_errors():
                 await self._services.source.worklist.decide_task(sanitise_text(stated.task), stated.decision, by)
         except WorklistError as error:
             status, hint = 404 if error.code == "task.not_found" else 400, "list the tasks: caretrace patient worklist"
@@ -52,7 +56,7 @@ class IdentityWorklistRoutes:
 
     @route(
         operations.ASK_HOSPITAL.name,
-        reveals=Reveals.IDENTITY,
+        reveals=DisclosureLevel.IDENTITY,
         offices=[DESK],
         view=OWN_DATA,
         body=JSON.of(HospitalToAsk),
@@ -61,11 +65,11 @@ class IdentityWorklistRoutes:
         """Ask a hospital for its chart of a patient. It learns their demographics, and need not be a partner."""
         stated, services = await read_body(request, HospitalToAsk), self._services
         chart, member = require_patient_did(services, stated.patient), sanitise_text(stated.member).lower()
-        by = build_change_cause(services, request, sanitise_text(stated.by) or "operator", "").by
+        by = build_change_attribution(services, request, sanitise_text(stated.by) or "operator", "").by
         try:
-            with translate_index_errors():
+            with translate_mpi_errors():
                 await services.source.discovery.ask_hospital(chart, member)
-        except DiscoveryError as error:
+        except PatientDiscoveryError as error:
             raise ProblemError(409, "patient.not_discoverable", str(error)) from None
         log.info("%s has asked %s for a patient's chart", by, member)
         known, state = await in_thread(services.source.index.relations.relations, chart), services.ledger.state
@@ -75,7 +79,9 @@ class IdentityWorklistRoutes:
             member=member, outcome=next((e for e in ("possible", "match") if e in grades), otherwise)
         )
 
-    @route(operations.MATCHED_CHARTS.name, reveals=Reveals.REGISTRATION, people=authorization.allow_practitioners)
+    @route(
+        operations.MATCHED_CHARTS.name, reveals=DisclosureLevel.REGISTRATION, people=authorization.allow_practitioners
+    )
     async def matched_charts(self, request: Request, patient: PatientDid) -> LinkedFiles:
         """The same person's other charts, for a clinician who may read this chart or one of them; otherwise none.
 

@@ -70,7 +70,7 @@ from node.servers.gateway.requests import (
     fhir_response,
     in_thread_if_large,
     objects_in_element,
-    read_resource,
+    parse_request_resource,
     untyped_record_references,
     version_headers,
     write_json,
@@ -102,7 +102,7 @@ class LedgerRecordEntry(msgspec.Struct, frozen=True, kw_only=True):
     years: tuple[int | None, int | None] | None = None
 
 
-async def find_record(request: FhirRequest, record: str) -> LedgerRecordEntry:
+async def require_readable_record(request: FhirRequest, record: str) -> LedgerRecordEntry:
     """Return the ledger's entry for a record that the caller may read.
 
     Raises:
@@ -376,7 +376,7 @@ async def _resource_in(request: FhirRequest, content: RecordContent) -> Resource
 def _stored_resource(content: bytes) -> Resource:
     """Parse a content as a FHIR resource in JSON or XML; empty if it is not one."""
     try:
-        return read_resource(write_json(json_of_xml(content) or {}) if is_markup(content) else content)
+        return parse_request_resource(write_json(json_of_xml(content) or {}) if is_markup(content) else content)
     except ProblemError:
         return {}
 
@@ -453,7 +453,7 @@ async def find_requested_record(request: FhirRequest) -> LedgerRecordEntry:
 
 async def _find_or_trace(request: FhirRequest, record: str) -> LedgerRecordEntry:
     try:
-        return await find_record(request, record)
+        return await require_readable_record(request, record)
     except ProblemError as problem:
         if problem.code in ("consent.denied", "http.not_yours"):
             with suppress(ProblemError):  # The caller gets the first refusal, even if this request fails.
@@ -625,7 +625,7 @@ async def _refused(request: FhirRequest) -> dict[str, str]:
 def _operation_parameters(request: FhirRequest, *names: str, optional: tuple[str, ...] = ()) -> dict[str, str]:
     """Return the parameters of an operation. All of ``names`` are required, and unknown ones are refused."""
     found = dict[str, str]()
-    for each in objects_in_element(read_resource(request.body, "Parameters"), "parameter"):
+    for each in objects_in_element(parse_request_resource(request.body, "Parameters"), "parameter"):
         values = [value for name, value in each.items() if name.startswith("value")]
         found[str(each.get("name"))] = values[0].strip() if values and isinstance(values[0], str) else ""
     known = (*names, *optional)

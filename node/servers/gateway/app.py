@@ -26,7 +26,7 @@ from node.servers.api.responses import json_response as json_reply
 from node.servers.api.routes import (
     OPTIONAL,
     BodySpec,
-    Reveals,
+    DisclosureLevel,
     Route,
     RouteDeclarationError,
     RouteTable,
@@ -111,46 +111,46 @@ _REQUESTS: Mapping[Interaction, str] = {
 def declare_fhir_routes(reader: FhirRecordReader, consents: ConsentHandlers) -> dict[Route, Handler]:
     """Declare the FHIR interactions. ``capabilities`` has their scopes, and ``{type}`` is any type of record."""
 
-    def fhir(name: str, reveals: Reveals, body: BodySpec = _PARAMETERS) -> Route:
+    def fhir(name: str, reveals: DisclosureLevel, body: BodySpec = _PARAMETERS) -> Route:
         return Route(name, reveals=reveals, tokens=True, body=body)
 
     searches, store = RecordSearchHandlers(reader), partial(store_record, PatientReferenceCache())
     chart = ChartOperationHandlers(reader)
     return {
-        fhir("POST /fhir", Reveals.IDENTITY, _RESOURCES): process_bundle,
-        fhir("POST /fhir/{type}", Reveals.IDENTITY, _RESOURCES): store,
-        fhir("PUT /fhir/{type}/{id}", Reveals.IDENTITY, _RESOURCES): store,
-        fhir("GET /fhir/{type}", Reveals.CONTENT): searches.search,
-        fhir("GET /fhir/{type}/{id}", Reveals.CONTENT): reader.resource,
-        fhir("GET /fhir/{type}/{id}/_history/{version}", Reveals.CONTENT): reader.resource,
-        fhir("GET /fhir/Binary/{id}", Reveals.CONTENT): reader.binary,
-        fhir("GET /fhir/DocumentReference/{id}", Reveals.CONTENT): searches.read_document,
-        fhir("GET /fhir/DocumentReference/{id}/_history/{version}", Reveals.CONTENT): searches.read_document,
-        fhir("POST /fhir/DocumentReference/{id}/$request-access", Reveals.RECORDS): request_read_permit,
-        fhir("GET /fhir/DocumentReference/$docref", Reveals.CONTENT): chart.documents,
-        fhir("GET /fhir/Medication/{id}", Reveals.CONTENT): reader.medication,
-        fhir("GET /fhir/Patient/$everything", Reveals.CONTENT): chart.everything,
-        fhir("GET /fhir/Patient/{id}/$everything", Reveals.CONTENT): chart.everything,
-        fhir("GET /fhir/Patient/$summary", Reveals.CONTENT): chart.summary,
-        fhir("GET /fhir/Patient/{id}/$summary", Reveals.CONTENT): chart.summary,
-        fhir("GET /fhir/Patient/$ihe-pix", Reveals.IDENTITY): cross_reference_patient_ids,
-        fhir("POST /fhir/Patient/$match", Reveals.IDENTITY): match_patient,
-        fhir("POST /fhir/Patient", Reveals.IDENTITY, _RESOURCES): create_patient,
-        fhir("PUT /fhir/Patient/{id}", Reveals.IDENTITY, _RESOURCES): update_patient,
-        fhir("GET /fhir/Patient", Reveals.IDENTITY): search_patients,
-        fhir("GET /fhir/Patient/{id}", Reveals.IDENTITY): read_patient,
-        fhir("POST /fhir/Patient/{id}/$break-the-glass", Reveals.RECORDS): break_the_glass,
-        fhir("POST /fhir/Patient/{id}/$declare-treatment", Reveals.CONSENTS): declare_treatment,
-        fhir("POST /fhir/Patient/{id}/$end-treatment", Reveals.CONSENTS): end_treatment,
-        fhir("POST /fhir/Patient/$refused-emergency", Reveals.TRAIL): show_emergency_to_cosign,
-        fhir("POST /fhir/Patient/$vouch", Reveals.TRAIL): vouch_for_emergency,
-        fhir("GET /fhir/Practitioner/{id}", Reveals.STAFF): _read_practitioner,
-        fhir("POST /fhir/Consent", Reveals.CONSENTS, _RESOURCES): consents.create,
-        fhir("GET /fhir/Consent", Reveals.CONSENTS): consents.search,
-        fhir("GET /fhir/Consent/{id}", Reveals.CONSENTS): consents.read,
-        fhir("POST /fhir/AuditEvent", Reveals.NOTHING, _RESOURCES): ingest_audit_events,
-        fhir("GET /fhir/AuditEvent", Reveals.TRAIL): search_audit_events,
-        fhir("GET /fhir/AuditEvent/{id}", Reveals.TRAIL): read_audit_event,
+        fhir("POST /fhir", DisclosureLevel.IDENTITY, _RESOURCES): process_bundle,
+        fhir("POST /fhir/{type}", DisclosureLevel.IDENTITY, _RESOURCES): store,
+        fhir("PUT /fhir/{type}/{id}", DisclosureLevel.IDENTITY, _RESOURCES): store,
+        fhir("GET /fhir/{type}", DisclosureLevel.CONTENT): searches.search,
+        fhir("GET /fhir/{type}/{id}", DisclosureLevel.CONTENT): reader.resource,
+        fhir("GET /fhir/{type}/{id}/_history/{version}", DisclosureLevel.CONTENT): reader.resource,
+        fhir("GET /fhir/Binary/{id}", DisclosureLevel.CONTENT): reader.binary,
+        fhir("GET /fhir/DocumentReference/{id}", DisclosureLevel.CONTENT): searches.read_document,
+        fhir("GET /fhir/DocumentReference/{id}/_history/{version}", DisclosureLevel.CONTENT): searches.read_document,
+        fhir("POST /fhir/DocumentReference/{id}/$request-access", DisclosureLevel.RECORDS): request_read_permit,
+        fhir("GET /fhir/DocumentReference/$docref", DisclosureLevel.CONTENT): chart.documents,
+        fhir("GET /fhir/Medication/{id}", DisclosureLevel.CONTENT): reader.medication,
+        fhir("GET /fhir/Patient/$everything", DisclosureLevel.CONTENT): chart.everything,
+        fhir("GET /fhir/Patient/{id}/$everything", DisclosureLevel.CONTENT): chart.everything,
+        fhir("GET /fhir/Patient/$summary", DisclosureLevel.CONTENT): chart.summary,
+        fhir("GET /fhir/Patient/{id}/$summary", DisclosureLevel.CONTENT): chart.summary,
+        fhir("GET /fhir/Patient/$ihe-pix", DisclosureLevel.IDENTITY): cross_reference_patient_ids,
+        fhir("POST /fhir/Patient/$match", DisclosureLevel.IDENTITY): match_patient,
+        fhir("POST /fhir/Patient", DisclosureLevel.IDENTITY, _RESOURCES): create_patient,
+        fhir("PUT /fhir/Patient/{id}", DisclosureLevel.IDENTITY, _RESOURCES): update_patient,
+        fhir("GET /fhir/Patient", DisclosureLevel.IDENTITY): search_patients,
+        fhir("GET /fhir/Patient/{id}", DisclosureLevel.IDENTITY): read_patient,
+        fhir("POST /fhir/Patient/{id}/$break-the-glass", DisclosureLevel.RECORDS): break_the_glass,
+        fhir("POST /fhir/Patient/{id}/$declare-treatment", DisclosureLevel.CONSENTS): declare_treatment,
+        fhir("POST /fhir/Patient/{id}/$end-treatment", DisclosureLevel.CONSENTS): end_treatment,
+        fhir("POST /fhir/Patient/$refused-emergency", DisclosureLevel.TRAIL): show_emergency_to_cosign,
+        fhir("POST /fhir/Patient/$vouch", DisclosureLevel.TRAIL): vouch_for_emergency,
+        fhir("GET /fhir/Practitioner/{id}", DisclosureLevel.STAFF): _read_practitioner,
+        fhir("POST /fhir/Consent", DisclosureLevel.CONSENTS, _RESOURCES): consents.create,
+        fhir("GET /fhir/Consent", DisclosureLevel.CONSENTS): consents.search,
+        fhir("GET /fhir/Consent/{id}", DisclosureLevel.CONSENTS): consents.read,
+        fhir("POST /fhir/AuditEvent", DisclosureLevel.NOTHING, _RESOURCES): ingest_audit_events,
+        fhir("GET /fhir/AuditEvent", DisclosureLevel.TRAIL): search_audit_events,
+        fhir("GET /fhir/AuditEvent/{id}", DisclosureLevel.TRAIL): read_audit_event,
     }
 
 
@@ -287,11 +287,11 @@ class FhirGateway(Authenticator):
             response.headers["www-authenticate"] = challenge
         return response
 
-    @route("GET /livez", reveals=Reveals.NETWORK, anybody=True)
+    @route("GET /livez", reveals=DisclosureLevel.NETWORK, anybody=True)
     async def _live(self, _: Request) -> Response:
         return json_reply({"live": True})
 
-    @route("GET /readyz", reveals=Reveals.NETWORK, anybody=True)
+    @route("GET /readyz", reveals=DisclosureLevel.NETWORK, anybody=True)
     async def _ready(self, _: Request) -> Response:
         # A load balancer must learn at once that the node is gone.
         await self._node.request_json("", "GET", CONFIGURATION, Configuration)
@@ -303,7 +303,7 @@ class FhirGateway(Authenticator):
             self._about = await self._node.request_json("", "GET", CONFIGURATION, Configuration), now_s
         return self._about[0]
 
-    @route("POST /services/token", reveals=Reveals.NOTHING, anybody=True, body=routes.FORM)
+    @route("POST /services/token", reveals=DisclosureLevel.NOTHING, anybody=True, body=routes.FORM)
     async def _token(self, request: Request) -> Response:
         """Forward a service client's token request. Attack: a gateway that issued tokens could issue any to itself."""
         body, media_type = await request.body(), request.headers.get("content-type", "")
@@ -339,12 +339,12 @@ class FhirGateway(Authenticator):
     async def _ask_who(self, token: str, paths: Sequence[str]) -> dict[str, Who]:
         return {path: await self._node.request_json(token, "GET", path, Who) for path in paths}
 
-    @route("GET /fhir/.well-known/smart-configuration", reveals=Reveals.NETWORK, anybody=True)
+    @route("GET /fhir/.well-known/smart-configuration", reveals=DisclosureLevel.NETWORK, anybody=True)
     async def _smart(self, request: Request) -> Response:
         configuration, base = request.scope["about"], request.scope["base"]
         return json_reply(_smart_configuration(configuration, for_programs=_is_for_programs(configuration, base)))
 
-    @route("GET /fhir/metadata", reveals=Reveals.NETWORK, anybody=True)
+    @route("GET /fhir/metadata", reveals=DisclosureLevel.NETWORK, anybody=True)
     async def _metadata(self, request: Request) -> Response:
         configuration, base = request.scope["about"], request.scope["base"]
         endpoints = _login_endpoints(configuration, for_programs=_is_for_programs(configuration, base))

@@ -15,13 +15,18 @@ from starlette.responses import Response
 
 from caretrace.keys.did import parse_did
 from caretrace.protocol.consent import ALWAYS, Grant
-from node.formats.fhir.consent import ParsedConsent, add_required_consent_elements, read_consent
+from node.formats.fhir.consent import ParsedConsent, add_required_consent_elements, parse_fhir_consent
 from node.formats.fhir.elements import FhirError, LedgerNameMapper
 from node.formats.fhir.search import PAGE
 from node.hospital.sso.schemas import CONSENT_REQUESTS, ENROLMENT, ConsentRequest, ConsentRequestId, Enrolment
 from node.ledger.views.rendering import format_time_ms, format_time_s
 from node.servers.api.responses import ProblemError
-from node.servers.gateway.people import LocalPatient, resolve_consenting_chart, resolve_patient, resolve_search_patient
+from node.servers.gateway.people import (
+    LocalPatient,
+    resolve_chart_patient_signs_for,
+    resolve_patient,
+    resolve_search_patient,
+)
 from node.servers.gateway.record import IF_NONE_EXIST
 from node.servers.gateway.requests import (
     FhirRequest,
@@ -31,7 +36,7 @@ from node.servers.gateway.requests import (
     build_searchset,
     fhir_response,
     objects_in_element,
-    read_resource,
+    parse_request_resource,
     stored_resource_response,
 )
 from storage.sqlite import FileSchema
@@ -126,11 +131,13 @@ class ConsentHandlers:
         if IF_NONE_EXIST in request.headers:
             detail = "a Consent cannot have a condition: each one is a new draft"
             raise ProblemError(412, "fhir.not_enforced", detail, field=IF_NONE_EXIST)
-        resource = read_resource(request.body, "Consent")
+        resource = parse_request_resource(request.body, "Consent")
         if resource.get("status") != _PROPOSED:
             detail = "a new Consent must have the status proposed: it is active once its patient has signed it"
             raise ProblemError(422, "fhir.not_enforced", detail, field="Consent.status")
-        patient = await resolve_consenting_chart(request, await resolve_patient(request, resource.get("patient")))
+        patient = await resolve_chart_patient_signs_for(
+            request, await resolve_patient(request, resource.get("patient"))
+        )
         person = build_patient_reference(patient.patient)
         draft = {name: value for name, value in resource.items() if name not in ("id", "meta")}
         draft |= {"id": _new_draft_id(), "patient": person, "performer": [person]}
@@ -139,7 +146,7 @@ class ConsentHandlers:
             await _with_caller(request, draft), names, draft["id"], format_time_ms(request.now_ms)[:10]
         )
         try:
-            stated = read_consent(draft, names)
+            stated = parse_fhir_consent(draft, names)
         except FhirError as error:
             raise ProblemError(422, error.code, str(error), field=error.field) from None
         try:
@@ -168,7 +175,7 @@ class ConsentHandlers:
         patient = await resolve_search_patient(request, "patient")
         if patient is None:
             raise ProblemError(400, "fhir.not_enforced", "name a patient: patient=Patient/ID", field="patient")
-        patient = await resolve_consenting_chart(request, patient)
+        patient = await resolve_chart_patient_signs_for(request, patient)
         statuses = {each.rpartition("|")[2] for each in search.get("status", "proposed,active,inactive").split(",")}
         if unknown := sorted(statuses - {_PROPOSED, "active", "inactive"}):
             detail = f"{', '.join(unknown)}: the status must be proposed, active or inactive"

@@ -29,7 +29,7 @@ _CAUSES = {
 """The cause of a gap, by the code with which a record was refused."""
 
 
-def may_omit_silently(problem: ProblemError) -> bool:
+def may_omit_refused_record(problem: ProblemError) -> bool:
     """Tell whether a refused record may be omitted silently. Every other refusal is a gap, also an unknown one."""
     return problem.code == _ERASED or problem.code in _NOT_PERMITTED
 

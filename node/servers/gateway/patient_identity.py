@@ -16,7 +16,7 @@ from node.servers.gateway.requests import (
     find_did_identifier,
     identifiers_of,
     objects_in_element,
-    read_resource,
+    parse_request_resource,
 )
 
 _GRADE = "http://hl7.org/fhir/StructureDefinition/match-grade"
@@ -77,7 +77,7 @@ async def match_patient(request: FhirRequest) -> Response:
 
 def _read_match_request(body: bytes) -> tuple[Json, int | None, bool]:
     """Return the Patient, ``count`` and ``onlyCertainMatches``. The body may be the Patient itself."""
-    if (resource := read_resource(body)).get("resourceType") == "Patient":
+    if (resource := parse_request_resource(body)).get("resourceType") == "Patient":
         return resource, None, False
     stated = {str(each.get("name")): each for each in objects_in_element(resource, "parameter")}
     patient = next(iter(objects_in_element(stated.pop("resource", {}), "resource")), {})

@@ -35,7 +35,7 @@ from node.servers.gateway.requests import (
     find_did_identifier,
     identifiers_of,
     objects_in_element,
-    read_resource,
+    parse_request_resource,
     stored_resource_response,
     tag_as_subsetted,
     write_json,
@@ -194,7 +194,7 @@ async def _patient_with(request: FhirRequest, identifiers: Sequence[str]) -> Loc
     return _known(known[-1] if known else None, ", ".join(identifiers))
 
 
-async def resolve_consenting_chart(request: FhirRequest, patient: LocalPatient) -> LocalPatient:
+async def resolve_chart_patient_signs_for(request: FhirRequest, patient: LocalPatient) -> LocalPatient:
     """Return the chart for which a patient can sign. For a transferred patient, that is not the one with the MRN."""
     return await _by_did(request, patient.shown_did) if patient.shown_did else patient
 
@@ -263,14 +263,14 @@ def _known(found: LocalPatient | None, said: str) -> LocalPatient:
 
 async def create_patient(request: FhirRequest) -> Response:
     """Store which DID an MRN of this hospital belongs to."""
-    resource = read_resource(request.body, "Patient")
+    resource = parse_request_resource(request.body, "Patient")
     _require_mrn_and_did(resource)
     return stored_resource_response(request, (await _identify(request, [resource], may_link=True)).resource, 201)
 
 
 async def update_patient(request: FhirRequest) -> Response:
     """Store the MRNs of a Patient. If the MRN in the condition has another DID, move it and its records."""
-    resource = read_resource(request.body, "Patient")
+    resource = parse_request_resource(request.body, "Patient")
     identifiers = identifiers_of(resource)
     did, identifier = find_did_identifier(identifiers), "" if request.id else _condition(request, identifiers)
     known = await (find_patient(request, id=request.id) if request.id else _find_identified(request, identifier))

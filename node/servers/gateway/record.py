@@ -74,7 +74,7 @@ from node.servers.gateway.requests import (
     in_thread_if_large,
     information_outcome,
     objects_in_element,
-    read_resource,
+    parse_request_resource,
     replace_references,
     stored_resource_response,
     unescape_search_value,
@@ -272,7 +272,7 @@ class RefusedResourceError(ProblemError):
         response = super().response(path)
         if response.media_type != FHIR_MEDIA_TYPE:
             return response
-        outcome = read_resource(bytes(response.body))
+        outcome = parse_request_resource(bytes(response.body))
         outcome["issue"] += [issue for each in self._choices for issue in information_outcome(each)["issue"]]
         return fhir_response(
             outcome, self.status, {"retry-after": str(self.retry_after_s)} if self.retry_after_s else None
@@ -354,7 +354,7 @@ class PreparedResource:
 async def store_record(patients: PatientReferenceCache, request: FhirRequest) -> Response:
     """Create or update a record of the resource's patient, and respond once the ledger has registered it."""
     (resource,) = await in_thread_if_large(
-        request.body, lambda: validate_resources({request.kind: read_resource(request.body, request.kind)})
+        request.body, lambda: validate_resources({request.kind: parse_request_resource(request.body, request.kind)})
     )
     if request.interaction == "update":
         query = [pair for pair in request.search.parameters if pair[0] not in OF_EVERY_READ]
@@ -618,7 +618,10 @@ async def _batch(request: FhirRequest, listed: Mapping[int, object], labels: tup
 
 
 def _refused_entry(problem: ProblemError) -> Json:
-    return {"status": _status(problem.status), "outcome": read_resource(bytes(problem.response(FHIR_PATH).body))}
+    return {
+        "status": _status(problem.status),
+        "outcome": parse_request_resource(bytes(problem.response(FHIR_PATH).body)),
+    }
 
 
 def _status(code: int) -> str:
@@ -798,7 +801,7 @@ def _referring(entry: ParsedBundleEntry, urn: str) -> dict[str, Json]:
 
 def _read_bundle(body: bytes) -> tuple[str, list[object], tuple[str, ...]]:
     """Return the type and the entries of a Bundle, and the labels that each entry gets from it."""
-    bundle = read_resource(body, "Bundle")
+    bundle = parse_request_resource(body, "Bundle")
     if bundle.get("type") not in ("transaction", "batch"):
         detail = f"Bundles of the type {bundle.get('type')} are not supported; send a transaction or a batch"
         raise ProblemError(400, "fhir.not_enforced", detail, field="Bundle.type")
@@ -886,7 +889,7 @@ def _with_parts(entries: Sequence[ParsedBundleEntry]) -> tuple[list[ParsedBundle
         if entry.kind in INLINED_TYPES and entry.position not in wholes:
             detail = f"no resource of a transaction refers to this {entry.kind}, so its patient is unknown"
             raise ProblemError(422, "fhir.not_enforced", detail, field=f"Bundle.entry[{entry.position}]")
-    written = {records[place].position: read_resource(content) for place, content in done.contents.items()}
+    written = {records[place].position: parse_request_resource(content) for place, content in done.contents.items()}
     kept = (entry for entry in entries if entry.position not in wholes)
     return [replace(entry, resource=written.get(entry.position, entry.resource)) for entry in kept], wholes
 

@@ -83,7 +83,7 @@ class InvalidResourceError(ProblemError):
         return Response(write_json(outcome), self.status, media_type=FHIR_MEDIA_TYPE)
 
 
-def read_resource(content: bytes, kind: str = "") -> Resource:
+def parse_request_resource(content: bytes, kind: str = "") -> Resource:
     """Read a resource that a client sent; with ``kind`` it must be of this type.
 
     Raises:
@@ -411,7 +411,7 @@ def parse_operation_query(
         ProblemError: a parameter is unknown or repeated, or its value is not supported.
     """
     given = [(name, value.replace(" ", "+") if name == "_since" else value) for name, value in query if value]
-    for each in objects_in_element(read_resource(body, "Parameters"), "parameter") if body.strip() else ():
+    for each in objects_in_element(parse_request_resource(body, "Parameters"), "parameter") if body.strip() else ():
         name, value = str(each.get("name")), next((each[key] for key in each if key.startswith("value")), None)
         if isinstance(value, dict):
             value = value.get("reference") or next(iter(identifiers_of({"identifier": value})), None)
@@ -546,7 +546,7 @@ def _said(value: Any) -> list[tuple[str | None, str]]:
     return [(str(each.get("system", "")), str(each.get("code", each.get("value", "")))) for each in codings]
 
 
-def string_filter(wanted: str, path: str) -> Filter:
+def string_search_filter(wanted: str, path: str) -> Filter:
     """Return a filter for texts that begin with a wanted value, in any letter case."""
     beginnings = tuple(each.casefold() for each in wanted.split(","))
     return lambda resource: any(str(value).casefold().startswith(beginnings) for value in values_at(resource, path))

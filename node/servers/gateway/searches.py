@@ -29,13 +29,13 @@ from node.servers.gateway.access import (
     FhirRecordReader,
     LedgerRecordEntry,
     find_candidate_records,
-    find_record,
     find_requested_record,
     no_consent_error,
+    require_readable_record,
     versioned_resource_response,
 )
 from node.servers.gateway.includes import add_included_resources
-from node.servers.gateway.incomplete import SearchGaps, may_omit_silently
+from node.servers.gateway.incomplete import SearchGaps, may_omit_refused_record
 from node.servers.gateway.patient_identity import find_matched_charts
 from node.servers.gateway.people import LocalPatient, resolve_patient, resolve_search_patient
 from node.servers.gateway.requests import (
@@ -251,7 +251,7 @@ class ChartSearchScan:
         self, candidate: Candidate, problem: ProblemError, result: SearchResult, *, is_offered: bool
     ) -> None:
         """Add a gap for a record that cannot be read, unless that would reveal an exclusion."""
-        if not may_omit_silently(problem):
+        if not may_omit_refused_record(problem):
             result.gaps.add_refused(candidate.custodian, candidate.record, problem)
         elif problem.status == 403 and candidate.kind and is_offered:
             # The custodian has named the record, so it is not excluded. Its absence would mislead the clinician.
@@ -285,7 +285,7 @@ async def _searched_patients(request: FhirRequest) -> dict[LocalPatient, dict[st
     found = dict[LocalPatient, dict[str, str]]()
     for name in filter(RECORD_ID.fullmatch, names):
         try:
-            record = await find_record(request, name)
+            record = await require_readable_record(request, name)
         except ProblemError as problem:
             if problem.status not in (400, 403, 404, 410):
                 raise

@@ -35,7 +35,7 @@ from node.hospital.sso.schemas import (
 from node.hospital.sso.tokens import TokenError
 from node.servers.api.middleware import AccessControlMiddleware, Authenticator
 from node.servers.api.responses import ProblemError, json_response
-from node.servers.api.routes import OFFICE_HEADER, Reveals, Route, RouteTable, route, routes_of
+from node.servers.api.routes import OFFICE_HEADER, DisclosureLevel, Route, RouteTable, route, routes_of
 from node.servers.api.security_log import SecurityLog
 from node.servers.api.web_pages import FOLDER, HEADERS, WebPagesMiddleware
 from node.servers.gateway.token_socket import NodeResponse, TokenSocketClient, decode_response, response_to_problem
@@ -61,7 +61,7 @@ _OF_ANSWERS = {
     "x-content-type-options": "nosniff",
 }
 
-_FORWARDED = Route("ANY /{path}", reveals=Reveals.CONTENT, tokens=True)
+_FORWARDED = Route("ANY /{path}", reveals=DisclosureLevel.CONTENT, tokens=True)
 """A page's request for the node, whose middleware then applies the declaration of that path."""
 
 
@@ -135,13 +135,13 @@ class StaffPagesMiddleware(Authenticator):
                 self._client = OpenIdClient(about.issuer, about.provider, pages, secret) if pages else None
         return self._client
 
-    @route("GET /", reveals=Reveals.NETWORK, anybody=True)
+    @route("GET /", reveals=DisclosureLevel.NETWORK, anybody=True)
     async def _page(self, _: Request, client: OpenIdClient) -> Response:
         """Return the page of ``caretrace web``, marked with the address at which people log in."""
         page = await trio.Path(FOLDER / "staff.html").read_text("utf-8")
         return Response(page.replace("<html ", f'<html data-login="{client.pages.url}/login" '), media_type="text/html")
 
-    @route("GET /login", reveals=Reveals.NETWORK, anybody=True)
+    @route("GET /login", reveals=DisclosureLevel.NETWORK, anybody=True)
     async def _login(self, request: Request, client: OpenIdClient) -> Response:
         """Send the browser to the provider. An earlier session goes on until the new login has succeeded."""
         attempt = PendingLogin.begin(self._now_s(), _session_id(request, client))
@@ -155,7 +155,7 @@ class StaffPagesMiddleware(Authenticator):
         )
         return response
 
-    @route(f"GET {REDIRECT_PATH}", reveals=Reveals.NOTHING, anybody=True)
+    @route(f"GET {REDIRECT_PATH}", reveals=DisclosureLevel.NOTHING, anybody=True)
     async def _back(self, request: Request, client: OpenIdClient) -> Response:
         if request.query_params.get("state", "").startswith(TEST_STATE):
             return PlainTextResponse(_TEST_PAGE)
@@ -227,19 +227,19 @@ class StaffPagesMiddleware(Authenticator):
             del self._sessions[name]
         return self._sessions.get(name)
 
-    @route("GET /session", reveals=Reveals.STAFF, anybody=True)
+    @route("GET /session", reveals=DisclosureLevel.STAFF, anybody=True)
     async def _describe(self, request: Request, client: OpenIdClient) -> Response:
         """Return who is logged in, or null."""
         session = self._find(request, client)
         return json_response(session and msgspec.structs.asdict(session.who) | {"idle_s": client.pages.idle_s})
 
-    @route("POST /session", reveals=Reveals.NOTHING, tokens=True)
+    @route("POST /session", reveals=DisclosureLevel.NOTHING, tokens=True)
     async def _keep(self, request: Request, _: OpenIdClient) -> Response:
         """Mark the session as active. Other requests do not count, because pages also send them unasked."""
         request.scope["staff_session"].active_s = self._now_s()
         return json_response({})
 
-    @route("DELETE /session", reveals=Reveals.NOTHING, tokens=True)
+    @route("DELETE /session", reveals=DisclosureLevel.NOTHING, tokens=True)
     async def _sign_out(self, request: Request, client: OpenIdClient) -> Response:
         """End the session. With ``next``, the page goes to that address, which ends the provider's session too."""
         session, answer = request.scope["staff_session"], dict[str, str]()
@@ -255,9 +255,9 @@ class StaffPagesMiddleware(Authenticator):
         response.background = BackgroundTask(client.revoke, session.tokens.refresh_token)
         return response
 
-    @route("GET /v1/genesis", reveals=Reveals.NETWORK, anybody=True)
-    @route("GET /v1/epochs", reveals=Reveals.NETWORK, anybody=True)
-    @route("GET /v1/hospitals", reveals=Reveals.NETWORK, anybody=True)
+    @route("GET /v1/genesis", reveals=DisclosureLevel.NETWORK, anybody=True)
+    @route("GET /v1/epochs", reveals=DisclosureLevel.NETWORK, anybody=True)
+    @route("GET /v1/hospitals", reveals=DisclosureLevel.NETWORK, anybody=True)
     async def _forward_open(self, request: Request, _: OpenIdClient) -> Response:
         return _returned(await self._node.send("", "GET", request.scope["path"]))
 

@@ -19,7 +19,7 @@ from node.servers.gateway.requests import (
     build_searchset,
     fhir_response,
     find_did_identifier,
-    string_filter,
+    string_search_filter,
     token_search_filter,
 )
 
@@ -111,7 +111,7 @@ async def _about(request: FhirRequest, patient: LocalPatient) -> Filter:
 def _filters(search: FhirSearch) -> list[Filter]:
     given = [(name, _identified(value) if name == "entity" else value) for name, value in search.parameters]
     found = [token_search_filter(value, *_TOKENS[name]) for name, value in given if name in _TOKENS]
-    return found + [string_filter(value, "agent.name") for value in search.all("agent-name")]
+    return found + [string_search_filter(value, "agent.name") for value in search.all("agent-name")]
 
 
 def _identified(entities: str) -> str:

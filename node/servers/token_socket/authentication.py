@@ -11,7 +11,7 @@ from fastapi import Request
 from typing_extensions import override
 
 from node.hospital.access_log.ingest import sanitise_text
-from node.hospital.access_log.officer import OfficerIdentity
+from node.hospital.access_log.officer import PrivacyOfficerIdentity
 from node.hospital.services import NodeServices
 from node.hospital.sso.schemas import ACCESS_TOKEN_HEADER, ID_TOKEN_HEADERS
 from node.hospital.sso.service_clients import BearerAuthenticator, ServiceClientLogin, has_scope_for
@@ -21,7 +21,7 @@ from node.hospital.sso.users import (
     UserEnrolmentService,
     explain_missing_role,
 )
-from node.ledger.views.disclosure import StateWithDisclosures
+from node.ledger.views.disclosure import StateWithDisclosurePermits
 from node.ledger.views.trail import LedgerViewer
 from node.servers.api.authentication import NodeAuthenticator, operator_only_error
 from node.servers.api.authorization import Caller, enforce_view_policy
@@ -120,7 +120,7 @@ class TokenAuthenticator(NodeAuthenticator):
                 route.view,
                 request,
                 LedgerViewer(self._services.custodian.member),
-                StateWithDisclosures(self._services.ledger),
+                StateWithDisclosurePermits(self._services.ledger),
             )
 
     def _holder(
@@ -133,7 +133,8 @@ class TokenAuthenticator(NodeAuthenticator):
                 "office.not_permitted", f"the {staff_role} may not {route.name if route else 'request this'}"
             )
         return StaffRoleUser(
-            staff_role, OfficerIdentity(login.subject, sanitise_text(login.name or login.subject), logged_in=True)
+            staff_role,
+            PrivacyOfficerIdentity(login.subject, sanitise_text(login.name or login.subject), logged_in=True),
         )
 
     async def _require_person(self, route: Route | None, request: Request, login: VerifiedUserLogin) -> None:

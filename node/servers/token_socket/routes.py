@@ -28,7 +28,13 @@ from node.hospital.sso.demographics import find_demographics
 from node.hospital.sso.emergency import BreakGlassService
 from node.hospital.sso.person_search import list_records_of_matched_charts
 from node.hospital.sso.presets import staff_pages_settings, user_token_rules
-from node.hospital.sso.provider import AGAIN_S, CachedProvider, ProviderError, fetch_provider_metadata, read_provider_ca
+from node.hospital.sso.provider import (
+    AGAIN_S,
+    ProviderError,
+    ProviderMetadataCache,
+    fetch_provider_metadata,
+    read_provider_ca,
+)
 from node.hospital.sso.schemas import (
     CANDIDATES,
     CONFIGURATION,
@@ -115,8 +121,8 @@ from node.servers.api.responses import (
 from node.servers.api.routes import (
     FORM,
     JSON,
+    DisclosureLevel,
     OpenApiApp,
-    Reveals,
     Route,
     RouteTable,
     SmartScopes,
@@ -225,17 +231,17 @@ class TokenSocketRoutes:
         """Use these components."""
         self._logins = logins
 
-    @route(f"GET {CONFIGURATION}", reveals=Reveals.NETWORK, anybody=True)
+    @route(f"GET {CONFIGURATION}", reveals=DisclosureLevel.NETWORK, anybody=True)
     async def configuration(self) -> Configuration:
         """Return the node's member, and where clients get tokens."""
         provider, document = self._logins.authentication.provider, dict[str, Any]()
-        # ``CachedProvider`` logs the failure. Service clients need no provider.
+        # ``ProviderMetadataCache`` logs the failure. Service clients need no provider.
         with suppress(ProviderError):
             document = (await provider.get()).document if provider else document
         version = self._logins.protocol_version()
         return msgspec.structs.replace(self._logins.configuration, provider=document, protocol_version=version)
 
-    @route(f"POST {TOKEN}", reveals=Reveals.NOTHING, anybody=True, body=_TOKEN_REQUEST)
+    @route(f"POST {TOKEN}", reveals=DisclosureLevel.NOTHING, anybody=True, body=_TOKEN_REQUEST)
     async def token(self, request: Request) -> JsonResponse[IssuedToken] | OAuthRefusal:
         """Issue an access token to a service client for its signed assertion (SMART Backend Services)."""
         headers = {"cache-control": "no-store"}
@@ -254,7 +260,7 @@ class TokenSocketRoutes:
             self._logins.events.write("login", request.scope, client=service_client.client)
         return JsonResponse(msgspec.json.encode(issued), 200, headers)
 
-    @route(f"POST {GATEWAY_REPORT}", reveals=Reveals.NOTHING, certified=True, body=JSON.of(GatewayReport))
+    @route(f"POST {GATEWAY_REPORT}", reveals=DisclosureLevel.NOTHING, certified=True, body=JSON.of(GatewayReport))
     async def gateway_report(self, request: Request) -> Confirmation:
         """Accept a gateway's heartbeat, with the expiry times of its certificates.
 
@@ -263,7 +269,7 @@ class TokenSocketRoutes:
         self._logins.on_report(decode_json(await request.body(), GatewayReport))
         return Confirmation()
 
-    @route(f"GET {WHO}", reveals=Reveals.STAFF, tokens=True)
+    @route(f"GET {WHO}", reveals=DisclosureLevel.STAFF, tokens=True)
     async def who(self, request: Request) -> Who:
         """Return the person or service client that the token belongs to, and what it permits."""
         login: VerifiedUserLogin | ServiceClientLogin = request.scope["login"]
@@ -288,25 +294,25 @@ class TokenSocketRoutes:
             )
         return who
 
-    @route(f"POST {ENROLMENT}", reveals=Reveals.STAFF, staff=SmartScopes())
+    @route(f"POST {ENROLMENT}", reveals=DisclosureLevel.STAFF, staff=SmartScopes())
     async def enrolment(self, request: Request) -> Enrolment:
         """Enrol the person who is logged in, if necessary."""
         who = await self._logins.people.identify_with_keys(_person(request))
         return Enrolment(did=encode_did(who.did), role=who.person.role, until_s=who.person.valid_until_s)
 
-    @route(f"POST {STAFF}", reveals=Reveals.STAFF, tokens=True)
+    @route(f"POST {STAFF}", reveals=DisclosureLevel.STAFF, tokens=True)
     async def staff(self, request: Request) -> StaffLogin:
         """Describe the person who has logged in at the pages for staff."""
         return await self._logins.staff_roles.describe(_person(request))
 
-    @route(f"POST {PERMITS}", reveals=Reveals.RECORDS, staff=_READER, body=JSON.of(PermitRequest))
+    @route(f"POST {PERMITS}", reveals=DisclosureLevel.RECORDS, staff=_READER, body=JSON.of(PermitRequest))
     async def permits(self, request: Request) -> Permits:
         """Ask the ledger for permits to read records."""
         body = decode_json(await request.body(), PermitRequest)
         decided = await self._logins.reads.request_permits(await self._reader(request), body)
         return Permits(permits=decided.permits, refused=tuple(map(_refused, decided.refused)))
 
-    @route(f"POST {KEYS}", reveals=Reveals.CONTENT, staff=_READER, body=JSON.of(Accesses))
+    @route(f"POST {KEYS}", reveals=DisclosureLevel.CONTENT, staff=_READER, body=JSON.of(Accesses))
     async def keys(self, request: Request) -> Keys:
         """Request permitted records from their custodians, and return the decrypted keys.
 
@@ -315,7 +321,7 @@ class TokenSocketRoutes:
         body = decode_json(await request.body(), Accesses)
         return await self._logins.reads.fetch_keys(await self._reader(request), body.accesses)
 
-    @route(f"POST {READINGS}", reveals=Reveals.CONTENT, staff=_READER, body=JSON.of(ReadingRequest))
+    @route(f"POST {READINGS}", reveals=DisclosureLevel.CONTENT, staff=_READER, body=JSON.of(ReadingRequest))
     async def readings(self, request: Request, confirm: bool = False) -> Readings:
         """Read records: return permits, keys and contents together. Contents get 1 MiB for each 64 records."""
         body = decode_json(await request.body(), ReadingRequest)
@@ -325,7 +331,7 @@ class TokenSocketRoutes:
 
     @route(
         f"POST {DEMOGRAPHICS}",
-        reveals=Reveals.IDENTITY,
+        reveals=DisclosureLevel.IDENTITY,
         staff=SmartScopes("rs", "Patient"),
         body=JSON.of(DemographicsRequest),
     )
@@ -334,7 +340,7 @@ class TokenSocketRoutes:
         body = decode_json(await request.body(), DemographicsRequest)
         return await self._logins.demographics(await self._logins.people.identify(_person(request)), body.patient)
 
-    @route(f"POST {CANDIDATES}", reveals=Reveals.RECORDS, staff=SmartScopes(), body=JSON.of(CandidateRequest))
+    @route(f"POST {CANDIDATES}", reveals=DisclosureLevel.RECORDS, staff=SmartScopes(), body=JSON.of(CandidateRequest))
     async def candidates(self, request: Request) -> Candidates:
         """Name the records that a search has to read, in their order."""
         body = decode_json(await request.body(), CandidateRequest)
@@ -342,7 +348,7 @@ class TokenSocketRoutes:
 
     @route(
         f"POST {CONSENT_REQUESTS}",
-        reveals=Reveals.NOTHING,
+        reveals=DisclosureLevel.NOTHING,
         staff=SmartScopes("c", "Consent"),
         body=JSON.of(ConsentRequest),
         status=201,
@@ -354,7 +360,7 @@ class TokenSocketRoutes:
             await self._logins.people.identify_with_keys(login), body
         )
 
-    @route(f"POST {RECEIVED}", reveals=Reveals.NOTHING, staff=_READER, body=JSON.of(Accesses))
+    @route(f"POST {RECEIVED}", reveals=DisclosureLevel.NOTHING, staff=_READER, body=JSON.of(Accesses))
     async def received(self, request: Request, wait: bool = True) -> Confirmation:
         """Confirm on the ledger that the content was received.
 
@@ -364,13 +370,19 @@ class TokenSocketRoutes:
         await self._logins.reads.confirm_receipt(await self._reader(request), body.accesses, waits=wait)
         return Confirmation()
 
-    @route(f"POST {EMERGENCIES}", reveals=Reveals.RECORDS, staff=_READER, body=JSON.of(EmergencyRequest), status=201)
+    @route(
+        f"POST {EMERGENCIES}",
+        reveals=DisclosureLevel.RECORDS,
+        staff=_READER,
+        body=JSON.of(EmergencyRequest),
+        status=201,
+    )
     async def emergencies(self, request: Request) -> Emergency:
         """Open an emergency. It needs a login of the last five minutes. If one is already open, return that."""
         body = decode_json(await request.body(), EmergencyRequest)
         return await self._logins.emergencies.open(await self._reader(request), body)
 
-    @route(f"POST {VOUCHES}", reveals=Reveals.TRAIL, staff=_READER, body=JSON.of(VouchRequest), status=201)
+    @route(f"POST {VOUCHES}", reveals=DisclosureLevel.TRAIL, staff=_READER, body=JSON.of(VouchRequest), status=201)
     async def vouches(self, request: Request) -> Agreement:
         """Agree to the emergency of a clinician at another hospital. It needs a login of the last five minutes."""
         body = decode_json(await request.body(), VouchRequest)
@@ -484,7 +496,9 @@ def create_token_socket_app(
 
     about, provider = _configuration(home, settings, services), None
     if settings.issuer:
-        provider = CachedProvider(partial(fetch_provider_metadata, home, settings), user_token_rules(settings), wall_s)
+        provider = ProviderMetadataCache(
+            partial(fetch_provider_metadata, home, settings), user_token_rules(settings), wall_s
+        )
     service_clients = ServiceTokenIssuer(load_service_clients(home, settings.programs), about.token_url, wall_s)
     folder = PrivateFolder(home.logins_folder)
     on_new = partial(alert_on_many_new_users, metrics, settings.new_people_per_day)
@@ -494,10 +508,8 @@ def create_token_socket_app(
     emergencies = BreakGlassService(services, sender, journal)
     reads = ReadPermitService(services, sender, journal, emergencies, metrics, settings.reads_per_hour)
     people = UserEnrolmentService(services, keys, sender, lists_names=settings.names)
-    authentication, staff_roles = (
-        BearerAuthenticator(provider, service_clients),
-        StaffRoleAuthoriser(services, settings, people, journal, metrics),
-    )
+    authentication = BearerAuthenticator(provider, service_clients)
+    staff_roles = StaffRoleAuthoriser(services, settings, people, journal, metrics)
     for_people, table = create_unguarded_app(services, settings.url)
     table = RouteTable((*OWN_ROUTES, *table.routes))
     authenticator = TokenAuthenticator(table, OWN_ROUTES, services, authentication, people, staff_roles)
@@ -525,7 +537,7 @@ def create_token_socket_app(
 
 def _configuration(home: Home, settings: GatewaySettings, services: NodeServices) -> Configuration:
     ca = ""
-    # If the file cannot be read, nobody can log in, and ``CachedProvider`` logs the reason.
+    # If the file cannot be read, nobody can log in, and ``ProviderMetadataCache`` logs the reason.
     with suppress(ProviderError):
         ca = read_provider_ca(home.resolve(settings.ca) if settings.ca else None)
     return Configuration(

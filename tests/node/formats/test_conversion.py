@@ -7,7 +7,7 @@ from base64 import b64decode
 
 import pytest
 
-from node.formats.conversion.facts import StatementStage
+from node.formats.conversion.facts import ClinicalFactStatus
 from node.formats.conversion.originals import assign_fact_ids, convert_cda_or_hl7v2, encode_resource
 from tests.support.clinical_files import ccd, cda_allergy, cda_code, cda_medicine, hl7_message, letter, oru
 from tests.support.r4_schema import faults
@@ -228,7 +228,7 @@ def test_a_document_is_replaced_and_cancelled_by_its_number_but_not_by_an_addend
     )
     assert (ids(mdm("T03", "D1")), convert_cda_or_hl7v2(mdm("T11", "D1"))[0].facts[0].stage) == (
         [],
-        StatementStage.WITHDRAWN,
+        ClinicalFactStatus.WITHDRAWN,
     )
 
 

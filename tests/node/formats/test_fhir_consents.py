@@ -11,7 +11,7 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import typed_id
 from caretrace.protocol.codes import ACTIONS, CATEGORIES, PURPOSES, SENSITIVITIES
 from caretrace.protocol.consent import Exclude, Grant, Period, Provision
-from node.formats.fhir.consent import LIMITS, ParsedConsent, extract_consent, read_consent, write_consent
+from node.formats.fhir.consent import LIMITS, ParsedConsent, build_fhir_consent, extract_consent, parse_fhir_consent
 from node.formats.fhir.elements import FhirError, LedgerNameMapper
 from tests.support.provisions import provision
 from tests.support.source_tree import ROOT
@@ -60,7 +60,7 @@ def actor(reference: str) -> dict[str, Any]:
 
 def refused(resource: dict[str, Any]) -> tuple[str, str]:
     with pytest.raises(FhirError) as error:
-        read_consent(resource, NAMES)
+        parse_fhir_consent(resource, NAMES)
     return error.value.code, error.value.field
 
 
@@ -88,26 +88,26 @@ def test_the_examples_of_ihe_are_taken_and_what_they_say_beside_their_rules_is_n
 ) -> None:
     resource = json.loads((EXAMPLES / f"Consent-ex-consent-basic-{name}.json").read_text())
 
-    stated = read_consent(resource, NAMES)
+    stated = parse_fhir_consent(resource, NAMES)
 
     assert stated == ParsedConsent(patient=PATIENT, performer=performer, call=call)
     assert stated.left_out == tuple(f"Consent.{paper}" for paper in PAPERS)
 
 
 def test_a_month_of_records_is_meant_to_its_last_day() -> None:
-    stated = read_consent(document(dataPeriod={"start": "2022-02", "end": "2024-02"}), NAMES)
+    stated = parse_fhir_consent(document(dataPeriod={"start": "2022-02", "end": "2024-02"}), NAMES)
 
     assert stated.call.provision.days == Period(2022_02_01, 2024_02_29)
 
 
 def test_a_day_of_a_period_is_one_of_utc_and_a_moment_may_say_its_zone() -> None:
-    stated = read_consent(document(period={"start": "1970-01-02T01:00:00+01:00", "end": "1970-01-03"}), NAMES)
+    stated = parse_fhir_consent(document(period={"start": "1970-01-02T01:00:00+01:00", "end": "1970-01-03"}), NAMES)
 
     assert stated.call.provision.period == Period(86_400, 3 * 86_400 - 1)
 
 
 def test_the_milliseconds_that_software_writes_are_left_out_as_from_the_times_of_blocks() -> None:
-    stated = read_consent(
+    stated = parse_fhir_consent(
         document(period={"start": "1970-01-02T00:00:00.345Z", "end": "9999-12-31T23:59:59.999999Z"}), NAMES
     )
 
@@ -121,7 +121,7 @@ def test_exceptions_actors_labels_and_single_records_are_taken() -> None:
     ]
     actors = [actor("Practitioner/ex-practitioner"), actor("Organization/ex-org-researcher")]
 
-    taken = read_consent(document(actor=actors, provision=inner), NAMES).call.provision
+    taken = parse_fhir_consent(document(actor=actors, provision=inner), NAMES).call.provision
 
     assert (taken.practitioners, taken.members) == ((BEN,), ("south",))
     assert taken.provisions == (provision("deny", tags=(TAGS["PSY"],)), provision("deny", records=(b"r" * 32,)))
@@ -230,7 +230,7 @@ def to_south(**elements: Any) -> dict[str, Any]:
 def test_nobody_but_one_hospital_shuts_out_the_others_and_permits_that_one() -> None:
     resource = document(type="deny", provision=[to_south()])
 
-    stated = read_consent(resource, NAMES)
+    stated = parse_fhir_consent(resource, NAMES)
 
     treat = {"purposes": ("TREAT",)}
     assert stated.exclusion == Exclude(
@@ -243,7 +243,7 @@ def test_the_grant_of_such_a_document_is_for_the_purposes_and_days_that_its_perm
     treat = [coded("v3-ActReason", "TREAT")]
     root = {"type": "deny", "dataPeriod": {"start": "2026-01-01"}, "provision": [to_south(purpose=treat)]}
 
-    stated = read_consent(document() | {"provision": root}, NAMES)
+    stated = parse_fhir_consent(document() | {"provision": root}, NAMES)
 
     assert stated.exclusion is not None
     assert stated.exclusion.provision.purposes == ()
@@ -254,7 +254,7 @@ def test_the_grant_of_such_a_document_is_for_the_purposes_and_days_that_its_perm
 def test_such_a_document_without_a_purpose_excludes_the_others_and_grants_nothing() -> None:
     resource = document() | {"provision": {"type": "deny", "provision": [to_south()]}}
 
-    stated, with_purpose = read_consent(resource, NAMES), read_consent(resource, NAMES, ("TREAT",))
+    stated, with_purpose = parse_fhir_consent(resource, NAMES), parse_fhir_consent(resource, NAMES, ("TREAT",))
 
     exclusion = Exclude(provision("deny", provisions=(provision(members=("south",)),)), False, None, "2022-06-13")
     assert (stated.calls, stated.lacks_purpose) == ([exclusion], True)
@@ -267,7 +267,7 @@ def test_a_policy_rule_that_repeats_the_type_of_the_root_is_taken(code: str, eff
     rule = {"policyRule": {"coding": [coded("v3-ActCode", code)]}}
     other = "deny" if effect == "permit" else "permit"
 
-    stated = read_consent(document(type=effect) | rule, NAMES)
+    stated = parse_fhir_consent(document(type=effect) | rule, NAMES)
 
     assert (stated.call.provision.effect, stated.left_out) == (effect, ("Consent.policyRule",))
     assert refused(document(type=other) | rule) == ("fhir.not_enforced", "Consent.policyRule")
@@ -277,10 +277,10 @@ def test_a_consent_may_be_filed_under_any_category() -> None:
     usual, own = {"system": "http://loinc.org", "code": "59284-0"}, {"system": "urn:ward", "code": "7", "version": "2"}
     categories = [{"coding": [usual]}, {"coding": [usual, own]}, {"text": "Einwilligung"}]
 
-    stated = read_consent(document() | {"category": categories}, NAMES)
+    stated = parse_fhir_consent(document() | {"category": categories}, NAMES)
 
     assert (stated, stated.left_out) == (
-        read_consent(document(), NAMES),
+        parse_fhir_consent(document(), NAMES),
         ("Consent.category[1]", "Consent.category[2]"),
     )
 
@@ -291,14 +291,14 @@ def test_a_reader_says_whom_an_identifier_means() -> None:
 
     assert refused(resource) == ("fhir.unknown_reference", "Consent.patient")
     told = LedgerNameMapper(NAMES.system, {**NAMES.references, "http://ids|17": encode_did(PATIENT)}, NAMES.tag_of)
-    assert read_consent(resource, told).patient == PATIENT
+    assert parse_fhir_consent(resource, told).patient == PATIENT
 
 
 def test_a_consent_without_a_performer_is_signed_by_its_patient() -> None:
     resource = document()
     del resource["performer"]
 
-    assert read_consent(resource, NAMES) == read_consent(document(), NAMES)
+    assert parse_fhir_consent(resource, NAMES) == parse_fhir_consent(document(), NAMES)
 
 
 def without_type(*inner: dict[str, Any], **elements: Any) -> dict[str, Any]:
@@ -310,9 +310,9 @@ def test_a_root_without_a_type_means_what_the_provisions_in_it_mean() -> None:
     psychiatry, genetics = ({"type": "deny", "securityLabel": [coded("v3-ActCode", code)]} for code in ("PSY", "HIV"))
     since = Period(86_400, None)
 
-    one = read_consent(without_type(to_south(**treat)), NAMES)
-    several = read_consent(without_type(to_south(**treat), {"type": "permit", **treat}), NAMES)
-    denied = read_consent(without_type(psychiatry, genetics), NAMES)
+    one = parse_fhir_consent(without_type(to_south(**treat)), NAMES)
+    several = parse_fhir_consent(without_type(to_south(**treat), {"type": "permit", **treat}), NAMES)
+    denied = parse_fhir_consent(without_type(psychiatry, genetics), NAMES)
 
     assert (one.call.provision, one.exclusion) == (replace(WEST_READS, purposes=("TREAT",), period=since), None)
     assert isinstance(several.call, Grant)
@@ -326,7 +326,7 @@ def test_actors_on_two_levels_are_not_joined_to_one_list() -> None:
     inner = to_south(purpose=[coded("v3-ActReason", "TREAT")])
     resource = without_type(inner, actor=[actor("Practitioner/ex-practitioner")])
 
-    taken = read_consent(resource, NAMES).call.provision
+    taken = parse_fhir_consent(resource, NAMES).call.provision
 
     assert (taken.practitioners, taken.provisions[0].members) == ((BEN,), ("south",))
 
@@ -337,7 +337,7 @@ def test_all_reasons_are_given_at_once() -> None:
     resource = document() | {"policyRule": rule, "verification": [{}], "provision": {"type": "permit", "actor": [app]}}
 
     with pytest.raises(FhirError) as error:
-        read_consent(resource, NAMES)
+        parse_fhir_consent(resource, NAMES)
 
     assert [(each.code, each.field) for each in error.value.reasons] == [
         ("fhir.not_enforced", "Consent.provision.actor[0].role"),
@@ -354,7 +354,7 @@ def test_an_agent_such_as_a_patients_app_is_a_recipient() -> None:
         "reference": {"reference": "Organization/ex-org-researcher"},
     }
 
-    assert read_consent(document(actor=[app]), NAMES).call.provision.members == ("south",)
+    assert parse_fhir_consent(document(actor=[app]), NAMES).call.provision.members == ("south",)
 
 
 @pytest.mark.parametrize(
@@ -378,7 +378,7 @@ def test_a_resource_type_means_its_category_where_that_is_clear(
     if categories is None:
         assert refused(resource) == ("fhir.not_enforced", "Consent.provision.class[0]")
     else:
-        assert read_consent(resource, NAMES).call.provision.categories == categories
+        assert parse_fhir_consent(resource, NAMES).call.provision.categories == categories
 
 
 def bundle(*resources: dict[str, Any], **elements: Any) -> dict[str, Any]:
@@ -417,7 +417,7 @@ def test_a_bundle_that_may_mean_another_consent_is_refused(resource: dict[str, A
 def test_what_is_written_has_what_r4_and_ihe_require() -> None:
     call = Grant(provision(purposes=("TREAT",), actions=("read",)), None, None, None, "2022-06-13")
 
-    written = write_consent(ParsedConsent(patient=PATIENT, performer=PATIENT, call=call), NAMES)
+    written = build_fhir_consent(ParsedConsent(patient=PATIENT, performer=PATIENT, call=call), NAMES)
 
     required = {
         "status",
@@ -498,12 +498,12 @@ def test_a_call_is_what_it_was_once_it_has_been_a_resource_and_so_is_the_resourc
         patient=PATIENT, performer=PATIENT if call.patient is None else MOTHER, call=call, is_active=is_active
     )
 
-    resource = write_consent(stated, NAMES)
-    read = read_consent(json.loads(json.dumps(resource)), NAMES)
+    resource = build_fhir_consent(stated, NAMES)
+    read = parse_fhir_consent(json.loads(json.dumps(resource)), NAMES)
 
     assert read == stated
     assert read.left_out == ()
-    assert write_consent(read, NAMES) == resource
+    assert build_fhir_consent(read, NAMES) == resource
 
 
 @pytest.mark.slow
@@ -518,13 +518,13 @@ def test_so_is_a_document_that_shuts_out_and_permits(
         performer=PATIENT if patient is None else MOTHER,
         call=Grant(tree, uses, patient, records, dated),
     )
-    resource = write_consent(dataclasses.replace(whole, exclusion=Exclude(tree, False, patient, dated)), NAMES)
+    resource = build_fhir_consent(dataclasses.replace(whole, exclusion=Exclude(tree, False, patient, dated)), NAMES)
 
-    read = read_consent(resource, NAMES)
+    read = parse_fhir_consent(resource, NAMES)
 
     assert read.exclusion == Exclude(tree, False, patient, dated)
-    assert write_consent(read, NAMES) == resource
+    assert build_fhir_consent(read, NAMES) == resource
 
 
 def test_a_consent_that_hospital_software_proposes_is_read_as_the_one_that_its_performer_signs() -> None:
-    assert read_consent(document() | {"status": "proposed"}, NAMES) == read_consent(document(), NAMES)
+    assert parse_fhir_consent(document() | {"status": "proposed"}, NAMES) == parse_fhir_consent(document(), NAMES)

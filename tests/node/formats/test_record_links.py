@@ -2,7 +2,7 @@
 
 import tracemalloc
 
-from node.formats.analysis.identity_keys import entry_references_in, replace_references_with_records
+from node.formats.analysis.identity_keys import bundle_entry_references_in, replace_references_with_records
 
 
 def test_only_references_that_may_name_an_entry_are_found() -> None:
@@ -10,7 +10,7 @@ def test_only_references_that_may_name_an_entry_are_found() -> None:
         "extension": [{"url": "http://hl7.org/fhir/StructureDefinition/x"}, {"url": "ombCategory"}],
         "a": {"url": "urn:uuid:1-2"}, "b": {"reference": "#contained"}, "c": {"reference": "http://kis/fhir/Encounter/5"}}"""
 
-    assert entry_references_in(content) == ("Patient/1", "urn:uuid:1-2", "http://kis/fhir/Encounter/5")
+    assert bundle_entry_references_in(content) == ("Patient/1", "urn:uuid:1-2", "http://kis/fhir/Encounter/5")
 
 
 def test_references_are_replaced_and_all_other_bytes_stay() -> None:
@@ -24,7 +24,7 @@ def test_references_are_replaced_and_all_other_bytes_stay() -> None:
 def test_a_reference_to_a_version_leads_to_the_record_too() -> None:
     content = b'{"reference": "Observation/5/_history/2"}'
 
-    assert entry_references_in(content) == ("Observation/5",)
+    assert bundle_entry_references_in(content) == ("Observation/5",)
     assert (
         replace_references_with_records(content, {"Observation/5": "r-a"})
         == b'{"reference": "urn:caretrace:record:r-a"}'
@@ -35,7 +35,7 @@ def test_a_whole_file_in_an_address_takes_little_memory() -> None:
     content = b'{"url": "data:application/pdf;base64,%s"}' % (b"A" * 1_000_000)
     tracemalloc.start()
 
-    assert entry_references_in(content) == ()
+    assert bundle_entry_references_in(content) == ()
 
     peak_bytes = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()

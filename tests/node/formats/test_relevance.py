@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from node.formats.fhir.relevance import relevance_of
+from node.formats.fhir.relevance import clinical_relevance_of
 
 
 @pytest.mark.parametrize(
@@ -17,5 +17,5 @@ from node.formats.fhir.relevance import relevance_of
     ],
 )
 def test_a_warning_lasts_however_it_is_written(kind: str, warning: dict[str, Any]) -> None:
-    assert relevance_of({"resourceType": kind}) is None
-    assert relevance_of({"resourceType": kind, **warning}) == "lasting"
+    assert clinical_relevance_of({"resourceType": kind}) is None
+    assert clinical_relevance_of({"resourceType": kind, **warning}) == "lasting"

@@ -4,7 +4,7 @@ from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.consent import Revoke
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import Transaction, decode_transaction, encode_body, encode_envelope, sign_body
-from node.ledger.contracts.registry import is_emergency
+from node.ledger.contracts.registry import is_emergency_transaction
 from node.ledger.mempool import RESERVED_PARTS, Mempool, MempoolFullError
 
 SEED = bytes(range(32))
@@ -142,7 +142,7 @@ def test_who_waits_for_what_is_dropped_is_told_and_may_ask_why_until_it_is_hande
 
 
 def test_an_emergency_passes_the_backlog_of_its_own_hospital_and_takes_no_turn_from_others() -> None:
-    pool = Mempool(RESERVED_PARTS, 1, lambda call: is_emergency(call, {}))
+    pool = Mempool(RESERVED_PARTS, 1, lambda call: is_emergency_transaction(call, {}))
     backlog, other, emergency = waiting(0), waiting(1, "south"), waiting(2, case=bytes(32))
     pool.add(backlog)
     pool.add(other)

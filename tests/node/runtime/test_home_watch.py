@@ -32,7 +32,7 @@ from node.hospital.vault.inventory import ACCEPTED, KINDS, MISSING, FileInventor
 from node.hospital.vault.tombstones import TombstoneFile
 from node.runtime import home_watch
 from node.runtime.home_watch import HomeIntegrityWatch
-from node.runtime.ledger import OpenLedger, open_ledger
+from node.runtime.ledger import LedgerAndVoteLog, open_ledger
 from node.runtime.status import NodeStatusReporter
 from node.runtime.wiring import NodeComponents, wall_ms
 from storage.sqlite import FileDamagedError
@@ -75,7 +75,7 @@ def parts_of(folder: Path) -> Iterator[NodeComponents]:
     keys = {"node": of_member("north", "node").seed, "service": service("north").seed}
     keys["encryption"] = sealing_secret(of_member("north", "encryption"))
     with closing(open_ledger(folder / "data", GENESIS)) as ledger:
-        parts = NodeComponents(Home(folder), CONFIG, GENESIS, keys, OpenLedger(ledger, None))
+        parts = NodeComponents(Home(folder), CONFIG, GENESIS, keys, LedgerAndVoteLog(ledger, None))
         with closing(parts.trade), closing(parts.capture), closing(parts.own_log), closing(parts.store):
             yield parts
 
@@ -88,7 +88,7 @@ def set_up(home: Home) -> None:
     create_key_file(home.key_file, "node", new_secrets("node"), None)
     create_key_file(home.path / "keys" / "retired-0123.key", "retired", new_secrets("retired"), None)
     with patch.object(smart, "KEY_BITS", 1024), catch_warnings(action="ignore"):  # A real one is slow to check.
-        smart.create_keys(home.ehr_key_file)
+        smart.create_missing_client_keys(home.ehr_key_file)
     (home.path / WRITTEN_ONCE[-1]).write_text("sealed keys")
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from node.runtime.logs import JournaldHandler, is_journal
+from node.runtime.logs import JournaldHandler, is_journald_stream
 from tests.support.patience import PATIENCE_S
 
 
@@ -74,5 +74,5 @@ def test_only_the_file_that_systemd_names_is_the_journal(tmp_path: Path) -> None
         status = os.fstat(a.fileno())
         stream = f"{status.st_dev}:{status.st_ino}"
 
-        assert is_journal(stream, a.fileno())
-        assert not is_journal(stream, b.fileno())
+        assert is_journald_stream(stream, a.fileno())
+        assert not is_journald_stream(stream, b.fileno())

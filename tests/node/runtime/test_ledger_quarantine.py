@@ -11,13 +11,13 @@ from node.runtime.ledger import (
     quarantine_damaged_ledger,
 )
 from storage.database import DatabaseCorruptError
-from storage.files import QUARANTINES_MAX, QuarantineFullError, quarantined_ledgers, votes_file
+from storage.files import QUARANTINES_MAX, LedgerQuarantineFullError, quarantined_ledgers, vote_log_file
 from storage.vote_log import VoteLogAheadError, VoteLogLostError
 from tests.support.small_ledger import make_genesis, of_member
 
 GENESIS = make_genesis()
 KEY = of_member("west", "node").key
-VOTES = votes_file(Path(), KEY).name
+VOTES = vote_log_file(Path(), KEY).name
 DAMAGE = DatabaseCorruptError("body", "flipped", 7)
 
 
@@ -77,7 +77,7 @@ def test_no_more_ledgers_are_put_aside_than_a_healthy_disk_would_damage(tmp_path
         quarantine_damaged_ledger(tmp_path, DAMAGE, VOTES)
     begun(tmp_path)
 
-    with pytest.raises(QuarantineFullError):
+    with pytest.raises(LedgerQuarantineFullError):
         quarantine_damaged_ledger(tmp_path, DAMAGE, VOTES)
 
     assert (tmp_path / "ledger").exists()

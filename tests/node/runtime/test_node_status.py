@@ -21,10 +21,10 @@ from node.home import Home
 from node.ledger.replication.chain import DivergedError
 from node.ledger.replication.peer_info import DuplicateNodeRuns, NodeProcessIdentity
 from node.ledger.views.rendering import format_time_ms
-from node.runtime.ledger import OpenLedger, open_ledger, open_vote_log
+from node.runtime.ledger import LedgerAndVoteLog, open_ledger, open_vote_log
 from node.runtime.status import NodeStatusReporter
 from node.runtime.wiring import NodeComponents, wall_ms
-from storage.files import votes_file
+from storage.files import vote_log_file
 from storage.vote_log import VoteLogError
 from tests.support.full_disk import refusing_writes
 from tests.support.json_views import as_json
@@ -52,7 +52,7 @@ async def node_status_of(
         vote_log = None
     keys = {"node": node.seed, "service": service(name).seed}
     keys["encryption"] = sealing_secret(of_member(name, "encryption"))
-    parts = NodeComponents(home, config, genesis, keys, OpenLedger(ledger, vote_log), invite=invite)
+    parts = NodeComponents(home, config, genesis, keys, LedgerAndVoteLog(ledger, vote_log), invite=invite)
     async with parts.network.run(), trio.open_nursery() as nursery:
         parts.start(nursery, partial(secrets.token_bytes, 16))
         await trio.testing.wait_all_tasks_blocked(0.01)
@@ -187,7 +187,7 @@ async def test_without_its_vote_log_it_says_that_it_only_follows(tmp_path: Path)
     genesis = make_genesis()
     async with node_status_of_west(tmp_path, genesis):
         pass
-    votes_file(tmp_path / "data", of_member("west", "node").key).unlink()
+    vote_log_file(tmp_path / "data", of_member("west", "node").key).unlink()
 
     async with node_status_of_west(tmp_path, genesis) as node_status:
         first, *_ = node_status.why_not_ready()
@@ -201,7 +201,7 @@ async def test_a_node_is_not_ready_while_one_of_the_quorum_that_it_reaches_only_
     monkeypatch.setattr("node.runtime.status.STALLED_S_MAX", 0)
     genesis = make_genesis()
     WiredNode("east", genesis, tmp_path / "east").close()
-    votes_file(tmp_path / "east", of_member("east", "node").key).unlink()
+    vote_log_file(tmp_path / "east", of_member("east", "node").key).unlink()
     others = east, north, south = [WiredNode(name, genesis, tmp_path / name) for name in ("east", "north", "south")]
 
     async with east.run(), north.run(), node_status_of_west(tmp_path / "west", genesis) as node_status:
@@ -221,7 +221,7 @@ async def test_a_reached_validator_that_only_follows_does_not_count_for_the_quor
     genesis, key = make_genesis(), of_member("east", "node")
     async with node_status_of(tmp_path / "east", genesis, "east", key):
         pass
-    votes_file(tmp_path / "east" / "data", key.key).unlink()
+    vote_log_file(tmp_path / "east" / "data", key.key).unlink()
     north = WiredNode("north", genesis, tmp_path / "north")
 
     async with (

@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from node.hospital.vault.errors import DiskMissingError, RowDamagedError, VaultFullError
-from node.ledger.network.peers import RequestRefusedError
+from node.ledger.network.peers import PeerRequestRefusedError
 from node.runtime.supervision import refuse_on_vault_error
 
 
@@ -13,7 +13,7 @@ from node.runtime.supervision import refuse_on_vault_error
     "fault", [DiskMissingError("/srv"), RowDamagedError("/srv"), ExceptionGroup("", [VaultFullError("/srv")])]
 )
 async def test_the_member_is_refused_and_only_the_log_names_the_place(fault, caplog):
-    with pytest.raises(RequestRefusedError) as refusal:
+    with pytest.raises(PeerRequestRefusedError) as refusal:
         await refuse_on_vault_error(AsyncMock(side_effect=fault))("south", b"")
 
     assert "/srv" not in str(refusal.value)

@@ -8,7 +8,7 @@ import trio
 
 from caretrace.protocol.members import Upgrade
 from node.runtime.ledger import open_ledger
-from node.runtime.ledger_upkeep import precompute_split_state_tree, verify_remaining_state_entries
+from node.runtime.ledger_upkeep import precompute_tree_upgrade_hashes, verify_remaining_state_entries
 from storage.database import STATE, Database, DatabaseCorruptError
 from storage.state import State
 from storage.tree_files import BucketHashFile
@@ -64,7 +64,7 @@ async def test_a_node_prepares_version_3_once_it_is_accepted_and_stops_when_it_h
 
     with closing(council.ledger):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(precompute_split_state_tree, state)
+            nursery.start_soon(precompute_tree_upgrade_hashes, state)
             council.decide(upgrade.proposed_by("north"), "north", "south", "east")
             while not caplog.records:
                 await trio.lowlevel.checkpoint()

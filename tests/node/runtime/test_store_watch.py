@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from node.hospital.vault.errors import RowDamagedError
-from node.runtime.store_watch import StoreWatch
+from node.runtime.store_watch import StoreIntegrityWatch
 from storage.sqlite import find_corruption
 from tests.support.store_damage import PAGE_BYTES, damage_row, flip, flip_in_index, pages_of, slot_of, store_in
 
@@ -28,7 +28,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def start_and_take_a_turn(home: Path) -> tuple[bool, list[int]]:
     with closing(store_in(home)) as store:
-        watch = StoreWatch(store)
+        watch = StoreIntegrityWatch(store)
         return watch.check_next_rows(), watch.find_damaged_slots()
 
 
@@ -43,7 +43,7 @@ def test_each_start_continues_the_pass_and_the_next_pass_begins_again(home: Path
 def test_a_row_that_an_earlier_run_has_found_is_named_until_it_is_replaced(home: Path) -> None:
     with closing(store_in(home)) as store:
         damage_row(store.place, NAME)
-        watch = StoreWatch(store, [slot := slot_of(store.place, NAME)])
+        watch = StoreIntegrityWatch(store, [slot := slot_of(store.place, NAME)])
         assert watch.find_damaged_slots() == [slot]
         store.change({NAME: b"mended"})
         assert watch.find_damaged_slots() == []
@@ -65,7 +65,7 @@ def test_after_a_pass_no_bit_in_the_head_of_a_page_makes_a_row_absent(home: Path
     for byte in range(12):
         with closing(store_in(shutil.copytree(home, tmp_path / str(byte)))) as store:
             flip(store.place.database, chance.choice(pages) * PAGE_BYTES + byte, 1 << chance.randrange(8))
-            while StoreWatch(store).check_next_rows():
+            while StoreIntegrityWatch(store).check_next_rows():
                 pass
 
             for name, content in ROWS.items():

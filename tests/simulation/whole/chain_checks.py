@@ -8,7 +8,7 @@ from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.transaction import decode_transaction
 from consensus.pbft.state import MESSAGE, RECORD, ViewChange, epoch_of
 from consensus.votes import Proposal, Vote, VoteRecord, proposal_vote
-from node.ledger.replication.chain import NewBlock
+from node.ledger.replication.chain import NewlyCommittedBlock
 from node.ledger.replication.driver import BLOCK_CHANNEL, VOTE_CHANNEL
 from node.runtime.replica import ReplicaComponents
 from tests.simulation.ledger_checks import ViolationError
@@ -105,7 +105,7 @@ class Checks:
 
     # ------------------------------------------------------------------------------------------------------- blocks
 
-    def on_commit(self, name: str, committed: NewBlock, epochs: Epochs) -> None:
+    def on_commit(self, name: str, committed: NewlyCommittedBlock, epochs: Epochs) -> None:
         """One block and one result at each height, under a quorum; each transaction in one place."""
         header, certificate = committed.header, committed.certificate
         digest, result = header.digest(), certificate.result

@@ -15,7 +15,7 @@ from caretrace.protocol.block import EngineName
 from caretrace.protocol.codec import Value
 from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.transaction import Transaction, decode_transaction, encode_body, encode_envelope, sign_body
-from node.ledger.replication.chain import NewBlock
+from node.ledger.replication.chain import NewlyCommittedBlock
 from node.ledger.replication.wire import NEXT_BLOCKS_SERVICE, NEXT_HEIGHT_SERVICE
 from node.runtime.replica import ReplicaComponents
 from tests.simulation.whole.chain_checks import Checks
@@ -102,7 +102,7 @@ class ManyMembers:
             del port._services[NEXT_BLOCKS_SERVICE], port._services[NEXT_HEIGHT_SERVICE]
             replica.following.run = trio.sleep_forever
 
-    def _on_commit(self, name: str, committed: NewBlock) -> None:
+    def _on_commit(self, name: str, committed: NewlyCommittedBlock) -> None:
         for transaction in committed.transactions:
             self.committed_s.setdefault(transaction.id, {})[name] = trio.current_time()
             self.proposers[transaction.id] = committed.header.proposer

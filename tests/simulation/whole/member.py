@@ -11,11 +11,11 @@ from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.transaction import encode_body, encode_envelope, sign_body
 from caretrace.protocol.versions import NEWEST
 from node.ledger.mempool import Mempool
-from node.ledger.replication.peer_info import ReleaseInfo
+from node.ledger.replication.peer_info import SoftwareVersionInfo
 from node.runtime.ledger import open_ledger_and_vote_log, quarantine_damaged_ledger
 from node.runtime.replica import ReplicaComponents, ReplicaIdentity
-from storage.database import DatabaseCorruptError, DatabaseError, DatabaseLostError
-from storage.files import incoming_snapshot_folder, votes_file
+from storage.database import DatabaseCorruptError, DatabaseError, DatabaseMissingError
+from storage.files import incoming_snapshot_folder, vote_log_file
 from storage.vote_log import VoteLogError
 from tests.simulation.whole.chain_checks import Checks
 from tests.simulation.whole.machine import Machine, PowerLossError
@@ -60,7 +60,7 @@ class Member:
     @property
     def votes(self) -> Path:
         """Its vote log."""
-        return votes_file(self.machine.folder, self.key.key)
+        return vote_log_file(self.machine.folder, self.key.key)
 
     @property
     def ledger(self) -> Path:
@@ -110,7 +110,7 @@ class Member:
         try:
             try:
                 damage = await self._run_replica()
-            except* (DatabaseCorruptError, DatabaseLostError) as group:
+            except* (DatabaseCorruptError, DatabaseMissingError) as group:
                 damage = _leaves(group)[0]
             if damage is not None:
                 self.world.note(self.name, f"puts its ledger aside: {damage.code}")
@@ -134,7 +134,9 @@ class Member:
         with open_ledger_and_vote_log(self.machine.folder, self.genesis, self.key.key) as disk:
             port = Port(self.name, self.wires, self.machine, self._on_send)
             replica = ReplicaComponents(
-                ReplicaIdentity(self.name, self.key.seed, self._sign, self.wall_ms, ReleaseInfo("simulated", NEWEST)),
+                ReplicaIdentity(
+                    self.name, self.key.seed, self._sign, self.wall_ms, SoftwareVersionInfo("simulated", NEWEST)
+                ),
                 self.genesis,
                 disk,
                 port,

@@ -9,7 +9,7 @@ import pytest
 from consensus.engine import Effect, PersistVotes
 from node.ledger.mempool import Mempool
 from node.ledger.replication import catch_up
-from node.ledger.replication.chain import Blockchain, NewBlock
+from node.ledger.replication.chain import Blockchain, NewlyCommittedBlock
 from node.ledger.replication.driver import ConsensusDriver, StoredVotes
 from storage import accepted_log
 from storage.accepted_log import PendingTransactionLog
@@ -32,7 +32,9 @@ def _tell_before_commit(patch: pytest.MonkeyPatch) -> None:
     def commit_later(chain: Any, header: Any, transactions: Any, execution: Any, certificate: Any) -> None:
         listeners, chain._listeners = chain._listeners, []
         for listener in listeners:
-            listener(NewBlock(header, certificate, tuple(transactions), execution.outcomes, members_changed=False))
+            listener(
+                NewlyCommittedBlock(header, certificate, tuple(transactions), execution.outcomes, members_changed=False)
+            )
         commit(chain, header, transactions, execution, certificate)
         chain._listeners = listeners
 

@@ -11,10 +11,10 @@ from node.ledger.network.peers import (
     NO_SUCH_SERVICE,
     Peer,
     PeerFaultError,
+    PeerRequestError,
+    PeerRequestRefusedError,
     PeerStatus,
     PeerUnreachableError,
-    RequestError,
-    RequestRefusedError,
     RequestTimeoutError,
 )
 from tests.simulation.whole.machine import Machine
@@ -135,9 +135,9 @@ class Port:
     async def request(self, peer: str, service: str, payload: bytes, timeout_s: float) -> bytes:
         await trio.lowlevel.checkpoint()
         self._machine.act()
-        done, answers = trio.Event(), list[bytes | RequestError]()
+        done, answers = trio.Event(), list[bytes | PeerRequestError]()
 
-        def answer(found: bytes | RequestError) -> None:
+        def answer(found: bytes | PeerRequestError) -> None:
             answers.append(found)
             done.set()
 
@@ -154,25 +154,25 @@ class Port:
             waited_s, allowed_s = allowed_s, min(timeout_s + bought_s, TIMEOUTS_MAX * timeout_s)
         line.waiting.pop(number, None)
         found = answers[0] if answers else RequestTimeoutError(f"no answer within {timeout_s:g} s")
-        if isinstance(found, RequestError):
+        if isinstance(found, PeerRequestError):
             raise found
         return found
 
-    def _ask(self, peer: str, service: str, payload: bytes, answer: Callable[[bytes | RequestError], None]) -> None:
+    def _ask(self, peer: str, service: str, payload: bytes, answer: Callable[[bytes | PeerRequestError], None]) -> None:
         port = self._wires.ports[peer]
         assert port.nursery is not None, "a port that is attached runs"
         port.nursery.start_soon(port._serve, self.name, service, payload, answer)
 
     async def _serve(
-        self, asker: str, service: str, payload: bytes, answer: Callable[[bytes | RequestError], None]
+        self, asker: str, service: str, payload: bytes, answer: Callable[[bytes | PeerRequestError], None]
     ) -> None:
         speaker.set(self.name)
-        found: bytes | RequestError
+        found: bytes | PeerRequestError
         try:
             if service not in self._services:
-                raise RequestRefusedError(NO_SUCH_SERVICE)
+                raise PeerRequestRefusedError(NO_SUCH_SERVICE)
             found = self._wires.forge(self.name, service, await self._services[service](asker, payload))
-        except RequestRefusedError as refusal:
+        except PeerRequestRefusedError as refusal:
             found = refusal
         except PeerFaultError as fault:
             self.drop(asker, str(fault))

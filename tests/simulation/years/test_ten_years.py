@@ -13,7 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from node.ledger.contracts import access_decisions
-from node.ledger.contracts.entries import current_member_name
+from node.ledger.contracts.entries import latest_successor_or_self
 from node.runtime import adoptions
 from tests.simulation.whole.replay_whole import first_cause
 from tests.simulation.years.decade import Decade, live
@@ -39,7 +39,7 @@ def let_old_staff_count_as_the_successors(patch: pytest.MonkeyPatch) -> None:
 
     def request_by(state, *more, **named):
         asked = real(state, *more, **named)
-        return replace(asked, member=current_member_name(asked.member, state), successors=())
+        return replace(asked, member=latest_successor_or_self(asked.member, state), successors=())
 
     patch.setattr(access_decisions, "build_practitioner_request", request_by)
 

@@ -33,8 +33,8 @@ from node.hospital.supply_chain.epcis.model import (
     Json,
     TransformationEvent,
     canonical_uri,
-    event_id,
-    normalised_event_id,
+    event_hash_id,
+    normalised_event_hash_id,
     parse_timestamp_ms,
     uris_with_roles,
 )
@@ -274,9 +274,9 @@ class DocumentCapture:
             try:
                 prefixes = self._document.prefixes_of(content)
                 event = read_event(content, prefixes)
-                its_id = event_id(content, prefixes)
+                its_id = event_hash_id(content, prefixes)
                 checked.append(
-                    (ValidEvent(place, event, content, its_id), normalised_event_id(content, prefixes, its_id))
+                    (ValidEvent(place, event, content, its_id), normalised_event_hash_id(content, prefixes, its_id))
                 )
             except ValueError as error:
                 self._results[place] = {"status": "refused", "code": "epcis.invalid", "detail": str(error)}

@@ -65,7 +65,7 @@ from node.hospital.supply_chain.epcis.store import EventStore
 from node.hospital.supply_chain.stock import Pack, ShipmentTerms, SupplyChainError, unit_ranges_by_series
 from node.hospital.supply_chain.verification import LEARN_TIMEOUT_S
 from node.hospital.supply_chain.wiring import SupplyChainComponents
-from node.ledger.contracts.entries import current_member_name, is_member_or_successor
+from node.ledger.contracts.entries import is_member_or_successor, latest_successor_or_self
 from node.ledger.views.rendering import format_time_s
 from storage.ledger import Ledger
 
@@ -553,7 +553,9 @@ class EventActorResolver:
     def parties(self, terms: ShipmentTerms) -> tuple[str, str]:
         """Return the present names of a shipment's sender and receiver, which may have merged into other members."""
         state = self._ledger.state
-        return current_member_name(terms.parties.sender, state), current_member_name(terms.parties.receiver, state)
+        return latest_successor_or_self(terms.parties.sender, state), latest_successor_or_self(
+            terms.parties.receiver, state
+        )
 
     def outermost_holding(self, holding: bytes) -> bytes:
         """Return the outermost holding that contains a holding."""

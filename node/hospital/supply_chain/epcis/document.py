@@ -26,8 +26,8 @@ from node.hospital.supply_chain.epcis.model import (
     Uri,
     check_event,
     decode_pattern_string,
+    gs1_namespace_prefix,
     parse_timestamp,
-    standard_prefix,
     strip_vocabulary_prefix,
 )
 
@@ -513,7 +513,7 @@ class _XmlReader:
 
     def _prefixed(self, namespace: str, local: str, prefix: str = "ns") -> str:
         """Return a field's name in JSON, and remember the namespace of its prefix."""
-        if known := standard_prefix(namespace):
+        if known := gs1_namespace_prefix(namespace):
             return f"{known}:{local}"
         if namespace not in self._names:
             free = prefix

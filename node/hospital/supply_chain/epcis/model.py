@@ -467,7 +467,7 @@ def expand_compact_uri(value: str, prefixes: Mapping[str, str]) -> str:
     return prefixes[prefix] + rest if colon and prefix in prefixes else value
 
 
-def standard_prefix(namespace: str) -> str | None:
+def gs1_namespace_prefix(namespace: str) -> str | None:
     """Return the prefix that GS1's context defines for a namespace. XML writes some without their last separator."""
     return _PREFIX_OF.get(namespace.rstrip(":/#"))
 
@@ -728,7 +728,7 @@ def parse_timestamp_ms(time: str) -> int:
 # implementation for JSON, including its peculiarities, because partners compute the same hash.
 #
 # That implementation still gives different hashes to some equal events: it does not expand GS1's own short forms, and
-# it writes JSON's ``true`` differently from XML's. ``normalised_event_id`` is the same for these events too.
+# it writes JSON's ``true`` differently from XML's. ``normalised_event_hash_id`` is the same for these events too.
 
 
 class _Node(NamedTuple):
@@ -772,7 +772,7 @@ _COMMENTS = frozenset(("rdfs:comment", "comment"))
 _FULL_NAME = re.compile(r"((?:https?|urn):.*[:/#])([^:/#]+)")
 
 
-def event_id(event: Json, prefixes: Mapping[str, str]) -> str:
+def event_hash_id(event: Json, prefixes: Mapping[str, str]) -> str:
     """Return the hash of a valid event; ``prefixes`` are the namespaces that its document declares.
 
     Raises:
@@ -782,12 +782,12 @@ def event_id(event: Json, prefixes: Mapping[str, str]) -> str:
     return f"ni:///sha-256;{sha256(text.encode()).hexdigest()}?ver=CBV2.0"
 
 
-def normalised_event_id(event: Json, prefixes: Mapping[str, str], its_id: str) -> str:
+def normalised_event_hash_id(event: Json, prefixes: Mapping[str, str], its_id: str) -> str:
     """Return the hash of an event without short forms, as XML writes it. Often that is ``its_id``, its own hash."""
     own = {prefix: namespace for prefix, namespace in prefixes.items() if prefix not in PREFIXES}
     content = {name: value for name, value in event.items() if name == "type" or name not in _LEFT_OUT}
     plain = _plain("", content, own)
-    return its_id if plain == content and len(own) == len(prefixes) else event_id(plain, own)
+    return its_id if plain == content and len(own) == len(prefixes) else event_hash_id(plain, own)
 
 
 def _plain(name: str, value: Any, prefixes: Mapping[str, str]) -> Any:
@@ -804,10 +804,10 @@ def _plain_name(name: str, prefixes: Mapping[str, str]) -> str:
     """Return one name for a field, whether it has a prefix or is a whole URI."""
     prefix, colon, local = name.partition(":")
     if colon and prefix in prefixes:
-        standard = standard_prefix(prefixes[prefix])
+        standard = gs1_namespace_prefix(prefixes[prefix])
         return f"{standard}:{local}" if standard else name
     if whole := _FULL_NAME.fullmatch(name):
-        standard = standard_prefix(whole[1])
+        standard = gs1_namespace_prefix(whole[1])
         return f"{standard}:{whole[2]}" if standard else f"{{{whole[1]}}}{whole[2]}"
     return name
 

@@ -26,7 +26,7 @@ from node.hospital.supply_chain.epcis.model import (
     Json,
     canonical_uri,
     gs1_identifiers,
-    normalised_event_id,
+    normalised_event_hash_id,
     parse_timestamp,
     parse_timestamp_ms,
     uris_with_roles,
@@ -162,14 +162,16 @@ class EventStore:
             self._add_plain_ids()
 
     def _add_plain_ids(self) -> None:
-        """Record the ``normalised_event_id`` of each event added since the last call, also by an earlier release."""
+        """Record the ``normalised_event_hash_id`` of each event added since the last call, by any release."""
         ((done,),) = self._file.execute("SELECT coalesce(max(number), 0) FROM main.plain_ids_until")
         last = done
         query = "SELECT number, id, context, content FROM main.events WHERE number > ? ORDER BY number"
         with closing(self._file.execute(query, (done,))) as rows:
             for number, its_id, context, content in rows:
                 event, last = msgspec.json.decode(content, type=Json), number
-                plain = normalised_event_id(event, stored_event_namespaces(event, _decode_context(context)), its_id)
+                plain = normalised_event_hash_id(
+                    event, stored_event_namespaces(event, _decode_context(context)), its_id
+                )
                 if plain != its_id:
                     self._file.execute("INSERT OR IGNORE INTO main.plain_ids VALUES (?, ?)", (plain, its_id))
         if last > done:
@@ -421,7 +423,7 @@ collection. Above that, look up the things of each event.
 """
 
 
-class QueryError(ValueError):
+class InvalidEventQueryError(ValueError):
     """A query with an invalid parameter. The text begins with the parameter's name."""
 
 
@@ -449,7 +451,7 @@ def parse_event_query(parameters: Iterable[tuple[str, str]], mentions: Mentions 
     ``mentions`` is the method of the store. Without it, the query finds the same events, but more slowly.
 
     Raises:
-        QueryError: a parameter is unknown, or has an invalid value.
+        InvalidEventQueryError: a parameter is unknown, or has an invalid value.
     """
     given: dict[str, list[str]] = {}
     for name, text in parameters:
@@ -457,14 +459,14 @@ def parse_event_query(parameters: Iterable[tuple[str, str]], mentions: Mentions 
     for name, texts in given.items():
         most = 1 if name in _SINGLE else VALUES_MAX
         if len(texts) > most:
-            raise QueryError(f"{name}: takes at most {most} value{'s' if most > 1 else ''}")
+            raise InvalidEventQueryError(f"{name}: takes at most {most} value{'s' if most > 1 else ''}")
     paging = {name: given.pop(name, [default])[0] for name, default in _PAGING.items()}
     conditions, values = ["1"], list[Any]()
     for name, wanted in given.items():
         try:
             condition, found = _condition(name, wanted, mentions)
         except ValueError as error:
-            raise QueryError(f"{name}: {error}") from None
+            raise InvalidEventQueryError(f"{name}: {error}") from None
         conditions.append(condition)
         values += found
     column, direction = _one_of(_ORDERS, "orderBy", paging), _one_of(_DIRECTIONS, "orderDirection", paging)
@@ -472,7 +474,7 @@ def parse_event_query(parameters: Iterable[tuple[str, str]], mentions: Mentions 
     if paging["nextPageToken"]:
         token = _TOKEN.fullmatch(paging["nextPageToken"])
         if token is None:
-            raise QueryError("nextPageToken: was not issued by this node")
+            raise InvalidEventQueryError("nextPageToken: was not issued by this node")
         time_ms, number, newest = map(int, token.groups())
         conditions.append(f"({column}, number) {'>' if direction == 'ASC' else '<'} (?, ?) AND number <= ?")
         values += [time_ms, number, newest]
@@ -549,14 +551,14 @@ _COLUMNS: Mapping[str, tuple[str, Callable[[str], str]]] = {
 
 def _one_of(known: Mapping[str, str], name: str, paging: Mapping[str, str]) -> str:
     if paging[name] not in known:
-        raise QueryError(f"{name}: must be {' or '.join(known)}")
+        raise InvalidEventQueryError(f"{name}: must be {' or '.join(known)}")
     return known[paging[name]]
 
 
 def _page_size(text: str) -> int:
     """Return the number of events on a page. A number above the maximum counts as the maximum."""
     if not (text.isascii() and text.isdigit()) or not int(text[:15]):
-        raise QueryError("perPage: must be a positive integer")
+        raise InvalidEventQueryError("perPage: must be a positive integer")
     return min(int(text[:15]), EVENTS_PER_PAGE_MAX)
 
 

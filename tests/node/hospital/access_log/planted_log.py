@@ -24,7 +24,7 @@ if __name__ == "__main__":  # In release 0.5.0.
         record_rejected = seals.OwnLog.note_refused
         find_mangled_mrns = seals.OwnLog.shortened
 
-    rules.ReviewScope = rules.Scope
+    rules.AnomalyReviewScope = rules.Scope
 else:
     from node.formats.fhir.patient_matching import Demographics
     from node.hospital.access_log import anomaly_rules as rules
@@ -67,7 +67,7 @@ _NOT_IN_0_5_0 = re.compile(r", gaps=\(\)|, is_answered=False|\b[A-Z]\w+(?=\(\w+=
 
 
 def answers(log) -> list[str]:
-    with log.reading(rules.ReviewScope(from_ms=0)) as reader:
+    with log.reading(rules.AnomalyReviewScope(from_ms=0)) as reader:
         read = [(patient, [*rows], reader.treatments([patient])) for _, patient, rows in reader.patients(bool)]
     return [
         _NOT_IN_0_5_0.sub("", repr(each))

@@ -12,7 +12,7 @@ import pytest
 
 from node.home import Home
 from node.hospital.access_log import databases, patients
-from node.hospital.access_log.anomaly_rules import ReviewScope
+from node.hospital.access_log.anomaly_rules import AnomalyReviewScope
 from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.cipher import DAMAGED
 from node.hospital.mail.mailer import BlockScanProgress, MailStore, NotificationAddress, QueuedNotification, Subscriber
@@ -111,7 +111,7 @@ def test_a_patient_who_is_forgotten_before_the_encryption_does_not_return_with_i
         while log.encrypt_some("people.db"):
             pass
 
-        with log.reading(ReviewScope()) as reader:
+        with log.reading(AnomalyReviewScope()) as reader:
             assert {patient for _, patient, _ in reader.patients(bool)} == {"", *planted_log.PATIENTS[1:]}
         assert log.complaint("planted 7") is None
 

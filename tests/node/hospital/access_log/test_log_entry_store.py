@@ -12,10 +12,10 @@ from nacl.public import PrivateKey
 from trio.testing import MockClock
 
 from node.hospital.access_log import expiry
-from node.hospital.access_log.anomaly_rules import ReviewScope
+from node.hospital.access_log.anomaly_rules import AnomalyReviewScope
 from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.entries import Access, Line
-from node.hospital.access_log.store import AccessLogStorageError, LoggedUser
+from node.hospital.access_log.store import AccessLogStorageError, AccessLogUser
 from tests.support.store_damage import store_in
 
 NOW, DAY = 1_797_754_500_000, 86_400_000
@@ -66,7 +66,7 @@ def test_entries_of_a_period_have_roles_and_staff_have_their_newest_names(log: A
     lines = log.entries_of([f"mrn|{n}" for n in range(4)], from_ms=NOW + 2, until_ms=NOW + 3).lines
 
     assert [(each.patient, each.role) for each in lines] == [("mrn|2", "nurse")]
-    assert log.staff() == [LoggedUser("eva", "", "", "ehr"), LoggedUser("nils", "Nils Dahl", "nurse", "ehr")]
+    assert log.staff() == [AccessLogUser("eva", "", "", "ehr"), AccessLogUser("nils", "Nils Dahl", "nurse", "ehr")]
 
 
 def test_a_forgotten_number_is_in_no_file_and_its_lines_belong_to_nobody(log: AccessLog, tmp_path: Path) -> None:
@@ -74,7 +74,7 @@ def test_a_forgotten_number_is_in_no_file_and_its_lines_belong_to_nobody(log: Ac
 
     assert log.forget(["mrn|forget-me", "unknown"]) == 1
 
-    with log.reading(ReviewScope()) as reader:
+    with log.reading(AnomalyReviewScope()) as reader:
         assert sorted(patient for _, patient, _ in reader.patients(bool)) == ["", "mrn|1"]
     assert not any(b"forget-me" in path.read_bytes() for path in tmp_path.rglob("*") if path.is_file())
     assert log.prepare(0, NOW).number == 0

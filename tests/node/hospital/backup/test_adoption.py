@@ -31,11 +31,11 @@ from node.hospital.mail.mailer import BlockScanProgress, MailStore, Notification
 from node.hospital.member.custodian import payer_for
 from node.hospital.people import demographics_store, mrn_index, unclaimed
 from node.hospital.people.demographics_store import DemographicsStore
-from node.hospital.people.key_backups import KeyBox, KeyBoxList
-from node.hospital.people.unclaimed import ChartOptOut, IdentityCheck
-from node.hospital.records.held_records import load_part_links
+from node.hospital.people.key_backups import WrappedKeyBackup, WrappedKeyBackupList
+from node.hospital.people.unclaimed import IdentityCheck, RegistrationOptOut
+from node.hospital.records.held_records import load_whole_part_links
 from node.hospital.records.patient_transfers import PatientTransferWorker
-from node.hospital.records.store_maintenance import StaleKeyCleaner
+from node.hospital.records.store_maintenance import ErasedRecordKeyCleaner
 from node.hospital.records.uploads import RecordMetadata
 from node.hospital.supply_chain.epcis.store import EventStore
 from node.hospital.vault.errors import VaultFullError
@@ -126,7 +126,7 @@ class Merger(Hospitals):
             capture=SimpleNamespace(store=None),
             trade_problem="",
             patient_transfers=PatientTransferWorker(east.context, east.data_keys, east.labels, east.key_boxes),
-            stale_keys=StaleKeyCleaner(east.context, east.vault, east.data_keys, lambda: None),
+            stale_keys=ErasedRecordKeyCleaner(east.context, east.vault, east.data_keys, lambda: None),
         )
         async with erasing(self.chain, east) as parts.erasures:
             adoptions, parts.workers = (
@@ -234,7 +234,7 @@ async def test_a_successor_confirms_no_erasure_while_the_backup_still_has_the_ke
 
 async def test_a_successor_keeps_the_objections_and_the_checks_of_identity(merger: Merger) -> None:
     cause, desk = mrn_index.ChangeAttribution(1, "Carla", ""), merger.north.registrar
-    desk.objections.add(ChartOptOut("urn:north|4712", cause))
+    desk.objections.add(RegistrationOptOut("urn:north|4712", cause))
     desk.checks.add(PIA.key, IdentityCheck(bytes(32), "photo-id", cause))
     merger.back_up()
     merger.vote()
@@ -271,10 +271,10 @@ async def test_all_that_north_kept_for_people_arrives_once_and_nobody_gets_anoth
     metadata = RecordMetadata(patient=PIA.key, categories=("laboratory",), days=(2026_11_03, 2026_11_03))
     part = (await north.deposits.upload(content_of(b"a part"), metadata)).record
     await north.wholes.add(PIA.key, {(merger.record, part)})
-    box = KeyBox(
+    box = WrappedKeyBackup(
         place=b"p" * 32, key=PIA.key, kind="sheet", made_s=0, site="", credential=b"", sealed=b"her sealed key"
     )
-    boxes = encode(KeyBoxList(chain.genesis.chain_id, PIA.key, 1, 0, None, (box,)))
+    boxes = encode(WrappedKeyBackupList(chain.genesis.chain_id, PIA.key, 1, 0, None, (box,)))
     await north.key_boxes.change(PIA.key, encode((boxes, PIA.key, sign(PIA.seed, b"CARETRACE/key-boxes/1" + boxes))))
     mailbox = NotificationAddress(
         id="m", address="pia@example.org", language="en", names=False, key=PIA.key, code="", asked_ms=now_ms
@@ -312,7 +312,7 @@ async def test_all_that_north_kept_for_people_arrives_once_and_nobody_gets_anoth
     await east.sealer.checkpoint_if_due()
     assert [len(each.lines) for each in east.own_log.page(pia.mrns[0]).sealed] == [2]
     assert [each.number for each in east.own_log.complaints_of([encode_did(PIA.key)])] == ["north/17"]
-    assert set(load_part_links(east.data_keys, PIA.key).all) == {(merger.record, part)}
+    assert set(load_whole_part_links(east.data_keys, PIA.key).all) == {(merger.record, part)}
     assert await east.key_boxes.find(box.place) == box.sealed
     assert (await east.mailer.subscriptions.show(PIA.key)).confirmed == mailbox
     assert (merger.home.logins_folder / ("a" * 64)).read_bytes() == b"a kept key"
@@ -381,7 +381,7 @@ async def test_a_successor_without_old_blocks_lists_the_records_and_adopts_their
 
     assert await merger.take_in() == []
     assert list(merger.east.held.after(None)) == sorted((merger.record, part))
-    assert load_part_links(merger.east.data_keys, PIA.key).all == {(merger.record, part)}
+    assert load_whole_part_links(merger.east.data_keys, PIA.key).all == {(merger.record, part)}
 
 
 async def test_adopted_records_get_their_links_and_keep_their_facts_after_an_erasure(merger: Merger) -> None:
@@ -403,7 +403,7 @@ async def test_adopted_records_get_their_links_and_keep_their_facts_after_an_era
 
     assert sorted(merger.east.data_keys.records()) == sorted((result, report))
     assert merger.east.known.find(merger.record) is not None
-    assert load_part_links(merger.east.data_keys, PIA.key).all == {(report, result)}
+    assert load_whole_part_links(merger.east.data_keys, PIA.key).all == {(report, result)}
 
 
 async def test_the_successor_gets_small_records_and_registers_those_that_were_only_accepted(merger: Merger) -> None:

@@ -15,7 +15,7 @@ import pytest
 from msgspec.structs import replace
 
 from node.home import Home, load_config
-from node.hospital.backup.retention import expired_sets
+from node.hospital.backup.retention import expired_backup_sets
 from node.hospital.backup.sets import TIME_FORMAT, BackupError, read_backup_status
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.tombstones import TombstoneFile
@@ -123,7 +123,7 @@ async def test_the_node_never_touches_the_share_and_reports_a_backup_that_has_di
 def test_a_set_ages_only_as_later_sets_are_made(days: list[float], expired: list[int]) -> None:
     names = {day: (NOW + timedelta(days=day)).strftime(TIME_FORMAT) for day in days}
 
-    assert expired_sets([*names.values()], timedelta(days=28)) == {names[day] for day in expired}
+    assert expired_backup_sets([*names.values()], timedelta(days=28)) == {names[day] for day in expired}
 
 
 @pytest.mark.parametrize("wrong_day", [365, -365])

@@ -16,7 +16,7 @@ from node.formats.fhir.patient_matching import Demographics
 from node.home import Home
 from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.entries import Line
-from node.hospital.backup.archive import unpack_set
+from node.hospital.backup.archive import unpack_backup_set
 from node.hospital.backup.backups import restore_home
 from node.hospital.backup.encryption import encrypt_to_file
 from node.hospital.backup.sets import BackupError, move_restored_access_log
@@ -356,7 +356,7 @@ def test_the_access_log_comes_back_from_a_backup_that_was_made_while_it_was_open
         own_log.add([("pia", line)], 0)
         name, before = north.back_up().name, own_log.page("pia")
     if by_older_release:
-        unpack_set(north.backups, name, [north.identity], lambda _: other.path.joinpath)
+        unpack_backup_set(north.backups, name, [north.identity], lambda _: other.path.joinpath)
         # The first release refuses a backup with any other folder.
         assert {path.name for path in other.path.iterdir() if path.is_dir()} == {"keys", "trade"}
         move_restored_access_log(other.key_file.parent, other.access_log_folder)

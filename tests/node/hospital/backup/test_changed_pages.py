@@ -17,7 +17,7 @@ from node.hospital.backup import damage, shared_files
 from node.hospital.backup.backups import CreatedBackup, create_backup, restore_file
 from node.hospital.backup.packing import PAGE_BYTES, apply_changed_pages
 from node.hospital.backup.sets import BackupError
-from node.hospital.backup.snapshots import open_frozen_database
+from node.hospital.backup.snapshots import open_database_file_in_place
 from tests.support.backup_home import CHAIN, NOW, Hospital, ignored
 from tests.support.store_damage import flip
 
@@ -82,7 +82,7 @@ def test_one_new_line_costs_a_few_pages_and_no_new_line_costs_none(north: Loggin
     assert second.sealed_bytes < whole.stat().st_size / 10
     assert north.parts(third) == [whole, changes]
     assert (north.restored(third), north.bad()) == ((lines_in(north.path), []), {})
-    assert {f"log/{whole.name}", f"log/{changes.name}"} < damage.list_backup_files(north.backups).keys()
+    assert {f"log/{whole.name}", f"log/{changes.name}"} < damage.backup_file_change_stamps(north.backups).keys()
 
 
 @pytest.mark.slow
@@ -114,7 +114,7 @@ def test_a_journal_is_restored_with_its_last_line(north: Logging) -> None:
 
 
 def test_commits_during_a_backup_do_not_change_what_it_reads(north: Logging, tmp_path: Path) -> None:
-    with open_frozen_database(north.path) as file:
+    with open_database_file_in_place(north.path) as file:
         north.note(500)
         north.log.executescript("PRAGMA wal_checkpoint")
         (tmp_path / "read.db").write_bytes(file.read())

@@ -161,7 +161,7 @@ def test_a_damaged_month_is_named_and_copied_again_and_the_rest_is_restored(
     assert [*north.bad()] == [*north.not_opening()] == [*restored.missing_files] == names
     assert (restored.blobs, list((tmp_path / "other").rglob("*2026-09*"))) == (2, [])
     with pytest.raises(BackupError):
-        archive.unpack_set(north.backups, made.name, [north.identity], lambda _: (tmp_path / "strict").joinpath)
+        archive.unpack_backup_set(north.backups, made.name, [north.identity], lambda _: (tmp_path / "strict").joinpath)
     september.unlink(missing_ok=True)
     north.back_up(day=1)
     assert (north.bad(), restored_lines(north, made.name, tmp_path / "again")) == ({}, ["a", "b", "c"])

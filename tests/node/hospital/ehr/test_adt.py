@@ -12,8 +12,8 @@ from node.formats.fhir.patient_matching import traits_of
 from node.formats.hl7v2.ack import Hl7Rejection, build_ack
 from node.hospital.ehr import mllp
 from node.hospital.people.mrn_index import ChangeAttribution
-from node.hospital.people.unclaimed import ChartOptOut
-from node.ledger.contracts.signers import is_unclaimed
+from node.hospital.people.unclaimed import RegistrationOptOut
+from node.ledger.contracts.signers import is_unclaimed_patient
 from node.ledger.contracts.treatment import TREATMENTS
 from tests.support.api_server import until
 from tests.support.ehr_network import ehr_town
@@ -60,7 +60,7 @@ async def test_an_admission_registers_a_patient_once_declares_the_treatment_and_
     did, height = owner(town, "5007"), town.chain.kept.head.height
     assert (await send(town, message("ADT^A01", UNA, "PV1|1|I")), town.chain.kept.head.height) == ("AA", height)
 
-    assert (is_unclaimed(town.chain.kept.state, did), treatment(town, did).reason) == (True, "inpatient")
+    assert (is_unclaimed_patient(town.chain.kept.state, did), treatment(town, did).reason) == (True, "inpatient")
     assert treatment(town, did).end_s - town.chain.time_s == pytest.approx(14 * 86_400, abs=600)
     await town.settle()
     assert [*(await town.source.progress.copies(did)).entries] == ["AllergyIntolerance/a7"]
@@ -186,7 +186,7 @@ def test_a_sender_gets_only_the_acknowledgements_that_it_asks_for(modes, codes):
 async def test_an_admission_registers_nobody_against_the_setting_or_an_objection(town, reason):
     town.start(registers=reason != "setting")
     if reason == "objection":
-        town.north.registrar.objections.add(ChartOptOut(f"{SYSTEM}|5007", ChangeAttribution(0, "desk", "")))
+        town.north.registrar.objections.add(RegistrationOptOut(f"{SYSTEM}|5007", ChangeAttribution(0, "desk", "")))
 
     assert (await send(town, message("ADT^A01", UNA)), owner(town, "5007"), await town.problems()) == ("AA", None, [])
 
@@ -268,7 +268,7 @@ async def test_a_result_has_only_results_searched_again_also_after_a_restart(tow
 
 
 async def test_a_merge_gives_the_new_number_to_the_file_and_to_an_objection_of_the_old_one(town):
-    town.north.registrar.objections.add(ChartOptOut(f"{SYSTEM}|6000", ChangeAttribution(0, "desk", "")))
+    town.north.registrar.objections.add(RegistrationOptOut(f"{SYSTEM}|6000", ChangeAttribution(0, "desk", "")))
     pairs = (f"PID|1||4800{OWN}", f"MRG|4711{OWN}", f"PID|2||6001{OWN}", f"MRG|6000{OWN}")
 
     assert await send(town, message("ADT^A40", *pairs)) == "AA"

@@ -17,7 +17,7 @@ from node.hospital.ehr.client import (
     EhrSearchResult,
     identifier_query,
 )
-from node.hospital.ehr.smart import create_keys, load_keys, public_jwks
+from node.hospital.ehr.smart import create_missing_client_keys, load_keys, public_jwks
 from tests.support.mock_ehr import CLIENT, SYSTEM, entry, mock_ehr, outcome, patient
 
 SEARCH = "Condition?patient=p1"
@@ -38,7 +38,7 @@ class Clock:
 def home(tmp_path_factory):
     made = Home(tmp_path_factory.mktemp("home"))
     made.key_file.parent.mkdir()
-    create_keys(made.ehr_key_file)
+    create_missing_client_keys(made.ehr_key_file)
     return made
 
 
@@ -245,7 +245,7 @@ def test_a_home_of_an_earlier_release_logs_in_with_its_one_key_and_learns_how_to
     server.algorithms = ["ES384"]
     with pytest.raises(EhrDownError, match="requires ES384, so run caretrace source key"):
         read()
-    assert [each.name for each in create_keys(earlier.ehr_key_file)] == ["source-es384.pem"]
+    assert [each.name for each in create_missing_client_keys(earlier.ehr_key_file)] == ["source-es384.pem"]
     assert public_jwks(load_keys(earlier.ehr_key_file))["keys"][0] == server.keys[0]
 
 

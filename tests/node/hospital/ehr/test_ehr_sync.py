@@ -11,7 +11,7 @@ from node.formats.fhir.patient_matching import traits_of
 from node.hospital.ehr.workers import CHARTS_AT_ONCE
 from node.hospital.people.mrn_index import DESK_SYSTEM, ChangeAttribution
 from node.hospital.people.patient_search import PatientQuery, PatientSearchError
-from node.hospital.people.unclaimed import ChartOptOut
+from node.hospital.people.unclaimed import RegistrationOptOut
 from tests.support.api_server import until
 from tests.support.ehr_network import FOR_SOUTH, ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
@@ -470,7 +470,7 @@ async def test_an_emergency_at_the_own_hospital_finds_the_patient_by_the_number_
 async def test_an_objection_stops_the_copies_of_an_unclaimed_file(town, unconscious):
     (did,), _ = await unconscious()
     await town.open_emergency(did)
-    town.north.registrar.objections.add(ChartOptOut(f"{SYSTEM}|5007", ChangeAttribution(0, "desk", "")))
+    town.north.registrar.objections.add(RegistrationOptOut(f"{SYSTEM}|5007", ChangeAttribution(0, "desk", "")))
 
     await town.settle()
 
@@ -478,7 +478,7 @@ async def test_an_objection_stops_the_copies_of_an_unclaimed_file(town, unconsci
 
 
 async def test_the_name_of_a_patient_who_has_objected_is_not_taken_from_the_ehr(town, unconscious):
-    town.north.registrar.objections.add(ChartOptOut(f"{SYSTEM}|5007", ChangeAttribution(0, "desk", "")))
+    town.north.registrar.objections.add(RegistrationOptOut(f"{SYSTEM}|5007", ChangeAttribution(0, "desk", "")))
 
     assert await unconscious() == ([], False)
     assert town.north.patient_search.names.by_mrn(f"{SYSTEM}|5007") is None

@@ -12,7 +12,7 @@ from node.hospital.access_log.entries import log_fetch_grant_signing_bytes
 from node.hospital.ehr.discovery_messages import MATCHES_SERVICE, ChartIdentityRequest
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.people.mrn_index import ChangeAttribution
-from node.hospital.people.unclaimed import ChartOptOut
+from node.hospital.people.unclaimed import RegistrationOptOut
 from node.ledger.network.peers import NO_SUCH_SERVICE
 from tests.support.ehr_network import FOR_SOUTH
 from tests.support.small_ledger import Actor
@@ -112,7 +112,7 @@ async def test_the_code_of_another_person_counts_only_until_her_hospital_has_com
 async def test_a_patient_who_objects_or_is_protected_is_not_named_to_another_hospital(north, south, reason):
     await transfer(north, south)
     if reason == "objection":
-        north.node.registrar.objections.add(ChartOptOut(f"{north.system}|101", ChangeAttribution(0, "desk", "")))
+        north.node.registrar.objections.add(RegistrationOptOut(f"{north.system}|101", ChangeAttribution(0, "desk", "")))
     else:
         await north.node.protections.learn([f"{north.system}|101"], {"PD1-12": True})
 

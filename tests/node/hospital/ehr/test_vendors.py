@@ -10,7 +10,7 @@ from node.hospital.ehr.checks import check_chart_searches, check_name_and_birth_
 from node.hospital.ehr.client import EhrClient
 from node.hospital.ehr.demographic_search import search_ehr_by_birth_date
 from node.hospital.ehr.patients import find_person_by_mrns
-from node.hospital.ehr.smart import create_keys, load_keys, public_jwks
+from node.hospital.ehr.smart import create_missing_client_keys, load_keys, public_jwks
 from node.hospital.people.patient_search import PatientQuery
 from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
@@ -46,7 +46,7 @@ FILE = (
 def home(tmp_path_factory):
     made = Home(tmp_path_factory.mktemp("home"))
     made.key_file.parent.mkdir()
-    create_keys(made.ehr_key_file)
+    create_missing_client_keys(made.ehr_key_file)
     return made
 
 

@@ -23,14 +23,14 @@ from node.hospital.backup.sets import restore_marker_file
 from node.hospital.member.patient_worker import PersistentPatientWorker
 from node.hospital.member.workers import CommittedBlock, Worker
 from node.hospital.messages.notices import build_notice
-from node.hospital.messages.store import MessageDetails
+from node.hospital.messages.store import PrivateMessageDetails
 from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.hospital.people.mrn_index import ChangeAttribution
-from node.hospital.records.held_records import load_part_links
+from node.hospital.records.held_records import load_whole_part_links
 from node.hospital.records.label_keys import LANDING_S
 from node.hospital.records.patient_transfers import PatientTransferWorker
 from node.hospital.records.scrubbing import VaultScrubber
-from node.hospital.records.store_maintenance import StaleKeyCleaner, StoreMigration
+from node.hospital.records.store_maintenance import ErasedRecordKeyCleaner, StoreMigration
 from node.hospital.records.uploads import RecordMetadata
 from node.hospital.research.study import ParticipantCountWorker
 from node.hospital.sso.users import ReadConfirmationBatcher
@@ -207,7 +207,7 @@ async def record_links(world, trial):
     await copied(world, world.east)
     await trial.begin(world.east, lambda node: [node.wholes])
     await world.north.wholes.link(PIA.key, {await deposit(world, "laboratory"): [world.record]})
-    return lambda: len(load_part_links(trial.node.data_keys, PIA.key).all)
+    return lambda: len(load_whole_part_links(trial.node.data_keys, PIA.key).all)
 
 
 @case(hospitals)
@@ -258,7 +258,7 @@ async def registrations(world, trial):
 @case(hospitals)
 async def stale_keys(world, trial):
     await trial.begin(
-        world.north, lambda node: [StaleKeyCleaner(node.context, node.vault, node.data_keys, lambda: None)]
+        world.north, lambda node: [ErasedRecordKeyCleaner(node.context, node.vault, node.data_keys, lambda: None)]
     )
     key = trial.node.data_keys.get(world.record)
     world.chain.do("record.request_erasure", RequestErasure(world.record), [PIA])
@@ -383,7 +383,7 @@ async def verdict_notices(world, trial):
 @case(hospitals)
 async def message_announcements(world, trial):
     await trial.begin(world.south, lambda node: [node.messages.announcements])
-    await trial.node.messages.store.add(PIA.key, build_notice("recall", MessageDetails(), 1))
+    await trial.node.messages.store.add(PIA.key, build_notice("recall", PrivateMessageDetails(), 1))
     return lambda: (world.north.data_keys.rows("senders").get(PIA.key) or b"").count(b"south")
 
 

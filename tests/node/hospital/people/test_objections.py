@@ -13,12 +13,12 @@ from caretrace.protocol.people import FinishRecovery
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.people.mrn_index import ChangeAttribution
-from node.hospital.people.unclaimed import ChartOptOut
+from node.hospital.people.unclaimed import RegistrationOptOut
 from node.hospital.records.read_messages import RecordKeyRequest
 from node.hospital.records.uploads import RecordMetadata
 from node.hospital.vault.tombstones import FILE
 from node.ledger.contracts.entries import PEOPLE
-from node.ledger.views.access import PractitionerAccess
+from node.ledger.views.access import PractitionerChartRights
 from tests.node.servers.api.test_unclaimed_charts_api import BEN, FILES, NEW, NUMBER, Town
 from tests.support.hospitals import content_of
 from tests.support.provisions import provision
@@ -46,7 +46,7 @@ class Objector(Town):
             return error.code
         return "served"
 
-    def restore(self, *objections: ChartOptOut) -> None:
+    def restore(self, *objections: RegistrationOptOut) -> None:
         """North starts with the objections of a backup, and without any tombstone."""
         rows = self.north.data_keys.rows("objection")
         for name, _ in [*rows.items()]:
@@ -97,7 +97,7 @@ async def test_a_withdrawal_from_after_the_last_backup_opens_it(town: Objector) 
 
 async def test_an_objection_that_an_earlier_release_has_noted_goes_to_the_other_members(town: Objector) -> None:
     await town.with_record()
-    town.north.registrar.objections.add(ChartOptOut(NUMBER, ChangeAttribution(5, "Carla", "")))
+    town.north.registrar.objections.add(RegistrationOptOut(NUMBER, ChangeAttribution(5, "Carla", "")))
     await town.north.forgetting.step()
     town.restore()
 
@@ -109,7 +109,7 @@ async def test_an_objection_that_an_earlier_release_has_noted_goes_to_the_other_
 @pytest.mark.parametrize("order", [*permutations(range(3))])
 def test_the_order_in_which_tombstones_return_does_not_matter(town: Objector, order: tuple[int, ...]) -> None:
     first, withdrawal, again = told = [
-        ChartOptOut(NUMBER, ChangeAttribution(time_ms, "Carla", "")) for time_ms in (1, 2, 3)
+        RegistrationOptOut(NUMBER, ChangeAttribution(time_ms, "Carla", "")) for time_ms in (1, 2, 3)
     ]
     for count in (1, 2, 3):
         known = [told[place] for place in order[:count]]
@@ -143,7 +143,7 @@ async def test_reads_searches_and_copies_of_a_claimed_file_need_a_consent_from_a
 
     async def ways_out() -> list[str]:
         state, (_, clearance) = chain.kept.state, await town.north.gatekeeper.find(town.record)
-        treatment = PractitionerAccess(state, BEN.key, PEOPLE.get(state, BEN.key), town.did, chain.time_ms)
+        treatment = PractitionerChartRights(state, BEN.key, PEOPLE.get(state, BEN.key), town.did, chain.time_ms)
         codes = [
             clearance.for_search(state, BEN.key, treatment, chain.time_s),
             clearance.for_copy(state, "south", chain.time_s),

@@ -4,15 +4,15 @@ from itertools import permutations
 
 import pytest
 
-from node.formats.conversion.facts import StatementStage
+from node.formats.conversion.facts import ClinicalFactStatus
 from node.hospital.records.derivation_rules import SourceFactStatement, resolve_fact_statements
 
 STAGES = {
-    "P": StatementStage.PRELIMINARY,
-    "S": StatementStage.STATED,
-    "F": StatementStage.FINAL,
-    "C": StatementStage.CORRECTED,
-    "D": StatementStage.WITHDRAWN,
+    "P": ClinicalFactStatus.PRELIMINARY,
+    "S": ClinicalFactStatus.STATED,
+    "F": ClinicalFactStatus.FINAL,
+    "C": ClinicalFactStatus.CORRECTED,
+    "D": ClinicalFactStatus.WITHDRAWN,
 }
 
 

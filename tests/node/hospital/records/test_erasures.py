@@ -8,8 +8,8 @@ import trio
 
 from caretrace.protocol.erasure_certificate import Holder
 from caretrace.protocol.record import RequestErasure, RetainRecord
-from node.hospital.records.erasure import RecordErasureWorker, is_destroyed_at
-from node.hospital.records.store_maintenance import StaleKeyCleaner
+from node.hospital.records.erasure import RecordErasureWorker, has_member_confirmed_destruction
+from node.hospital.records.store_maintenance import ErasedRecordKeyCleaner
 from node.hospital.vault.errors import DiskMissingError, VaultUnreachableError
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_holders
@@ -160,7 +160,7 @@ async def test_a_key_that_comes_back_with_an_old_copy_of_the_store_is_destroyed_
 ) -> None:
     north, chain = hospitals.north, hospitals.chain
     if copy != "of a backup":
-        await StaleKeyCleaner(north.context, north.vault, north.data_keys, lambda: None).step()
+        await ErasedRecordKeyCleaner(north.context, north.vault, north.data_keys, lambda: None).step()
     shutil.copytree(north.folder, tmp_path / "copy")
     ask(hospitals)
     await settled(erasures(hospitals, north))
@@ -170,7 +170,7 @@ async def test_a_key_that_comes_back_with_an_old_copy_of_the_store_is_destroyed_
     restored = MemberNode("north", tmp_path / "copy", chain)
     before = restored.files()
 
-    await StaleKeyCleaner(restored.context, restored.vault, restored.data_keys, lambda: None).step()
+    await ErasedRecordKeyCleaner(restored.context, restored.vault, restored.data_keys, lambda: None).step()
 
     assert (len(before), restored.files()) == (2, [])
 
@@ -180,7 +180,7 @@ async def test_a_usual_start_does_not_list_all_keys(hospitals: Hospitals, monkey
     monkeypatch.setattr(north.data_keys, "records", lambda: listings.append(1) or ())
 
     for _ in range(2):
-        await StaleKeyCleaner(north.context, north.vault, north.data_keys, lambda: None).step()
+        await ErasedRecordKeyCleaner(north.context, north.vault, north.data_keys, lambda: None).step()
         hospitals.chain.register(Actor(f"later {len(listings)} {hospitals.chain.kept.head.height}"))
 
     assert listings == [1]
@@ -237,6 +237,8 @@ async def test_a_record_counts_as_destroyed_only_at_a_member_that_held_it(hospit
     await settled(erasures(hospitals, hospitals.north))
     state = hospitals.chain.kept.state
 
-    assert is_destroyed_at(state, "north", hospitals.record)
-    assert not is_destroyed_at(state, "south", hospitals.record)
-    assert not is_destroyed_at(state, "north", bytes(32)), "a record whose registration is still pending"
+    assert has_member_confirmed_destruction(state, "north", hospitals.record)
+    assert not has_member_confirmed_destruction(state, "south", hospitals.record)
+    assert not has_member_confirmed_destruction(state, "north", bytes(32)), (
+        "a record whose registration is still pending"
+    )

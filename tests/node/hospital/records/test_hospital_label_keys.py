@@ -23,11 +23,11 @@ from node.hospital.records.chart_view import IngestRecordLookup
 from node.hospital.records.label_rules import member_label_key_indexes
 from node.hospital.records.label_tags import (
     TAGS_PER_LABEL,
+    consent_tags_by_sensitivity,
     derive_hospital_label_key,
     hospital_label_key_marker,
     is_hospital_label_key,
     label_tags,
-    rule_tags_by_sensitivity,
 )
 from node.hospital.records.labels import LABEL_ANSWER, LabelKeyRequest, LabelKeyUnavailableError
 from node.hospital.records.read_messages import RecordKeyRequest
@@ -35,7 +35,7 @@ from node.hospital.records.uploads import RecordMetadata
 from node.ledger.contracts.access_decisions import applicable_consents, build_read_request
 from node.ledger.contracts.entries import PEOPLE, RECORDS
 from node.ledger.contracts.policy import EMERGENCY, decide_as_holder
-from node.ledger.views.access import PractitionerAccess
+from node.ledger.views.access import PractitionerChartRights
 from tests.support.governance_ledger import card, vote_for, vote_out
 from tests.support.hospitals import BEN, PIA, Hospitals, content_of, erasing
 from tests.support.json_views import audit
@@ -277,7 +277,7 @@ async def test_under_a_hospitals_key_a_denial_names_exactly_the_labels_that_may_
     await ward.add(ward.east, "HIV")
     key = key_at(ward.east)
     stated = {
-        label: rule_tags_by_sensitivity((tag, hospital_label_key_marker(key)), key)[0]
+        label: consent_tags_by_sensitivity((tag, hospital_label_key_marker(key)), key)[0]
         for label, tag in label_tags(key).items()
     }
 
@@ -302,7 +302,7 @@ async def test_neither_an_emergency_nor_a_list_shows_a_labelled_record_of_the_ex
         asked = build_read_request(state, BEN.key, ben, record, RECORDS.get(state, record), "ETREAT", ward.chain.time_s)
         consents = applicable_consents(state, PIA.key, asked)
         in_emergency.append(decide_as_holder(consents, asked, holder.held.known(record), EMERGENCY).is_permitted)
-    treatment = PractitionerAccess(state, BEN.key, ben, PIA.key, ward.chain.time_ms)
+    treatment = PractitionerChartRights(state, BEN.key, ben, PIA.key, ward.chain.time_ms)
 
     assert in_emergency == [treatment.covers(record) for record in records] == [False, False, True]
 

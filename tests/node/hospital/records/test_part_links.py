@@ -11,7 +11,13 @@ from caretrace.protocol.codec import encode, parse_typed_id, typed_id
 from caretrace.protocol.consent import Exclude
 from caretrace.protocol.emergency import OpenEmergency
 from caretrace.protocol.transaction import derived_id
-from node.hospital.records.held_records import WHOLES, Link, PartLinkService, PartLinksRequest, load_part_links
+from node.hospital.records.held_records import (
+    WHOLES,
+    Link,
+    WholePartLinkService,
+    WholePartLinksRequest,
+    load_whole_part_links,
+)
 from node.hospital.records.uploads import RecordMetadata
 from node.hospital.vault.errors import DiskMissingError
 from tests.node.hospital.records.test_release_policy import deposit, exclude, is_served
@@ -115,7 +121,7 @@ async def test_links_are_fetched_after_a_long_outage_of_the_custodian(hospitals:
     east.peers.nodes["north"] = hospitals.north
     await east.wholes.step()
 
-    assert load_part_links(east.data_keys, PIA.key).all == {link}
+    assert load_whole_part_links(east.data_keys, PIA.key).all == {link}
 
 
 async def test_a_custodian_that_has_left_is_not_asked_again(hospitals: Hospitals) -> None:
@@ -134,7 +140,7 @@ async def test_links_that_were_not_fetched_before_a_restart_are_fetched_after_it
     east, link = hospitals.east, await missed_link(hospitals)
     east.peers.nodes["north"] = hospitals.north
 
-    restarted = PartLinkService(east.context, east.data_keys)
+    restarted = WholePartLinkService(east.context, east.data_keys)
     if is_disk_late:
         with monkeypatch.context() as unmounted:
             unmounted.setattr(east.data_keys, "get_value", Mock(side_effect=DiskMissingError("not mounted")))
@@ -142,7 +148,7 @@ async def test_links_that_were_not_fetched_before_a_restart_are_fetched_after_it
                 await restarted.step()
     await restarted.step()
 
-    assert load_part_links(east.data_keys, PIA.key).all == {link}
+    assert load_whole_part_links(east.data_keys, PIA.key).all == {link}
 
 
 async def test_a_correction_by_another_member_is_shut_with_the_whole(hospitals: Hospitals) -> None:
@@ -180,7 +186,7 @@ async def test_checks_at_the_readers_hospital_promise_nothing_that_the_custodian
 async def test_a_member_without_a_record_of_the_patient_learns_only_the_links_of_denied_records(
     hospitals: Hospitals,
 ) -> None:
-    records, request = await chain_of(hospitals), encode(PartLinksRequest(PIA.key, 0))
+    records, request = await chain_of(hospitals), encode(WholePartLinksRequest(PIA.key, 0))
     before = WHOLES.decode(await hospitals.north.wholes.on_request("south", request))
 
     exclude(hospitals, records=(records["marker"],))
@@ -202,4 +208,4 @@ async def test_a_member_is_not_believed_about_the_records_of_another(hospitals: 
 
     await hospitals.north.wholes.step()
 
-    assert load_part_links(hospitals.north.data_keys, PIA.key).all == frozenset()
+    assert load_whole_part_links(hospitals.north.data_keys, PIA.key).all == frozenset()

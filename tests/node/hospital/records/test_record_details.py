@@ -9,7 +9,7 @@ from node.hospital.records.held_records import (
     RecordCategoriesAndDates,
     format_record_date,
     pack_record_details,
-    read_record_details,
+    read_record_categories_and_dates,
 )
 from node.hospital.records.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS, RecordEntry
@@ -33,7 +33,7 @@ def read_back(details: RecordCategoriesAndDates, year: int = 0) -> RecordCategor
         time_ms=1,
         previous=None,
     )
-    return read_record_details(
+    return read_record_categories_and_dates(
         record, Location(pack_record_details(details), b"b" * 16, 1, format_record_date(details.days))
     )
 
@@ -101,7 +101,7 @@ async def test_a_correction_keeps_the_categories_and_days_of_its_record_unless_a
         entry = RECORDS.get(hospitals.chain.kept.state, name)
         assert entry is not None
         location = open_pointer(north.custodian.encryption_secrets, entry.pointer, entry.commitment)
-        known.append((entry.category, entry.year, read_record_details(entry, location)))
+        known.append((entry.category, entry.year, read_record_categories_and_dates(entry, location)))
 
     assert known[0] == ("laboratory", 0, RecordCategoriesAndDates(("laboratory", "genetics"), (2018_11_01, 2019_02_28)))
     assert known[1] == known[0]

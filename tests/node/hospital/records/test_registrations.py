@@ -12,7 +12,7 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
 from node.formats.analysis.identity_keys import DeduplicationKeys
-from node.hospital.records.held_records import load_part_links
+from node.hospital.records.held_records import load_whole_part_links
 from node.hospital.records.registrations import REFUSED_DAYS, load_pending_registrations
 from node.hospital.records.uploads import RecordMetadata, is_entered_in_error_version
 from node.hospital.vault.data_keys import DataKey
@@ -127,7 +127,7 @@ async def test_under_early_protocols_the_new_id_gets_the_facts_and_links(chain: 
 
     new = await north.deposits.current_id(old)
     assert records_of_pia(chain, north) == [b"report", b"result"]
-    assert (report, new) in load_part_links(north.data_keys, PIA.key).all
+    assert (report, new) in load_whole_part_links(north.data_keys, PIA.key).all
     assert (north.known.find(new).first, north.known.find(old)) == (IdKind.RECORD.id(new), None)
 
 

@@ -14,7 +14,7 @@ from node.hospital.member.custodian import PeerRefusal, ReleaseRefusedError
 from node.hospital.records.copies import COPY_ANSWER, RecordCopyError, RecordCopyRequest
 from node.hospital.records.uploads import RecordMetadata
 from tests.support.hospitals import BEN, PIA, Hospitals, blob_of, content_of, copied, hold, refusal_of, whole
-from tests.support.json_views import check_consent
+from tests.support.json_views import predict_access_decision
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor
 
@@ -221,7 +221,7 @@ async def test_a_consent_whose_uses_the_ledger_does_not_count_opens_nothing(hosp
 async def served_for(hospitals: Hospitals, purpose: str, reader: Actor = BEN) -> tuple[str, str]:
     """What ``consent check`` says at the reader's hospital, and what the custodian does with the ledger's permit."""
     chain = hospitals.chain
-    checked = check_consent(chain.kept.state, reader.key, hospitals.record, purpose, chain.time_ms // 1000)
+    checked = predict_access_decision(chain.kept.state, reader.key, hospitals.record, purpose, chain.time_ms // 1000)
     asked = chain.do("access.request", RequestAccess(hospitals.record, purpose), [reader], "south")
     assert asked.code == "ok"
     try:

@@ -14,10 +14,10 @@ from node.hospital.sso import provider as caching
 from node.hospital.sso.presets import user_token_rules
 from node.hospital.sso.provider import (
     ANSWER_BYTES_MAX,
-    CachedProvider,
     LoginCredential,
     ProviderError,
     ProviderMetadata,
+    ProviderMetadataCache,
     discover_provider,
     read_provider_ca,
     send_provider_request,
@@ -29,9 +29,9 @@ from tests.support.sso_hospital import FHIR, URL
 from tests.support.tls_proxy import make_certificate, tls_front
 
 
-def known(provider: OpenIdProvider, issuer: str = "") -> CachedProvider:
+def known(provider: OpenIdProvider, issuer: str = "") -> ProviderMetadataCache:
     rules = user_token_rules(GatewaySettings(url=URL, issuer=provider.issuer, roles=ROLES))
-    return CachedProvider(lambda: discover_provider(issuer or provider.issuer), rules, time.time)
+    return ProviderMetadataCache(lambda: discover_provider(issuer or provider.issuer), rules, time.time)
 
 
 def test_a_private_authority_is_trusted_from_its_file_or_its_text(provider: OpenIdProvider, tmp_path: Path) -> None:
@@ -114,7 +114,7 @@ async def test_keys_that_are_too_old_do_not_serve_while_newer_ones_are_fetched(
             raise ProviderError("it is gone")
         return discover_provider(provider.issuer)
 
-    people = CachedProvider(
+    people = ProviderMetadataCache(
         fetch, user_token_rules(GatewaySettings(url=URL, issuer=provider.issuer, roles=ROLES)), time.time
     )
 

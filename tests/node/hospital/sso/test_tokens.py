@@ -11,7 +11,7 @@ from joserfc.jwk import KeySet, OctKey, OKPKey, RSAKey
 
 from node.config import GatewaySettings
 from node.hospital.sso.presets import user_token_rules
-from node.hospital.sso.schemas import scope_grants
+from node.hospital.sso.schemas import scope_permits_interaction
 from node.hospital.sso.tokens import TokenError, UserTokenRules, VerifiedUserLogin, check_token, parse_jwks
 from testnet.openid_provider import KEY_ID, ROLES, OpenIdProvider, new_key
 from tests.support.sso_hospital import FHIR, URL, from_now
@@ -281,4 +281,4 @@ def test_what_is_no_key_set_is_refused(data: bytes) -> None:
     ],
 )
 def test_a_scope_grants_what_smart_says(scope: str, *, is_granted: bool) -> None:
-    assert scope_grants(scope, "user", "Observation", "r") is is_granted
+    assert scope_permits_interaction(scope, "user", "Observation", "r") is is_granted

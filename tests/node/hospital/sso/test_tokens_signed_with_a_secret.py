@@ -12,7 +12,7 @@ from joserfc.jwk import OctKey
 from node.config import GatewaySettings
 from node.home import Home
 from node.hospital.sso.presets import user_token_rules
-from node.hospital.sso.provider import CachedProvider, LoginCredential, fetch_provider_metadata
+from node.hospital.sso.provider import LoginCredential, ProviderMetadataCache, fetch_provider_metadata
 from node.hospital.sso.tokens import TokenError
 from testnet.openid_provider import PAGES_CLIENT, ROLES, OpenIdProvider
 
@@ -26,13 +26,13 @@ def provider() -> Iterator[OpenIdProvider]:
         yield running
 
 
-def node_with(secret: str, provider: OpenIdProvider, folder: Path, **more: Any) -> CachedProvider:
+def node_with(secret: str, provider: OpenIdProvider, folder: Path, **more: Any) -> ProviderMetadataCache:
     (folder / "secret").write_text(f"{secret}\r\n")
     file = "secret" if secret else ""
     settings = GatewaySettings(
         issuer=provider.issuer, client_id=PAGES_CLIENT, roles=ROLES, id_token_secret=file, **more
     )
-    return CachedProvider(
+    return ProviderMetadataCache(
         partial(fetch_provider_metadata, Home(folder), settings), user_token_rules(settings), time.time
     )
 

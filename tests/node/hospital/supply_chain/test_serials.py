@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from caretrace.merkle import list_tree
-from node.hospital.supply_chain.serials import DuplicateSerial, SerialListStore, Unit, serials_merkle_root
+from node.hospital.supply_chain.serials import DuplicateSerial, LedgerUnitId, SerialListStore, serials_merkle_root
 
 GTIN = "00614141123452"
 
@@ -21,7 +21,7 @@ def kept(tmp_path_factory: pytest.TempPathFactory) -> SerialListStore:
 def test_every_unit_is_found_and_its_path_leads_to_the_root(kept: SerialListStore, place: tuple[int, int]) -> None:
     size, number = place
     serials = [f"{size}-{each}" for each in range(size)]
-    unit = Unit(serials_merkle_root(serials), number)
+    unit = LedgerUnitId(serials_merkle_root(serials), number)
 
     kept.keep(unit.series, GTIN, serials)
 
@@ -33,8 +33,10 @@ def test_every_unit_is_found_and_its_path_leads_to_the_root(kept: SerialListStor
 def test_a_serial_number_that_two_units_have_is_told_once(tmp_path: Path) -> None:
     kept = SerialListStore(tmp_path / "serials.db")
 
-    assert kept.keep(b"1", GTIN, ["a", "b", "a"]) == [DuplicateSerial("a", Unit(b"1", 0), Unit(b"1", 2))]
-    assert kept.keep(b"2", GTIN, ["c", "b"]) == [DuplicateSerial("b", Unit(b"1", 1), Unit(b"2", 1))]
+    assert kept.keep(b"1", GTIN, ["a", "b", "a"]) == [
+        DuplicateSerial("a", LedgerUnitId(b"1", 0), LedgerUnitId(b"1", 2))
+    ]
+    assert kept.keep(b"2", GTIN, ["c", "b"]) == [DuplicateSerial("b", LedgerUnitId(b"1", 1), LedgerUnitId(b"2", 1))]
     assert kept.keep(b"3", "00614141123469", ["c", "b"]) == []
 
 

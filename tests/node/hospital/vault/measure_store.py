@@ -25,7 +25,7 @@ from pyrage import x25519
 from node.hospital.backup.sets import BackupFolder
 from node.hospital.backup.store_copy import back_up_custody_store, restore_store
 from node.hospital.vault.rows import RowKeyFile
-from node.hospital.vault.store import CustodyStore, deferred_sync
+from node.hospital.vault.store import CustodyStore, deferred_fsync
 from node.hospital.vault.store_files import StorePaths
 from tests.support.store_damage import store_in
 
@@ -47,7 +47,7 @@ def file_batch(store: CustodyStore, numbers: range) -> None:
         for number in numbers:
             store.change(stored(number) | facts(number))
         store.change({owed: _BYTES * 7})
-    with deferred_sync():
+    with deferred_fsync():
         store.change({owed: None})
 
 

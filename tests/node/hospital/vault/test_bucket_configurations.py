@@ -15,7 +15,7 @@ from node.config import BucketSettings, ConfigError
 from node.home import Home
 from node.hospital.vault import bucket as bucket_module
 from node.hospital.vault.bucket import BucketAddress, S3Bucket, S3Credentials
-from node.hospital.vault.errors import VaultUnreachableError, VersionRetainedError
+from node.hospital.vault.errors import ObjectVersionRetainedError, VaultUnreachableError
 from node.hospital.vault.vault import Vault
 from node.runtime.vaults import open_bucket
 from tests.support.object_store import ObjectStore, free_port, object_store
@@ -78,7 +78,7 @@ def test_a_locked_bucket_is_named_and_the_vault_goes_on(
     blob = store(vault, b"kept by law")
     ask(server, "PUT", f"/locked/north/{blob.hex()}/0?retention", LOCKED, authorization=SIGNED)
 
-    with pytest.raises(VersionRetainedError, match="locked and keeps it until 2099"):
+    with pytest.raises(ObjectVersionRetainedError, match="locked and keeps it until 2099"):
         vault.remove(blob)
     vault.tidy()
     vault_at(server.endpoint, tmp_path, "locked")[0].tidy()

@@ -6,7 +6,7 @@ from threading import Event, Thread, current_thread
 
 import pytest
 
-from node.hospital.vault.bucket import OBJECT_BYTES, BucketAddress, BucketVersions, S3Bucket, S3Credentials
+from node.hospital.vault.bucket import OBJECT_BYTES, BucketAddress, BucketObjectVersions, S3Bucket, S3Credentials
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError, VaultError, VaultUnreachableError
 from node.hospital.vault.vault import Vault
 from tests.support.object_store import ACCESS_KEY_ID, SECRET_ACCESS_KEY, ObjectStore, free_port, object_store
@@ -109,9 +109,9 @@ def test_a_blob_that_is_uploaded_again_stays_although_broken_uploads_are_removed
 ) -> None:
     vault = Vault(bucket)
     blob, is_back = stored(vault, b"as in the backup"), Event()
-    tidier, real = Thread(target=vault.tidy), BucketVersions.remove
+    tidier, real = Thread(target=vault.tidy), BucketObjectVersions.remove
 
-    def slowly(versions: BucketVersions, prefix: str) -> None:
+    def slowly(versions: BucketObjectVersions, prefix: str) -> None:
         if current_thread() is tidier:
             is_back.wait(10)
         else:
@@ -119,7 +119,7 @@ def test_a_blob_that_is_uploaded_again_stays_although_broken_uploads_are_removed
             pause(0.5)  # The tidier finds the note of this removal.
         real(versions, prefix)
 
-    monkeypatch.setattr(BucketVersions, "remove", slowly)
+    monkeypatch.setattr(BucketObjectVersions, "remove", slowly)
     vault.remove(blob)
     with vault.begin_with_id(blob) as file:
         file.write(b"as in the backup")

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from node.home import Home
-from node.hospital.records.derivation_table import DerivationTable, FactHistory
+from node.hospital.records.derivation_table import ClinicalFactHistory, DerivationTable
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.store_repair import rebuild_database
 from node.runtime.vaults import downgrade_store_to_files
@@ -37,7 +37,7 @@ print(*(attempt(backups.load, name) for name in backups.names()))
 
 @pytest.mark.slow
 def test_the_mark_survives_a_restore_and_a_repair_and_stops_only_the_old_release(tmp_path):
-    north, history = Hospital(tmp_path), FactHistory("Observation/1", "sender")
+    north, history = Hospital(tmp_path), ClinicalFactHistory("Observation/1", "sender")
     with closing(north.book), closing(north.store):
         north.restore(north.back_up().name, Home(tmp_path / "before"))
         DerivationTable(north.data_keys(north.home)).store_history(history)

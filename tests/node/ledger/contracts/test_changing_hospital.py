@@ -19,7 +19,7 @@ from node.ledger.contracts.people import has_enrolled_practitioners
 from node.ledger.contracts.signers import may_act_for_patient
 from node.ledger.contracts.study import SEALED_RULE_PAGES
 from node.ledger.execution.includable import payer_refusal_code
-from node.ledger.views.access import PractitionerAccess
+from node.ledger.views.access import PractitionerChartRights
 from node.ledger.views.consent import show_as_fhir
 from tests.support.json_views import list_practitioners, show_consent, show_moved, show_person
 from tests.support.provisions import provision
@@ -108,7 +108,9 @@ def test_a_grant_by_name_sleeps_after_each_move_until_the_patient_agrees(story: 
     for before, member in (("south", "west"), ("west", "south")):
         assert story.enrol(story.ben, member).code == "ok"
         state = story.ledger.state
-        seen = PractitionerAccess(state, story.ben.key, PEOPLE.get(state, story.ben.key), story.pia.key, story.time_ms)
+        seen = PractitionerChartRights(
+            state, story.ben.key, PEOPLE.get(state, story.ben.key), story.pia.key, story.time_ms
+        )
         assert (story.ask().code, seen.is_under_way, story.waiting()) == ("consent.denied", False, [(before, member)])
         assert (story.follow(before), story.follow()) == ("identity.moved", "ok")
         assert (story.ask().code, story.waiting()) == ("ok", [])

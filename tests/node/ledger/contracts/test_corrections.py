@@ -13,7 +13,7 @@ from caretrace.protocol.record import (
     RequestErasure,
 )
 from tests.support.governance_ledger import organisation, vote_out
-from tests.support.json_views import list_corrections, show_correction
+from tests.support.json_views import list_requested_corrections, show_newest_correction_request
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S, Story
 
@@ -43,7 +43,7 @@ def amend(story: Story) -> Outcome:
 
 
 def waiting(story: Story, subject: bytes) -> list[str]:
-    listed, following = list_corrections(story.ledger.state, subject, before=None, limit=10, is_open=True)
+    listed, following = list_requested_corrections(story.ledger.state, subject, before=None, limit=10, is_open=True)
     assert following is None
     return [each["record"] for each in listed]
 
@@ -70,7 +70,7 @@ def test_a_corrected_record_answers_the_request(story: Story) -> None:
 
     amended = amend(story)
 
-    shown = show_correction(story.ledger.state, story.record)
+    shown = show_newest_correction_request(story.ledger.state, story.record)
     assert amended.code == "ok"
     assert shown is not None
     assert (shown["status"], shown["correction"] is not None) == ("corrected", True)

@@ -15,8 +15,8 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.people import Delegate
 from caretrace.protocol.transaction import Transaction
 from node.ledger.contracts.entries import ACCESSES, USES
-from node.ledger.execution.includable import AdmissionError, check_method
-from node.ledger.views.disclosure import StateWithDisclosures, disclosed_accesses_matching
+from node.ledger.execution.includable import AdmissionError, check_method_in_protocol_version
+from node.ledger.views.disclosure import StateWithDisclosurePermits, disclosed_access_ids_by_prefix
 from storage.blocks import height_key
 from storage.database import OUTCOMES
 from storage.ledger import TrailProofBuilder
@@ -141,7 +141,7 @@ def test_version_5_has_no_disclosures() -> None:
     story = Story(version=5)
 
     with pytest.raises(AdmissionError, match="version 6"):
-        check_method(disclosure(story, [story.record]), story.ledger.state)
+        check_method_in_protocol_version(disclosure(story, [story.record]), story.ledger.state)
 
 
 def test_more_grounds_than_an_outcome_holds_need_two_disclosures(story: Story) -> None:
@@ -182,10 +182,10 @@ def test_the_ids_are_stored_once_and_an_access_id_leads_to_its_record(stored: St
     records, ledger = [stored.add_record("laboratory") for _ in range(30)], stored.ledger.ledger
     outcome = disclose(stored, records)
     name = list(audit(stored.ledger, records[7], ledger.head.height))[-1]["access"]
-    access, state = IdKind.ACCESS.parse(name), StateWithDisclosures(ledger)
+    access, state = IdKind.ACCESS.parse(name), StateWithDisclosurePermits(ledger)
 
     assert ledger.outcome(ledger.head.height, 0) == outcome
     assert len(ledger.database.get(OUTCOMES + height_key(ledger.head.height))) < 10 * len(records)
     assert ACCESSES.get(state, access).record == records[7]
     assert ACCESSES.get(state, bytes([30]) + access[1:]) is None
-    assert all(disclosed_accesses_matching(ledger, name[:length]) == [access] for length in (7, 8, 9, 10, len(name)))
+    assert all(disclosed_access_ids_by_prefix(ledger, name[:length]) == [access] for length in (7, 8, 9, 10, len(name)))

@@ -10,10 +10,10 @@ from msgspec.structs import replace
 from caretrace.protocol.block import ZERO_DIGEST, EvidenceError, Outcome, evidence_id, verify_evidence, vote_preimage
 from caretrace.protocol.members import EquivocationProven, Evidence, SignedVote
 from caretrace.protocol.signatures import sign
-from node.ledger.contracts.members import EVIDENCE, HEIGHTS_BACK_MAX, NEWEST_EVIDENCE, EvidenceEntry
-from node.ledger.contracts.registry import execute_rule
+from node.ledger.contracts.members import EVIDENCE, HEIGHTS_BACK_MAX, NEWEST_EVIDENCE, EquivocationEvidenceEntry
+from node.ledger.contracts.registry import execute_contract_rule
 from node.ledger.contracts.rule import ContractError, ExecutionContext
-from tests.support.json_views import list_evidence, show_transaction
+from tests.support.json_views import list_equivocation_evidence, show_transaction
 from tests.support.second_signature import second_signature
 from tests.support.small_ledger import Actor, of_member, service
 from tests.support.story import World
@@ -70,7 +70,7 @@ def test_the_member_is_convicted_that_signed(what: str) -> None:
     name = evidence_id(SOUTH.key, 1)
     assert outcome.code == "ok"
     assert outcome.events == (EquivocationProven(name, "south", "north", 0, 7, 1),)
-    entry = EvidenceEntry(
+    entry = EquivocationEvidenceEntry(
         member="south",
         node_key=SOUTH.key,
         reporter="north",
@@ -114,7 +114,7 @@ def test_a_key_is_convicted_once_for_a_height_whoever_reports_it_and_of_whatever
     assert codes == ["ok", "evidence.known", "evidence.known", "ok"]
     newest = evidence_id(SOUTH.key, 2)
     assert NEWEST_EVIDENCE.get(world.ledger.state) == newest
-    assert [each["height"] for each in list_evidence(world.ledger.state)] == [2, 1]
+    assert [each["height"] for each in list_equivocation_evidence(world.ledger.state)] == [2, 1]
 
 
 @pytest.mark.parametrize(
@@ -163,7 +163,7 @@ def test_evidence_is_of_heights_that_are_there_and_not_long_past(height: int, co
 
 def code_of(call: ExecutionContext, world: World) -> str:
     try:
-        execute_rule(call, world.ledger.state)
+        execute_contract_rule(call, world.ledger.state)
     except ContractError as refusal:
         return refusal.code
     return "ok"
@@ -187,7 +187,7 @@ def test_the_transaction_leads_from_the_evidence_to_what_happened() -> None:
     assert shown is not None
     (event,) = shown["events"]
     assert (event["kind"], event["member"], event["reporter"]) == ("network.equivocation", "south", "north")
-    assert list_evidence(world.ledger.state)[0]["transaction"] == outcome.id.hex()
+    assert list_equivocation_evidence(world.ledger.state)[0]["transaction"] == outcome.id.hex()
     assert list(world.ledger.trail(evidence_id(SOUTH.key, 1), limit=10)) == [(1, 0)]
 
 

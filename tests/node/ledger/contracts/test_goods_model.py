@@ -175,8 +175,8 @@ def test_every_pack_is_in_one_place_and_moves_only_by_its_holder(story: list[tup
 BUGS: dict[str, tuple[Callable[..., Any], str, str]] = {
     "packs are taken out of a closed case": (product.remove_units_from_holding, "if entry.is_closed:", "if False:"),
     "what lies in a closed case is taken": (product.load_outermost_holding, "if entry.is_closed and", "if False and"),
-    "what is on its way is taken": (product.check_held, "is not None", "is False"),
-    "anybody takes": (product.check_held, "if outer.holder not in keys:", "if False:"),
+    "what is on its way is taken": (product.check_held_by_keys, "is not None", "is False"),
+    "anybody takes": (product.check_held_by_keys, "if outer.holder not in keys:", "if False:"),
     "packs are taken that are not there": (
         product.remove_units_from_holding,
         "if not contain(runs, part.runs):",

@@ -15,7 +15,7 @@ from node.ledger.contracts.policy import RecordFacts
 from node.ledger.contracts.record_classes import AccessDecisionCache
 from node.ledger.contracts.record_state import KINDS
 from node.ledger.contracts.rule import ContractError, StateOverlay
-from node.ledger.views.access import check_consent
+from node.ledger.views.access import predict_access_decision
 from tests.support.provisions import CATEGORIES, TAGS, provision
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S, Story
@@ -88,7 +88,7 @@ class NewestState:
 
 def holders_decision(chart: RandomChart, state: StateOverlay, record: bytes, counts: Counter[str]) -> object:
     about = (state, chart.ben.key, record, "TREAT", chart.time_s)
-    checked = check_consent(*about, facts=chart.known[record], is_for_patient=True)
+    checked = predict_access_decision(*about, facts=chart.known[record], is_for_patient=True)
     counts[checked.code] += 1
     return checked.code, checked.consent
 
@@ -144,7 +144,9 @@ def test_a_grant_for_one_record_that_arrives_during_a_request_does_not_open_its_
     classes = AccessDecisionCache[Any](state, story.ben.key, story.pia.key, story.time_s, is_holder=True)
     story.grant(provision(**FOR_SOUTH, records=records[:1]))
 
-    checks = {each: partial(check_consent, state, story.ben.key, each, "TREAT", story.time_s) for each in records}
+    checks = {
+        each: partial(predict_access_decision, state, story.ben.key, each, "TREAT", story.time_s) for each in records
+    }
     codes = [classes.decide(each, RECORDS.get(state, each), check).code for each, check in checks.items()]
 
     assert codes == ["ok", "consent.denied"]

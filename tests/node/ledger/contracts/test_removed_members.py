@@ -10,7 +10,7 @@ from caretrace.protocol.transaction import derived_id
 from node.ledger.contracts.entries import MEMBER_KEYS, MEMBER_NAMES, MEMBERS
 from node.ledger.execution.includable import BlockInvalidError, check_payer, payer_refusal_code
 from tests.support.governance_ledger import Council, card, organisation
-from tests.support.json_views import check_consent, show_member, show_person, show_record
+from tests.support.json_views import predict_access_decision, show_member, show_person, show_record
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, of_member, service
 from tests.support.story import DAY_S
@@ -158,7 +158,7 @@ def test_practitioners_of_a_removed_member_read_nothing_more() -> None:
     shown = show_person(council.ledger.state, council.ben.key, council.time_s)
     assert shown is not None
     assert shown["status"] == "removed"
-    check = check_consent(council.ledger.state, council.ben.key, council.record, "TREAT", council.time_s)
+    check = predict_access_decision(council.ledger.state, council.ben.key, council.record, "TREAT", council.time_s)
     assert check["code"] == "member.removed"
 
 
@@ -177,7 +177,7 @@ def test_records_of_a_removed_member_cannot_be_served_and_say_so() -> None:
     assert (before["servable"], after["servable"]) == (True, False)
     assert refused.code == "record.unservable"
     assert "north" in explain(refused)[1]
-    check = check_consent(council.ledger.state, council.ben.key, council.record, "TREAT", council.time_s)
+    check = predict_access_decision(council.ledger.state, council.ben.key, council.record, "TREAT", council.time_s)
     assert check["code"] == "record.unservable"
     assert show_member(council.ledger.state, "north")["roles"] == []
 

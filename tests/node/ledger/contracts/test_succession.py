@@ -29,14 +29,14 @@ from caretrace.protocol.record import (
 from caretrace.protocol.treatment import DeclareTreatment, EndTreatment
 from node.hospital.records.label_rules import member_label_key_indexes
 from node.ledger.contracts.emergency import CASES, reviewers_of
-from node.ledger.contracts.entries import PEOPLE, PREDECESSORS, RECORDS, current_member_name
+from node.ledger.contracts.entries import PEOPLE, PREDECESSORS, RECORDS, latest_successor_or_self
 from node.ledger.contracts.record_state import ERASURE_COUNTS
 from node.ledger.views.trail import LedgerViewer
 from tests.support.break_glass_ledger import Glass
 from tests.support.governance_ledger import Council, organisation
 from tests.support.json_views import (
     list_cases,
-    list_erasures,
+    list_outstanding_erasures,
     list_practitioners,
     show_erasure,
     show_person,
@@ -219,7 +219,7 @@ def test_an_exclusion_of_the_successor_binds_the_old_staff_through_later_mergers
     assert world.serve(permit).code == "consent.denied"
     assert world.readers() == {"wim"}
     world.succeed("east", "west")
-    assert (current_member_name("south", world.state), PREDECESSORS.get(world.state, "west")) == (
+    assert (latest_successor_or_self("south", world.state), PREDECESSORS.get(world.state, "west")) == (
         "west",
         ("east", "south"),
     )
@@ -301,7 +301,7 @@ def test_one_answer_settles_the_erasure_under_both_names(world: Merging) -> None
     world.copy_to("east")
     world.pia_does("record.request_erasure", RequestErasure(world.record))
     world.succeed("north", "east")
-    assert len(list_erasures(world.state, "east", 0, 10)) == 2
+    assert len(list_outstanding_erasures(world.state, "east", 0, 10)) == 2
 
     assert world.member_does("west", "record.destroyed", DestroyedRecord(world.record)) == "record.not_holder"
     assert world.member_does("east", "record.destroyed", DestroyedRecord(world.record)) == "ok"

@@ -14,7 +14,7 @@ from node.ledger.contracts.access_decisions import applicable_provision_count
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.execution.includable import AdmissionError, BlockInvalidError, check_delegate_exclusions
 from tests.support.governance_ledger import Council
-from tests.support.json_views import check_consent
+from tests.support.json_views import predict_access_decision
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor
 from tests.support.story import DAY_S, Story
@@ -146,7 +146,7 @@ def with_grant_of_otto(version: int, *, is_excluded_first: bool = True, **limits
 
 
 def at_holder(story: Story, reader: Actor, record: bytes, purpose: str = "TREAT") -> str:
-    return check_consent(story.ledger.state, reader.key, record, purpose, story.time_s)["decision"]
+    return predict_access_decision(story.ledger.state, reader.key, record, purpose, story.time_s)["decision"]
 
 
 @pytest.mark.parametrize("version", range(5))

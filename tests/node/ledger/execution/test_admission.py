@@ -13,9 +13,9 @@ from caretrace.protocol.transaction import sign_body as sign
 from node.ledger.contracts.entries import MEMBERS
 from node.ledger.execution.includable import (
     AdmissionError,
-    admit_transaction,
-    check_method,
+    check_method_in_protocol_version,
     check_payer,
+    decode_includable_transaction,
     payer_refusal_code,
 )
 from tests.support.provisions import provision
@@ -28,7 +28,9 @@ REGISTER = RegisterPatient(PIA.sealing_key)
 
 def refusal(envelope: bytes, world: World, *, now_s: int | None = None, verify: bool = False) -> AdmissionError:
     with pytest.raises(AdmissionError) as caught:
-        admit_transaction(envelope, world.genesis.chain_id, world.time_s if now_s is None else now_s, verify=verify)
+        decode_includable_transaction(
+            envelope, world.genesis.chain_id, world.time_s if now_s is None else now_s, verify=verify
+        )
     return caught.value
 
 
@@ -42,7 +44,7 @@ def test_a_good_envelope_is_admitted_as_its_transaction() -> None:
     world = World()
     envelope = envelope_of(world, "identity.register_patient", REGISTER)
 
-    transaction = admit_transaction(envelope, world.genesis.chain_id, world.time_s, verify=True)
+    transaction = decode_includable_transaction(envelope, world.genesis.chain_id, world.time_s, verify=True)
 
     assert transaction.envelope == envelope
 
@@ -60,8 +62,8 @@ def test_a_call_is_taken_in_only_once_the_protocol_version_in_force_has_it(monke
     old, new = World(), World(version=1)
 
     with pytest.raises(AdmissionError) as caught:
-        check_method(old.sign("identity.register_patient", REGISTER, [PIA]), old.ledger.state)
-    check_method(new.sign("identity.register_patient", REGISTER, [PIA]), new.ledger.state)
+        check_method_in_protocol_version(old.sign("identity.register_patient", REGISTER, [PIA]), old.ledger.state)
+    check_method_in_protocol_version(new.sign("identity.register_patient", REGISTER, [PIA]), new.ledger.state)
 
     assert (caught.value.code, caught.value.field) == ("tx.method_unknown", "method")
 
@@ -72,8 +74,8 @@ def test_the_window_holds_on_both_of_its_ends_and_not_beyond() -> None:
     last, first = world.time_s, world.time_s - LIFETIME_S_MAX
     chain_id = world.genesis.chain_id
 
-    assert admit_transaction(transaction.envelope, chain_id, last).id == transaction.id
-    assert admit_transaction(transaction.envelope, chain_id, first).id == transaction.id
+    assert decode_includable_transaction(transaction.envelope, chain_id, last).id == transaction.id
+    assert decode_includable_transaction(transaction.envelope, chain_id, first).id == transaction.id
     assert refusal(transaction.envelope, world, now_s=last + 1).code == "tx.expired"
     assert refusal(transaction.envelope, world, now_s=first - 1).code == "tx.too_far_future"
 

@@ -4,9 +4,9 @@ import trio
 from node.ledger.network.frames import encode_frame
 from node.ledger.network.peers import (
     NetworkLimits,
+    PeerRequestError,
+    PeerRequestRefusedError,
     PeerUnreachableError,
-    RequestError,
-    RequestRefusedError,
     RequestTimeoutError,
 )
 from node.ledger.network.requests import REQUEST_PROTOCOL
@@ -73,13 +73,13 @@ async def test_a_refusal_travels_with_its_reason() -> None:
     ada, ben = two_nodes()
 
     async def refuse(peer: str, _payload: bytes) -> bytes:
-        raise RequestRefusedError(f"{peer} may not have it")
+        raise PeerRequestRefusedError(f"{peer} may not have it")
 
     ben.network.on_request("refuse", refuse)
     async with running(ada, ben):
-        with pytest.raises(RequestRefusedError, match="ada may not have it"):
+        with pytest.raises(PeerRequestRefusedError, match="ada may not have it"):
             await ada.network.request("ben", "refuse", b"", timeout_s=5)
-        with pytest.raises(RequestRefusedError, match="no such service"):
+        with pytest.raises(PeerRequestRefusedError, match="no such service"):
             await ada.network.request("ben", "unknown", b"", timeout_s=5)
 
 
@@ -111,7 +111,7 @@ async def test_a_handler_that_takes_too_long_is_refused() -> None:
 
     ben.network.on_request("forever", forever)
     async with running(ada, ben):
-        with pytest.raises(RequestRefusedError, match="took too long"):
+        with pytest.raises(PeerRequestRefusedError, match="took too long"):
             await ada.network.request("ben", "forever", b"", timeout_s=5)
 
 
@@ -122,7 +122,7 @@ async def test_who_asks_too_often_is_refused() -> None:
         for _ in range(30):
             try:
                 outcomes.append(await ada.network.request("ben", SERVICE, b"x", timeout_s=5))
-            except RequestRefusedError as refusal:
+            except PeerRequestRefusedError as refusal:
                 outcomes.append(str(refusal).encode())
 
         assert outcomes[:10] == [b"x"] * 10
@@ -192,7 +192,7 @@ async def test_an_answer_that_is_none_drops_its_sender(answer: bytes, why: str) 
     async with running(ada, meshed=False), puppet.connected_to(everyone[0]):
         await until(lambda: ada.hears("puppet"))
 
-        with pytest.raises(RequestError, match=why):
+        with pytest.raises(PeerRequestError, match=why):
             await ada.network.request("puppet", SERVICE, b"", timeout_s=5)
 
         await until(lambda: why in ada.status("puppet").why)

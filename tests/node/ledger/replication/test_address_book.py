@@ -14,9 +14,9 @@ from node.ledger.network.peers import (
     Peer,
     PeerFaultError,
     PeerMessaging,
+    PeerRequestRefusedError,
     PeerStatus,
     PeerUnreachableError,
-    RequestRefusedError,
 )
 from node.ledger.replication.peer_info import SIGN_EVERY_S, AddressBook
 
@@ -187,7 +187,7 @@ async def test_an_older_program_is_asked_once_and_left_alone(town: Town, autojum
 
     async def refuse(peer: str, _payload: bytes) -> bytes:
         asked.append(peer)
-        raise RequestRefusedError(NO_SUCH_SERVICE)
+        raise PeerRequestRefusedError(NO_SUCH_SERVICE)
 
     town.cable.nodes["south"].answer = refuse
     town.cable.plug("south")

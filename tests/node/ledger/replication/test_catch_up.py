@@ -15,7 +15,7 @@ from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.transaction import decode_transaction, envelope_leaf
 from node.ledger.contracts.members import genesis_state
 from node.ledger.network.host import PeerNetwork
-from node.ledger.network.peers import PeerFaultError, RequestRefusedError
+from node.ledger.network.peers import PeerFaultError, PeerRequestRefusedError
 from node.ledger.replication import catch_up
 from node.ledger.replication.catch_up import BlockSync
 from node.ledger.replication.chain import DivergedError
@@ -76,7 +76,7 @@ class Holder:
     async def _answer(self, _peer: str, payload: bytes) -> bytes:
         self.requests += 1
         if self.requests <= self.refuses:
-            raise RequestRefusedError("not now")
+            raise PeerRequestRefusedError("not now")
         first = BLOCKS_REQUEST.decode(payload).from_height
         return encode(BlocksResponse(len(self.blocks), (), tuple(self.blocks[first - 1 :])))
 

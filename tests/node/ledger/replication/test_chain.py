@@ -11,7 +11,7 @@ from caretrace.protocol.members import Upgrade
 from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.transaction import Transaction
 from node.ledger.execution.includable import BlockInvalidError
-from node.ledger.replication.chain import Blockchain, NewBlock, ProgramTooOldError
+from node.ledger.replication.chain import Blockchain, NewlyCommittedBlock, ProgramTooOldError
 from node.metrics import Metrics
 from tests.support.chain import certify
 from tests.support.governance_ledger import Council
@@ -93,7 +93,7 @@ def test_executing_changes_nothing_and_committing_does(standing: Standing) -> No
 
 
 def test_listeners_hear_of_a_commit_in_their_order_when_it_stands(standing: Standing) -> None:
-    heard: list[tuple[str, int, NewBlock]] = []
+    heard: list[tuple[str, int, NewlyCommittedBlock]] = []
     standing.chain.listen(lambda committed: heard.append(("first", standing.chain.head.height, committed)))
     standing.chain.listen(lambda committed: heard.append(("second", standing.chain.head.height, committed)))
 

@@ -9,7 +9,7 @@ import pytest
 from caretrace.protocol.block import VoteType, verify_certificate
 from caretrace.protocol.genesis import Genesis, Parameters
 from node.ledger.replication import driver
-from storage.files import votes_file
+from storage.files import vote_log_file
 from tests.node.ledger.replication.conftest import Make
 from tests.support.chain import NAMES
 from tests.support.libp2p_members import until
@@ -133,7 +133,7 @@ async def test_a_replica_that_starts_again_votes_again(genesis: Genesis, make: M
 
 async def test_a_node_that_lost_its_vote_log_follows_and_says_why(genesis: Genesis, make: Make, tmp_path: Path) -> None:
     await some_history(genesis, make)
-    votes_file(tmp_path / "west", of_member("west", "node").key).unlink()
+    vote_log_file(tmp_path / "west", of_member("west", "node").key).unlink()
 
     *others, west = [make(name) for name in NAMES]
     async with running(*others), west.run():

@@ -5,9 +5,9 @@ import trio
 
 from caretrace.protocol.codec import encode
 from caretrace.protocol.genesis import Genesis
-from node.ledger.network.peers import PeerFaultError, RequestRefusedError
+from node.ledger.network.peers import PeerFaultError, PeerRequestRefusedError
 from node.ledger.replication import snapshot as snapshots_module
-from node.ledger.replication.wire import PARTS, HistoryRequest, SeenIdsRequest, SnapshotPartsRequest
+from node.ledger.replication.wire import PARTS, BackfillRequest, SeenTransactionIdsRequest, SnapshotPartsRequest
 from storage.snapshot import SNAPSHOT_MANIFEST
 from tests.node.ledger.replication.conftest import Make
 from tests.support.libp2p_members import until
@@ -32,8 +32,8 @@ async def test_a_held_state_is_kept_for_who_fetches_and_let_go_when_nobody_does(
         answer = PARTS.decode(await west.snapshots._parts("north", encode(SnapshotPartsRequest(1, bytes(32), (part,)))))
         monkeypatch.setattr(snapshots_module, "IDLE_S", 0.0)
         await until(lambda: not west.snapshots._held)
-        with pytest.raises(RequestRefusedError):
-            await west.snapshots._seen("north", encode(SeenIdsRequest(1, 0, 0)))
+        with pytest.raises(PeerRequestRefusedError):
+            await west.snapshots._seen("north", encode(SeenTransactionIdsRequest(1, 0, 0)))
 
     assert offer.header.height == 1
     assert answer[0] == tuple((bytes(key), value) for key, value in answer[0]) != ()
@@ -59,10 +59,10 @@ async def test_a_malformed_request_for_the_state_is_the_fault_of_who_sent_it(mak
 async def test_what_no_state_of_the_network_has_and_what_is_not_here_is_refused(make: Make) -> None:
     west = make("west")
 
-    with pytest.raises(RequestRefusedError):
+    with pytest.raises(PeerRequestRefusedError):
         await west.snapshots._offer("east", b"")
-    with pytest.raises(RequestRefusedError):
+    with pytest.raises(PeerRequestRefusedError):
         await west.snapshots._parts("east", encode(SnapshotPartsRequest(7, bytes(32), (1,))))
-    with pytest.raises(RequestRefusedError):
-        await west.snapshots._history("east", encode(HistoryRequest(1 << 62)))
+    with pytest.raises(PeerRequestRefusedError):
+        await west.snapshots._history("east", encode(BackfillRequest(1 << 62)))
     await trio.lowlevel.checkpoint()

@@ -13,7 +13,7 @@ import trio
 from caretrace.protocol.codec import encode
 from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.transaction import seen_digest
-from node.ledger.network.peers import PeerStatus, RequestRefusedError, RequestTimeoutError
+from node.ledger.network.peers import PeerRequestRefusedError, PeerStatus, RequestTimeoutError
 from node.ledger.replication import snapshot as fetch_module
 from node.ledger.replication import snapshot as snapshots_module
 from node.ledger.replication.snapshot import SnapshotServer
@@ -164,7 +164,7 @@ async def test_what_was_taken_before_a_restart_is_not_asked_for_again(
 
     def nothing_after_three(giver: Giver, service: str, payload: bytes) -> bytes | None:
         if service == PARTS_SERVICE and giver.asked.count(PARTS_SERVICE) > 3:
-            raise RequestRefusedError("enough")
+            raise PeerRequestRefusedError("enough")
         return None
 
     givers = [Giver(name, genesis, kept, nothing_after_three) for name in ("east", "north")]

@@ -8,7 +8,7 @@ from caretrace.protocol.consent import Revoke
 from caretrace.protocol.transaction import derived_id
 from node.ledger.views.rendering import format_time_ms
 from tests.support.break_glass_ledger import Glass
-from tests.support.json_views import Accesses, audit, show_access
+from tests.support.json_views import Accesses, audit, show_access_permit
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor
 
@@ -44,7 +44,7 @@ def test_a_reading_goes_from_permitted_to_served_to_received(glass: Glass) -> No
     seen.append(states(glass))
 
     assert seen == [["permitted"], ["served"], ["received"]]
-    shown = show_access(glass.ledger.state, access, glass.time_ms, {})
+    shown = show_access_permit(glass.ledger.state, access, glass.time_ms, {})
     assert shown is not None
     assert (shown["state"], shown["access"], shown["custodian"]) == ("received", typed_id("a", access), "north")
 
@@ -113,4 +113,4 @@ def test_emergencies_their_reviews_and_what_was_tried_in_vain_stand_among_it(gla
 
 
 def test_of_a_permit_that_nobody_gave_nothing_is_shown(glass: Glass) -> None:
-    assert show_access(glass.ledger.state, bytes(32), glass.time_ms, {}) is None
+    assert show_access_permit(glass.ledger.state, bytes(32), glass.time_ms, {}) is None

@@ -7,7 +7,7 @@ import pytest
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.people import RevokePractitioner
 from caretrace.protocol.record import RequestErasure
-from tests.support.json_views import check_consent
+from tests.support.json_views import predict_access_decision
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 from tests.support.story import Story
@@ -52,7 +52,7 @@ def test_a_check_and_a_request_give_the_same_reason(
     prepare(story)
     record = story.record if is_there else NOWHERE
 
-    checked = check_consent(story.ledger.state, story.ben.key, record, purpose, story.time_s)
+    checked = predict_access_decision(story.ledger.state, story.ben.key, record, purpose, story.time_s)
     requested = story.do("access.request", RequestAccess(record, purpose), [story.ben], "south")
 
     assert (checked["code"], requested.code) == (code, code)
@@ -62,7 +62,7 @@ def test_a_patient_who_checks_another_patients_record_gets_the_reason_of_a_reque
     story, max_ = Story(), Actor("max")
     story.register(max_)
 
-    checked = check_consent(story.ledger.state, max_.key, story.record, "TREAT", story.time_s)
+    checked = predict_access_decision(story.ledger.state, max_.key, story.record, "TREAT", story.time_s)
     requested = story.do("access.request", RequestAccess(story.record, "TREAT"), [max_])
 
     assert checked["code"] == requested.code == "identity.not_practitioner"

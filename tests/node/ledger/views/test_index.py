@@ -14,7 +14,7 @@ from caretrace.protocol.people import ChooseMember, Delegate
 from node.ledger.views.index import LedgerIndex
 from node.ledger.views.trail import network_audit_trail
 from storage.database import Database
-from storage.files import replace_ledger
+from storage.files import replace_ledger_with_snapshot
 from storage.index_store import IndexUnavailableError
 from storage.ledger import Ledger
 from tests.support.provisions import provision
@@ -130,7 +130,7 @@ async def test_after_a_snapshot_the_index_begins_with_the_state_and_adds_the_old
     next(LedgerIndex(kept(story)).update())
     shutil.copytree(kept(story).index_store.path, target.with_name("ledger.index"))  # It ends below the snapshot.
     arrive(story, target, held(story))
-    replace_ledger(target)
+    replace_ledger_with_snapshot(target)
 
     with closing(opened(story, target)) as fetched:
         await check_lists(story, fetched)

@@ -3,9 +3,9 @@ from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.codec import typed_id
 from caretrace.protocol.consent import Exclude, Period, Revoke
 from tests.support.json_views import (
-    check_consent,
     list_consents,
     list_practitioners,
+    predict_access_decision,
     show_consent,
     show_person,
     show_record,
@@ -83,7 +83,7 @@ def test_a_check_answers_as_the_request_that_follows_it(story: Story) -> None:
     for asker, payer in ((story.ben, "south"), (Actor("paul"), "north"), (story.pia, "north"), (Actor("eve"), "south")):
         for record in (story.record, note, b"?" * 32):
             for purpose in ("TREAT", "HRESCH", "FUN"):
-                said = check_consent(story.ledger.state, asker.key, record, purpose, story.time_s + 1)
+                said = predict_access_decision(story.ledger.state, asker.key, record, purpose, story.time_s + 1)
                 if asker.name == "eve":
                     assert said["decision"] == "deny"
                     continue
@@ -96,8 +96,8 @@ def test_only_the_patient_is_told_which_provision_decided(story: Story) -> None:
     consent = grant_to_ben(story, provisions=(provision("deny", categories=("laboratory",)),))
     question = (story.ledger.state, story.ben.key, story.record, "TREAT", story.time_s)
 
-    for_the_asker = check_consent(*question)
-    for_the_patient = check_consent(*question, is_for_patient=True)
+    for_the_asker = predict_access_decision(*question)
+    for_the_patient = predict_access_decision(*question, is_for_patient=True)
 
     assert set(for_the_asker) == {"decision", "code", "message", "hint"}
     assert for_the_patient["consent"] == typed_id("c", consent)
@@ -109,8 +109,8 @@ def test_a_check_of_another_action_asks_for_that_action(story: Story) -> None:
     grant_to_ben(story, actions=("read",))
     question = (story.ledger.state, story.ben.key, story.record, "TREAT", story.time_s)
 
-    assert check_consent(*question)["decision"] == "permit"
-    assert check_consent(*question, action="share")["decision"] == "deny"
+    assert predict_access_decision(*question)["decision"] == "permit"
+    assert predict_access_decision(*question, action="share")["decision"] == "deny"
 
 
 def test_a_time_beyond_the_calendar_is_shown_as_its_last_moment(story: Story) -> None:
@@ -126,7 +126,9 @@ def test_a_check_counts_the_uses_that_are_spent(story: Story) -> None:
     story.grant(provision(practitioners=(story.ben.key,), purposes=("TREAT",)), uses=1)
     story.request()
 
-    said = check_consent(story.ledger.state, story.ben.key, story.record, "TREAT", story.time_s, is_for_patient=True)
+    said = predict_access_decision(
+        story.ledger.state, story.ben.key, story.record, "TREAT", story.time_s, is_for_patient=True
+    )
 
     assert said["code"] == "consent.denied"
     assert "used up" in said["because"]

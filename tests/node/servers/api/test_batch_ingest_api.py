@@ -18,7 +18,7 @@ from caretrace.protocol.record import REGISTERED_MAX
 from node.formats.analysis.identity_keys import RECORD_URN
 from node.hospital.records import ingest, ingest_request
 from node.hospital.records.ingest_planner import IngestError
-from node.hospital.records.ingest_request import PatientLocks
+from node.hospital.records.ingest_request import PatientIngestLocks
 from node.ledger.contracts.entries import PEOPLE, RECORDS
 from node.ledger.execution.includable import TransactionRejection
 from node.servers.api.record_ingest import handle_ingest_error
@@ -296,7 +296,7 @@ async def test_what_several_clients_add_at_the_same_moment_is_added_once(
 
 async def test_a_record_does_not_wait_forever_for_others_of_its_patient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ingest_request, "TURN_WAIT_S", 0.2)
-    turns = PatientLocks()
+    turns = PatientIngestLocks()
 
     async with turns.wait(b"pia"), turns.wait(b"pat"), trio.open_nursery() as nursery:
 

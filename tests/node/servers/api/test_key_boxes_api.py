@@ -18,7 +18,7 @@ from caretrace.protocol.people import ChooseMember, RotateKey
 from caretrace.protocol.signatures import sign
 from node.hospital.member.workers import CommittedBlock
 from node.hospital.people import key_backups
-from node.hospital.people.key_backups import KeyBackupError, KeyBox, KeyBoxList
+from node.hospital.people.key_backups import KeyBackupError, WrappedKeyBackup, WrappedKeyBackupList
 from node.hospital.records.patient_transfers import PatientTransferWorker
 from node.hospital.vault.errors import DiskMissingError, VaultFullError
 from tests.support.api_server import services_of
@@ -35,8 +35,8 @@ def place(name: str) -> bytes:
     return sha256(name.encode()).digest()
 
 
-def box(name: str, key: Actor = PIA, *, is_removed: bool = False) -> KeyBox:
-    return KeyBox(
+def box(name: str, key: Actor = PIA, *, is_removed: bool = False) -> WrappedKeyBackup:
+    return WrappedKeyBackup(
         place=place(name),
         key=key.key,
         kind="sheet",
@@ -66,12 +66,16 @@ class Hospitals:
         for peer in self.nodes.keys() - {name}:
             await self.nodes[name].key_boxes._compare(peer)
 
-    def signed(self, boxes: Sequence[KeyBox], previous_ms: int = 0, by: Actor = PIA, patient: Actor = PIA) -> bytes:
+    def signed(
+        self, boxes: Sequence[WrappedKeyBackup], previous_ms: int = 0, by: Actor = PIA, patient: Actor = PIA
+    ) -> bytes:
         chain_id = self.chain.genesis.chain_id
-        content = encode(KeyBoxList(chain_id, patient.key, previous_ms + 1, previous_ms, "south", tuple(boxes)))
+        content = encode(
+            WrappedKeyBackupList(chain_id, patient.key, previous_ms + 1, previous_ms, "south", tuple(boxes))
+        )
         return encode((content, by.key, sign(by.seed, b"CARETRACE/key-boxes/1" + content)))
 
-    async def keep(self, *boxes: KeyBox, by: Actor = PIA, at: str = "north") -> bool:
+    async def keep(self, *boxes: WrappedKeyBackup, by: Actor = PIA, at: str = "north") -> bool:
         """Replace pia's list; returns whether the other hospital has confirmed it."""
         node = self.nodes[at].key_boxes
         return (await node.change(PIA.key, self.signed(boxes, (await node.show(PIA.key)).time_ms, by))).is_copied

@@ -32,7 +32,7 @@ from caretrace.protocol.transaction import derived_id
 from node.ledger.views.trail import LedgerViewer
 from node.servers.api import authorization
 from node.servers.api.app import create_app, declared_routes
-from node.servers.api.ledger import encode_block_event
+from node.servers.api.ledger import encode_block_sse_message
 from testnet.openid_provider import OpenIdProvider
 from tests.support.api_server import operating, services_of, until
 from tests.support.governance_ledger import card, organisation
@@ -251,7 +251,8 @@ async def test_studies_copies_and_agreements_tell_an_unconcerned_hospital_nothin
         client.auth = By(WILL)
         found += await leaks(network, client, {path: routes[path] for path in routes.keys() - {*BY_SECRET_ID}})
     stream = b"".join(
-        encode_block_event(ledger, height + 1, LedgerViewer("west")) for height in range(ledger.head.header.height)
+        encode_block_sse_message(ledger, height + 1, LedgerViewer("west"))
+        for height in range(ledger.head.header.height)
     )
     network.chain.close()
 

@@ -22,12 +22,12 @@ from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import decode_transaction
 from node.hospital.messages import exchange
 from node.hospital.messages.notices import build_notice
-from node.hospital.messages.store import MessageDetails
+from node.hospital.messages.store import PrivateMessageDetails
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.uploads import RecordMetadata
 from node.hospital.supply_chain.stock import SupplyChainError
 from node.ledger.contracts.entries import MEMBERS
-from node.ledger.views.record import show_correction
+from node.ledger.views.record import show_newest_correction_request
 from tests.node.hospital.mail.test_mailer import HERS
 from tests.node.hospital.mail.test_mailer import Town as MailTown
 from tests.node.servers.api.test_guardian_limits import DAD, Family
@@ -228,7 +228,7 @@ async def test_a_correction_on_the_ledger_is_one_request_and_is_refused_there(
 
     ledger = office.chain.kept
     assert received["words"] == ("on the ledger" if is_by_command else SAID)
-    assert show_correction(ledger.state, record).status == "refused"
+    assert show_newest_correction_request(ledger.state, record).status == "refused"
     refusal = decode_transaction(ledger.block(ledger.head.height).envelopes[0]).arguments
     about = Words(office.chain_id, PIA.key, MEMBERS.get(ledger.state, "north").organisation_key)
     assert (find_words([sealing_secret(PIA)], refusal.words, about) == "It is right.") == is_by_command
@@ -277,7 +277,7 @@ async def test_an_exclusion_in_the_persons_other_chart_hides_a_recall(office: Of
     office.chain.enrol(DORA, "south")
     office.chain.grant(PIA, provision(practitioners=(DORA.key,), purposes=("TREAT",)))
     await office.record()
-    await office.north.messages.store.add(PIA.key, build_notice("recall", MessageDetails(reference=LOT), 0))
+    await office.north.messages.store.add(PIA.key, build_notice("recall", PrivateMessageDetails(reference=LOT), 0))
     office.north.clearance.relation_store.add_source(PIA.key, other.key)
     assert (await office.people["south"].get(path, auth=By(DORA))).json()["recalls"]
 
@@ -293,7 +293,7 @@ async def test_a_recall_reaches_only_a_clinician_who_may_read_all_medicines(offi
 
     office.chain.enrol(DORA, "south")
     await office.record()
-    await office.north.messages.store.add(PIA.key, build_notice("recall", MessageDetails(reference=LOT), 0))
+    await office.north.messages.store.add(PIA.key, build_notice("recall", PrivateMessageDetails(reference=LOT), 0))
 
     assert await lots() == "http.not_yours"
     office.chain.grant(PIA, provision(practitioners=(DORA.key,), purposes=("TREAT",), categories=("note",)))
@@ -332,7 +332,9 @@ async def test_a_guardian_at_another_hospital_gets_answers_and_notices_unless_to
     await office.add({"resourceType": "Condition"})
     assert await office.send(body, DAD, "south") == ""
     await office.answer(body)
-    await office.north.messages.store.add(office.child, build_notice("recall", MessageDetails(about="The pill"), 1))
+    await office.north.messages.store.add(
+        office.child, build_notice("recall", PrivateMessageDetails(about="The pill"), 1)
+    )
     await office.announce()
 
     assert {each["kind"] for each in await office.messages(DAD, "south")} == kinds
@@ -364,7 +366,7 @@ async def test_a_notice_gives_one_mail_that_says_nothing_of_its_content(tmp_path
     try:
         await town.subscribe()
         messages = town.node.messages
-        await messages.store.add(PIA.key, build_notice("recall", MessageDetails(about="Lithium"), town.time_ms))
+        await messages.store.add(PIA.key, build_notice("recall", PrivateMessageDetails(about="Lithium"), town.time_ms))
         for _ in range(2):
             await messages.announcements.step()
             messages.announcements.on_connected("north")
@@ -404,7 +406,11 @@ def test_only_who_got_a_recalled_pack_is_told(tmp_path: Path) -> None:
     finally:
         world.close()
 
-    assert (hers.kind, hers.details, others) == ("recall", MessageDetails(about=f"GTIN {GTIN}", reference=LOT), [])
+    assert (hers.kind, hers.details, others) == (
+        "recall",
+        PrivateMessageDetails(about=f"GTIN {GTIN}", reference=LOT),
+        [],
+    )
 
 
 def test_a_recall_notice_has_the_stated_reason(tmp_path: Path) -> None:

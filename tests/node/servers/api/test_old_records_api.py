@@ -11,8 +11,8 @@ import pytest
 from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.record import RequestErasure
 from node.formats.analysis.identity_keys import RECORD_URN
-from node.hospital.records.held_records import load_part_links
-from node.hospital.records.misfiled import backfill_facts_and_links
+from node.hospital.records.held_records import load_whole_part_links
+from node.hospital.records.misfiled import backfill_deduplication_facts
 from node.hospital.records.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_versions
@@ -95,11 +95,11 @@ async def test_the_background_pass_keeps_old_records_erased_and_shuts_parts_toge
     result, other = await old(play, potassium(8, 7.9, id="k1")), await old(play, potassium(9, 4))
     report = await old(play, {"resourceType": "DiagnosticReport", "result": [{"reference": RECORD_URN + result}]})
 
-    await backfill_facts_and_links(services_of(play.node, play.chain).filing)
+    await backfill_deduplication_facts(services_of(play.node, play.chain).filing)
     erase(play, other)
 
     assert (await deliver(play, potassium(9, 4)))["code"] == "record.erased"
-    assert load_part_links(play.node.data_keys, ADA.key).all == {
+    assert load_whole_part_links(play.node.data_keys, ADA.key).all == {
         (parse_typed_id("r", report), parse_typed_id("r", result))
     }
 
@@ -113,11 +113,11 @@ async def test_the_background_pass_runs_again_if_an_earlier_release_may_have_ski
     drop_old_blocks(play.chain.kept)
     play.node.data_keys.put_value(b"all records have their facts", b"\x01")
 
-    await backfill_facts_and_links(services_of(play.node, play.chain).filing)
+    await backfill_deduplication_facts(services_of(play.node, play.chain).filing)
     monkeypatch.setattr(play.node.held, "after", lambda _: pytest.fail("the pass runs only once"))
-    await backfill_facts_and_links(services_of(play.node, play.chain).filing)
+    await backfill_deduplication_facts(services_of(play.node, play.chain).filing)
 
-    assert load_part_links(play.node.data_keys, ADA.key).all == {
+    assert load_whole_part_links(play.node.data_keys, ADA.key).all == {
         (parse_typed_id("r", report), parse_typed_id("r", result))
     }
 
@@ -189,7 +189,7 @@ async def test_lost_labels_are_added(play: Play) -> None:
 
 async def test_a_record_that_came_back_after_an_erasure_is_listed(play: Play) -> None:
     first, second = [await old(play, potassium(8, 7.9, id="k1")) for _ in "12"]
-    await backfill_facts_and_links(services_of(play.node, play.chain).filing)
+    await backfill_deduplication_facts(services_of(play.node, play.chain).filing)
     erase(play, first)
 
     assert await reviewed(play, "--correct") == [("erased", second, first, False)]

@@ -12,7 +12,7 @@ from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.record import RequestCorrection
 from caretrace.protocol.transaction import derived_id
 from node.hospital.services import NodeServices
-from storage.files import replace_ledger
+from storage.files import replace_ledger_with_snapshot
 from storage.ledger import Ledger
 from tests.support.api_server import operating, services_of
 from tests.support.live_node import LiveChain, MemberNode
@@ -35,7 +35,7 @@ def partial(chain: LiveChain, consent: bytes, tmp_path: Path) -> Iterator[Ledger
     """A ledger that began with a snapshot of the chain."""
     target = tmp_path / "joined" / "ledger"
     assert arrive(chain, target, held(chain))
-    replace_ledger(target)
+    replace_ledger_with_snapshot(target)
     ledger = opened(chain, target)
     yield ledger
     ledger.close()
@@ -105,7 +105,7 @@ async def test_corrections_and_emergencies_are_shown_without_reasons_that_only_m
     case = typed_id("b", derived_id(opened_case.id))
     target = tmp_path / "joined" / "ledger"
     assert arrive(chain, target, held(chain))
-    replace_ledger(target)
+    replace_ledger_with_snapshot(target)
 
     with closing(chain), closing(opened(chain, target)) as ledger:
         async with operating(services_of(north, chain, ledger=ledger), tmp_path / "s") as client:

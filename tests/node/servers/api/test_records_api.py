@@ -13,7 +13,7 @@ from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.codes import categories_in
 from node.formats.fhir import file_formats
 from node.hospital.records import ingest
-from node.hospital.records.held_records import read_record_details
+from node.hospital.records.held_records import read_record_categories_and_dates
 from node.ledger.contracts.entries import RECORDS
 from storage.database import DatabaseCorruptError
 from tests.support.api_server import RECORD_BYTES_MAX, operating, services_of, until
@@ -281,7 +281,7 @@ async def test_a_correction_that_states_no_category_keeps_all_of_its_record(
         record = RECORDS.get(chain.kept.state, parse_typed_id("r", name))
         assert record is not None
         location = open_pointer(north.custodian.encryption_secrets, record.pointer, record.commitment)
-        known.append(read_record_details(record, location).categories)
+        known.append(read_record_categories_and_dates(record, location).categories)
     assert known == [("genetics", "laboratory")] * 2
 
 
@@ -314,7 +314,7 @@ async def test_a_huge_resource_is_filed_by_what_it_says_beside_its_attachments_o
         record = RECORDS.get(chain.kept.state, parse_typed_id("r", each.json()["record"]))
         assert record is not None
         location = open_pointer(north.custodian.encryption_secrets, record.pointer, record.commitment)
-        filed.append((read_record_details(record, location).categories, len(record.tags)))
+        filed.append((read_record_categories_and_dates(record, location).categories, len(record.tags)))
     assert filed[:2] == [(("genetics", "laboratory"), 0)] * 2
     assert (set(filed[2][0]), filed[2][1]) == (set(categories_in(0)), len(file_formats.UNREADABLE["meta"]["security"]))
     assert filed[3] == (("laboratory",), 0)

@@ -11,7 +11,7 @@ from starlette.routing import Route
 
 from node.servers.api.middleware import AccessControlMiddleware, Authenticator
 from node.servers.api.responses import ProblemError, handle_problem
-from node.servers.api.routes import BINARY, Reveals, RouteTable, route
+from node.servers.api.routes import BINARY, DisclosureLevel, RouteTable, route
 from node.servers.api.security_log import SecurityLog
 from node.servers.api.server import HEADERS_MAX, RequestLimitMiddleware
 from tests.support.api_server import asking, raw_exchange, served
@@ -40,7 +40,7 @@ class OpenEntrance(Authenticator):
 def bounded(requests_max: int = 8) -> RequestLimitMiddleware:
     limits = {"POST /size": (size, BODY_BYTES_MAX), "POST /ignore": (ignore, 1 << 30), "GET /hang": (hang, 0)}
     declared = {
-        route(name, reveals=Reveals.NOTHING, body=BINARY.up_to(bytes_max)): handler
+        route(name, reveals=DisclosureLevel.NOTHING, body=BINARY.up_to(bytes_max)): handler
         for name, (handler, bytes_max) in limits.items()
     }
     routes = [Route(each.path, handler, methods=[each.method]) for each, handler in declared.items()]

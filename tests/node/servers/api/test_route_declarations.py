@@ -6,7 +6,7 @@ import pytest
 from fastapi import APIRouter, FastAPI
 
 from node.servers.api import app
-from node.servers.api.routes import DESK, Reveals, RouteDeclarationError, RouteTable, SmartScopes, route
+from node.servers.api.routes import DESK, DisclosureLevel, RouteDeclarationError, RouteTable, SmartScopes, route
 from node.servers.gateway.app import FhirGateway
 from node.servers.gateway.capabilities import SUPPORTED, ResourceCapability
 
@@ -40,9 +40,9 @@ def test_the_gateway_refuses_a_supported_interaction_without_a_declaration(monke
 @pytest.mark.parametrize("callers", [{"anybody": True}, {"offices": [DESK]}, {"programs": SmartScopes("r")}])
 def test_only_people_can_be_given_the_content_of_records(callers: dict[str, object]) -> None:
     with pytest.raises(RouteDeclarationError, match="only people"):
-        route("GET /v1/content", reveals=Reveals.CONTENT, **callers)
+        route("GET /v1/content", reveals=DisclosureLevel.CONTENT, **callers)
 
 
 def test_a_route_has_one_declaration() -> None:
     with pytest.raises(RouteDeclarationError, match="declared twice"):
-        RouteTable([route("GET /v1/a", reveals=Reveals.NOTHING, anybody=each) for each in (False, True)])
+        RouteTable([route("GET /v1/a", reveals=DisclosureLevel.NOTHING, anybody=each) for each in (False, True)])

@@ -23,7 +23,7 @@ from node.hospital.people.patient_search import PatientQuery
 from node.hospital.people.unclaimed import CHECK_LASTS_MS, PatientRegistrationError
 from node.hospital.records.read_messages import RecordKeyRequest
 from node.hospital.records.uploads import RecordMetadata
-from node.ledger.contracts.signers import is_unclaimed
+from node.ledger.contracts.signers import is_unclaimed_patient
 from tests.support.api_server import operating, services_of, until
 from tests.support.hospitals import content_of
 from tests.support.live_node import LiveChain, MemberNode
@@ -113,7 +113,7 @@ async def test_a_patient_is_registered_once_and_found_by_number_and_name(town: T
     again = await town.north.registrar.register(["urn:insurer|77", NUMBER], UNA)
 
     assert (first.is_new, again, town.calls()) == (True, (first.did, False), 1)
-    assert is_unclaimed(town.chain.kept.state, first.did)
+    assert is_unclaimed_patient(town.chain.kept.state, first.did)
     assert town.north.patient_search.names.by_did(first.did) == (first.did, (NUMBER, "urn:insurer|77"), UNA)
     assert town.north.data_keys.get_value(b"registration of " + NUMBER.encode()) is None
 
@@ -227,7 +227,7 @@ async def test_a_patient_whom_the_desk_has_typed_keeps_their_file_and_a_namesake
     town.north.registrar.is_on = False
 
     assert await town.register() == PIA.key == town.north.patient_numbers.owner(NUMBER)
-    assert is_unclaimed(town.chain.kept.state, other)
+    assert is_unclaimed_patient(town.chain.kept.state, other)
     assert await town.register(NUMBER, "urn:lab|4712") == "patient.another"
     assert await town.register(NUMBER, "urn:x|9", person=Demographics("Ida", "Roth", "1990")) == "patient.unconfirmed"
 
@@ -262,7 +262,7 @@ async def test_an_emergency_at_another_hospital_registers_the_patient_whom_it_fi
 
     (did,), silent = await town.search()
 
-    assert (is_unclaimed(town.chain.kept.state, did), silent) == (True, [])
+    assert (is_unclaimed_patient(town.chain.kept.state, did), silent) == (True, [])
     assert (await town.search("Una Meier"), town.calls()) == (([did], []), 1)
 
 

@@ -31,7 +31,7 @@ from node.hospital.access_log.entries import OFFICES_SOURCE, OWN_SOURCE
 from node.hospital.records.uploads import RecordMetadata
 from node.servers.api.app import DOCUMENTATION, create_app, declared_routes
 from node.servers.api.authorization import allow_study_researcher
-from node.servers.api.routes import Reveals, Route, routes_of
+from node.servers.api.routes import DisclosureLevel, Route, routes_of
 from node.servers.gateway.app import FhirGateway, declare_fhir_routes
 from node.servers.token_socket.routes import OWN_ROUTES
 from testnet.openid_provider import OFFICES, PAGES_CLIENT, OpenIdProvider
@@ -212,7 +212,7 @@ class Clinic:
             yield f"is not refused: {answer.status_code}"
         if (shown or has_content) and (before is None or caller.is_unconcerned or not route.reveals.noted_as):
             yield f"reveals {shown or 'the content'}"
-        elif has_content and route.reveals is not Reveals.CONTENT:
+        elif has_content and route.reveals is not DisclosureLevel.CONTENT:
             yield "reveals the content, and does not declare that"
         elif shown or has_content:
             reads, looks, searches = (now > then for now, then in zip(self.traces(), before, strict=True))
@@ -391,7 +391,9 @@ async def told_of(secret: Secret, clinic: Clinic, client: httpx.AsyncClient, who
             assert answer.status_code != 500, (route.name, answer.text)
             text, asked = f"{answer.text} {answer.content.hex()}", f"{path} {body}"
             is_about_it = ids is not clinic.ids and re.search(r"\{(record|access|key|tx_id)\}", route.path)
-            is_telling = is_about_it or route.name in _TELLING or (route.reveals is Reveals.RESEARCH and DID in path)
+            is_telling = (
+                is_about_it or route.name in _TELLING or (route.reveals is DisclosureLevel.RESEARCH and DID in path)
+            )
             if any(each in text and each not in asked for each in secret.words) or (is_telling and answer.is_success):
                 told.add(route.name)
     return told

@@ -12,7 +12,7 @@ from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records.key_release import KeyReleaseService
 from node.servers.api.app import create_app
 from node.servers.api.responses import ProblemError
-from node.servers.gateway.incomplete import GAP_EXTENSION, may_omit_silently
+from node.servers.gateway.incomplete import GAP_EXTENSION, may_omit_refused_record
 from tests.node.servers.gateway.test_searching_by_fhir import OF_SOUTH, PATIENT, result, store
 from tests.support.api_server import services_of
 from tests.support.fhir_gateways import DID, PIA
@@ -84,7 +84,7 @@ async def test_permitted_records_of_a_hospital_that_has_left_the_network_are_a_g
 def test_only_what_is_not_permitted_or_erased_is_left_out_whatever_the_status():
     statuses = {"consent.denied": 403, "record.erased": 410, "access.not_served": 403, "access.not_found": 404}
 
-    silent = [code for code, status in statuses.items() if may_omit_silently(ProblemError(status, code, ""))]
+    silent = [code for code, status in statuses.items() if may_omit_refused_record(ProblemError(status, code, ""))]
 
     assert silent == ["consent.denied", "record.erased"]
 
@@ -93,7 +93,7 @@ async def test_a_search_by_id_fails_if_the_node_cannot_say_whether_the_record_ex
     (allergy,) = await store(north, ALLERGY)
     chain.grant(PIA, OF_SOUTH)
     unavailable = AsyncMock(side_effect=ProblemError(503, "node.behind", "the node is catching up"))
-    monkeypatch.setattr("node.servers.gateway.searches.find_record", unavailable)
+    monkeypatch.setattr("node.servers.gateway.searches.require_readable_record", unavailable)
 
     outcome = await south.ask("ito", "GET", f"/AllergyIntolerance?_id={allergy}", 503)
 

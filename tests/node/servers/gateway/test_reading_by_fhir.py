@@ -251,7 +251,7 @@ async def test_clinicians_find_what_they_did_and_the_audit_program_whole_trails(
 async def test_a_consent_that_a_clinician_drafts_is_the_one_that_the_patient_signs(
     north: Hospital, south: Hospital, chain: LiveChain
 ) -> None:
-    from node.formats.fhir.consent import read_consent
+    from node.formats.fhir.consent import parse_fhir_consent
     from node.formats.fhir.elements import LedgerNameMapper
 
     record = await add(north, await north.create_patient("N-1"))
@@ -273,7 +273,7 @@ async def test_a_consent_that_a_clinician_drafts_is_the_one_that_the_patient_sig
     made = await south.ask("ito", "POST", "/Consent", 201, json=draft)
     waiting = resources(await south.ask("ito", "GET", f"/Consent?patient=Patient/{patient}&status=proposed"))
     whole = await south.ask("ito", "GET", f"/Consent/{made['id']}")
-    stated = read_consent(whole, LedgerNameMapper(f"urn:caretrace:{chain.genesis.chain_id.hex()}"))
+    stated = parse_fhir_consent(whole, LedgerNameMapper(f"urn:caretrace:{chain.genesis.chain_id.hex()}"))
     signed = typed_id("c", chain.grant(PIA, stated.call.provision))
     read = await south.ask("ito", "GET", f"/Observation/{record}")
     standing = resources(await south.ask(AUDIT, "GET", f"/Consent?patient=Patient/{patient}&status=active"))

@@ -9,7 +9,12 @@ from caretrace.keys.did import parse_did
 from caretrace.protocol.codec import encode, parse_typed_id
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.records import record_search
-from node.hospital.records.record_search import RELEVANCE_SERVICE, SEARCH_ANSWER, RecordSearchRequest, RelevanceRequest
+from node.hospital.records.record_search import (
+    RELEVANCE_SERVICE,
+    SEARCH_ANSWER,
+    RecordRelevanceRequest,
+    RecordSearchRequest,
+)
 from node.ledger.contracts.entries import PEOPLE
 from node.servers.gateway import searches
 from tests.support.fhir_gateways import DID, LABORATORY, PIA, Hospital, code_of, observation
@@ -358,7 +363,7 @@ async def test_a_custodian_names_paperwork_only_to_the_readers_hospital_once_the
     await south.ask("ito", "GET", f"/Consent?patient={DID['value']}&status=active", 403)
     reader = parse_did((await south.ask("ito", "GET", "/Practitioner/17"))["identifier"][0]["value"])
     record = PEOPLE.get(chain.ledger.state, PIA.key).newest_record
-    request = encode(RelevanceRequest(PIA.key, reader, 0, (record,)))
+    request = encode(RecordRelevanceRequest(PIA.key, reader, 0, (record,)))
     monkeypatch.setattr(record_search, "REQUEST_TIMEOUT_S", 0.01)
 
     async def told(peer: str) -> Any:

@@ -16,7 +16,7 @@ from node.hospital.people.tombstone_exchange import TombstoneExchange
 from node.hospital.records.chart_holds import ChartHolds
 from node.hospital.records.release_policy import RecordReleasePolicy, ReleasePolicyFactory
 from node.ledger.contracts.entries import AccessEntry
-from node.ledger.contracts.signers import is_unclaimed
+from node.ledger.contracts.signers import is_unclaimed_patient
 from node.servers.gateway import incomplete
 
 Plant = Callable[[pytest.MonkeyPatch], None]
@@ -88,7 +88,7 @@ def wrong_claim(patch: pytest.MonkeyPatch) -> None:
 @_bug
 def objection(patch: pytest.MonkeyPatch) -> None:
     """A claim ends an objection."""
-    patch.setattr(unclaimed, "was_registered_without_key", is_unclaimed)
+    patch.setattr(unclaimed, "was_registered_without_key", is_unclaimed_patient)
 
 
 @_bug

@@ -16,7 +16,7 @@ from node.hospital.member.workers import CommittedBlock
 from node.hospital.supply_chain.epcis.parsing import goods_in_uris
 from node.hospital.supply_chain.stock import Pack
 from node.ledger.execution.transition import trail_index_entries
-from storage.snapshot import backfill_block, check_past_block
+from storage.snapshot import backfill_block, verify_backfill_block
 from tests.support.api_server import until
 from tests.support.epcis_captures import CASE, SOUTH, Partners, made, packed, units
 from tests.support.governance_ledger import merge
@@ -601,7 +601,7 @@ def test_a_node_that_starts_from_a_snapshot_answers_a_missed_recall_when_it_has_
 
     async def fetch() -> None:
         await until(lambda: any(period.only_packs for period in partners.houses["south"].recalls.pending))
-        past = check_past_block(block, ledger.link_below, ledger.epochs)
+        past = verify_backfill_block(block, ledger.link_below, ledger.epochs)
         ids = [transaction.id for transaction in past.transactions]
         backfill_block(ledger, past.block, ids, trail_index_entries(past.transactions, past.outcomes))
         await has_cases(partners, 1)

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from node.hospital.supply_chain.epcis.document import read_document
-from node.hospital.supply_chain.epcis.model import event_id
+from node.hospital.supply_chain.epcis.model import event_hash_id
 from tests.support.partner_documents import GS1_DOCUMENTS, document, object_event
 
 REFERENCE = json.loads((Path(__file__).parent / "gs1_event_ids.json").read_text())
@@ -14,7 +14,7 @@ REFERENCE = json.loads((Path(__file__).parent / "gs1_event_ids.json").read_text(
 
 def id_of(event: dict[str, Any], **fields: Any) -> str:
     content = read_document(document(event, **fields))
-    return event_id(content.events[0], content.prefixes)
+    return event_hash_id(content.events[0], content.prefixes)
 
 
 @pytest.mark.skipif(not GS1_DOCUMENTS.is_dir(), reason="GS1's example documents are not beside this repository")
@@ -22,7 +22,7 @@ def test_events_are_named_as_the_reference_implementation_names_them() -> None:
     ours = {}
     for name in REFERENCE:
         content = read_document((GS1_DOCUMENTS / name).read_bytes())
-        ours[name] = [event_id(event, content.prefixes) for event in content.events]
+        ours[name] = [event_hash_id(event, content.prefixes) for event in content.events]
 
     assert ours == REFERENCE
 

@@ -12,7 +12,7 @@ import pytest
 from caretrace.protocol.product import lot_id
 from caretrace.protocol.product_state import LOTS
 from node.hospital.supply_chain.epcis.document import EpcisError, read_document, read_event
-from node.hospital.supply_chain.epcis.model import event_id, normalised_event_id
+from node.hospital.supply_chain.epcis.model import event_hash_id, normalised_event_hash_id
 from node.hospital.supply_chain.epcis.store import EventStore, NewEvent
 from storage.sqlite import FileDamagedError
 from tests.support.epcis_captures import CASE, ITEM, Partners, made, packed, units
@@ -57,12 +57,14 @@ def in_xml(extra: str = "", *, pack: str = PACK, action: str = "OBSERVE", step: 
 def new_event(data: bytes) -> NewEvent:
     read = read_document(data)
     (content,) = read.events
-    return NewEvent(event_id(content, read.prefixes), read_event(content, read.prefixes), content, read.context, (), ())
+    return NewEvent(
+        event_hash_id(content, read.prefixes), read_event(content, read.prefixes), content, read.context, (), ()
+    )
 
 
 def plain(data: bytes) -> str:
     new = new_event(data)
-    return normalised_event_id(new.content, read_document(data).prefixes, new.id)
+    return normalised_event_hash_id(new.content, read_document(data).prefixes, new.id)
 
 
 def test_lot_and_expiry_are_found_where_older_systems_write_them(partners: Partners) -> None:

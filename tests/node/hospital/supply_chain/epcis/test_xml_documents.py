@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from node.hospital.supply_chain.epcis.document import XML_DEPTH_MAX, EpcisError, read_document, read_event
-from node.hospital.supply_chain.epcis.model import event_id
+from node.hospital.supply_chain.epcis.model import event_hash_id
 from tests.support.partner_documents import GS1_DOCUMENTS, document, object_event, xml_document
 
 PACK = "urn:epc:id:sgtin:9506000.013435.1"
@@ -24,7 +24,7 @@ def ids(data: bytes) -> list[str]:
     content = read_document(data)
     for event in content.events:
         read_event(event, content.prefixes_of(event))
-    return [event_id(event, content.prefixes_of(event)) for event in content.events]
+    return [event_hash_id(event, content.prefixes_of(event)) for event in content.events]
 
 
 def only_event(data: bytes) -> dict[str, Any]:
