@@ -12,7 +12,10 @@ from storage.database import STATE, Database
 from tests.support.running_network import RunningNetwork
 
 # Each changes the program as its source would be changed, and runs it as the installed command does.
-BELIEVES_ITS_DISK = "import storage.ledger as l, storage.state as s; l.resume_or_rebuild_state = lambda d, g, h: s.State.load(d, g.body.tree_depth)"
+BELIEVES_ITS_DISK = (
+    "import storage.ledger as l, storage.state as s; "
+    "l.resume_or_rebuild_state = lambda d, g, h: s.State.load(d, g.body.tree_depth)"
+)
 KNOWS_VERSION_0_ALONE = "import caretrace.protocol.versions as p; p.RELEASED = p.NEWEST = 0"
 PERMITS_EVERYBODY = (
     "from node.ledger.contracts import access as a, access_decisions as d; "
