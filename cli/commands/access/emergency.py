@@ -263,7 +263,7 @@ def list_emergencies(
 ) -> CommandResult:
     """List emergencies, the newest first, with the deadline of each review."""
     if [patient_name, practitioner_name, member].count(None) < 2:
-        raise usage_error("choose whose emergencies to list", "one of --patient, --practitioner, --member")
+        raise usage_error("choose whose emergencies to list", "give only one of --patient, --practitioner, --member")
     question = EmergenciesQuestion(
         patient=find_did(session, patient_name) if patient_name else None,
         practitioner=find_did(session, practitioner_name) if practitioner_name else None,

@@ -51,7 +51,7 @@ from caretrace.protocol.members import (
 from caretrace.protocol.refusals import refusal_of
 from cli.command import CliCommand, CommandGroup, CommandResult
 from cli.commands.members.members import describe_pending_changes
-from cli.commands.members.options import officer_key_options, parse_officers, vote_force_option
+from cli.commands.members.options import officer_appointment_parameters, parse_officers, vote_force_option
 from cli.commands.members.transactions import (
     MemberSigningOptions,
     format_new_member_role,
@@ -311,7 +311,7 @@ def propose_successor(
     example="caretrace members propose officers north ANN-KEY BOB-KEY --needed 2 --lost --key south-organisation.key",
 )
 @click.argument("name", metavar="MEMBER", type=normalise_id_or_member_name)
-@officer_key_options
+@officer_appointment_parameters
 @click.option("--lost", is_flag=True, help="Its keys are lost. The new ones sign after seven days, unless it objects.")
 @click.option("--stolen", is_flag=True, help="Its keys are stolen. The new ones sign at once.")
 @member_signer_options

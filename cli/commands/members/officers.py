@@ -24,7 +24,7 @@ from caretrace.protocol.transaction import transaction_id
 from cli.command import CliCommand, CommandGroup, CommandResult
 from cli.commands.members.governance import preflight_governance_vote, with_vote_tally
 from cli.commands.members.key_rotation import await_quorum_and_sync, key_rotation_fields
-from cli.commands.members.options import officer_key_options, parse_officers, vote_force_option
+from cli.commands.members.options import officer_appointment_parameters, parse_officers, vote_force_option
 from cli.commands.members.transactions import (
     MemberSigningOptions,
     MultisigFile,
@@ -54,7 +54,7 @@ def officers() -> None:
 @officers.command(
     "set", example="caretrace members officers set ANN-KEY BOB-KEY CEM-KEY --needed 2 --out officers.json"
 )
-@officer_key_options
+@officer_appointment_parameters
 @member_signer_options
 def set_officers(
     session: Session, keys: tuple[str, ...], needed: int | None, signer: MemberSigningOptions

@@ -17,7 +17,7 @@ from caretrace.protocol.members import (
 from caretrace.protocol.signatures import is_sound_signing_key
 
 
-def officer_key_options(function: Callable[..., Any]) -> Callable[..., Any]:
+def officer_appointment_parameters(function: Callable[..., Any]) -> Callable[..., Any]:
     """Add the officers' keys, and how many of them must sign, to a command; ``parse_officers`` reads them."""
     keys = click.argument("keys", metavar="KEY...", nargs=-1, required=True)
     needed = click.option(

@@ -392,7 +392,7 @@ _DUO_LABELS = {
 }
 
 
-def version_0_refusal_detail(code: str, field: str, method: str, data: Mapping[str, int | str]) -> str:
+def detail_of(code: str, field: str, method: str, data: Mapping[str, int | str]) -> str:
     """Return what a refused outcome of version 0 says beside its code and field."""
     details = _DETAILS[code]
     if isinstance(details, str):

@@ -18,7 +18,7 @@ from node.ledger.contracts.protocol import protocol_version_writes, version_in_f
 from node.ledger.contracts.registry import RULES
 from node.ledger.contracts.rule import ContractError, ExecutionContext, StateOverlay
 from node.ledger.contracts.signers import KEY_OWNERS
-from node.ledger.execution.details_of_version_0 import version_0_refusal_detail
+from node.ledger.execution.details_of_version_0 import detail_of
 from node.ledger.execution.quotas import DenialCounts
 from storage.state import PreparedState
 
@@ -229,7 +229,7 @@ def events_of_refusal(error: ContractError, method: str, version: int) -> tuple[
     # In version 0, a refusal with events has no text unless a rule names an argument.
     if error.events and not field:
         return error.events
-    return (*error.events, Refused(field, version_0_refusal_detail(error.code, field, method, error.data)))
+    return (*error.events, Refused(field, detail_of(error.code, field, method, error.data)))
 
 
 def trail_index_entries(
