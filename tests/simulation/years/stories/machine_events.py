@@ -110,11 +110,14 @@ async def _restore(s: Scene) -> None:
 async def _start_from_the_past(s: Scene) -> None:
     """Start a node with the home of its last backup, give it its vote and its numbers back, and make a new backup."""
     network, site = s.town.network, s.town.sites[s.at]
+    erased = {(s.at, each.now.owner, each.kind) for each in s.world.facts if each.is_erased and each.hospital == s.at}
     for fact in s.world.facts:
         is_newer = fact.hospital == s.at and fact.now.since_s > s.world.backed_up_s[s.at]
         is_resent = fact.is_from_feed and fact.now.owner.lets_add_records(s.at)
         fact.is_lost |= is_newer and fact.is_imported and not (fact.is_erased or is_resent)
-        fact.awaits_move_review |= is_newer and len({each.owner for each in fact.versions}) > 1
+        fact.awaits_review |= is_newer and len({each.owner for each in fact.versions}) > 1
+        if not (fact.is_imported or fact.is_erased):
+            fact.awaits_review |= (fact.hospital, fact.now.owner, fact.kind) in erased
         fact.was_restored |= fact.hospital == s.at
         if fact.hospital == s.at and fact.now.labels and any(each.label for each in fact.now.owner.exclusions):
             fact.embargoed_until_s = s.now_s + 72 * 3600

@@ -60,8 +60,8 @@ class Fact:
     """Those from whom the EHR has moved it, until the node reads it by its id."""
     embargoed_until_s: float = 0
     """Its label key was lost while an exclusion needed it, so the label may be one that delays a patient's access."""
-    awaits_move_review: bool = False
-    """The EHR has moved it, and staff have not confirmed that. The node asks while the former chart has it."""
+    awaits_review: bool = False
+    """The node may ask staff about it: the EHR has moved it, or it resembles a record that is erased and lost."""
     record: str = ""
 
     @property

@@ -35,8 +35,8 @@ def obstacles_to_fact(world: World, fact: Fact, asker: Asker) -> Iterator[str]:
         yield "it is in a second chart, and the permission names only the first"
     if fact.hospital in person.objections and not fact.is_imported:
         yield "the person has stopped the copying"
-    if fact.awaits_move_review:
-        yield "staff have to confirm that it has moved from another chart"
+    if fact.awaits_review:
+        yield "staff have to confirm that it has moved from another chart, or is not an erased record"
     if asker in (Asker.PATIENT, Asker.RELATIVE) and time.time() < fact.embargoed_until_s:
         yield "a label that the restored node cannot read may be TBOO"
     if fact.is_lost:

@@ -164,18 +164,19 @@ class Scene:
         for person in concerned:
             person.reviews.remove(self.at)
         for fact in self.world.facts:
-            if fact.hospital == self.at and fact.awaits_move_review:
-                await self._confirm_move(fact)
+            if fact.hospital == self.at and fact.awaits_review and not fact.is_erased:
+                await self._answer_question(fact)
 
-    async def _confirm_move(self, fact: Fact) -> None:
-        """Tell the node that the EHR has moved an entry, if it asks."""
+    async def _answer_question(self, fact: Fact) -> None:
+        """Tell the node that the EHR has moved an entry, or that it is not the erased one, if it asks."""
         entry = f"{fact.kind}/{resource_of(fact, '')['id']}"
         _, listed = await self.town.run("source problems", self.at)
         for problem in listed.get("problems", ()):
-            if problem["entry"] == entry and "was it moved?" in problem["detail"]:
-                answer = f"{entry}={problem['candidates'][0]}"
+            is_moved, may_be_erased = (each in problem["detail"] for each in ("was it moved?", "patient has erased"))
+            if problem["entry"] == entry and (is_moved or may_be_erased):
+                answer = f"{entry}={problem['candidates'][0] if is_moved else 'new'}"
                 await self.town.run(f"source pull '{problem['number']}' --answer {answer}", self.at)
-                fact.awaits_move_review = False
+                fact.awaits_review = False
 
     @contextmanager
     def importing(self, kind: str) -> Iterator[Fact]:
@@ -193,7 +194,7 @@ class Scene:
         for served in answer.served:
             fact = self.world.fact_with(served.marker)
             if served.is_current and served.record and fact.now.owner is answer.about:
-                fact.record, fact.is_lost, fact.awaits_move_review = served.record, False, False
+                fact.record, fact.is_lost, fact.awaits_review = served.record, False, False
 
 
 class Event(NamedTuple):

@@ -55,7 +55,7 @@ async def move_entry(s: Scene) -> None:
     """The EHR of {s.at} moves {s.entry} from {s.person} to {s.other}"""
     s.entry.change(s.now_s, owner=s.other)
     s.entry.unseen_moves.append(s.person)
-    s.entry.record, s.entry.awaits_move_review = "", True
+    s.entry.record, s.entry.awaits_review = "", True
     s.concerns_the_hospital()
     await _publish(s, s.entry, s.other)
 
