@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.api_server import until
 from tests.support.epcis_captures import CASE, SOUTH, Partners, made, packed, units
 from tests.support.json_views import as_json
 from tests.support.partner_documents import object_event
@@ -27,6 +28,12 @@ def stock(partners: Partners, member: str) -> int:
 async def shipped(partners: Partners) -> None:
     await partners.captured("north", made(range(10)), packed(CASE, units(range(5))))
     await partners.captured("north", object_event(epcList=[CASE, *units(range(5, 10))], destinationList=SOUTH))
+
+
+async def told_to_south(partners: Partners) -> None:
+    """In version 0, the receiver sends a cancelled shipment back. It gets the terms in the background."""
+    north, south = (partners.houses[name].stock_store for name in ("north", "south"))
+    await until(lambda: {*north.shipments()} <= {*south.shipments()})
 
 
 def test_what_has_arrived_of_a_shipment_is_received(partners: Partners) -> None:
@@ -74,9 +81,11 @@ def test_packs_that_are_here_already_do_not_keep_others_from_being_received(part
 def test_what_never_left_is_the_senders_again(partners: Partners) -> None:
     async def story() -> None:
         await shipped(partners)
+        await told_to_south(partners)
         void = object_event(epcList=units(range(5, 7)), **VOID)
         (result,) = await partners.take("north", void)
         assert (result["status"], stock(partners, "north")) == ("captured", 2)
+        await told_to_south(partners)
         await partners.captured("north", object_event(epcList=units(range(5, 8)), **VOID))
         assert stock(partners, "north") == 3
         await partners.captured("south", object_event(epcList=[CASE, *units(range(8, 10))], **RECEIVED))
