@@ -260,7 +260,7 @@ def _report_patient(entry: MpiEntry, event: DemographicsReceived) -> MpiTransiti
         return _hold_mrn(entry, event) if event.may_hold else MpiTransition()
     has_no_baseline = entry.chart and entry.person == NOBODY and not event.may_hold
     if has_no_baseline or (state.hold and not (state.hold.is_read and event.is_read)):
-        return MpiTransition()
+        return _hold_mrn(entry, event) if _updates_held_person(entry, event) else MpiTransition()
     if entry.person == NOBODY or (is_overlay and not entry.chart):
         person, baseline = event.person, NOBODY
     elif is_overlay or (event.is_read and event.person.version in entry.person.earlier):
@@ -274,6 +274,14 @@ def _report_patient(entry: MpiEntry, event: DemographicsReceived) -> MpiTransiti
     updated = entry.changed(baseline=baseline, is_reported=True, updated_s=max(state.updated_s, event.event_s))
     has_changed = replace(person, address="") != replace(entry.person, address="")
     return _release_mrn(replace(updated, person=person), has_changed=has_changed)
+
+
+def _updates_held_person(entry: MpiEntry, event: DemographicsReceived) -> bool:
+    """Tell whether a message corrects the person of a hold. Otherwise the desk would confirm outdated demographics."""
+    hold = entry.state.hold
+    if not hold or hold.admission or event.is_read or not (event.may_hold and event.real.birth_date):
+        return False
+    return not _is_overlay(replace(entry.changed(baseline=hold.person), person=hold.person), event)
 
 
 def _is_overlay(entry: MpiEntry, event: DemographicsReceived) -> bool:

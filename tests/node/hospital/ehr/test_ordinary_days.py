@@ -125,3 +125,15 @@ async def test_a_duplicate_stays_with_its_patient_when_her_wrong_merge_is_undone
 
     assert north.node.source.index.relations.relations(north.chart("102")).matched == [north.chart("101")]
     assert {"Iodine", "Latex", "Penicillin"} & {*await north.see("103")} == {"Iodine"}
+
+
+@in_region
+async def test_the_desk_confirms_a_held_patient_with_her_later_corrections(north):
+    await north.admit("101", "Ada Berg", "1980-04-17")
+    for born in ("1980-04-05", "1980-04-17"):
+        north.put_patient("101", "Ada Stein", born)
+        await north.report("A08", "101")
+
+    (task,) = (await north.node.source.worklist.show_tasks()).tasks
+
+    assert (task.kind, task.second.birth_date) == ("overlay", "1980-04-17")
