@@ -188,7 +188,7 @@ BUGS: dict[str, tuple[Callable[..., Any], str, str]] = {
     "open boxes are moved": (product._move, "if not entry.is_closed:", "if False:"),
     "a shipment is closed": (product._shipped, "is_closed=False", "is_closed=True"),
     "a case is not opened": (product.unpack, "is_closed=False", "is_closed=True"),
-    "it is received too late": (product.receive_shipment, "if entry.on_its_way(call.time_ms) is None:", "if False:"),
+    "it is received too late": (product.receive_shipment, "if entry.on_its_way(context.time_ms) is None:", "if False:"),
     "anybody receives": (product.receive_shipment, "or entry.transfer.receiver not in keys", ""),
     "what is sent back is the receiver's": (product.receive_shipment, "if arguments.accept:", "if True:"),
     "what is sent back stays on its way": (product.receive_shipment, "transfer=None, ", ""),
