@@ -76,7 +76,7 @@ def test_the_container_is_built_from_every_file_of_the_packages_and_from_the_tar
 def test_an_installed_wheel_extracts_the_text_of_a_pdf(wheel: zipfile.ZipFile, tmp_path: Path) -> None:
     """A child process reads it, and is started by its module's name. With a wrong name, PDFs have no text."""
     python = install(Path(wheel.filename), tmp_path / "environment") / "python"
-    script = "import sys, node.formats.text_extraction as t; print(t.extract_text(sys.stdin.buffer.read()).words)"
+    script = "import sys, node.formats.text_extraction as t; print(t.extract_text(sys.stdin.buffer.read()).text)"
 
     text = subprocess.check_output([python, "-I", "-c", script], input=pdf("Discharge letter"), cwd=tmp_path)
 
