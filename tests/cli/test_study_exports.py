@@ -596,7 +596,7 @@ def test_an_export_has_every_patient_although_a_node_keeps_few_of_their_rules_op
     monkeypatch.setattr("node.hospital.research.study.OPENED_MAX", 1)
 
     assert own.begin().export()["patients"] == len(own.patients)
-    assert [len(own.network.nodes[name].matching._decrypt) for name in HOSPITALS] == [1, 1, 1]
+    assert [len(own.network.nodes[name].matching._opened) for name in HOSPITALS] == [1, 1, 1]
 
 
 def test_an_export_needs_protocol_version_4(tmp_path_factory):
