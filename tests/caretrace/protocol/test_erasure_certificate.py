@@ -1,6 +1,7 @@
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import patch
 
 import msgpack
 import pytest
@@ -139,8 +140,9 @@ def test_only_a_disclosure_gives_it_a_version_that_older_releases_refuse(
     assert [event.requester for event, _ in verify_erasure(certificate, chain.genesis).readings] == [BEN.key]
 
 
-def test_it_is_refused_if_a_receipt_is_of_a_newer_kind(erased: Erased, monkeypatch: pytest.MonkeyPatch) -> None:
+@patch.dict(METHODS)  # Unlike monkeypatch, this also restores the order.
+def test_it_is_refused_if_a_receipt_is_of_a_newer_kind(erased: Erased) -> None:
     certificate = erased.certificate(erased.asked, erased.served)
-    monkeypatch.delitem(METHODS, "access.served")
+    del METHODS["access.served"]
 
     assert "only a newer CareTrace" in erased.refusal(certificate)

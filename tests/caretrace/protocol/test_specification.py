@@ -117,7 +117,7 @@ def test_every_declared_call_is_a_method_under_a_name_of_its_own() -> None:
     for module in iter_modules(caretrace.protocol.__path__, "caretrace.protocol."):
         import_module(module.name)
 
-    assert sorted(call.name for call in DECLARED.values()) == sorted(METHODS)
+    assert sorted(call.name for call in DECLARED.values()) == list(METHODS)
 
 
 def names_of(struct: Any) -> list[str]:
