@@ -63,6 +63,8 @@ log = logging.getLogger("caretrace.custody")
 _DAMAGED_ROW = "row %d of the store is damaged; see caretrace vault verify --backup"
 _CURSOR_BYTES = 7  # The beginning of a tag's hash, as far as it fits into an integer of SQLite.
 ROWS_AT_ONCE = 500
+_RECENT_SLOTS = 20_000
+"""Up to this many new slots are searched in the table. With more, the index of one kind is faster."""
 BACKUP_WAIT_S = 30.0
 _is_synced = ContextVar("is_synced", default=True)
 
@@ -238,11 +240,22 @@ class CustodyStore:
             )
         return count, max(last or 0, slot)
 
+    def last_slot(self) -> int:
+        """Return the slot of the newest row; 0 if there is none. All later writes get higher slots."""
+
+        def read() -> int:
+            with self._for_reading() as files:
+                return (files and files.reader.execute("SELECT max(slot) FROM items").fetchone()[0]) or 0
+
+        return self._repairing(read)
+
     def rows_written_after(self, kind: str, after: int) -> Iterator[tuple[int, str, bytes]]:
         """Yield slot, name and content of the intact rows of a kind that were written after a slot, in that order."""
+        query = "SELECT slot, tag FROM items WHERE tag > ? AND tag < ? AND +slot > ?"
+        if after and self.last_slot() - after <= _RECENT_SLOTS:
+            query = "SELECT slot, tag FROM items NOT INDEXED WHERE tag > ? AND tag < ? AND slot > ?"
 
         def read() -> list[tuple[int, bytes]]:
-            query = "SELECT slot, tag FROM items WHERE tag > ? AND tag < ? AND +slot > ?"
             with self._for_reading() as files:
                 return sorted(files.reader.execute(query, (*lookup_tag_range(kind), after))) if files else []
 
