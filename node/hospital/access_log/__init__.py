@@ -16,6 +16,8 @@ access event.
 | ``deliveries`` | tracks the imported files and the days that they cover, and marks entries as mistaken |
 | ``expiry`` | deletes old months |
 | ``checkpoints`` | builds checkpoints and proofs, and puts the checkpoints on the ledger |
+| ``daily_tree`` | sorts and hashes the leaves of the tree over all patients |
+| ``checkpoint_ranges`` | tells which checkpoints the months have, to find a lost month |
 | ``verification`` | verifies the whole log against its checkpoints |
 | ``patient_queries`` | serves a patient's entries and proofs, from this member and from others |
 | ``summary`` | summarises a patient's accesses by person |

@@ -7,9 +7,11 @@
 import logging
 import sqlite3
 from collections import defaultdict
-from collections.abc import Callable, Collection, Sequence
-from functools import cached_property, partial
+from collections.abc import Callable, Collection, Iterator, Sequence
+from functools import cached_property
 from hashlib import sha256
+from itertools import islice
+from time import sleep  # noqa: TID251 - a thread lets others take a lock
 
 from typing_extensions import override
 
@@ -19,10 +21,18 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.own_log import LogSealed, SealLog, seal_id
 from caretrace.protocol.receipt import StateEntry, StateProof
+from node.hospital.access_log.checkpoint_ranges import numbers_outside, stored_ranges
+from node.hospital.access_log.daily_tree import (
+    PART_DEPTH,
+    DailyLeaf,
+    bucket_hashes,
+    hash_parts,
+    sort_leaves,
+    tree_above,
+)
 from node.hospital.access_log.deliveries import LogImportStore
 from node.hospital.access_log.entries import (
     HOUR_DEPTH,
-    NEWEST_DEPTH,
     OFFICES_SOURCE,
     OWN_SOURCE,
     Closing,
@@ -62,6 +72,9 @@ log = logging.getLogger("caretrace.own_log")
 
 SEALS_PER_PAGE = 50
 HOUR_MS = 3_600_000
+LEAVES_PER_TURN = 500
+TURN_PAUSE_S = 0.002
+"""The pause between two turns of work on the daily tree. Python's locks are not fair, so a request would starve."""
 
 _PATIENT_LINES = (
     "SELECT patient, seal, time_ms, id, name, act, what, purpose, outcome, source "
@@ -145,24 +158,80 @@ class AccessLog(LogImportStore):
             return checkpoint
         with self._using():
             waiting, is_closing = self._take_waiting(sequence), _day_of(now_ms) > self._note("closed_day", -1)
-            query, people = "SELECT patient, seal FROM newest", self._files.people
-            previous: dict[int, int | None] = dict.fromkeys(waiting)
-            previous.update(people.execute(query) if is_closing else ())
-            for patient in () if is_closing else waiting:
-                previous.update(people.execute(f"{query} WHERE patient = ?", (patient,)))
         # Hashing takes seconds for a large hospital, so new entries must not wait for it.
-        entries = partial(self._taken_entries, sequence, waiting)
-        hour, newest = _entries_of(sequence, previous, waiting, entries, self._locked_mask_of, is_closing=is_closing)
-        newest_root = build_checkpoint_tree((each[:2] for each in newest), NEWEST_DEPTH).root if is_closing else None
+        hour = [*self._hourly_leaves(sequence, waiting)]
+        newest_root = self._build_daily_tree(sequence, waiting) if is_closing else None
         checkpoint = Seal(sequence, build_checkpoint_tree((each[:2] for each in hour), HOUR_DEPTH).root, newest_root)
-        with self._using():
-            with self._files.people as file:
-                _keep_entries(file, sequence, newest)
-            with self._files.current(now_ms) as file:
-                _keep_entries(file, sequence, hour)
-                row = (sequence, now_ms, checkpoint.hour_root, checkpoint.newest_root)
-                file.execute("INSERT INTO seals VALUES (?, ?, ?, ?, NULL)", row)
+        with self._using(), self._files.current(now_ms) as file:
+            file.execute("DELETE FROM entries WHERE seal = ?", (sequence,))
+            _insert_leaves(file, sequence, hour)
+            row = (sequence, now_ms, checkpoint.hour_root, checkpoint.newest_root)
+            file.execute("INSERT INTO seals VALUES (?, ?, ?, ?, NULL)", row)
         return checkpoint
+
+    def _hourly_leaves(self, sequence: int, waiting: dict[int, list[str]]) -> Iterator[_Entry]:
+        """Yield a leaf for each patient with new entries, unless they are forgotten."""
+        for patient in waiting:
+            with self._using():
+                mask, previous = self._mask_of(patient), self._newest_checkpoint_of(patient)
+            if mask:
+                masked = [*map(mask, self._taken_entries(sequence, waiting, patient))]
+                value = hourly_tree_value(mask.secret, sequence, masked, previous)
+                yield *hash_key_and_value(hourly_tree_key(mask.secret, sequence), value), patient, previous
+
+    def _newest_checkpoint_of(self, patient: int) -> int | None:
+        row = self._files.people.execute("SELECT seal FROM newest WHERE patient = ?", (patient,)).fetchone()
+        return row[0] if row else None
+
+    def _build_daily_tree(self, sequence: int, waiting: Collection[int]) -> bytes:
+        """Store the leaves and the upper hashes of the tree over all patients, in short turns. Return its root."""
+        self._drop_daily_leaves(sequence, sequence)  # An interrupted attempt has left some.
+        leaves = sort_leaves(self._daily_leaves(sequence, waiting), self._files.folder)
+        try:
+            parts = hash_parts(self._store_daily_leaves(sequence, leaves))
+        except OSError as error:
+            raise AccessLogStorageError(f"the access log in {self._files.folder} cannot be used: {error}") from None
+        with self._using(), self._files.people as file:
+            file.execute("REPLACE INTO notes VALUES (?, ?)", (f"tree {sequence}", parts))
+        return tree_above(parts).root
+
+    def _daily_leaves(self, sequence: int, waiting: Collection[int]) -> Iterator[DailyLeaf]:
+        for patient, newest in self._newest_checkpoints(sequence, waiting):
+            with self._using():
+                found = self._patients.get(patient)
+            if found:
+                key = daily_tree_key(found.secret, sequence)
+                yield *hash_key_and_value(key, daily_tree_value(newest)), patient, newest
+
+    def _newest_checkpoints(self, sequence: int, waiting: Collection[int]) -> Iterator[tuple[int, int]]:
+        """Yield each patient with the checkpoint of their newest entries, which is ``sequence`` if some are waiting."""
+        yield from ((patient, sequence) for patient in waiting)
+        query, after = "SELECT patient, seal FROM newest WHERE patient > ? ORDER BY patient LIMIT ?", -1
+        while True:
+            with self._using():
+                rows = self._files.people.execute(query, (after, LEAVES_PER_TURN)).fetchall()
+            yield from (row for row in rows if row[0] not in waiting)
+            if len(rows) < LEAVES_PER_TURN:
+                return
+            after = rows[-1][0]
+            sleep(TURN_PAUSE_S)
+
+    def _store_daily_leaves(self, sequence: int, leaves: Iterator[DailyLeaf]) -> Iterator[tuple[bytes, bytes]]:
+        """Store leaves, and yield their hashed keys and values."""
+        while some := list(islice(leaves, LEAVES_PER_TURN)):
+            with self._using(), self._files.people as file:
+                _insert_leaves(file, sequence, some)
+            sleep(TURN_PAUSE_S)
+            yield from (leaf[:2] for leaf in some)
+
+    def _drop_daily_leaves(self, first: int, last: int) -> None:
+        query = "SELECT seal, key_hash FROM entries WHERE seal BETWEEN ? AND ? LIMIT ?"
+        while True:
+            with self._using(), self._files.people as file:
+                keys = file.execute(query, (first, last, LEAVES_PER_TURN)).fetchall()
+                if file.executemany("DELETE FROM entries WHERE seal = ? AND key_hash = ?", keys).rowcount <= 0:
+                    return
+            sleep(TURN_PAUSE_S)
 
     def _take_waiting(self, sequence: int) -> dict[int, list[str]]:
         """Assign all pending entries to a checkpoint. Return their patients, each with the months."""
@@ -195,14 +264,16 @@ class AccessLog(LogImportStore):
             with self._files.people as file:
                 file.executemany("INSERT OR REPLACE INTO newest VALUES (?, ?)", newest)
                 if checkpoint.newest_root is not None:
-                    file.execute("DELETE FROM entries WHERE seal < ?", (sequence,))
+                    file.execute("DELETE FROM notes WHERE name GLOB 'tree *' AND name != ?", (f"tree {sequence}",))
                     self._keep_note("closing", sequence)
                     self._keep_note("closed_day", _day_of(time_ms))
                 self._keep_note("settled", sequence)
-            # After a crash before this step, the next checkpoint removes these keys.
+            # After a crash before these steps, the next checkpoint does them.
             for month in self._files.months():
                 with self._files.month(month) as file:
                     file.execute(_SETTLE, (sequence,))
+            closing = self._note("closing", 0)
+        self._drop_daily_leaves(0, closing - 1)
 
     def mark_checkpoints_lost(self, last: int) -> None:
         """Record that the checkpoints up to ``last`` are lost here. Unconfirmed entries go into the next one."""
@@ -266,8 +337,8 @@ class AccessLog(LogImportStore):
             entries, checkpointed = self._entries_by_checkpoint(row_id, mask), list[SealedLines]()
             closing = self._closing(mask.secret) if is_first else None
             kept_from = self._first_checkpoint_after(expired) if is_first and expired >= 0 else None
-            newest = self._files.people.execute("SELECT seal FROM newest WHERE patient = ?", (row_id,)).fetchone()
-        following = newest and newest[0] if is_first else start
+            newest = self._newest_checkpoint_of(row_id)
+        following = newest if is_first else start
         while following is not None and following > expired and len(checkpointed) < SEALS_PER_PAGE:
             # Each proof builds an hour's tree, so new entries must not wait for all of them.
             with self._using():
@@ -333,13 +404,8 @@ class AccessLog(LogImportStore):
         if not self._has_patients():
             return []
         with self._using():
-            missing = {*range(self._note("expired", -1) + 1, self._note("settled", -1) + 1)}
-            for first, last in self._lost():
-                missing.difference_update(range(first, last + 1))
-            for month in self._files.months():
-                with self._files.month(month) as file:
-                    missing.difference_update(sequence for (sequence,) in file.execute("SELECT number FROM seals"))
-        return sorted(missing)
+            expected = range(self._note("expired", -1) + 1, self._note("settled", -1) + 1)
+            return [*numbers_outside((*self._lost(), *stored_ranges(self._files)), expected)]
 
     def _lost(self) -> tuple[tuple[int, int], ...]:
         return tuple(self._files.people.execute("SELECT first, last FROM lost ORDER BY first"))
@@ -371,7 +437,7 @@ class AccessLog(LogImportStore):
             # With the top of the tree, only the key's sixteenth must be built again.
             top = self._tops.get(checkpoint.hour_root)
             digit = sha256(key).hexdigest()[: 1 if top else 0]
-            families = _families(_tree_of(file, sequence, HOUR_DEPTH, digit), key)
+            families = _families(_hourly_tree(file, sequence, digit), key)
             self._tops[checkpoint.hour_root] = top = top or families[-1]
             return SealedLines(checkpoint, tuple(entries), *_prove(file, sequence, (*families[:-1], top), key))
 
@@ -380,9 +446,19 @@ class AccessLog(LogImportStore):
         if sequence is None or (found := self._locate_checkpoint(sequence)) is None:
             return None
         if self._newest_tree is None or self._newest_tree[0] != sequence:
-            self._newest_tree = sequence, _tree_of(self._files.people, sequence, NEWEST_DEPTH)
-        key = daily_tree_key(secret, sequence)
-        return Closing(found[1], *_prove(self._files.people, sequence, _families(self._newest_tree[1], key), key))
+            self._newest_tree = sequence, self._load_daily_tree(found[1])
+        key, people = daily_tree_key(secret, sequence), self._files.people
+        part = _entries(people, sequence, sha256(key).hexdigest()[:PART_DEPTH])
+        families = (bucket_hashes(leaf[:2] for leaf in part), *_families(self._newest_tree[1], key))
+        return Closing(found[1], *_prove(people, sequence, families, key))
+
+    def _load_daily_tree(self, checkpoint: Seal) -> StateTree:
+        """Return the upper levels of a daily tree. An older release has stored only the leaves."""
+        tree = tree_above(self._note(f"tree {checkpoint.number}", None))
+        if tree.root == checkpoint.newest_root:
+            return tree
+        query = "SELECT key_hash, value_hash FROM entries WHERE seal = ? ORDER BY 1"
+        return tree_above(hash_parts(self._files.people.execute(query, (checkpoint.number,))))
 
 
 def _day_of(time_ms: int) -> int:
@@ -390,35 +466,7 @@ def _day_of(time_ms: int) -> int:
     return (time_ms + HOUR_MS) // (24 * HOUR_MS)
 
 
-def _entries_of(
-    sequence: int,
-    people: dict[int, int | None],
-    waiting: Collection[int],
-    lines_of: Callable[[int], list[Line]],
-    mask_of: Callable[[int], LogEntryMasker | None],
-    *,
-    is_closing: bool,
-) -> tuple[list[_Entry], list[_Entry]]:
-    """Return the leaves of a checkpoint's two trees. ``people`` has each patient's newest checkpoint."""
-    hour, newest = list[_Entry](), list[_Entry]()
-    for patient, previous in people.items():
-        if (mask := mask_of(patient)) is None:
-            continue  # They are forgotten.
-        secret = mask.secret
-        if patient in waiting:
-            masked = [*map(mask, lines_of(patient))]
-            value = hourly_tree_value(secret, sequence, masked, previous)
-            hour.append((*hash_key_and_value(hourly_tree_key(secret, sequence), value), patient, previous))
-        last = sequence if patient in waiting else previous
-        if is_closing and last is not None:
-            newest.append(
-                (*hash_key_and_value(daily_tree_key(secret, sequence), daily_tree_value(last)), patient, last)
-            )
-    return hour, sorted(newest)
-
-
-def _keep_entries(connection: sqlite3.Connection, checkpoint: int, entries: Sequence[_Entry]) -> None:
-    connection.execute("DELETE FROM entries WHERE seal = ?", (checkpoint,))
+def _insert_leaves(connection: sqlite3.Connection, checkpoint: int, entries: Sequence[_Entry]) -> None:
     connection.executemany("INSERT INTO entries VALUES (?, ?, ?, ?, ?)", ((checkpoint, *entry) for entry in entries))
 
 
@@ -429,8 +477,8 @@ def _entries(connection: sqlite3.Connection, checkpoint: int, digits: str) -> li
     return connection.execute(query, (checkpoint, *bounds)).fetchall()
 
 
-def _tree_of(connection: sqlite3.Connection, checkpoint: int, depth: int, digits: str = "") -> StateTree:
-    return build_checkpoint_tree((each[:2] for each in _entries(connection, checkpoint, digits)), depth)
+def _hourly_tree(connection: sqlite3.Connection, checkpoint: int, digits: str) -> StateTree:
+    return build_checkpoint_tree((each[:2] for each in _entries(connection, checkpoint, digits)), HOUR_DEPTH)
 
 
 def _families(tree: StateTree, key: bytes) -> tuple[bytes, ...]:
