@@ -36,7 +36,7 @@ IN_ATTACHED_CDA = {
     ("Epic", "Immunization"): 5 * [("DTaP", "")] + 2 * [("MMR", "")],
     ("Epic", "Observation"): [
         ("Tobacco smoking status NHIS", "Tobacco smoking consumption unknown"),
-        ("Pregnancy status", "Possible pregnancy"),
+        ("Pregnancy status", "Unknown (coded as: Possible pregnancy)"),
         ("Sex assigned at birth", "Not on file"),
         ("Sex", "Female"),
         ("Systolic blood pressure", 123),

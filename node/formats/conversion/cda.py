@@ -5,7 +5,7 @@ It goes by section code and structure, because vendors' template ids are unrelia
 
 from collections import Counter
 from collections.abc import Callable, Iterator
-from functools import partial
+from functools import cached_property, partial
 from itertools import islice
 from xml.etree.ElementTree import Element
 
@@ -54,6 +54,7 @@ _ANNOTATIONS = (_COMMENT, "33999-4", "225773000", "SEV")
 _REFERENCE_TEMPLATE = "templateId[@root='2.16.840.1.113883.10.20.22.4.122']"
 _PROBLEM_TEMPLATE = "templateId[@root='2.16.840.1.113883.10.20.22.4.4']"
 _PREGNANCY_TEMPLATE = "templateId[@root='2.16.840.1.113883.10.20.15.3.8']"
+_POSSIBLE_PREGNANCY = ("102874004", "146799005")
 _ANY_PROBLEM, _ANY_DRUG = ("55607006", "64572001"), "410942007"
 _ANY_ALLERGEN = {
     **dict.fromkeys(("105590001", "160244002", "716186003"), ""),
@@ -428,6 +429,9 @@ class _CdaMapper:
             raise UnconvertibleError("an observation has several values")
         if _code(entry) == "ASSERTION" and entry.find(_PREGNANCY_TEMPLATE) is not None:
             code = {"text": "Pregnancy status"} | code
+        coded = values[0].get("valueCodeableConcept") if values else None
+        if coded and concept_key(coded) in _POSSIBLE_PREGNANCY and self._is_pregnancy_unknown:
+            coded["text"] = f"Unknown (coded as: {concept_name(coded)})"
         time, status = read_time(entry), _RESULT_STATUSES.get(_status(entry), "unknown")
         time = time if time.value else read_time(organizer)
         period = build_period(time, read_time(entry, "effectiveTime/high"))
@@ -452,6 +456,11 @@ class _CdaMapper:
         if entry.find("entryRelationship/organizer") is not None:
             self._found.add_gap("a result has nested results", "Observation")
         self._add(entry, code, resource)
+
+    @cached_property
+    def _is_pregnancy_unknown(self) -> bool:
+        """Whether the narrative says so. Epic codes that as a possible pregnancy, also for a child."""
+        return self._values.read_column("Pregnant") == {"Unknown"}
 
     def _component(self, entry: Element) -> Json:
         found: Json = {}

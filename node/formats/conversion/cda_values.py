@@ -1,5 +1,6 @@
 """Reads CDA's data types, and the narrative that they refer to. The elements have no namespaces."""
 
+from functools import reduce
 from xml.etree.ElementTree import Element
 
 from node.formats.analysis.sensitive_topics import find_sensitive_topics
@@ -118,8 +119,17 @@ class CdaValueReader:
             named = names & {render_text(cell).casefold() for cell in row}
             is_whole = len(named) == 1 and all(cell.get("rowspan", "1") == "1" for cell in row)
             rows |= {name: row if is_whole and name not in rows else None for name in named}
-        texts = ((name, self._render(row)) for name, row in rows.items())
-        return {name: text for name, text in texts if 0 < len(text) <= _ROW_CHARACTERS_MAX}
+        texts = ((name, row, self._render(row)) for name, row in rows.items() if row is not None)
+        return {
+            name: reduce(preserve_sensitive_topics, row, text)
+            for name, row, text in texts
+            if 0 < len(text) <= _ROW_CHARACTERS_MAX
+        }
+
+    def read_column(self, heading: str) -> set[str]:
+        """Return the texts under a heading in all tables."""
+        rows = (zip(names, row, strict=False) for row, names in self._headings.items())
+        return {render_text(cell) for row in rows for name, cell in row if name == heading}
 
     def read_concept(self, element: Element | None, name: Element | None = None) -> Json:
         """Return a CodeableConcept with all translations. ``name`` has the text if nothing else has."""

@@ -41,6 +41,8 @@ _REPORT_STATUSES = _STATUSES | {
 _UNKNOWN = ("unknown", ClinicalFactStatus.STATED)
 _OBSERVATION_CATEGORIES = ("laboratory", "vital-signs", "imaging", "procedure")
 _FLAGS = ("L", "H", "LL", "HH", "LU", "HU", "<", ">", "N", "A", "AA", "S", "R", "I", "POS", "NEG", "DET", "ND", "IND")
+_REPORT_PARTS = {"GDT": "description", "IMP": "impression", "REC": "recommendation", "ADT": "addendum"}
+"""The suffixes of OBX-3 for the parts of a written report."""
 _COMPARED = re.compile(r"(<=|>=|<|>|)=?(.*)", re.DOTALL)
 _RANGE = re.compile(r"(-?[0-9.]{1,30}) ?(?:-|to) ?(-?[0-9.]{1,30})")
 _MEDIA_TYPES = {
@@ -126,6 +128,7 @@ class _OrderMapper:
         code = require_concept(first.concept(3) or self._test)
         status, stage = _STATUSES.get(first.code(11) or ("P" if self._order.code(25) == "P" else ""), _UNKNOWN)
         key = self._key and (*self._key, concept_key(code), first.text(4))
+        code = self._name_report_part(code)
         if first.code(11) == "U" and not first.text(5):
             stage = ClinicalFactStatus.CONFIRMED
         if not key and stage >= ClinicalFactStatus.CORRECTED:
@@ -147,6 +150,13 @@ class _OrderMapper:
         if fact.has_content and not resource["content"]:
             raise UnconvertibleError("an attached file is empty")
         return fact
+
+    def _name_report_part(self, code: Json) -> Json:
+        """Give a bare suffix, such as ``&IMP``, the name of the ordered examination."""
+        test, _, suffix = concept_name(code).partition("&")
+        if suffix in _REPORT_PARTS and self._test and test in ("", self._order.value(4)):
+            return code | {"text": f"{concept_name(self._test):.300}: {_REPORT_PARTS[suffix]}"}
+        return code
 
     def _observation(self, lines: Sequence[Hl7Segment], code: Json, status: str) -> Json:
         first = lines[0]

@@ -437,3 +437,38 @@ def test_a_reaction_to_a_vaccine_is_a_gap():
     message = hl7_message("VXU^V04", "RXA|0|1|20260101||03^MMR^CVX", "OBX|1|CE|31044-1||^Anaphylaxis")
 
     assert len(convert(message, ["Immunization"])) == 1
+
+
+@pytest.mark.parametrize(
+    ("code", "cells", "text"),
+    [
+        ("146799005", ["Unknown"], "Unknown (coded as: Name)"),
+        ("146799005", ["Unknown", "Yes"], "Name"),
+        ("146799005", [], "Name"),
+        ("77386006", ["Unknown"], "Name"),
+    ],
+)
+def test_a_possible_pregnancy_that_the_narrative_calls_unknown_says_both(code, cells, text):
+    rows = "".join(f"<tr><td>{each}</td><td/></tr>" for each in cells)
+    narrative = f"<text><table><tr><th>Pregnant</th><th>Comments</th></tr>{rows}</table></text>"
+    value = f'<value xsi:type="CD" code="{code}" codeSystem="2.16.840.1.113883.6.96" displayName="Name"/>'
+
+    (found,) = convert(ccd(("29762-2", narrative, observation(value))))
+
+    assert (found["valueCodeableConcept"]["text"], found["valueCodeableConcept"]["coding"][0]["code"]) == (text, code)
+
+
+@pytest.mark.parametrize(
+    ("written", "name"),
+    [
+        ("&GDT", "Chest X-ray: description"),
+        ("71020&IMP", "Chest X-ray: impression"),
+        ("71020&IMP^Summary", "Summary"),
+        ("74000&IMP", "74000&IMP"),
+        ("H&H", "H&H"),
+    ],
+)
+def test_a_part_of_a_written_report_is_named_after_its_examination(written, name):
+    part, _ = convert(hl7_message("ORU^R01", "OBR|1||R1|71020^Chest X-ray", f"OBX|1|TX|{written}||Normal"))
+
+    assert part["code"]["text"] == name
