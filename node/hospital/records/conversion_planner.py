@@ -91,6 +91,14 @@ def read_row_unless_damaged(find: Callable[[T], Row | None], name: T) -> Row | N
         return None
 
 
+def _add_statement(history: ClinicalFactHistory, statement: SourceFactStatement) -> None:
+    """Append a statement. If it was retired, it returns to its place."""
+    retired = replace(statement, is_current=False)
+    history.statements = [
+        *dict.fromkeys((*(statement if each == retired else each for each in history.statements), statement))
+    ]
+
+
 class ConversionPlanner:
     """Plans for the newest version of one original. The caller must hold the patient's lock."""
 
@@ -230,11 +238,25 @@ class ConversionPlanner:
                 fact.resource["status"], fact.stage = "final", ClinicalFactStatus.FINAL
                 delivery = self._build_delivery(conversion, fact, names)
                 statement = self._build_statement(conversion, fact, delivery.facts)
-            retired = replace(statement, is_current=False)
-            history.statements = [
-                *dict.fromkeys((*(statement if each == retired else each for each in history.statements), statement))
-            ]
+            _add_statement(history, statement)
             self._contents[history.name, statement.content] = delivery
+            if fact.results and fact.key and fact.has_content and conversion.format == "hl7v2":
+                self._end_partial_reports([names[each] for each in fact.results], statement, sender, taken)
+
+    def _end_partial_reports(
+        self, results: Iterable[str], report: SourceFactStatement, sender: str, taken: set[str]
+    ) -> None:
+        """Withdraw the earlier preliminary reports that have only some of a report's results, and no others.
+
+        The withdrawal is itself preliminary, so it never replaces a final or corrected report.
+        """
+        chart, ending = self._chart, replace(report, content="", stage=ClinicalFactStatus.PRELIMINARY)
+        records = {chart.named(each) for each in results if len(self._histories[each].statements) > 1} - {""}
+        for whole in sorted({whole for each in records for whole in chart.wholes(each)}):
+            if (name := self._first_free([whole], sender, taken)) and records.issuperset(chart.parts(whole)):
+                history = self._open_history(name, sender)
+                if all(each.rank != ending.rank for each in history.statements if each.content):
+                    _add_statement(history, ending)
 
     def _is_confirmed(self, history: ClinicalFactHistory, statement: SourceFactStatement) -> bool:
         resolution = resolve_fact_statements((*history.statements, statement))

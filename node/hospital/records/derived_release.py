@@ -23,6 +23,7 @@ ERASED, MISFILED, DAMAGED = "record.erased", "record.misfiled", "record.damaged"
 IN_DOUBT = "record.in_doubt"
 _SUMMARY_CATEGORIES = {"allergy", "medication"}
 _REPORTS = ("DiagnosticReport", "DocumentReference")
+_NEVER_GENETIC_RESULTS = {"allergy", "medication", "immunization", "vital-signs"}
 
 
 class DerivedRecordRestrictions(NamedTuple):
@@ -111,16 +112,24 @@ class DerivedRestrictionReader:
 
 
 def _widen(kind: str, own: RecordFacts, original: RecordFacts) -> RecordFacts:
-    """Add an original's categories, days and labels, but not its links: a sibling's exclusion does not count.
-
-    A summary's X-ray makes no image of its other facts. Only a report or an attachment may repeat the finding.
-    """
-    is_summary_entry = _SUMMARY_CATEGORIES.issubset(original.categories) and kind not in _REPORTS
+    """Add an original's categories, days and labels, but not its links: a sibling's exclusion does not count."""
     return replace(
         merge_record_facts((own, original)),
         together=own.together,
         doubtful=own.doubtful,
         suspected=tuple(dict.fromkeys((*own.suspected, *original.suspected))),
         marks=tuple(dict.fromkeys((*own.marks, *original.marks))),
-        incidental=("imaging",) if is_summary_entry and "imaging" not in own.categories else (),
+        incidental=_incidental_categories(kind, own, original),
     )
+
+
+def _incidental_categories(kind: str, own: RecordFacts, original: RecordFacts) -> tuple[str, ...]:
+    """Return the categories of an original that say nothing about one of its facts.
+
+    A report or an attachment may repeat any finding. A result or a diagnosis may be genetic without saying so.
+    """
+    is_incidental = {
+        "imaging": _SUMMARY_CATEGORIES.issubset(original.categories) and "imaging" not in own.categories,
+        "genetics": _NEVER_GENETIC_RESULTS.issuperset(own.categories),
+    }
+    return () if kind in _REPORTS else tuple(filter(is_incidental.get, original.categories))

@@ -390,7 +390,7 @@ def is_denied_by_holder(
     request = _request_of(state, access, record, time_ms)
     if access.study is not None:
         return bool(decide_for_study(state, record.patient, request, access, facts)[0])
-    if access.case is not None and not {*facts.categories} <= {*load_emergency(state, access.case).categories}:
+    if access.case is not None and not facts.required_categories <= {*load_emergency(state, access.case).categories}:
         return True
     ledgers = EMERGENCY if access.case is not None else PolicyDecision(True, "granted", access.consent)
     consents = applicable_consents(state, record.patient, request)

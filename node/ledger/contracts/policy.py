@@ -36,7 +36,8 @@ class RecordFacts(msgspec.Struct, frozen=True, gc=False, kw_only=True):
         suspected: the tags of narrower labels that it may deserve, because its own label is general.
         is_partial: this member does not hold the record, so its holders may know more.
         marks: the marks of the hospital keys with which it is labelled. The ledger does not use them.
-        incidental: those ``categories`` that a grant need not name, although their denial counts. The ledger has none.
+        incidental: those ``categories`` that a grant or an emergency need not name, although their denial counts.
+            The ledger has none.
     """
 
     categories: tuple[str, ...]
@@ -48,6 +49,11 @@ class RecordFacts(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     is_partial: bool = False
     marks: tuple[bytes, ...] = ()
     incidental: tuple[str, ...] = ()
+
+    @property
+    def required_categories(self) -> set[str]:
+        """The categories that are not incidental."""
+        return {*self.categories}.difference(self.incidental)
 
     def without_uncertain_links(self) -> "RecordFacts":
         """Return the facts with only the wholes and parts that are certain."""

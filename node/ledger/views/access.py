@@ -574,7 +574,7 @@ class PractitionerChartRights:
         request, entry = self._about(record_id), RECORDS.get(self._state, record_id)
         if facts is None and entry is not None and (marks := marks_in(entry.tags)):
             facts = replace(load_record_facts(self._state, record_id, entry), marks=marks)
-        categories = request.categories if facts is None else {*request.categories, *facts.categories}
+        categories = request.categories if facts is None else request.categories | facts.required_categories
         if any(categories <= opened for opened in self._emergencies):
             in_need = replace(request, purpose=EMERGENCY_PURPOSE)
             if self._is_served(in_need, facts, decide_emergency(self._consents, in_need)):

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import encode
 from caretrace.protocol.codes import CATEGORIES
-from caretrace.protocol.consent import Revoke
+from caretrace.protocol.consent import Exclude, Revoke
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import HoldRecord
 from caretrace.protocol.transaction import encode_body
@@ -18,7 +18,7 @@ from node.hospital.records.ingest import IngestService
 from node.hospital.records.misfiled import IngestMistakeReviewer, MrnMover, MrnMoveRequest
 from node.hospital.records.release_policy import DERIVED
 from tests.support.api_server import operating, services_of
-from tests.support.clinical_files import ccd, cda_allergy, cda_medicine, encoded, hl7_message, letter, oru
+from tests.support.clinical_files import ccd, cda_allergy, cda_code, cda_medicine, encoded, hl7_message, letter, oru
 from tests.support.converting_town import converting_town
 from tests.support.ehr_network import FOR_SOUTH
 from tests.support.fhir_gateways import PIA, PROGRAMS, gateway_of
@@ -34,6 +34,14 @@ REPLACES = (
     '<relatedDocument typeCode="RPLC"><parentDocument><id root="2.999.7" extension="1"/></parentDocument>'
     "</relatedDocument>"
 )
+GENETIC_PANEL = (
+    "30954-2",
+    (
+        f'<organizer>{cda_code("BRCA1")}<component><observation moodCode="EVN">{cda_code("Finding")}'
+        '<value xsi:type="ST">Positive</value></observation></component></organizer>'
+    ),
+)
+DEFAULT_CONSENT = replace(FOR_SOUTH, categories=(*sorted({*CATEGORIES} - {"imaging", "genetics"}),))
 slow = pytest.mark.slow
 
 
@@ -112,6 +120,31 @@ async def test_status_u_keeps_the_value_and_a_correction_with_another_time_is_a_
 
 
 @slow
+@pytest.mark.parametrize(
+    ("messages", "reports"),
+    [
+        ([("P", 12, "K"), ("A", 13, "K Na"), ("F", 14, "K Na Cl")], [("final", 3)]),
+        ([("P", 12, "K Cl"), ("F", 13, "K Na")], [("final", 2), ("preliminary", 2)]),
+        ([("F", 12, "K"), ("P", 13, "K Na")], [("final", 1), ("preliminary", 2)]),
+        ([("P", 13, "K"), ("P", 12, "K Na")], [("preliminary", 1), ("preliminary", 2)]),
+        ([("P", 12, "K"), ("F", 13, "K Na"), ("C", 14, "K")], [("corrected", 1), ("final", 2)]),
+    ],
+)
+async def test_a_preliminary_report_ends_when_a_later_one_has_all_its_results_and_more(town, messages, reports):
+    originals = []
+    for status, hour, tests in messages:
+        message = oru(*((each, 4, "F") for each in tests.split()), hour=hour)
+        originals.append(await town.ingest(message.replace(b"|CH|F", f"|CH|{status}".encode())))
+    found, gaps = await town.resources("DiagnosticReport")
+    assert (sorted((each["status"], len(each["result"])) for each in found), gaps) == (reports, [])
+
+    for each in originals:
+        await RecordConverter(town.north.filing).convert(each, again=True)
+
+    assert await town.resources("DiagnosticReport") == (found, [])
+
+
+@slow
 @pytest.mark.parametrize("order", [1, -1])
 async def test_another_patients_result_is_served_in_no_message_but_its_siblings_stay(town, order):
     messages = [oru(("K", 6.8, "F"), ("Na", 140, "F")), oru(("K", 6.8, "W"), hour=13)]
@@ -172,7 +205,7 @@ async def test_an_x_ray_in_a_summary_hides_its_other_facts_only_if_imaging_is_de
     original = await town.ingest(ccd(HEPARIN, RAMIPRIL, ("30954-2", x_ray)))
     medicine, finding = await town.record_of(MEDICINE, "Ramipril"), await town.record_of(RESULT, "Finding")
     town.chain.do("consent.revoke", Revoke(town.consent), [PIA])
-    usual = town.chain.grant(PIA, replace(FOR_SOUTH, categories=(*sorted({*CATEGORIES} - {"imaging", "genetics"}),)))
+    usual = town.chain.grant(PIA, DEFAULT_CONSENT)
 
     assert (await town.search(ALLERGY), await town.search(MEDICINE)) == (["Heparin"], ["Ramipril"])
     assert [await town.can_read(each) for each in (medicine, finding, original)] == [True, False, False]
@@ -182,6 +215,55 @@ async def test_an_x_ray_in_a_summary_hides_its_other_facts_only_if_imaging_is_de
     else:
         town.chain.do("consent.revoke", Revoke(usual), [PIA])
         town.chain.grant(PIA, replace(FOR_SOUTH, provisions=(provision("deny", categories=("imaging",)),)))
+
+    assert (await town.search(MEDICINE), await town.can_read(medicine)) == ([], False)
+
+
+@slow
+@pytest.mark.parametrize("ground", ["default consent", "emergency"])
+@pytest.mark.parametrize("labels", [(), ("PSY",)])
+async def test_a_genetic_result_closes_its_document_but_no_allergy_or_medicine_that_is_silent_about_it(
+    town, ground, labels
+):
+    row = "<tr><td>Codeine</td><td><content>Avoid</content><content>CYP2D6</content></td></tr>"
+    revealing = ("10183-2", f"<text><table><tbody>{row}</tbody></table></text>", cda_medicine("Codeine"))
+    original = await town.ingest(ccd(HEPARIN, RAMIPRIL, revealing, GENETIC_PANEL), *labels)
+    medicine, finding = await town.record_of(MEDICINE, "Ramipril"), await town.record_of(RESULT, "Finding")
+    town.chain.do("consent.revoke", Revoke(town.consent), [PIA])
+
+    if ground == "emergency":
+        await town.town.open_emergency()
+    else:
+        town.chain.grant(PIA, DEFAULT_CONSENT)
+
+    assert (await town.search(ALLERGY), await town.search(MEDICINE)) == (["Heparin"], ["Ramipril"])
+    assert [await town.can_read(each) for each in (medicine, finding, original)] == [True, False, False]
+
+
+@slow
+@pytest.mark.parametrize("excluded", ["genetics", "the document", "a topic"])
+async def test_an_exclusion_still_hides_the_medicines_beside_a_genetic_result(town, excluded):
+    original = await town.ingest(ccd(RAMIPRIL, PRIVATE, GENETIC_PANEL))
+    town.chain.do("consent.revoke", Revoke(town.consent), [PIA])
+    town.chain.grant(PIA, DEFAULT_CONSENT)
+    medicine = await town.record_of(MEDICINE, "Ramipril")
+
+    if excluded == "a topic":
+        await exclude_hiv(town)
+    else:
+        town.exclude(**{"categories": ("genetics",)} if excluded == "genetics" else {"records": (original,)})
+
+    assert (await town.search(MEDICINE), await town.can_read(medicine)) == ([], False)
+
+
+@slow
+async def test_an_emergency_opens_the_medicines_beside_excluded_genetics_unless_the_exclusion_covers_emergencies(town):
+    await town.ingest(ccd(RAMIPRIL, GENETIC_PANEL))
+    town.exclude(categories=("genetics",))
+    await town.town.open_emergency()
+    medicine = await town.record_of(MEDICINE, "Ramipril")
+
+    town.chain.do("consent.exclude", Exclude(provision("deny", categories=("genetics",)), emergency=True), [PIA])
 
     assert (await town.search(MEDICINE), await town.can_read(medicine)) == ([], False)
 
