@@ -292,8 +292,11 @@ def _ask_keeper(
         hint = f"use the node of {keeper.member}"
         raise CareTraceError("node.bad_answer", detail, exit_code=Exit.UNVERIFIED, hint=hint) from None
     if response.all_shut:
-        shut = f"this also shuts these people out of records with other labels from {' and '.join(response.all_shut)}"
-        session.feedback.note(f"{shut}. Otherwise that hospital could tell which topic you hide")
+        hospitals = " and ".join(response.all_shut)
+        session.feedback.note(
+            f"these people are also excluded from records with other labels from {hospitals}. "
+            "Otherwise that hospital could tell which topic you hide"
+        )
     return response.provision, response.not_covered
 
 
