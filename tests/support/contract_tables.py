@@ -10,24 +10,12 @@ from typing import Any, get_args
 
 import msgspec
 
-from caretrace.protocol import (
-    access,
-    codec,
-    codes,
-    consent,
-    emergency,
-    members,
-    product,
-    record,
-    refusals,
-    study,
-    transaction,
-)
+from caretrace.protocol import codec, codes, consent, members, refusals, study, transaction
 from caretrace.protocol.block import Event
 from caretrace.protocol.transaction import seen_key
 from tests.support.refusal_facts import facts_of_refusals
 from tests.support.source_tree import ROOT
-from tests.support.state_tables import FORMS
+from tests.support.state_tables import FORMS, structs_in
 from tests.support.state_tables import TABLES as STATE_TABLES
 
 PAGES = [
@@ -49,18 +37,6 @@ NAMED = {
     }.items()
 }
 """The patterns that encoding.md names."""
-ARGUMENT_FORMS = (
-    consent.Provision,
-    consent.Period,
-    members.SignedVote,
-    emergency.SealedWords,
-    record.Kinds,
-    record.NewRecord,
-    study.StudyTerms,
-    study.ResearchRule,
-    *(product.Goods, product.Part, product.Run, product.SerialPosition),
-    *(access.PermittedRead, access.RefusedRead, access.Read),
-)
 
 
 def table(head: Iterable[str], rows: Iterable[Iterable[str]]) -> str:
@@ -126,9 +102,14 @@ def methods() -> str:
 
 
 def provisions() -> str:
+    """List every form that another table names and none defines."""
+    payloads = [method.arguments for method in transaction.METHODS.values()]
+    outer = (*payloads, *sorted(get_args(Event), key=tag_of))
+    named = [field.type for kind in outer for field in msgspec.structs.fields(kind)]
+    nested = structs_in([*named, *(each.form for each in STATE_TABLES)])
     return table(
         ("form", "fields, in order"),
-        ((kind.__name__, fields(kind)) for kind in ARGUMENT_FORMS),
+        ((kind.__name__, fields(kind)) for kind in nested if kind not in (*CHANGES, *FORMS)),
     )
 
 

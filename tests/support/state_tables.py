@@ -1,5 +1,6 @@
 """All tables of the state, and the forms of their entries, as the code declares them."""
 
+from collections.abc import Iterable
 from importlib import import_module
 from pkgutil import iter_modules
 from typing import Any
@@ -29,17 +30,23 @@ def declared() -> list[Table]:
     return sorted(tables.values(), key=lambda table: table.key.text)
 
 
-def structs(described: Any) -> list[type]:
-    """The structs that a value consists of, the outer ones first."""
-    match described:
-        case msgspec.inspect.StructType() if described.cls.__module__.startswith(FORM_MODULES):
-            return [described.cls, *(inner for field in described.fields for inner in structs(field.type))]
-        case msgspec.inspect.UnionType():
-            return [inner for each in described.types for inner in structs(each)]
-        case msgspec.inspect.VarTupleType():
-            return structs(described.item_type)
-    return []
+def structs_in(kinds: Iterable[Any]) -> list[type]:
+    """The structs that values of these types consist of, each once and the outer ones first."""
+    found: list[type] = []
+    pending = list(msgspec.inspect.multi_type_info(list(kinds)))
+    while pending:
+        match described := pending.pop(0):
+            case msgspec.inspect.StructType() if described.cls not in found:
+                found.append(described.cls)
+                pending[:0] = [field.type for field in described.fields]
+            case msgspec.inspect.UnionType():
+                pending[:0] = described.types
+            case msgspec.inspect.TupleType():
+                pending[:0] = described.item_types
+            case msgspec.inspect.VarTupleType():
+                pending.insert(0, described.item_type)
+    return found
 
 
 TABLES = declared()
-FORMS = list(dict.fromkeys(form for table in TABLES for form in structs(msgspec.inspect.type_info(table.form))))
+FORMS = [form for form in structs_in(table.form for table in TABLES) if form.__module__.startswith(FORM_MODULES)]

@@ -12,7 +12,7 @@ from caretrace.protocol.transaction import METHODS
 from cli.commands.receipt import STATE_KEYS
 from node.ledger.contracts.registry import RULES
 from node.ledger.contracts.rule import rule
-from tests.support.contract_tables import PAGES, with_tables
+from tests.support.contract_tables import MARKED, PAGES, with_tables
 from tests.support.refusal_facts import RULE_FILES, facts_of_refusals
 from tests.support.source_tree import python_files, syntax_of
 from tests.support.state_tables import TABLES
@@ -38,6 +38,15 @@ def test_the_specification_states_what_the_code_does() -> None:
     text = "".join(page.read_text(encoding="utf-8") for page in PAGES)
 
     assert with_tables(text) == text, "run: python -m tests.support.contract_tables"
+
+
+def test_every_form_that_a_table_names_has_a_row_of_its_own() -> None:
+    tables = "".join(found[0] for page in PAGES for found in MARKED.finditer(page.read_text(encoding="utf-8")))
+
+    named = set(re.findall(r"(?:\w: |list of | or )([A-Z][a-z]\w+)(?=[;,]| or | \|)", tables))
+
+    assert {"Provision", "Run", "Holder"} <= named
+    assert named - set(re.findall(r"(?m)^\| (\w+) \|", tables)) == set()
 
 
 def test_every_code_that_the_rules_refuse_with_has_words_and_is_specified() -> None:
