@@ -29,10 +29,14 @@ from caretrace.operations.record import (
     FORGET_RECORD,
     OneRecord,
 )
+from caretrace.protocol.codec import encode
 from caretrace.protocol.codes import RETENTION_BASES
 from caretrace.protocol.erasure_certificate import (
+    CERTIFICATE_BYTES_MAX,
+    CERTIFICATE_VERSION,
     HOLDERS,
     RECEIPTS_MAX,
+    ErasureCertificate,
     ErasureProven,
     Holder,
     build_erasure_certificate,
@@ -241,7 +245,7 @@ def _fetch_certificate(session: Session, record: bytes, shown: Erasure) -> bytes
     """Create the certificate for an erasure as a node has ``shown`` it, and verify it.
 
     Raises:
-        CareTraceError: nobody has asked for the erasure, or it has more receipts than one file can contain.
+        CareTraceError: nobody has asked for the erasure, or its receipts do not fit into one certificate.
         ReceiptError: a receipt of the node does not verify.
     """
     if shown.transaction is None:
@@ -251,12 +255,23 @@ def _fetch_certificate(session: Session, record: bytes, shown: Erasure) -> bytes
     readings = [each.transaction for each in shown.readers or ()]
     wanted = list(dict.fromkeys(str(each) for each in (shown.transaction, *answers, *readings) if each))
     if len(wanted) > RECEIPTS_MAX:
-        raise CareTraceError(
-            "certificate.too_large", f"a certificate can have at most {RECEIPTS_MAX} receipts, not {len(wanted)}"
-        )
+        raise _too_large_error(shown, f"{RECEIPTS_MAX} receipts, not {len(wanted)}")
     receipts = tuple(session.node.get_bytes(RECEIPT_FILE.path(tx_id=each)) for each in wanted)
     state, _ = fetch_state_receipt(session, HOLDERS.key(record))
+    size = len(encode(ErasureCertificate(CERTIFICATE_VERSION, record, state, receipts)))
+    if size > CERTIFICATE_BYTES_MAX:
+        raise _too_large_error(shown, f"{CERTIFICATE_BYTES_MAX} bytes, not {size}")
     return build_erasure_certificate(record, state, receipts, session.genesis, session.epochs)
+
+
+def _too_large_error(shown: Erasure, limit: str) -> CareTraceError:
+    """Name the proofs that replace a certificate. One with fewer receipts would verify, and hide readers."""
+    hint = (
+        f"prove the request and each holder's answer: caretrace receipt state holders {shown.record}; "
+        "the patient's export proves who had read it: caretrace patient export --out FOLDER"
+    )
+    detail = f"this record was read too often for a certificate, which can have at most {limit}"
+    return CareTraceError("certificate.too_large", detail, hint=hint)
 
 
 def erasure_certificate_fields(proven: ErasureProven) -> dict[str, Any]:
