@@ -2,7 +2,6 @@
 
 import gc
 import os
-import shlex
 import sys
 import time
 from contextlib import suppress
@@ -144,8 +143,10 @@ def check_membership(home: Home, config: Config, keys: KeyFile) -> None:
         stated = "that the organisation appointed last" if appointed else "in the genesis file or the member card"
         hint = "finish it: caretrace members rekey" if home.next_key_file.exists() else PROVE_APPOINTED
         if not appointed and _is_new(home, config, keys):
-            rekey = f"caretrace members rekey --of {shlex.quote(str(home.path))} --key {config.name}-organisation.key"
-            hint = f"have them appointed: {rekey} --node OTHER-HOME; or caretrace members recover apply"
+            hint = (
+                f"have them appointed: send {home.card_file} to another member for caretrace members rekey --card "
+                "(docs/operating/restore.md); or caretrace members recover apply"
+            )
         raise CareTraceError("member.keys_differ", f"the keys in {home.key_file} are not those {stated}", hint=hint)
 
 

@@ -237,6 +237,48 @@ def test_a_home_whose_node_is_stopped_is_named_and_another_node_carries_the_tran
     assert stated(network).node_key == load_key_file(home.key_file).public["node"]
 
 
+@pytest.fixture
+def card(network: Operated, home: Home, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
+    """The card of north's new home, which is ``new`` in the working folder."""
+    monkeypatch.chdir(network.folder)
+    network.ask("init", "--name", "north", "--home", "new", "--rejoin", "north.key", "--no-passphrase")
+    return dict(json.loads(Path("new/card.json").read_text()))
+
+
+DRAFT = ("members", "rekey", "--out", "keys.json", "--node", "south", "--card")
+SIGN = ("members", "sign", "keys.json", "--card", "new/card.json", "--yes", "--key")
+
+
+def test_another_member_drafts_and_sends_the_keys_of_a_card_but_cannot_sign_them(
+    network: Operated, card: dict[str, Any]
+) -> None:
+    network.ask(*DRAFT, "new/card.json", "--force")
+
+    assert network.refusal(*SIGN, "south.key", exit_code=1)["code"] == "officers.not_named"
+    network.ask(*SIGN, "north.key")
+    network.ask("members", "send", "keys.json", "--node", "south")
+
+    assert all(getattr(stated(network), f"{kind}_key").hex() == card[f"{kind}_key"] for kind in KINDS)
+
+
+def test_a_draft_with_anything_but_the_own_card_is_not_signed(network: Operated, card: dict[str, Any]) -> None:
+    for change in ({"name": "south"}, *({f"{kind}_key": Actor("other").key.hex()} for kind in KINDS)):
+        Path("other.json").write_text(json.dumps(card | change))
+        network.ask(*DRAFT, "other.json", "--force")
+
+        assert network.refusal(*SIGN, "north.key", exit_code=6)["code"] == "officers.file_invalid"
+        assert network.ask("members", "sign", "keys.json")["signed"] == []
+        Path("keys.json").unlink()
+
+
+@pytest.mark.usefixtures("card")
+def test_nothing_is_drafted_while_the_old_node_runs_or_with_options_that_a_card_would_ignore(network: Operated) -> None:
+    assert network.refusal(*DRAFT, "new/card.json", exit_code=4)["code"] == "node.runs_elsewhere"
+    assert "--only" in network.refusal(*DRAFT, "new/card.json", "--only", "node", exit_code=2)["message"]
+    assert "requires --out" in network.refusal("members", "rekey", "--card", "new/card.json", exit_code=2)["message"]
+    assert not Path("keys.json").exists()
+
+
 def test_lost_keys_are_replaced_all_together(network: Operated, home: Home) -> None:
     home.key_file.unlink()
     secret = network.folder / "secret"

@@ -160,7 +160,7 @@ def test_a_new_home_of_a_founder_is_told_that_its_keys_must_be_appointed_first(f
     error = refusal(tmp_path, "start", "--home", "new", "--genesis", genesis, exit_code=1)
 
     assert error["code"] == "member.keys_differ"
-    assert "caretrace members rekey --of new --key north-organisation.key --node" in error["hint"]
+    assert "send new/card.json to another member for caretrace members rekey --card" in error["hint"]
 
 
 @only_for_root

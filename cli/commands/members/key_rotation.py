@@ -10,7 +10,7 @@ import click
 import msgspec
 
 from caretrace.answers.members import Member
-from caretrace.client.errors import CareTraceError, Exit
+from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Hex, Json
 from caretrace.client.lookup import fetch_current_status, fetch_member
 from caretrace.client.receipts import Receipt
@@ -33,7 +33,15 @@ from cli.commands.members.transactions import (
     signing_officers_of,
     submit_member_transaction,
 )
-from cli.home import format_home_option, install_rotated_node_keys, load_genesis, run_as_home_owner, running_pid
+from cli.home import (
+    MemberCard,
+    format_home_option,
+    install_rotated_node_keys,
+    load_card,
+    load_genesis,
+    run_as_home_owner,
+    running_pid,
+)
 from cli.layout import format_fields
 from cli.lifecycle import format_restart_command
 from cli.options import FILE, FOLDER, INPUT, with_signing_session
@@ -76,6 +84,7 @@ class _Member(msgspec.Struct, array_like=True):
 )
 @click.option("--only", "kinds", multiple=True, type=click.Choice(_KINDS), help="Replace only this key.  [all three]")
 @click.option("--of", "folder_of", metavar="DIR", type=FOLDER, help="Home with the keys.  [that of --node]")
+@click.option("--card", metavar="FILE", type=INPUT, help="The card of another member's new home. Requires --out.")
 @key_option
 @out_option
 @organisation_passphrase_option
@@ -95,6 +104,7 @@ def rotate_node_keys(
     session: Session,
     kinds: tuple[str, ...],
     folder_of: Path | None,
+    card: Path | None,
     key_file: Path | None,
     out: Path | None,
     organisation_passphrase_file: Path | None,
@@ -106,8 +116,8 @@ def rotate_node_keys(
     """Rotate a node's keys, without a vote, at most once in 24 hours.
 
     The organisation's key appoints the new keys, and the old ones become invalid. The old encryption key is kept to
-    decrypt older data. If the command is interrupted, run it again. If the old keys are lost, submit through another
-    member's node: --node. If a thief's machine runs with them, add --force.
+    decrypt older data. If the command is interrupted, run it again. If a thief's machine runs with the old keys, add
+    --force. For another member that has lost its home, --card writes the transaction that it must sign.
 
     If several officers sign for your member, give --out. After `members sign` and `members send`, run this command
     again without --out: it puts the new keys in place.
@@ -116,6 +126,10 @@ def rotate_node_keys(
     member can send you the proof: caretrace receipt state member NAME and caretrace ledger export --epochs. Use both
     files with --appointed and --epochs.
     """
+    if card:
+        if out is None or any((kinds, folder_of, key_file, appointed, epochs)):
+            raise usage_error("--card requires --out FILE, and takes no --only, --of, --key, --appointed or --epochs")
+        return _draft_rotation(session, load_card(card), out, force=force)
     home = Home(folder_of) if folder_of else home_of_node(session)
     name = load_config(home, os.environ).name
     signer = MemberSigningOptions.from_options(key_file, out, organisation_passphrase_file)
@@ -124,9 +138,7 @@ def rotate_node_keys(
     if not is_interrupted and not proven:
         signer.require_enough(name, 1)
     is_at_work = proven and not is_interrupted  # The home has lost its record that these keys are appointed.
-    assert isinstance(session.passphrases, CliPassphraseSource), "a command can ask for a new passphrase"
-    own = CliPassphraseSource(node_passphrase_file) if node_passphrase_file else find_stored_passphrase(home)
-    own = own or session.passphrases
+    own = _node_passphrases(session, home, node_passphrase_file)
     fresh = load_key_file(home.key_file) if is_at_work else _fresh_keys(home, name, kinds or _KINDS, own)
     changed = None
     try:
@@ -145,6 +157,26 @@ def rotate_node_keys(
         return told
     install_rotated_node_keys(home, fresh)
     return _describe_new_keys(home, name, fresh, told)
+
+
+def rotation_to_card(card: MemberCard) -> ReplaceKeys:
+    """Return the payload that appoints the three node keys of a card."""
+    member = card.member()
+    return ReplaceKeys(member.node_key, member.service_key, member.encryption_key)
+
+
+def _draft_rotation(session: Session, card: MemberCard, out: Path, *, force: bool) -> CommandResult:
+    """Write the unsigned key rotation for a member whose new home no node accepts yet."""
+    member, signer = fetch_member(session, card.name), MemberSigningOptions(None, out)
+    risks = find_rekey_risks(fetch_current_status(session), card.name, is_home_running=False)
+    warn_or_refuse_on_risks(risks, force=force)
+    drafted = submit_member_transaction(session, signer, member, rotation_to_card(card), key_rotation_fields)
+    return drafted.followed_by(f"\nSend the file to {card.name}. It adds --card with its own card to that command.")
+
+
+def _node_passphrases(session: Session, home: Home, file: Path | None) -> CliPassphraseSource:
+    assert isinstance(session.passphrases, CliPassphraseSource), "a command can ask for a new passphrase"
+    return CliPassphraseSource(file) if file else find_stored_passphrase(home) or session.passphrases
 
 
 def _describe_new_keys(home: Home, name: str, fresh: KeyFile, told: CommandResult) -> CommandResult:

@@ -23,7 +23,7 @@ from caretrace.protocol.members import (
 from caretrace.protocol.transaction import transaction_id
 from cli.command import CliCommand, CommandGroup, CommandResult
 from cli.commands.members.governance import preflight_governance_vote, with_vote_tally
-from cli.commands.members.key_rotation import await_quorum_and_sync, key_rotation_fields
+from cli.commands.members.key_rotation import await_quorum_and_sync, key_rotation_fields, rotation_to_card
 from cli.commands.members.options import officer_appointment_parameters, parse_officers, vote_force_option
 from cli.commands.members.transactions import (
     MemberSigningOptions,
@@ -37,13 +37,17 @@ from cli.commands.members.transactions import (
     submit_member_transaction,
     submit_signed_transaction,
 )
+from cli.home import MemberCard, load_card
 from cli.layout import format_for_stderr
-from cli.options import FILE, passphrase_option, with_transaction_session
+from cli.options import FILE, INPUT, passphrase_option, with_transaction_session
 from cli.passphrases import CliPassphraseSource
 from cli.preflight import find_rekey_risks, warn_or_refuse_on_risks
 from cli.writing import await_commit_result, with_summary_sentence
 
-_FINISH_REKEY = "Now run caretrace members rekey again on the node's machine. It puts the new keys in place."
+_FINISH_REKEY = (
+    "Now run caretrace members rekey again on the node's machine. It puts the new keys in place. "
+    "If that node is not running, add --appointed: its --help says how."
+)
 
 
 @click.group(cls=CommandGroup)
@@ -99,11 +103,16 @@ def _officers_fields(committed: Receipt) -> dict[str, Any]:
 @click.command("sign", cls=CliCommand, example="caretrace members sign vote.json --key ann.key")
 @click.argument("path", metavar="FILE", type=FILE)
 @click.option("--key", "key_file", metavar="FILE", type=FILE, help="Your key. Without it, nothing is signed.")
+@click.option("--card", metavar="FILE", type=INPUT, help="Refuse unless it appoints exactly this card's node keys.")
 @click.option("--yes", is_flag=True, help="Do not ask; you have read what you sign.")
 @passphrase_option
-def sign_multisig_file(path: Path, key_file: Path | None, yes: bool, passphrases: CliPassphraseSource) -> CommandResult:
+def sign_multisig_file(
+    path: Path, key_file: Path | None, card: Path | None, yes: bool, passphrases: CliPassphraseSource
+) -> CommandResult:
     """Show the transaction in a file written by --out, and add your signature. This works offline."""
     file = load_multisig_file([path])
+    if card:
+        _require_rotation_to(load_card(card), file)
     if key_file is None:
         return describe_multisig_file(file, path)
     key = load_organisation_key(key_file)
@@ -117,6 +126,14 @@ def sign_multisig_file(path: Path, key_file: Path | None, yes: bool, passphrases
         detail = f"{key.name} is not one of the keys that sign {path}"
         raise CareTraceError("officers.not_named", detail, hint=f"see them: caretrace members sign {path}")
     return describe_multisig_file(file, path)
+
+
+def _require_rotation_to(card: MemberCard, file: MultisigFile) -> None:
+    """Attack: the member that drafts another's key rotation puts in keys of its own."""
+    if (file.call.body.payer, file.call.arguments) != (card.name, rotation_to_card(card)):
+        detail = f"this transaction does not give {card.name} the keys of its card; nothing was signed"
+        hint = "send the card again, and ask for a new file: caretrace members rekey --card CARD --out FILE"
+        raise CareTraceError("officers.file_invalid", detail, exit_code=Exit.UNVERIFIED, hint=hint)
 
 
 def _confirm_signing(file: MultisigFile) -> None:
