@@ -288,7 +288,8 @@ def _labels_of(objects: _Objects) -> tuple[str, ...]:
 
 def _label_codings(element: dict[str, Any]) -> Iterator[Any]:
     """Yield the labels that one object bears, wherever FHIR R4 and its guide for security labels (DS4P) put them."""
-    yield from values_at(element, "meta.security")
+    if "meta" in element:
+        yield from values_at(element, "meta.security")
     if element.get("resourceType") == "DocumentReference":
         for concept in values_at(element, "securityLabel"):
             is_concept = isinstance(concept, dict) and "coding" in concept
@@ -545,6 +546,11 @@ class _Categories(NamedTuple):
     names: tuple[str, ...]
     guess: str = ""
     is_default: bool = False
+
+
+def coded_categories(resource: dict[str, Any]) -> tuple[str, ...]:
+    """Return the categories that a resource has by its type and codes. Its text and attachments may add others."""
+    return _categories_of(resource).names
 
 
 def _categories_of(resource: dict[str, Any]) -> _Categories:

@@ -87,6 +87,12 @@ class EmbeddedContents:
     has_loose_files: bool = False
 
 
+class ParsedFile(bytes):
+    """A file whose ``documents`` are known. As the ``data`` of a Binary, it is not parsed again."""
+
+    documents: list[Json]
+
+
 def extract_embedded_contents(resource: Json) -> EmbeddedContents:
     """Extract everything embedded in a resource. Pass any other file as a Binary whose ``data`` are its bytes."""
     return _Reader(resource).read()
@@ -243,6 +249,8 @@ def _documents(content: bytes, text: str) -> list[Json]:
     Raises:
         ValueError: it is not in a format that has some, or is damaged.
     """
+    if isinstance(content, ParsedFile):
+        return content.documents
     if _HL7.match(text):
         # Imported late: few records need the library.
         from node.formats.hl7v2.parser import hl7_to_resources

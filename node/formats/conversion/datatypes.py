@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterable
 from datetime import UTC, datetime
 from decimal import Decimal
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 from node.formats.conversion.facts import Json, UnconvertibleError
@@ -67,6 +68,7 @@ class Hl7Time(NamedTuple):
         return self.clock and f"At {self.clock}; the sender gave no time zone."
 
 
+@lru_cache(maxsize=64)  # The entries of an original share a few times.
 def parse_time(text: str, zone: str = "") -> Hl7Time:
     """Parse ``20240502101500+0200`` or its beginning. ``zone`` applies if it has none. An invalid time is empty."""
     if not (found := _TIME.fullmatch(text.strip())):

@@ -1,25 +1,87 @@
 """Converts an original of either format, and gives each fact its lasting id."""
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 from itertools import accumulate
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from node.formats.analysis.contents import starts_like_hl7v2
+from node.formats.analysis.classification import coded_categories
+from node.formats.analysis.contents import ParsedFile, starts_like_hl7v2
 from node.formats.conversion.cda import convert_cda
 from node.formats.conversion.facts import ANY_TYPE, ClinicalFact, ClinicalFactStatus, Conversion, ConversionGap, Json
 from node.formats.fhir.elements import values_at
-from node.formats.fhir.file_formats import CDA_ID, is_markup, may_be_json, read_file_as_resource
+from node.formats.fhir.file_formats import (
+    CDA_ID,
+    cda_to_composition,
+    is_classifiable,
+    is_markup,
+    may_be_json,
+    read_file_as_resource,
+)
 from node.formats.text_extraction import decode_text, from_base64
 from node.formats.xml_tree import local_name, parse_xml
+
+if TYPE_CHECKING:
+    from node.formats.hl7v2.parser import Hl7Message
 
 FACTS_MAX = 10_000
 CONVERTED_BYTES_MAX = 128 << 20
 """Attack: each of thousands of results repeats a huge field of its order."""
+PARSED_BYTES_MAX = 1 << 20
+"""A ``ParsedOriginal`` waits in memory, so neither its content nor its facts are larger."""
+WRAPPING_CATEGORIES = ("document", "note")
+"""Categories that say nothing about a topic, so an original does not take them over from its facts."""
 
 encode_resource = msgspec.json.Encoder(decimal_format="number").encode
+
+
+class ParsedOriginal(NamedTuple):
+    """A content, with what ``read_file_as_resource`` and ``convert_cda_or_hl7v2`` return for it."""
+
+    content: bytes
+    resource: Json
+    conversions: list[Conversion]
+
+
+def parse_original(content: bytes) -> ParsedOriginal | None:
+    """Parse a usual CDA document or HL7 v2 file once for all steps. None: each step must read this content itself."""
+    if len(content) > PARSED_BYTES_MAX or may_be_json(content[:64]) or not is_classifiable(content):
+        return None
+    try:
+        if parsed := _parse_hl7v2(content) if starts_like_hl7v2(content) else _parse_cda(content):
+            _require_limits(parsed.conversions, PARSED_BYTES_MAX)
+    except Exception:  # noqa: BLE001 - no fault of a mapper may refuse an original; its conversion reports the fault
+        return None
+    return parsed
+
+
+def _parse_cda(content: bytes) -> ParsedOriginal | None:
+    if not (is_markup(content) and b"ClinicalDocument" in content):
+        return None
+    # The Composition comes first: the mapper removes struck-out text, which counts for labels.
+    composition = cda_to_composition(root := parse_xml(content))
+    return ParsedOriginal(content, composition, [convert_cda(root)]) if composition else None
+
+
+def _parse_hl7v2(content: bytes) -> ParsedOriginal:
+    # Imported late: few nodes need the library.
+    from node.formats.hl7v2.parser import Hl7Message, decode_hl7, split_messages
+
+    data, text = content, decode_hl7(content)
+    messages = [*map(Hl7Message, split_messages(text))]
+    if text == decode_text(content).lstrip():  # Classification ignores the character set in MSH-18.
+        data = ParsedFile(content)
+        data.documents = [each.resource() for each in messages]
+    return ParsedOriginal(content, {"resourceType": "Binary", "data": data}, _convert_messages(messages))
+
+
+def categories_of_facts(conversions: Iterable[Conversion]) -> set[str]:
+    """Return the categories that an original takes over from its facts' codes. ``genetics`` is passed on as a label."""
+    resources = (fact.resource for each in conversions for fact in each.facts if fact.has_content)
+    return {name for each in resources for name in coded_categories(each)} - {*WRAPPING_CATEGORIES, "genetics"}
 
 
 def is_cda_or_hl7v2(resource: Json) -> bool:
@@ -51,7 +113,7 @@ def convert_cda_or_hl7v2(content: bytes) -> list[Conversion]:
     """Return the conversion of a document, or of each message of a file. What cannot be read is a gap."""
     try:
         found = _convert(content)
-        _require_limits([fact for each in found for fact in each.facts])
+        _require_limits(found, CONVERTED_BYTES_MAX)
     except ValueError as error:
         why = f"it cannot be converted: {error}"
     except (ArithmeticError, LookupError, TypeError) as error:  # One document must not stop all conversions.
@@ -69,20 +131,25 @@ def _convert(content: bytes) -> list[Conversion]:
             raise ValueError("it is no CDA document")
         return [convert_cda(root)]
     # Imported late: few nodes need the library.
-    from node.formats.conversion.hl7_messages import convert_hl7_message
     from node.formats.hl7v2.parser import Hl7Message, decode_hl7, split_messages, translate_parser_errors
 
     with translate_parser_errors():
-        messages = [*map(Hl7Message, split_messages(decode_hl7(content)))]
-        if len({each.first("PID", 3) for each in messages}) > 1:
-            raise ValueError("its messages are about several patients")
-        return [*map(convert_hl7_message, messages)]
+        return _convert_messages([*map(Hl7Message, split_messages(decode_hl7(content)))])
 
 
-def _require_limits(facts: list[ClinicalFact]) -> None:
+def _convert_messages(messages: list["Hl7Message"]) -> list[Conversion]:
+    from node.formats.conversion.hl7_messages import convert_hl7_message
+
+    if len({each.first("PID", 3) for each in messages}) > 1:
+        raise ValueError("its messages are about several patients")
+    return [*map(convert_hl7_message, messages)]
+
+
+def _require_limits(conversions: list[Conversion], bytes_max: int) -> None:
+    facts = [fact for each in conversions for fact in each.facts]
     sizes = accumulate(len(encode_resource((each.key, each.resource))) for each in facts)
-    if len(facts) > FACTS_MAX or any(each > CONVERTED_BYTES_MAX for each in sizes):
-        raise ValueError(f"it has more than {FACTS_MAX} facts, or {CONVERTED_BYTES_MAX >> 20} MiB of them")
+    if len(facts) > FACTS_MAX or any(each > bytes_max for each in sizes):
+        raise ValueError(f"it has more than {FACTS_MAX} facts, or {bytes_max >> 20} MiB of them")
 
 
 def assign_fact_ids(conversion: Conversion, scope: str) -> Iterator[tuple[ClinicalFact, str]]:

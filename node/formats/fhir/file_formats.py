@@ -167,6 +167,11 @@ def xml_to_resource(content: bytes) -> dict[str, Any] | None:
         return None
     if root.tag.startswith(_FHIR):
         return _with_rendered_text(root)
+    return cda_to_composition(root)
+
+
+def cda_to_composition(root: Element) -> dict[str, Any] | None:
+    """Return a parsed CDA document as a Composition; None if it is other XML. Its elements lose their namespaces."""
     return _composition(root) if root.tag == f"{CDA_NAMESPACE}ClinicalDocument" else None
 
 

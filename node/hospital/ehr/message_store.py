@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from node.config import EhrSettings
 from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
 from node.formats.conversion.facts import ANY_TYPE
-from node.formats.conversion.originals import convert_cda_or_hl7v2
+from node.formats.conversion.originals import ParsedOriginal, convert_cda_or_hl7v2, parse_original
 from node.formats.fhir.elements import FhirError
 from node.formats.hl7v2.digest import message_content_digest
 from node.hospital.ehr.gap_messages import ChartSyncCoverage, CoverageGap, SyncCoverageQuery
@@ -79,14 +79,17 @@ class Hl7MessageStore:
             Hl7MessageError, VaultError: it must be stored, and is not.
         """
         is_wanted = kind in map(str.upper, self._settings.mllp_store)
-        if (self._settings.fhir and not is_wanted) or not (types := await in_thread(_clinical_types, message)):
+        if self._settings.fhir and not is_wanted:
+            return
+        types, original = await in_thread(_read_clinical_content, message)
+        if not types:
             return
         mrns, name = (
             {each for some, _ in patients for each in some},
             f"urn:caretrace:message:{message_content_digest(message)}",
         )
         try:
-            outcome = await (self._store(message, name, kind, patients) if is_wanted else self._discard(kind))
+            outcome = await (self._store(message, original, name, kind, patients) if is_wanted else self._discard(kind))
         except Hl7MessageError:
             await self._note_missing(mrns, name, types)
             raise
@@ -100,7 +103,9 @@ class Hl7MessageStore:
             progress.replace_problems([problem.entry], [problem])
         return "discarded"
 
-    async def _store(self, message: bytes, name: str, kind: str, patients: Sequence[_Patient]) -> str:
+    async def _store(
+        self, message: bytes, original: ParsedOriginal | None, name: str, kind: str, patients: Sequence[_Patient]
+    ) -> str:
         if len({mrns[0] for mrns, _ in patients}) != 1:
             raise Hl7MessageError("source.message_invalid", "a message with clinical content must have one patient")
         mrns, report = patients[0]
@@ -116,7 +121,7 @@ class Hl7MessageStore:
             raise Hl7MessageError("patient.unconfirmed", detail)
         if bool(obstacle) or await in_thread(self._is_erased, chart, name):
             return "withheld"
-        outcome = await self._ingest_message(message, name, chart, mrns)
+        outcome = await self._ingest_message(message, original, name, chart, mrns)
         async with self._progress.change(HOSPITAL) as progress:
             progress.replace_problems([f"Messages/{kind}"], ())
         return outcome
@@ -149,7 +154,9 @@ class Hl7MessageStore:
         chart = IngestRecordLookup(self._components.fact_store, patient)
         return any(map(self._components.fact_store.is_erased, chart.ids(chart.named(name))[-1:]))
 
-    async def _ingest_message(self, message: bytes, name: str, chart: bytes, mrns: Sequence[str]) -> str:
+    async def _ingest_message(
+        self, message: bytes, original: ParsedOriginal | None, name: str, chart: bytes, mrns: Sequence[str]
+    ) -> str:
         about = RecordMetadata(patient=chart, categories=())
         delivery = IngestItem(
             content=message,
@@ -159,6 +166,7 @@ class Hl7MessageStore:
             source=name,
             unless_named=True,
             is_unclassified=True,
+            original=original,
         )
         try:
             (made,) = await self._ingest.ingest(
@@ -228,8 +236,10 @@ class Hl7MessageStore:
                 await in_thread(note, mrn)
 
 
-def _clinical_types(message: bytes) -> list[str]:
-    """Return the FHIR types of what a message says about the patient's health. A mere order says nothing yet."""
-    conversions = convert_cda_or_hl7v2(message) if _CLINICAL.search(message) else []
+def _read_clinical_content(message: bytes) -> tuple[list[str], ParsedOriginal | None]:
+    """Return the FHIR types of a message's clinical content, and the parsed message. A mere order says nothing yet."""
+    if not _CLINICAL.search(message):
+        return [], None
+    conversions = original.conversions if (original := parse_original(message)) else convert_cda_or_hl7v2(message)
     types = {fact.type for each in conversions for fact in each.facts}
-    return sorted(types.union(gap.type for each in conversions for gap in each.gaps) - _ORDERS)
+    return sorted(types.union(gap.type for each in conversions for gap in each.gaps) - _ORDERS), original

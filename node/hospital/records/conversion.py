@@ -13,6 +13,7 @@ from caretrace.protocol.record import REGISTERED_MAX, AmendRecord, AmendRecordOf
 from caretrace.protocol.transaction import calls_of, registered_records
 from node.formats.analysis.identity_keys import RESULTS
 from node.formats.conversion.facts import ConversionGap
+from node.formats.conversion.originals import WRAPPING_CATEGORIES
 from node.formats.fhir.elements import FhirError
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import await_acceptance_or_refusal
@@ -51,8 +52,6 @@ log = logging.getLogger("caretrace.custody")
 UNREADABLE = (BlobError, SealError, BlobDamagedError, BlobNotFoundError, FhirError)
 CONVERSIONS_AT_ONCE = 4
 _ADDED_ELEMENTS = ("id", "meta", "subject", "patient", "result")
-_WRAPPINGS = ("document", "note")
-"""Categories that say nothing about a topic, so an original does not take them over."""
 
 
 class RecordConverter:
@@ -75,6 +74,7 @@ class RecordConverter:
             return None
         waiting = [first := load_versions(state, version)[0]]
         async with self._components.patient_locks.wait(entry.patient):
+            self._components.held.just_parsed.pop(version)
             row, newest = await self._find(first), load_versions(state, first)[-1]
             if (
                 row
@@ -84,28 +84,36 @@ class RecordConverter:
             ):
                 return row
             for each in waiting:
-                waiting += await self._convert_one(entry.patient, each, ConversionCache()) - {*waiting}
+                cache = ConversionCache()
+                waiting += await self._convert_one(entry.patient, each, cache) - {*waiting}
             # Only now, so that an interruption leaves none of the others behind.
-            for each in reversed(waiting):
+            for each in reversed(waiting[1:]):
                 await in_thread(self._mark_done, each)
-            return await self._find(first)
+            return await in_thread(self._mark_done, first)
 
     async def _find(self, first: bytes) -> SourceConversionState | None:
         return await in_thread(read_row_unless_damaged, self._table.find_original, first)
 
-    def _mark_done(self, first: bytes) -> None:
+    def _mark_done(self, first: bytes) -> SourceConversionState | None:
         if row := self._table.find_original(first):
             row.is_done = True
             self._table.store_original(first, row)
+        return row
+
+    def _plan(
+        self, patient: bytes, first: bytes, cache: ConversionCache
+    ) -> tuple[IngestRecordLookup, ConversionPlan | None]:
+        chart = IngestRecordLookup(self._components.fact_store, patient)
+        if plan := ConversionPlanner(self._components, chart, first, cache).plan():
+            plan.deliveries = [*map(self._classify_fact, plan.deliveries)]
+        return chart, plan
 
     async def _convert_one(self, patient: bytes, first: bytes, cache: ConversionCache) -> set[bytes]:
         """Return the other originals that must be converted again."""
         components = self._components
-        chart = await in_thread(IngestRecordLookup, components.fact_store, patient)
-        plan = await in_thread(lambda: ConversionPlanner(components, chart, first, cache).plan())
+        chart, plan = await in_thread(self._plan, patient, first, cache)
         if plan is None:
             return set()
-        plan.deliveries = await in_thread(lambda: [*map(self._classify_fact, plan.deliveries)])
         made = list[tuple[str, UploadedRecord | None]]()
         for start in range(0, len(plan.deliveries), REGISTERED_MAX):
             made += await self._deliver(plan, plan.deliveries[start : start + REGISTERED_MAX])
@@ -121,7 +129,8 @@ class RecordConverter:
                     raise IngestError(IngestErrorKind.TIMED_OUT, *refusal)
                 plan.converted.gaps.append(ConversionGap(kind, f"the ledger has refused a record ({refusal[0]})"))
                 plan.records.clear()
-        chart = await in_thread(IngestRecordLookup, components.fact_store, patient)
+        if not all(map(plan.records.get, plan.stated)):
+            chart = await in_thread(IngestRecordLookup, components.fact_store, patient)
         missing = await in_thread(self._store_records, chart, first, plan)
         await components.part_links.link(patient, {first: plan.converted.records.values()})
         if missing and await self._executor.register_again(chart, IdKind.RECORD.id(first), missing):
@@ -186,7 +195,7 @@ class RecordConverter:
         original = IdKind.RECORD.id(first)
         labels = {label for each in plan.deliveries for label in each.about.guessed} - chart.topics(original).all
         categories = {name for each in plan.deliveries for name in each.about.categories} - {*known.categories}
-        labels, categories = (each - {*chart.denied(original), *_WRAPPINGS} for each in (labels, categories))
+        labels, categories = (each - {*chart.denied(original), *WRAPPING_CATEGORIES} for each in (labels, categories))
         about = RecordMetadata(patient=chart.patient, categories=tuple(sorted(categories)))
         return with_labels(about, labels) if labels or categories else None
 

@@ -31,6 +31,7 @@ from caretrace.protocol.record import (
 )
 from caretrace.protocol.transaction import Transaction, calls_of, decode_transaction
 from node.formats.analysis.search_fields import SearchFields
+from node.formats.conversion.originals import ParsedOriginal
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import Custodian
 from node.hospital.member.patient_worker import PersistentPatientWorker
@@ -88,6 +89,7 @@ log = logging.getLogger("caretrace.custody")
 ALL_READ = b"all records have their facts"
 """Marks that the facts of all records were read. Remove it when a lost record returns: it may lack facts."""
 JUST_FILED_MAX = 16_384
+JUST_PARSED_MAX = 16
 
 
 def transactions_at(ledger: Ledger, height: int) -> list[Transaction]:
@@ -100,6 +102,7 @@ class HeldRecords:
 
     Attributes:
         just_ingested: the facts of new records, until ``search_index`` takes them. That saves decrypting these records.
+        just_parsed: new originals by their versions, until ``conversion`` takes them. That saves parsing them again.
     """
 
     def __init__(self, custodian: Custodian, ledger: Ledger, vault: Vault, data_keys: DataKeyStore) -> None:
@@ -110,6 +113,7 @@ class HeldRecords:
         self.data_keys = data_keys
         self.derivations = DerivationTable(data_keys)
         self.just_ingested = BoundedCache[bytes, SearchFields](JUST_FILED_MAX)
+        self.just_parsed = BoundedCache[bytes, ParsedOriginal](JUST_PARSED_MAX)
 
     def after(self, record: bytes | None) -> Iterator[bytes]:
         """Yield all records that this member holds according to the ledger, beginning after ``record``.

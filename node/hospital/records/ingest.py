@@ -26,7 +26,7 @@ from node.formats.analysis.identity_keys import (
     deduplication_keys_of,
     deduplication_keys_of_content,
 )
-from node.formats.conversion.originals import is_convertible
+from node.formats.conversion.originals import is_convertible, parse_original
 from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.file_formats import (
     BEGINNING_BYTES,
@@ -58,6 +58,7 @@ from node.hospital.records.ingest_planner import (
     InheritedFromDuplicates,
     inherit_from_duplicates,
     plan_label_propagation,
+    with_categories_of_facts,
     with_labels,
 )
 from node.hospital.records.ingest_request import (
@@ -362,6 +363,7 @@ class IngestService:
         inherited = await self._twins(delivery, len(delivery.content))
         metadata, guesses = await self._filed(delivery, inherited)
         delivery, metadata = await in_thread(self._filling, delivery, metadata, inherited, len(delivery.content))
+        metadata = metadata if metadata.amends else with_categories_of_facts(metadata, delivery.original)
         remember = partial(self._remember, delivery, inherited)
         made = await self._components.uploads.upload(as_chunks(delivery.content), metadata, remember=remember)
         return await self._added(made, metadata, guesses)
@@ -418,6 +420,8 @@ class IngestService:
         first = known.first_of(metadata.amends or record)
         facts = changed(delivery.facts, arrival="amended") if metadata.amends else delivery.facts
         await in_thread(known.keep_content, record, metadata.patient, first, facts, delivery.resource)
+        if delivery.original:
+            self._components.held.just_parsed.put(record, delivery.original)
         if inherited.excluded:
             await self._components.part_links.link(
                 metadata.patient, {IdKind.RECORD.parse(each): [record] for each in inherited.excluded}
@@ -546,7 +550,8 @@ async def _with_documents(entries: Sequence[IngestEntry]) -> list[tuple[IngestIt
 
 def _parsed(entry: IngestEntry) -> IngestItem:
     delivery = entry.delivery
-    resource = read_file_as_resource(delivery.content)
+    original = (delivery.original or parse_original(delivery.content)) if entry.converts else None
+    resource = original.resource if original else read_file_as_resource(delivery.content)
     facts = deduplication_keys_of_content(delivery.content, resource, entry.system, entry.url)
     metadata = delivery.about
     if entry.converts and is_convertible(delivery.content, resource):
@@ -556,7 +561,7 @@ def _parsed(entry: IngestEntry) -> IngestItem:
             role=ConversionRoleFlags.ORIGINAL
             | (ConversionRoleFlags.LABELLED if is_labelled else ConversionRoleFlags.NONE),
         )
-    return changed(delivery, resource=resource, facts=_with_source(facts, delivery), about=metadata)
+    return changed(delivery, resource=resource, facts=_with_source(facts, delivery), about=metadata, original=original)
 
 
 def _with_source(facts: DeduplicationKeys, delivery: IngestItem) -> DeduplicationKeys:

@@ -136,6 +136,8 @@ class IngestExecutor:
         is_whole = step.delivery.content.startswith(b"{") or ConversionRoleFlags.ORIGINAL in step.metadata.role
         if resource and is_whole and resource["resourceType"] in (*ALL_KINDS, "Composition"):
             self._components.held.just_ingested.put(version, search_fields_of(resource, ()))
+        if step.delivery.original:
+            self._components.held.just_parsed.put(version, step.delivery.original)
 
     def version_number(self, first: str, version: bytes) -> int:
         """Return the position of a version, from 1. A pending version is the next one."""

@@ -23,6 +23,7 @@ from node.formats.analysis.identity_keys import (
     resolve_references,
 )
 from node.formats.analysis.sensitive_topics import GENETICS
+from node.formats.conversion.originals import ParsedOriginal, categories_of_facts
 from node.hospital.records.chart_view import PLANNED, IngestRecordLookup
 from node.hospital.records.classification import (
     RecordLabels,
@@ -118,6 +119,7 @@ class IngestItem(msgspec.Struct, frozen=True, kw_only=True):
     ``resource`` is None if the content is not one. ``pairing`` is None unless the sender has had its file paired.
     ``warnings`` are what the sender must be told beside the guesses. If it ``is_unclassified``, the sender has left
     the classification to the node, which puts it into ``about`` and ``classification`` before it plans.
+    ``original`` is set if the content was converted when it was parsed.
     """
 
     content: bytes
@@ -134,6 +136,7 @@ class IngestItem(msgspec.Struct, frozen=True, kw_only=True):
     warnings: tuple[str, ...] = ()
     is_unclassified: bool = False
     classification: Classification | None = None
+    original: ParsedOriginal | None = None
 
 
 @dataclass(slots=True, kw_only=True)
@@ -538,6 +541,8 @@ class IngestPlanner:
                     resource, metadata, self._now_ms, version_in_force(self._fact_store.ledger.state)
                 )
             metadata, step.guesses = replace(metadata, withdraws=decision.verdict == "withdrawn"), found.guesses
+        if decision.verdict in ADDING:
+            metadata = with_categories_of_facts(metadata, step.delivery.original)
         if decision.verdict == "different" and decision.record:
             metadata = replace(metadata, repeats=self._chart_records.ids(decision.record)[-1])
         metadata = replace(metadata, resource_id=stable_resource_id(step.delivery.facts))
@@ -593,6 +598,12 @@ def _names_of(delivery: IngestItem) -> Iterator[str]:
     """Yield the names by which other entries of its request may refer to a delivery."""
     facts = delivery.facts
     return filter(None, (delivery.name, facts.address.name, *(name for name in facts.names if "?" not in name)))
+
+
+def with_categories_of_facts(metadata: RecordMetadata, original: ParsedOriginal | None) -> RecordMetadata:
+    """Give a new original the categories of its facts. Otherwise its conversion would have to amend it."""
+    missing = categories_of_facts(original.conversions) - {*metadata.categories} if original else ()
+    return replace(metadata, categories=sort_strictest_first((*metadata.categories, *missing))) if missing else metadata
 
 
 def with_labels(metadata: RecordMetadata, topics: Iterable[str]) -> RecordMetadata:
