@@ -2,5 +2,5 @@
 
 ``originals`` chooses the mapper, and ``facts`` has what mappers return. ``cda`` maps entries with ``cda_values``,
 ``cda_dosage`` and ``cda_narrative``. ``hl7_messages`` and ``hl7_results`` map segments with ``hl7_values``.
-``datatypes`` and ``placeholders`` serve both formats.
+``datatypes`` and ``placeholders`` serve both formats. ``genetics`` separates genetic entries from the others.
 """

@@ -32,6 +32,14 @@ class ClinicalFactStatus(IntEnum):
     WRONG_PATIENT = 6
 
 
+class OrderEvent(NamedTuple):
+    """The numbers of an order, and its new status. A prescription has none here. Stored: only append fields."""
+
+    placer: str
+    filler: str
+    status: str = ""
+
+
 @dataclass(slots=True, eq=False)
 class ClinicalFact:
     """One statement of an original.
@@ -41,6 +49,7 @@ class ClinicalFact:
         key: what identifies it among the sender's facts of this type; empty if the sender does not identify it.
         issued_s: the sender's time, if it is more exact than the original's.
         results: the facts that a report refers to.
+        order: the numbers of a prescription in HL7 v2.
     """
 
     resource: Json
@@ -48,6 +57,7 @@ class ClinicalFact:
     stage: ClinicalFactStatus = ClinicalFactStatus.STATED
     issued_s: int = 0
     results: tuple["ClinicalFact", ...] = ()
+    order: OrderEvent | None = None
 
     @property
     def type(self) -> str:
@@ -67,6 +77,10 @@ class ConversionGap(NamedTuple):
     why: str
 
 
+UNKNOWN_ORDER = ConversionGap("MedicationRequest", "a message changes the status of an order that is not known")
+"""The gap of a status change, until its prescription is found."""
+
+
 class UnconvertibleError(Exception):
     """An entry cannot be converted without a guess."""
 
@@ -81,6 +95,7 @@ class Conversion:
     sent_s: int = 0
     facts: list[ClinicalFact] = field(default_factory=list)
     gaps: list[ConversionGap] = field(default_factory=list)
+    status_changes: list[OrderEvent] = field(default_factory=list)
 
     def add_gap(self, why: str, *types: str) -> None:
         """Note that the original may have further facts of these types."""

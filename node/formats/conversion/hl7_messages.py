@@ -16,10 +16,12 @@ from node.formats.conversion.datatypes import (
 )
 from node.formats.conversion.facts import (
     ANY_TYPE,
+    UNKNOWN_ORDER,
     ClinicalFact,
     ClinicalFactStatus,
     Conversion,
     Json,
+    OrderEvent,
     UnconvertibleError,
 )
 from node.formats.conversion.hl7_results import build_attachments, map_results
@@ -35,7 +37,8 @@ _ORDER_CONTROLS = {
     **dict.fromkeys(("CA", "OC", "CR"), "cancelled"),
     **dict.fromkeys(("HD", "OH", "HR"), "on-hold"),
 }
-_ACTIVE_CONTROLS = ("NW", "OK", "XO", "XX", "XR", "RL", "OE", "OR", "RO")
+_RELEASES = ("RL", "OE", "OR")
+_ACTIVE_CONTROLS = ("NW", "OK", "XO", "XX", "XR", "RO", *_RELEASES)
 _ORDER_STATUSES = {
     "CM": "completed",
     "DC": "stopped",
@@ -216,6 +219,10 @@ def _map_vaccination(given: Hl7Segment, route: Hl7Segment, control: Hl7Segment) 
 def _map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> None:
     for order in group_segments(segments, "ORC"):
         control, (ordered, *groups) = find_segment(order, "ORC"), group_segments(order, "RXE")
+        if not any(each[0].text(2) for each in groups) and (change := _read_status_change(control)):
+            found.status_changes.append(change)
+            found.gaps.append(UNKNOWN_ORDER)
+            continue
         if control.name and not groups:
             found.add_gap("an order has no RXE segment", "MedicationRequest")
         for group in groups:
@@ -223,6 +230,15 @@ def _map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> Non
                 group.extend(each for each in ordered if each.name == "TQ1")
             with found.gap_on_failure("MedicationRequest"):
                 found.facts.append(_map_prescription(group, control))
+
+
+def _read_status_change(control: Hl7Segment) -> OrderEvent | None:
+    """Return what an ORC says by itself. A new or changed order needs its RXE."""
+    code, stated = control.code(1), _ORDER_STATUSES.get(control.code(5), "")
+    if stated in ("", "active") and code != "SC":
+        stated = "active" if code in _RELEASES else ""
+    status = _ORDER_CONTROLS.get(code, stated)
+    return OrderEvent(control.value(2), control.value(3), status) if status else None
 
 
 def _map_prescription(group: Sequence[Hl7Segment], control: Hl7Segment) -> ClinicalFact:
@@ -246,7 +262,9 @@ def _map_prescription(group: Sequence[Hl7Segment], control: Hl7Segment) -> Clini
         "note": build_notes((*parts, *comments)),
     }
     # The placer's number comes first here: a new order has no filler's number yet, but its discontinuation has.
-    return _fact(resource, (control.value(2) or control.value(3), concept_key(drug)))
+    fact = _fact(resource, (control.value(2) or control.value(3), concept_key(drug)))
+    fact.order = OrderEvent(control.value(2), control.value(3))
+    return fact
 
 
 def _read_dosage(group: Sequence[Hl7Segment], control: Hl7Segment) -> Json:
@@ -351,6 +369,8 @@ def _map_document(segments: Sequence[Hl7Segment], found: Conversion) -> None:
             found.facts.append(fact)
             if event == "T10" and parent not in ("", own):
                 found.facts.append(_fact(bare, (parent,), is_deleted=True))
+        elif header.code(19) == "OB":
+            found.facts.append(_fact(bare, (own,), is_deleted=True))
 
 
 _SEGMENT_MAPPERS: dict[str, tuple[str, Callable[[Hl7Segment, str], ClinicalFact]]] = {

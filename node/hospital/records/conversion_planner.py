@@ -21,13 +21,26 @@ from node.formats.analysis.identity_keys import (
     new_content_hasher,
 )
 from node.formats.analysis.sensitive_topics import GENETICS
-from node.formats.conversion.facts import ClinicalFact, ClinicalFactStatus, Conversion, ConversionGap
+from node.formats.conversion.facts import (
+    UNKNOWN_ORDER,
+    ClinicalFact,
+    ClinicalFactStatus,
+    Conversion,
+    ConversionGap,
+    OrderEvent,
+)
+from node.formats.conversion.genetics import find_facts_beside_genetics
 from node.formats.conversion.originals import assign_fact_ids, convert_cda_or_hl7v2, encode_resource, is_convertible
 from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, parse_resource, read_file_as_resource
 from node.hospital.records.chart_view import IngestRecordLookup
 from node.hospital.records.classification import classify_with_metadata
-from node.hospital.records.derivation_rules import FactResolution, SourceFactStatement, resolve_fact_statements
+from node.hospital.records.derivation_rules import (
+    FactResolution,
+    SourceFactStatement,
+    end_preliminary_report,
+    resolve_fact_statements,
+)
 from node.hospital.records.derivation_table import (
     ClinicalFactHistory,
     ConversionRoleFlags,
@@ -36,6 +49,15 @@ from node.hospital.records.derivation_table import (
 )
 from node.hospital.records.ingest_planner import IngestItem
 from node.hospital.records.ingest_request import EHR_SYSTEM, IMPORT, IngestComponents
+from node.hospital.records.order_status import (
+    ENDED_STATUSES,
+    ORDER_HISTORY,
+    apply_status_changes,
+    decode_order_event,
+    digest_order_numbers,
+    encode_order_event,
+    find_counterparts,
+)
 from node.hospital.records.record_identity import DERIVED_SYSTEM, DeliveryOptions, Pairing
 from node.hospital.records.uploads import RecordMetadata
 from node.hospital.vault.errors import DataKeyDamagedError
@@ -48,6 +70,8 @@ log = logging.getLogger("caretrace.custody")
 T = TypeVar("T")
 Row = TypeVar("Row")
 _WITH_PATIENT = ("AllergyIntolerance", "Immunization")
+_OTHER_TIME = "a correction fits an earlier result of its order, but not that result's time; both are shown"
+_OTHER_PRODUCT = "an order names another product than before; both are shown, and one may have ended"
 
 
 @dataclass(slots=True, kw_only=True)
@@ -91,6 +115,10 @@ def read_row_unless_damaged(find: Callable[[T], Row | None], name: T) -> Row | N
         return None
 
 
+def _digest_sender(conversion: Conversion, scope: str) -> str:
+    return new_content_hasher(f"{scope} {conversion.sender}".encode()).hexdigest()[:16]
+
+
 def _add_statement(history: ClinicalFactHistory, statement: SourceFactStatement) -> None:
     """Append a statement. If it was retired, it returns to its place."""
     retired = replace(statement, is_current=False)
@@ -117,7 +145,11 @@ class ConversionPlanner:
         )
         self._cache = cache
         self._rows = {first: self._plan.converted}
-        self._labels = chart.topics(IdKind.RECORD.id(first)).all - NOT_STRICT - {GENETICS}
+        topics = chart.topics(IdKind.RECORD.id(first)).all
+        self._labels, self._is_genetic = topics - NOT_STRICT - {GENETICS}, GENETICS in topics
+        self._earlier_gaps = {each.why for each in self._plan.converted.gaps}
+        self._names = dict[ClinicalFact, str]()
+        self._order_statuses = dict[ClinicalFact, str]()
         self._denied = chart.denied(IdKind.RECORD.id(first))
         self._histories = dict[str, ClinicalFactHistory]()
         self._stored = dict[str, ClinicalFactHistory | None]()
@@ -138,11 +170,17 @@ class ConversionPlanner:
         with self._components.fact_store.data_keys.store.cached_reads():
             for name in sorted(row.facts):
                 self._open_history(name, "")
-        for conversion in self._cache.convert(content) if content else ():
-            if system == EHR_SYSTEM:
-                conversion.mark_active_medications_unknown()
-            self._enter_conversion(conversion, "" if system == IMPORT else system)
-            row.gaps += sorted({*conversion.gaps})
+        conversions = self._cache.convert(content) if content else []
+        scope = f"{self._chart.patient.hex()} {'' if system == IMPORT else system}"
+        for conversion in conversions if system == EHR_SYSTEM else ():
+            conversion.mark_active_medications_unknown()
+        self._enter_orders(conversions, scope)
+        for conversion in conversions:
+            self._enter_conversion(conversion, scope)
+            row.gaps += sorted({*conversion.gaps} - {UNKNOWN_ORDER})
+        others = find_facts_beside_genetics(content, conversions) if content and self._is_genetic else set()
+        row.beside_genetics = {self._names[each] for each in others}
+        row.beside_genetics -= {name for each, name in self._names.items() if each not in others}
         # A report is delivered after the results that it refers to.
         for history in sorted(self._histories.values(), key=lambda each: each.name.startswith("DiagnosticReport")):
             resolution = resolve_fact_statements(history.statements)
@@ -209,9 +247,8 @@ class ConversionPlanner:
                     history.statements[place] = replace(each, is_current=False)
         return self._histories[name]
 
-    def _enter_conversion(self, conversion: Conversion, system: str) -> None:
-        scope = f"{self._chart.patient.hex()} {system}"
-        sender = new_content_hasher(f"{scope} {conversion.sender}".encode()).hexdigest()[:16]
+    def _enter_conversion(self, conversion: Conversion, scope: str) -> None:
+        sender = _digest_sender(conversion, scope)
         names = {fact: f"{fact.type}/{own_id}" for fact, own_id in assign_fact_ids(conversion, scope)}
         taken = {*names.values()}
         with self._components.fact_store.data_keys.store.cached_reads():
@@ -219,19 +256,13 @@ class ConversionPlanner:
             self._stored = {name: read_row_unless_damaged(self._table.find_history, name) for name in unread}
         for fact in conversion.facts:
             delivery = self._build_delivery(conversion, fact, names)
-            if not self._chart.named(names[fact]):
-                if conversion.format == "ccda" and (same := self._find_repeated(delivery.facts, sender, taken)):
-                    names[fact] = same
-                    taken.add(same)
-                    delivery = self._build_delivery(conversion, fact, names)
-                elif fact.stage >= ClinicalFactStatus.CORRECTED and self._fits_other_result(
-                    delivery.facts, sender, taken
-                ):
-                    why = "a correction fits an earlier result of its order, but not that result's time; both are shown"
-                    conversion.gaps.append(ConversionGap(fact.type, why))
-                elif fact.type == "MedicationRequest" and self._has_other_product(delivery.facts, sender, taken):
-                    why = "an order names another product than before; both are shown, and one may have ended"
-                    conversion.gaps.append(ConversionGap(fact.type, why))
+            is_new = not self._chart.named(names[fact])
+            if is_new and conversion.format == "ccda" and (same := self._find_repeated(delivery.facts, sender, taken)):
+                names[fact] = same
+                taken.add(same)
+                delivery = self._build_delivery(conversion, fact, names)
+            elif is_new or self._earlier_gaps & {_OTHER_TIME, _OTHER_PRODUCT}:
+                conversion.gaps += self._find_conflict(fact, delivery.facts, sender, taken)
             history = self._open_history(names[fact], sender)
             statement = self._build_statement(conversion, fact, delivery.facts)
             if fact.stage == ClinicalFactStatus.PRELIMINARY and self._is_confirmed(history, statement):
@@ -242,21 +273,40 @@ class ConversionPlanner:
             self._contents[history.name, statement.content] = delivery
             if fact.results and fact.key and fact.has_content and conversion.format == "hl7v2":
                 self._end_partial_reports([names[each] for each in fact.results], statement, sender, taken)
+        self._names |= names
+
+    def _find_conflict(
+        self, fact: ClinicalFact, keys: DeduplicationKeys, sender: str, taken: set[str]
+    ) -> list[ConversionGap]:
+        """Return a gap if a fact may be meant to replace another one of its order."""
+        if fact.stage >= ClinicalFactStatus.CORRECTED and self._fits_other_result(keys, sender, taken):
+            return [ConversionGap(fact.type, _OTHER_TIME)]
+        is_open = fact.type == "MedicationRequest" and self._order_statuses.get(fact) not in ENDED_STATUSES
+        return (
+            [ConversionGap(fact.type, _OTHER_PRODUCT)]
+            if is_open and self._has_other_product(keys, sender, taken)
+            else []
+        )
 
     def _end_partial_reports(
-        self, results: Iterable[str], report: SourceFactStatement, sender: str, taken: set[str]
+        self, results: list[str], report: SourceFactStatement, sender: str, taken: set[str]
     ) -> None:
-        """Withdraw the earlier preliminary reports that have only some of a report's results, and no others.
+        """Withdraw the preliminary reports that have only some of a later or final report's results, and no others.
 
-        The withdrawal is itself preliminary, so it never replaces a final or corrected report.
+        The fuller report states the withdrawal, so it is converted again if it has arrived first.
         """
-        chart, ending = self._chart, replace(report, content="", stage=ClinicalFactStatus.PRELIMINARY)
+        chart = self._chart
         records = {chart.named(each) for each in results if len(self._histories[each].statements) > 1} - {""}
+        may_be_partial = report.stage == ClinicalFactStatus.PRELIMINARY and len(records) == len(results)
         for whole in sorted({whole for each in records for whole in chart.wholes(each)}):
-            if (name := self._first_free([whole], sender, taken)) and records.issuperset(chart.parts(whole)):
+            if not (name := self._first_free([whole], sender, taken)):
+                continue
+            if records.issuperset(parts := chart.parts(whole)):
                 history = self._open_history(name, sender)
-                if all(each.rank != ending.rank for each in history.statements if each.content):
+                if ending := end_preliminary_report(history.statements, report):
                     _add_statement(history, ending)
+            elif may_be_partial and records.issubset(parts) and (fuller := self._table.find_history(name)):
+                self._convert_again(each.original for each in fuller.statements if each.is_current and each.content)
 
     def _is_confirmed(self, history: ClinicalFactHistory, statement: SourceFactStatement) -> bool:
         resolution = resolve_fact_statements((*history.statements, statement))
@@ -287,6 +337,7 @@ class ConversionPlanner:
                     "identifier": {"system": URI_SYSTEM, "value": encode_did(patient)}
                 },
                 **fact.resource,
+                **({"status": self._order_statuses[fact]} if fact in self._order_statuses else {}),
                 **({"result": results} if results else {}),
             }
         )
@@ -331,6 +382,55 @@ class ConversionPlanner:
         digests = (each.versions[0].address.name for each in map(self._chart.document, records) if each)
         histories = (read_row_unless_damaged(self._table.find_history_by_digest, each) for each in digests)
         return next((each.name for each in histories if each and each.sender == sender and each.name not in taken), "")
+
+    # --- Orders -------------------------------------------------------------------------------------------------------
+
+    def _enter_orders(self, conversions: Iterable[Conversion], scope: str) -> None:
+        """Give prescriptions the status that other messages have set. A status change without one is a gap."""
+        entered = [
+            (fact, *self._enter_order_event(each, event, _digest_sender(each, scope)))
+            for each in conversions
+            for fact, event in (
+                *((fact, fact.order) for fact in each.facts if fact.order),
+                *((None, change) for change in each.status_changes),
+            )
+        ]
+        gaps = set[ConversionGap]()
+        for fact, statement, histories in entered:
+            found = find_counterparts(
+                decode_order_event(statement), (one for each in histories for one in each.statements)
+            )
+            if fact and found:
+                self._order_statuses[fact] = apply_status_changes(fact.resource["status"], statement, found)
+            elif not (fact or found):
+                gaps.add(UNKNOWN_ORDER)
+        self._plan.converted.gaps += gaps
+        # Also for retired statements: the withdrawal of a message undoes its change.
+        for history in (each for name, each in self._histories.items() if name.startswith(ORDER_HISTORY)):
+            for event in {decode_order_event(each) for each in history.statements if each.original in self._versions}:
+                self._convert_again(each.original for each in find_counterparts(event, history.statements))
+
+    def _enter_order_event(
+        self, conversion: Conversion, event: OrderEvent, sender: str
+    ) -> tuple[SourceFactStatement, list[ClinicalFactHistory]]:
+        event = digest_order_numbers(event, sender)
+        if event.status and event.filler and not event.placer:
+            # The order's newest prescription may have only the placer's number.
+            known = find_counterparts(event, self._open_history(ORDER_HISTORY + event.filler, sender).statements)
+            if len(placers := {each.placer for each in known.values()} - {""}) == 1:
+                event = event._replace(placer=placers.pop())
+        statement = SourceFactStatement(
+            original=self._newest,
+            content="",
+            value=encode_order_event(event),
+            stage=ClinicalFactStatus.STATED,
+            issued_s=conversion.issued_s,
+            sent_s=conversion.sent_s,
+        )
+        histories = [self._open_history(ORDER_HISTORY + each, sender) for each in (event.placer, event.filler) if each]
+        for history in histories:
+            _add_statement(history, statement)
+        return statement, histories
 
     # --- Consequences -------------------------------------------------------------------------------------------------
 
@@ -384,7 +484,11 @@ class ConversionPlanner:
             elif has_labels and not has_labels.isdisjoint(self._denied):
                 self._plan.unlabelled.append(record)
         elif not is_shown or (resolution.is_confirmed and current.stage == ClinicalFactStatus.PRELIMINARY):
-            for other in sorted(each for each in stating if not is_erased(each))[:1]:
+            self._convert_again(sorted(each for each in stating if not is_erased(each))[:1])
+
+    def _convert_again(self, originals: Iterable[bytes]) -> None:
+        for other in originals:
+            if other not in self._versions and not self._components.fact_store.is_erased(other):
                 self._row_of(other).is_done = False
                 self._plan.others.add(load_versions(self._state, other)[0])
 

@@ -69,6 +69,21 @@ def resolve_fact_statements(statements: Iterable[SourceFactStatement]) -> FactRe
     return FactResolution(current, frozenset(disputed), frozenset(outdated - disputed), misfiled, is_confirmed)
 
 
+def end_preliminary_report(
+    partial: Iterable[SourceFactStatement], fuller: SourceFactStatement
+) -> SourceFactStatement | None:
+    """Return the statement by which a fuller report withdraws a partial one; None if nothing shows which is later.
+
+    It is itself preliminary, so it never replaces a final or corrected report. A final report counts as the later one.
+    """
+    ending = msgspec.structs.replace(fuller, content="", stage=ClinicalFactStatus.PRELIMINARY)
+    ranks = [each.rank for each in partial if each.content and each.stage == ClinicalFactStatus.PRELIMINARY]
+    if ranks and fuller.stage != ClinicalFactStatus.PRELIMINARY:
+        issued_s, _, sent_s = max(ranks)
+        return msgspec.structs.replace(ending, issued_s=issued_s, sent_s=sent_s + 1)
+    return ending if ranks and ending.rank not in ranks else None
+
+
 def _differ(one: SourceFactStatement, other: SourceFactStatement) -> bool:
     return (one.value or one.content) != (other.value or other.content)
 

@@ -61,6 +61,7 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
         facts: those that any version has stated.
         records: the record of each fact of this version, by its first id.
         disputed, outdated, misfiled: the facts whose ``Resolution`` says so of this original.
+        beside_genetics: the facts of a genetic original whose context is not genetic.
     """
 
     version: bytes = b""
@@ -72,6 +73,7 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
     disputed: set[str] = set()
     outdated: set[str] = set()
     misfiled: set[str] = set()
+    beside_genetics: set[str] = set()
 
     def all_gaps(self) -> list[ConversionGap]:
         """Return the gaps of the conversion, and those of open contradictions."""

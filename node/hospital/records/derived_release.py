@@ -10,6 +10,7 @@ from caretrace.protocol.declaring import StateReader
 from node.hospital.records.derivation_table import (
     ConversionRoleFlags,
     DerivationTable,
+    SourceConversionState,
     is_erasure_requested,
     iter_chart_versions,
 )
@@ -23,7 +24,6 @@ ERASED, MISFILED, DAMAGED = "record.erased", "record.misfiled", "record.damaged"
 IN_DOUBT = "record.in_doubt"
 _SUMMARY_CATEGORIES = {"allergy", "medication"}
 _REPORTS = ("DiagnosticReport", "DocumentReference")
-_NEVER_GENETIC_RESULTS = {"allergy", "medication", "immunization", "vital-signs"}
 
 
 class DerivedRecordRestrictions(NamedTuple):
@@ -54,6 +54,7 @@ class DerivedRestrictionReader:
         self._is_misfiled, self._converted = cache(is_misfiled), cache(self._table.find_original)
         self._known = cache(OffLedgerRecordFactsReader(state, data_keys, member).known)
         self._hides_facts = dict[bytes, bool]()
+        self._not_genetic = dict[bytes, set[bytes]]()
 
     def limits_of(self, record: bytes, entry: RecordEntry, facts: RecordFacts) -> DerivedRecordRestrictions:
         """Return the limits on a version. Only its custodian knows any."""
@@ -102,8 +103,30 @@ class DerivedRestrictionReader:
         linked = replace(facts, together=tuple(dict.fromkeys((*facts.together, *versions))))
         if kind == "AllergyIntolerance" and any(map(self._frees_allergies, kept)):
             return DerivedRecordRestrictions(through_originals=(linked,))
-        widened = tuple(dict.fromkeys(_widen(kind, linked, each) for each in map(self._known, kept or own) if each))
+        through = (
+            _widen(linked, known, self._incidental_categories(record, kind, each, known) - {*facts.categories})
+            for each in kept or own
+            if (known := self._known(each))
+        )
+        widened = tuple(dict.fromkeys(through))
         return DerivedRecordRestrictions("" if widened else DAMAGED, not kept, widened)
+
+    def _incidental_categories(self, record: bytes, kind: str, original: bytes, known: RecordFacts) -> set[str]:
+        """Return the categories of an original that say nothing about one of its facts."""
+        found = set[str]()
+        # A report or an attachment may repeat the finding of a summary's X-ray.
+        if _SUMMARY_CATEGORIES.issubset(known.categories) and kind not in _REPORTS:
+            found.add("imaging")
+        if "genetics" in known.categories and load_versions(self._state, record)[0] in self._beside_genetics(original):
+            found.add("genetics")
+        return found
+
+    def _beside_genetics(self, original: bytes) -> set[bytes]:
+        if original not in self._not_genetic:
+            row = self._converted(load_versions(self._state, original)[0]) or SourceConversionState()
+            names = row.beside_genetics & row.records.keys() if row.version == original else ()
+            self._not_genetic[original] = {row.records[name] for name in names}
+        return self._not_genetic[original]
 
     def _frees_allergies(self, original: bytes) -> bool:
         versions = load_versions(self._state, original)
@@ -111,7 +134,7 @@ class DerivedRestrictionReader:
         return converted is not None and converted.frees_allergies and converted.version == versions[-1]
 
 
-def _widen(kind: str, own: RecordFacts, original: RecordFacts) -> RecordFacts:
+def _widen(own: RecordFacts, original: RecordFacts, incidental: set[str]) -> RecordFacts:
     """Add an original's categories, days and labels, but not its links: a sibling's exclusion does not count."""
     return replace(
         merge_record_facts((own, original)),
@@ -119,17 +142,5 @@ def _widen(kind: str, own: RecordFacts, original: RecordFacts) -> RecordFacts:
         doubtful=own.doubtful,
         suspected=tuple(dict.fromkeys((*own.suspected, *original.suspected))),
         marks=tuple(dict.fromkeys((*own.marks, *original.marks))),
-        incidental=_incidental_categories(kind, own, original),
+        incidental=tuple(each for each in original.categories if each in incidental),
     )
-
-
-def _incidental_categories(kind: str, own: RecordFacts, original: RecordFacts) -> tuple[str, ...]:
-    """Return the categories of an original that say nothing about one of its facts.
-
-    A report or an attachment may repeat any finding. A result or a diagnosis may be genetic without saying so.
-    """
-    is_incidental = {
-        "imaging": _SUMMARY_CATEGORIES.issubset(original.categories) and "imaging" not in own.categories,
-        "genetics": _NEVER_GENETIC_RESULTS.issuperset(own.categories),
-    }
-    return () if kind in _REPORTS else tuple(filter(is_incidental.get, original.categories))

@@ -124,13 +124,16 @@ async def test_status_u_keeps_the_value_and_a_correction_with_another_time_is_a_
     ("messages", "reports"),
     [
         ([("P", 12, "K"), ("A", 13, "K Na"), ("F", 14, "K Na Cl")], [("final", 3)]),
+        ([("F", 14, "K Na Cl"), ("A", 13, "K Na"), ("P", 12, "K")], [("final", 3)]),
+        ([("P", 13, "K Na"), ("P", 12, "K")], [("preliminary", 2)]),
+        ([("F", 12, "K Na"), ("P", 12, "K"), ("P", 13, "K")], [("final", 2)]),
         ([("P", 12, "K Cl"), ("F", 13, "K Na")], [("final", 2), ("preliminary", 2)]),
         ([("F", 12, "K"), ("P", 13, "K Na")], [("final", 1), ("preliminary", 2)]),
         ([("P", 13, "K"), ("P", 12, "K Na")], [("preliminary", 1), ("preliminary", 2)]),
         ([("P", 12, "K"), ("F", 13, "K Na"), ("C", 14, "K")], [("corrected", 1), ("final", 2)]),
     ],
 )
-async def test_a_preliminary_report_ends_when_a_later_one_has_all_its_results_and_more(town, messages, reports):
+async def test_a_preliminary_report_ends_when_a_later_or_final_one_has_all_its_results(town, messages, reports):
     originals = []
     for status, hour, tests in messages:
         message = oru(*((each, 4, "F") for each in tests.split()), hour=hour)
@@ -530,3 +533,60 @@ async def test_the_us_core_search_for_clinical_notes_finds_a_cda_document_but_no
     bundle = await town.town.gateway.ask("ito", "GET", "/DocumentReference", params=query)
 
     assert [each["resource"]["id"] for each in bundle["entry"]] == [IdKind.RECORD.id(summary)]
+
+
+def order_message(hour, control):
+    """An RDE. Only a new or changed order has an RXE."""
+    drug = ["RXE||^Warfarin|5||mg"] if control[:2] in ("NW", "XO") else []
+    return hl7_message("RDE^O11", f"ORC|{control}", *drug, sent=f"20260301{hour}0000")
+
+
+async def order_statuses(town):
+    found, gaps = await town.resources("MedicationRequest")
+    return [each["status"] for each in found] + ["gap"] * len(gaps)
+
+
+@slow
+@pytest.mark.parametrize("order", [1, -1])
+@pytest.mark.parametrize(
+    ("controls", "statuses"),
+    [
+        (["NW|7", "DC|7|F", "RL|7"], ["stopped"]),
+        (["NW|7|F", "XO|7", "CA||F"], ["cancelled"]),
+        (["NW|7", "SC|7|||HD"], ["on-hold"]),
+        (["NW|7", "HD|7", "RL|7"], ["active"]),
+        (["DC|7", "NW|7"], ["active"]),
+        (["NW|7|F", "DC|8|F", "DC||7"], ["active", "gap"]),
+    ],
+)
+async def test_an_orc_without_rxe_sets_the_status_of_its_order_in_either_order(town, controls, statuses, order):
+    for hour, control in [*enumerate(controls, 10)][::order]:
+        await town.ingest(order_message(hour, control))
+
+    assert await order_statuses(town) == statuses
+
+
+@slow
+async def test_the_default_consent_opens_the_problems_procedures_and_ordinary_results_beside_a_genetic_result(town):
+    problems = (f"<observation>{cda_code(each, 'value')}</observation>" for each in ("Gout", "BRCA1 carrier"))
+    sodium = GENETIC_PANEL[1].replace("BRCA1", "Electrolytes").replace("Finding", "Sodium")
+    procedure = ("47519-4", f"<procedure>{cda_code('Appendectomy')}</procedure>")
+    await town.ingest(ccd(("11450-4", *problems), procedure, (*GENETIC_PANEL, sodium)))
+    town.chain.do("consent.revoke", Revoke(town.consent), [PIA])
+    town.chain.grant(PIA, DEFAULT_CONSENT)
+
+    found = [await town.search(each) for each in ("Condition", "Procedure", RESULT, "DiagnosticReport")]
+
+    assert found == [["Gout"], ["Appendectomy"], ["Sodium"], ["Electrolytes"]]
+
+
+@slow
+async def test_a_result_that_only_its_context_shows_to_be_genetic_stays_closed_beside_an_open_one(town):
+    finding = GENETIC_PANEL[1].replace("BRCA1", "Send-out")
+    sodium = finding.replace("Send-out", "Electrolytes").replace("Finding", "Sodium")
+    await town.ingest(ccd(("30954-2", "<text>BRCA1</text>", finding), ("30954-2", sodium)))
+    records = [await town.record_of(RESULT, each) for each in ("Sodium", "Finding")]
+    town.chain.do("consent.revoke", Revoke(town.consent), [PIA])
+    town.chain.grant(PIA, DEFAULT_CONSENT)
+
+    assert (await town.search(RESULT), [await town.can_read(each) for each in records]) == (["Sodium"], [True, False])
