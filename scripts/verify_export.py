@@ -46,6 +46,10 @@ DELEGATION = ("delegate", "scopes", "until", "attested_by")
 LOG_LINE = ("time_ms", "who", "name", "act", "what", "purpose", "outcome", "source")
 LOG_PROOF = ([(32, 32)], [512])
 LOOK = (str, int, str, (int, *[str] * 7), None, None, 32, int, int, [32], 32, None, bytes, int, 32, None, bytes)
+UNDECODED = (
+    "{time}, transaction {transaction:.12}: 'unknown' in trail.json, and not checked in any list. "
+    "The ledger has a read of {record} by {actor} of {member} for {purpose}: {outcome}."
+)
 ACCESSES = ("read", "emergency", "list-records", "hold-record", "declare-treatment", "end-treatment")
 LOOK_FIELDS = ("time", "actor", "actor_name", "action", "what", "purpose", "outcome", "source", "seal")
 
@@ -117,8 +121,10 @@ def verify(folder: Path, genesis: Path | None = None, epochs: Path | None = None
         return verify_records_only(folder, genesis, epochs)
     network, receipts, proof, patient, entries, derived = signed_in(folder, genesis, epochs)
     lines = load(folder / "trail.json")
+    undecoded = undecoded_disclosures(entries, lines)
+    shown, due = ([line for line in each if str(line.get("transaction")) not in undecoded] for each in (lines, derived))
     try:
-        unchecked = trail_lines.compare(lines, derived if proof else as_older_releases_wrote(derived, lines))
+        unchecked = trail_lines.compare(shown, due if proof else as_older_releases_wrote(due, lines))
     except MismatchError as error:
         raise Unproven(f"trail.json: {error}") from None
     for number, line in enumerate(lines, 1):
@@ -137,6 +143,7 @@ def verify(folder: Path, genesis: Path | None = None, epochs: Path | None = None
         f"{'proved' if is_complete else 'verified'}: {counts}",
         *scope(proof, entries, patient, unchecked),
         *trail_lines.newer_in(derived),
+        *(UNDECODED.format_map(line) for line in derived if line["transaction"] in undecoded),
         *(check_looks(network, folder, lines, patient) if (folder / "looks.json").exists() else ()),
         *repeats,
         *(["INCOMPLETE.txt names records that a hospital has not given."] * (folder / "INCOMPLETE.txt").exists()),
@@ -245,6 +252,18 @@ def registered_by(receipts: dict[str, bytes]) -> bytes:
     patients = [bytes(event[1]) for event in events if event[0] == "patient.registered"]
     need(len(patients) == 1, "receipts/ must have the registration of one patient")
     return patients[0]
+
+
+def undecoded_disclosures(entries: list[Entry], lines: list[Line]) -> set[str]:
+    """Return the disclosures for which an older release has written only a line with the action ``unknown``."""
+    disclosures = {
+        entry.outcome[1].hex()
+        for entry in entries
+        if entry.outcome[3][0][0] == "access.disclosed" or (entry.body and entry.body[-2] == "access.disclose")
+    }
+    counts = Counter(str(line.get("transaction")) for line in lines)
+    unknown = {str(line.get("transaction")) for line in lines if line.get("action") == "unknown"}
+    return {transaction for transaction in disclosures & unknown if counts[transaction] == 1}
 
 
 def as_older_releases_wrote(derived: list[Line], lines: list[Line]) -> list[Line]:

@@ -17,9 +17,10 @@ FORM = 3
 """The newest version that changed the form of receipts and proofs. Headers of later versions still state it."""
 LIMITS_OF_OLDER_PROGRAMS = {
     6: "From protocol version 6 on, reads with a login are disclosures. Programs of 0.6.0 and 0.7.0 list them, but "
-    "their proofs, exports and libraries show each as a line with the action 'unknown', not as a read. They cannot "
-    "make or check the erasure certificate of a disclosed record. Programs of 0.5.0 can no longer prove or export "
-    "such a trail."
+    "cannot verify them: their proofs and libraries have a line with the action 'unknown' instead. So a script that "
+    "selects reads, such as check_trail.py, omits them without a warning until its library is upgraded. These "
+    "programs cannot make or check the erasure certificate of a disclosed record. Programs of 0.5.0 can no longer "
+    "prove or export such a trail."
 }
 """What members must know before they vote for a version."""
 FIRST_PROGRAMS = ("0.1.0", "0.2.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0")

@@ -88,12 +88,13 @@ from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, former_ho
 from node.ledger.contracts.signers import is_unclaimed_patient
 from node.ledger.views.access import AccessHistory, mark_if_study_export
 from node.ledger.views.delegates import DelegateViewer
+from node.ledger.views.disclosure import is_disclosure_outcome
 from node.ledger.views.rendering import format_time_ms
 from node.ledger.views.trail import LedgerViewer, trail_entries_of_outcome, trail_outcomes, visible_outcomes
 from node.servers.api import authorization
 from node.servers.api.authorization import caller_did, caller_may_read_for_patient, viewer_of
-from node.servers.api.client_versions import client_would_miss_disclosures
 from node.servers.api.delegates import caller_as_restricted_delegate, refuse_if_records_hidden, viewer_if_trail_filtered
+from node.servers.api.older_programs import client_may_miss_disclosures, refuse_old_client_repeats, to_unverified_look
 from node.servers.api.people import list_patient_links
 from node.servers.api.responses import (
     FHIR_MEDIA_TYPE,
@@ -399,7 +400,9 @@ class AccessLogEntryRoutes:
             hint = "the node's operator can repair it: docs/operating/repair.md"
             raise ProblemError(500, error.code, "this node cannot read its access log", hint=hint) from None
         lines = (*page.waiting, *(entry for part in page.sealed for entry in part.lines))
-        readers = {entry.who for entry in lines if entry.source == OWN_SOURCE}
+        repeats = [entry for entry in lines if entry.source == OWN_SOURCE]
+        await refuse_old_client_repeats(request, self._services.ledger, repeats)
+        readers = {entry.who for entry in repeats}
         return replace(page, people={reader: self._named(reader) for reader in readers})
 
     def _named(self, reader: str) -> ReaderNames:
@@ -517,12 +520,12 @@ class AccessHistoryRoutes:
             dids.append(did)
             await ask(sponsor_of_chart(self._ledger.state, parse_did(did)), did)
             if trails != "none":
-                viewer = None if dids[0] in who.passes else self._viewer(request, who, did)
-                parts.append(await self._trail(viewer, parse_did(did), query))
+                parts.append(await self._trail(self._viewer(request, who, did), parse_did(did), query))
+        if not is_withheld and client_may_miss_disclosures(request, trails):
+            for did in dids if trails == "none" else dids[:1]:
+                parts.append(await self._unverified(request, who, did, query, is_for_export=trails == "linked"))
         entries, following = _merged(parts, limit)
         self._add_names(entries)
-        if first and trails != "all" and client_would_miss_disclosures(request, self._ledger, first):
-            is_withheld = True  # Release 0.7.0 then says that accesses may be hidden, also in an export.
         return LookPage(
             looks=entries,
             next=following,
@@ -629,7 +632,8 @@ class AccessHistoryRoutes:
     def _viewer(self, request: Request, who: _PatientIdentifiers, patient: str) -> LedgerViewer | None:
         """Return the viewer if they may see only what concerns their member of this patient."""
         viewer = viewer_of(request)
-        if viewer is None or patient in who.passes or not is_did(patient):
+        has_pass = patient in who.passes or (patient not in who.ids and who.ids[0] in who.passes)  # A matched chart.
+        if viewer is None or has_pass or not is_did(patient):
             return None
         if viewer.sees(self._ledger.state, "person", parse_did(patient)):
             return None
@@ -724,7 +728,22 @@ class AccessHistoryRoutes:
             member=about.member, hospital=about.hospital, ask=about.ask, patient=about.patient, log=shown.log, **fields
         )
 
-    async def _trail(self, viewer: LedgerViewer | None, did: bytes, query: EntriesQuery) -> _EntryPage:
+    async def _unverified(
+        self, request: Request, who: _PatientIdentifiers, did: str, query: EntriesQuery, *, is_for_export: bool
+    ) -> _EntryPage:
+        """Return the accesses that an older command cannot derive. It proves no merged or matched chart at all."""
+        is_proved = did == who.ids[0] or not is_unclaimed_patient(self._ledger.state, parse_did(did))
+        page = await self._trail(self._viewer(request, who, did), parse_did(did), query, only_disclosures=is_proved)
+        entries = [
+            (time_ms, to_unverified_look(each, is_for_export=is_for_export))
+            for time_ms, each in page.entries
+            if isinstance(each, LedgerLook)
+        ]
+        return _EntryPage(entries, page.has_more)
+
+    async def _trail(
+        self, viewer: LedgerViewer | None, did: bytes, query: EntriesQuery, *, only_disclosures: bool = False
+    ) -> _EntryPage:
         """Return the newest access entries in a DID's trail, as far as the viewer may see them."""
         ledger, head, text = self._ledger, self._ledger.head.header, encode_did(did)
         lines, times = AccessHistory(ledger.state, head.time_ms, {}, is_folded=False), list[int]()
@@ -737,6 +756,8 @@ class AccessHistoryRoutes:
             await yield_periodically(number)
             if has_more := len(times) >= query.limit and time_ms < times[-1]:
                 break
+            if only_disclosures and not is_disclosure_outcome(ledger, height, index, outcome):
+                continue
             for seen in visible_outcomes(viewer, ledger, height, index, outcome):
                 # A patient's trail also has what they have read for somebody else.
                 for entry in trail_entries_of_outcome(ledger, height, index, time_ms, seen, did):

@@ -63,7 +63,7 @@ from node.servers.api.authorization import (
     viewer_may_see_id,
     viewer_of,
 )
-from node.servers.api.client_versions import record_client_version, refuse_old_client_erasure_proof
+from node.servers.api.client_versions import record_client_version
 from node.servers.api.delegates import (
     hidden_from_delegate_error,
     is_object_hidden,
@@ -71,6 +71,7 @@ from node.servers.api.delegates import (
     visible_outcome_parts,
 )
 from node.servers.api.life_events import life_event_refusal_code
+from node.servers.api.older_programs import refuse_old_client_erasure_proof
 from node.servers.api.responses import (
     MSGPACK,
     OCTETS,

@@ -8,14 +8,15 @@ import pytest
 from starlette.requests import Request
 
 from caretrace.keys.did import encode_did
+from caretrace.protocol.access import DiscloseRecords, RequestAccess
 from caretrace.protocol.erasure_certificate import HOLDERS
 from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.versions import NEWEST, OWN_VERSION, PROTOCOL_HEADER, RELEASED, named_version
 from node.hospital.member.older_clients import OutdatedClientCounter
-from node.servers.api.authorization import Caller
+from node.servers.api.authorization import VIEWER_HEADER, Caller
 from node.servers.api.client_versions import record_client_version
+from tests.caretrace.protocol.test_erasure_certificate import BEN, Erased
 from tests.caretrace.protocol.test_erasure_certificate import PIA as READ_PATIENT
-from tests.caretrace.protocol.test_erasure_certificate import Erased
 from tests.support.api_server import operating, services_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.small_ledger import Actor, service
@@ -106,18 +107,33 @@ async def test_only_our_older_releases_get_no_erasure_certificate_and_only_of_a_
     assert [each.status_code for each in (of_script, *ours)] == [200, 200, 200, status]
 
 
-@pytest.mark.parametrize("is_disclosed", [False, True])
-async def test_an_older_release_that_derives_the_accesses_itself_is_warned_of_disclosures(
-    tmp_path: Path, is_disclosed: bool
+@pytest.mark.parametrize(
+    ("headers", "trails", "is_added"),
+    [
+        ({PROTOCOL_HEADER: "4"}, "linked", True),
+        ({PROTOCOL_HEADER: "5", VIEWER_HEADER: "member"}, "none", True),
+        ({PROTOCOL_HEADER: "5", VIEWER_HEADER: "member"}, "linked", False),
+        ({PROTOCOL_HEADER: "5", "user-agent": "curl/7.88.1"}, "none", False),
+        ({PROTOCOL_HEADER: "3"}, "none", False),
+        ({PROTOCOL_HEADER: "6"}, "none", False),
+    ],
+)
+async def test_only_an_older_release_that_derives_accesses_gets_accepted_and_refused_disclosures_page_by_page(
+    tmp_path: Path, headers: dict[str, str], trails: str, is_added: bool
 ) -> None:
     with closing(LiveChain(tmp_path, version=6)) as chain:
-        Erased(chain, is_disclosed=is_disclosed)
-        path = f"/v1/looks?patient={encode_did(READ_PATIENT.key)}&trails="
+        erased = Erased(chain, is_disclosed=True)
+        again = DiscloseRecords((erased.record,), "north", "TREAT")
+        refused = chain.do("access.disclose", again, [BEN, service("north")], "south")
+        chain.do("access.request", RequestAccess(erased.record, "TREAT"), [BEN], "south")
+        path = f"/v1/looks?patient={encode_did(READ_PATIENT.key)}&trails={trails}&limit=1"
         services = services_of(MemberNode("north", tmp_path / "north", chain), chain)
 
         async with operating(services, tmp_path / "node.sock") as client:
             del client.headers["user-agent"]
-            cases = (("6", "linked"), ("5", "all"), ("5", "linked"), ("5", "none"))
-            pages = [await client.get(path + trails, headers={PROTOCOL_HEADER: named}) for named, trails in cases]
+            pages = [(await client.get(path, headers=headers)).json()]
+            while before := pages[-1]["next"]:
+                pages.append((await client.get(f"{path}&before={before}", headers=headers)).json())
 
-    assert [each.json()["withheld"] for each in pages] == [False, False, is_disclosed, is_disclosed]
+    added = [(each["transaction"], each["state"]) for page in pages for each in page["looks"]]
+    assert added == ([(refused.id.hex(), "denied"), (erased.served.hex(), "served")] if is_added else [])
