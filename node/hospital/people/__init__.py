@@ -11,7 +11,9 @@
 | ``linked_charts`` | stores a person's other charts, which ``possible_matches`` and ``links`` find |
 | ``emergency_links`` | finds linked charts during a break-glass access |
 | ``patient_erasure`` | erases a patient's identifying data, and again after a restore or a merger |
-| ``tombstone_exchange`` | replicates the tombstones of these erasures to the other members |
+| ``tombstone``, ``tombstone_effects`` | the record of an erasure or a restriction, and what it changes in a store |
+| ``tombstone_replay`` | applies new tombstones, and finds missing ones |
+| ``tombstone_exchange`` | replicates the tombstones to the other members |
 | ``key_backups``, ``devices`` | keep patients' wrapped keys, and name the devices that use them |
 | ``staff`` | keeps and exchanges the lists of practitioners' names |
 """

@@ -9,7 +9,6 @@ from contextlib import suppress
 from functools import partial
 from threading import RLock
 from typing import Annotated, Literal, NamedTuple
-from weakref import WeakKeyDictionary
 
 import msgspec
 
@@ -18,8 +17,10 @@ from caretrace.protocol.declaring import StateReader
 from node.hospital.people.identity_rules import Trait
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.patient_search import PatientQuery
+from node.hospital.vault.change_feed import ChangeFeed
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
+from node.hospital.vault.rows import lookup_tag_range
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, Patient
 from node.ledger.contracts.people import LINKS, was_registered_without_key
 from node.ledger.contracts.signers import is_unclaimed_patient
@@ -128,6 +129,11 @@ class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defau
         """Whether it waits for another hospital, or for the desk."""
         return bool(self.to_ask) or any(each.is_review for each in self.graded)
 
+    @property
+    def awaits_peers(self) -> bool:
+        """Whether a hospital must still compare an emergency's search, or learn of a moved MRN."""
+        return bool(self.search or self.former - self.announced)
+
     def link_to(self, chart: bytes) -> ChartLink | None:
         """Return the index's link to a chart. One that staff have ``separated`` is distinct."""
         separated = (ChartLink(did, "distinct", cause.by or "operator") for did, cause in self.separated)
@@ -173,8 +179,15 @@ class RelatedCharts(NamedTuple):
 _JOINED_SETS = ("told_of", "former", "to_ask", "discovered_at", "too_old", "extended_to")
 _NONE = StoredChartRelations()
 _CHANGING = RLock()
-# Shared like the lock, because a home has several ``ChartRelationStore`` objects.
-_NEW_MATCHES = WeakKeyDictionary[DataKeyStore, set[tuple[bytes, bytes]]]()
+_PEER_WORK = "peerwork"
+
+
+def _decoded(rows: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, StoredChartRelations]]:
+    return ((did, msgspec.msgpack.decode(row, type=StoredChartRelations)) for did, row in rows)
+
+
+def _has_peer_work(relations: StoredChartRelations) -> bool:
+    return bool(relations.links) or relations.awaits_peers
 
 
 class ChartRelationStore:
@@ -185,7 +198,9 @@ class ChartRelationStore:
         self._rows, self._unsettled = data_keys.rows("otherfiles"), data_keys.rows("unsettled")
         # Most admitted patients have no other chart. Their rows are kept apart, so that ``all`` stays short.
         self._unrelated = data_keys.rows("unrelated")
-        self._new_matches = _NEW_MATCHES.setdefault(data_keys, set())
+        # Two indexes. They lag behind, so each query also reads the rows that are not indexed yet.
+        self._matched_by, self._peer_work = data_keys.rows("matchedby"), data_keys.rows(_PEER_WORK)
+        self._unindexed = ChangeFeed(self._rows, "chart relation indexes")
 
     def relations(self, patient: bytes) -> StoredChartRelations:
         """Return what is stored about one chart."""
@@ -194,7 +209,51 @@ class ChartRelationStore:
 
     def all(self) -> Iterator[tuple[bytes, StoredChartRelations]]:
         """Yield every chart about which more is stored than which hospitals were asked for it."""
-        return ((did, msgspec.msgpack.decode(row, type=StoredChartRelations)) for did, row in self._rows.items())
+        return _decoded(self._rows.items())
+
+    def with_peer_work(self) -> Iterator[tuple[bytes, StoredChartRelations]]:
+        """Yield the charts that have signed links, or await other hospitals."""
+
+        def indexed() -> list[bytes]:
+            rows = self._rows.store.rows(*lookup_tag_range(_PEER_WORK), strict=True)
+            return [bytes.fromhex(name.partition("-")[2]) for name, _ in rows]
+
+        return self._select(_has_peer_work, indexed)
+
+    def _select(
+        self, is_wanted: Callable[[StoredChartRelations], bool], indexed: Callable[[], Iterable[bytes]]
+    ) -> Iterator[tuple[bytes, StoredChartRelations]]:
+        """Yield the wanted charts among the unindexed and the ``indexed`` ones; among all if the index is damaged."""
+        # The feed comes first, because its rows may enter the index meanwhile.
+        charts = {did for did, each in _decoded(self._unindexed.peek()) if is_wanted(each)}
+        try:
+            found = _decoded(self._unindexed.load(charts.union(indexed())))
+        except (RowDamagedError, DataKeyDamagedError):
+            found = self.all()
+        return ((did, each) for did, each in found if is_wanted(each))
+
+    def _charts_matching(self, other: bytes) -> list[bytes]:
+        row = self._matched_by.get(other)
+        return msgspec.msgpack.decode(row, type=list[bytes]) if row else []
+
+    def update_indexes(self) -> Iterator[bool]:
+        """Index the new rows, and yield True after each batch. Only one task may do this."""
+        for batch in self._unindexed.batches():
+            with self._rows.store.transaction():
+                for did, known in _decoded(batch):
+                    self._index(did, known)
+            yield True
+
+    def _index(self, chart: bytes, known: StoredChartRelations) -> None:
+        if _has_peer_work(known):
+            self._peer_work.put(chart, b"\x01")
+        else:
+            self._peer_work.remove(chart)
+        for other in known.namesakes:
+            # A damaged entry must stay damaged: written again, it would lack its other charts.
+            with suppress(RowDamagedError, DataKeyDamagedError):
+                if chart not in (charts := self._charts_matching(other)):
+                    self._matched_by.put(other, msgspec.msgpack.encode([*charts, chart]))
 
     def change(self, patient: bytes, changed: Callable[[StoredChartRelations], StoredChartRelations]) -> None:
         """Replace what is stored about a chart by the result of a function."""
@@ -214,14 +273,6 @@ class ChartRelationStore:
                 self._unsettled.put(patient, b"\x01")
             elif before.is_unsettled and not after.is_unsettled:
                 self._unsettled.remove(patient)
-            self._new_matches.update((patient, other) for other in {*after.namesakes} - {*before.namesakes})
-
-    def take_new_matches(self) -> list[tuple[bytes, bytes]]:
-        """Return this run's new pairs of a chart and its possible match that no method has returned yet."""
-        with _CHANGING:
-            new = sorted(self._new_matches)
-            self._new_matches.clear()
-        return [(did, other) for did, other in new if other in self.relations(did).namesakes]
 
     def set_link(self, state: StateReader, chart: bytes, link: ChartLink) -> list[tuple[bytes, bytes]]:
         """Store a link of the index under both charts. It restricts only a chart that began without a key.
@@ -235,7 +286,6 @@ class ChartRelationStore:
                 if restricts and each.chart not in self.relations(did).namesakes:
                     restricted.append((did, each.chart))
                 self.change(did, partial(StoredChartRelations.with_link, link=each, restricts=restricts))
-            self._new_matches.difference_update(restricted)
         return restricted
 
     def unsettled_charts(self) -> list[bytes]:
@@ -281,19 +331,9 @@ class ChartRelationStore:
 
     def record_move(self, old: bytes, new: bytes) -> None:
         """Store that the patient of a possibly matching chart now has another chart."""
-        for did in [did for did, known in self.all() if old in known.possible_charts and did != new]:
+        matching = self._select(lambda known: old in known.possible_charts, partial(self._charts_matching, old))
+        for did in [did for did, _ in matching if did != new]:
             self.add_source(did, new)
-
-    def merge_possible_matches(self, told: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-        """Store pairs of a chart and its possible match. Return the stored pairs that are not among them."""
-        given, stored = {*told}, {(did, other) for did, known in self.all() for other in known.namesakes}
-        for did, other in sorted(given - stored):
-            # A damaged row blocks its own chart, and must not cost the others their possible matches.
-            with suppress(RowDamagedError, DataKeyDamagedError):
-                self.add_source(did, other)
-        with _CHANGING:
-            self._new_matches.difference_update(given, stored)
-        return sorted(stored - given)
 
     def linked(self, state: StateReader, patient: bytes) -> tuple[list[bytes], list[SignedChartLink]]:
         """Return a chart and then all that active links join with it, directly or not; and these links."""

@@ -80,7 +80,7 @@ class ChartLinkExchange(PersistentPatientWorker):
         """Return the unfinished charts. After a start, add all with links, also those that earlier releases saw."""
         if self._linked is None:
             stored = await in_thread(
-                lambda: {did for did, each in self._relation_store.all() if each.links}, reads_only=True
+                lambda: {did for did, each in self._relation_store.with_peer_work() if each.links}, reads_only=True
             )
             self._linked = stored
             self.enqueue(*stored)

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from node.formats.fhir.patient_matching import IdentityTraits, is_placeholder_identifier
 from node.hospital.member.threads import in_thread
 from node.hospital.vault.data_keys import DataKeyStore
-from node.hospital.vault.errors import DataKeyDamagedError
+from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 
 T = TypeVar("T")
 
@@ -131,7 +131,6 @@ class MrnIndex:
         self._changing = RLock()
         self._moved = data_keys.rows("moved")
         self._move_count = 0
-        self._new_moves: set[MrnMoveInTombstone] = set()
         self.on_move: Callable[[], None] = lambda: None
 
     def may_identify(self, mrn: str) -> bool:
@@ -236,33 +235,35 @@ class MrnIndex:
         moves = ((mrn, each.source) for mrn in self.mrns_of(patient) for each in self.moves(mrn))
         return [(mrn, source) for mrn, source in moves if source != patient]
 
-    def merge_moves(self, reported_moves: Iterable[MrnMoveInTombstone]) -> list[MrnMoveInTombstone]:
-        """Repeat the moves that this store has missed, each once. Return the stored moves that are not among them."""
+    def repeat_move(self, move: MrnMoveInTombstone, history: Iterable[MrnMoveInTombstone]) -> None:
+        """Repeat a move once, if this store has missed it. ``history`` has the tombstones of its MRN."""
         with self._changing:
-            given, stored = (
-                {*reported_moves},
-                {msgspec.msgpack.decode(row, type=MrnMoveInTombstone) for _, row in self._moved.items()},
-            )
-            newest_ms = {each.mrn: each.time_ms for each in sorted(stored)}
-            for move in sorted(given - stored):
-                if move.source == move.target:
-                    self._repeat_registration(move)
-                elif move.time_ms >= newest_ms.get(move.mrn, 0) and self.owner(move.mrn) == move.source:
-                    self._link(
-                        move.target,
-                        [move.mrn],
-                        ChangeAttribution(move.time_ms, move.by, "repeated after a restoration"),
-                    )
-                else:
-                    self._note_move(move)
-            self._new_moves -= given | stored
-        return sorted(stored - given)
+            if move.source == move.target:
+                self._repeat_registration(move)
+            elif self._has_noted(move):
+                return
+            elif self.owner(move.mrn) == move.source and not self._has_noted_later(move, history):
+                cause = ChangeAttribution(move.time_ms, move.by, "repeated after a restoration")
+                self._link(move.target, [move.mrn], cause)
+            else:
+                self._note_move(move)
 
-    def take_new_moves(self) -> list[MrnMoveInTombstone]:
-        """Return the moves of this run that neither this method nor ``merge_moves`` has seen."""
-        with self._changing:
-            new, self._new_moves = self._new_moves, set()
-        return sorted(new)
+    def _has_noted_later(self, move: MrnMoveInTombstone, history: Iterable[MrnMoveInTombstone]) -> bool:
+        # The newest moves may have no tombstone yet.
+        traced = (
+            MrnMoveInTombstone(each.cause.time_ms, move.mrn, each.source, each.target, each.cause.by)
+            for each in self.moves(move.mrn)
+        )
+        return any(each.time_ms > move.time_ms and self._has_noted(each) for each in (*history, *traced))
+
+    def _has_noted(self, move: MrnMoveInTombstone) -> bool:
+        try:
+            return self._moved.get(self._move_row_name(move)) is not None
+        except (RowDamagedError, DataKeyDamagedError):
+            return True
+
+    def _move_row_name(self, move: MrnMoveInTombstone) -> bytes:
+        return bytes.fromhex(self._data_keys.digest(msgspec.msgpack.encode(move).hex()))
 
     def _repeat_registration(self, move: MrnMoveInTombstone) -> None:
         if not (self.owner(move.mrn) or self._is_linked(move.target)):
@@ -275,9 +276,7 @@ class MrnIndex:
         return [each for each in self.mrns_of(patient) if self._about(each).is_restored]
 
     def _note_move(self, move: MrnMoveInTombstone) -> None:
-        row = msgspec.msgpack.encode(move)
-        self._moved.put(bytes.fromhex(self._data_keys.digest(row.hex())), row)
-        self._new_moves.add(move)
+        self._moved.put(self._move_row_name(move), msgspec.msgpack.encode(move))
         self._move_count += 1
 
     def digests(self, mrns: Collection[str]) -> frozenset[str]:

@@ -9,34 +9,32 @@ row: the later wins. Nor does a possible match, which only adds a restriction. A
 restore gives it back to the wrong chart.
 """
 
-import hmac
 import logging
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Literal, NamedTuple
 
 import msgspec
 import trio
 from msgspec.structs import replace
-from nacl.exceptions import CryptoError
-from nacl.secret import Aead
 from typing_extensions import override
 
-from caretrace.keys.did import encode_did, parse_did
+from caretrace.keys.did import encode_did
 from node.formats.fhir.patient_matching import Demographics, name_edit_distance
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker
 from node.hospital.people.demographics_store import DemographicsStore, normalise_mrn
 from node.hospital.people.linked_charts import ChartRelationStore
-from node.hospital.people.mrn_index import ChangeAttribution, MrnIndex, MrnMoveInTombstone
-from node.hospital.people.protections import PatientProtections, ProtectionFlag
+from node.hospital.people.mrn_index import MrnIndex
+from node.hospital.people.protections import PatientProtections
 from node.hospital.people.search_log import PatientSearchLog, SearchLogEntry
+from node.hospital.people.tombstone import Tombstone, TombstoneCipher, TombstoneKind
+from node.hospital.people.tombstone_effects import TombstoneEffects
 from node.hospital.people.tombstone_exchange import MEMBER_BYTES_MAX, TombstoneExchange
-from node.hospital.people.unclaimed import ChartOptOutStore, RegistrationOptOut
+from node.hospital.people.tombstone_replay import TombstoneReplay
 from node.hospital.vault.data_keys import DataKeyStore
-from node.hospital.vault.errors import VaultError
+from node.hospital.vault.errors import RowDamagedError, VaultError
 from node.hospital.vault.tombstones import TombstoneFile, tombstone_id
 from node.ledger.contracts.protocol import version_in_force
 
@@ -46,42 +44,15 @@ ROUTINE_BYTES_MAX = MEMBER_BYTES_MAX * 3 // 4
 """Above this, matches and registrations get no tombstone, so that the other members have space for erasures."""
 EARLIER_ROUTINE_BYTES_MAX, LARGE_QUOTA_VERSION = 48 << 20, 6
 """The limit before this protocol version: a member may still run release 0.7.0, which keeps only 64 MiB."""
+_FEW_TOMBSTONES = 20
+"""If more are missing, the file may be lost. The members are asked first, because duplicates would fill the quota."""
 _NUMBERS_MAX = 5
-_PADDED_BYTES = 256
-_PURPOSE = b"CARETRACE/tombstone/1"
-_REPLAY, _ANNOUNCE, _CHANGES = "replay", "announce", "changes"
+_UNDECRYPTABLE = "%d tombstones cannot be decrypted with this home's keys, and are not applied"
+_DAY_MS = 24 * 3600 * 1000
+_REPLAY, _CHANGES, _SWEEP = "replay", "changes", "sweep"
 
-TombstoneKind = Literal["names", "log", "objection", "withdrawal", "protection", "release", "namesake", "move"]
-"""``names``: name, birth date, address and e-mail address. ``log``: the patient's ids in the access log."""
-_OF_OBJECTIONS, _OF_PROTECTIONS = ("objection", "withdrawal"), ("protection", "release")
 
 log = logging.getLogger("caretrace.custody")
-
-
-class Tombstone(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
-    """What was erased about whom, and when. ``numbers`` are MRNs. ``did`` is empty without a key.
-
-    ``by`` says who has recorded an objection, or which label or field has protected the patient. A ``namesake``
-    (possible match) has the other chart's DID in place of an MRN. ``origin`` is as in ``RegistrationOptOut``, or the
-    chart that a ``move`` has left.
-    """
-
-    subject: TombstoneKind
-    time_ms: int
-    did: bytes
-    numbers: tuple[str, ...]
-    by: str = ""
-    origin: str = ""
-
-    @property
-    def ids(self) -> set[str]:
-        """The DID and the MRNs, as the access log and the search log write them."""
-        return {*self.numbers, *([encode_did(self.did)] if self.did else ())}
-
-    @property
-    def is_routine(self) -> bool:
-        """Whether this is a match or a registration, of which a hospital has many each day."""
-        return self.subject == "namesake" or (self.subject == "move" and self.origin == encode_did(self.did))
 
 
 class _Progress(msgspec.Struct, frozen=True):
@@ -120,128 +91,21 @@ class PatientErasureResult(NamedTuple):
     is_search_log_redacted: bool
 
 
-def _restrictions_among(tombstones: Iterable[Tombstone]) -> list[Tombstone]:
-    return [each for each in tombstones if each.subject in (*_OF_OBJECTIONS, *_OF_PROTECTIONS)]
-
-
-def _move_tombstone(move: MrnMoveInTombstone) -> Tombstone:
-    return Tombstone("move", move.time_ms, move.target, (move.mrn,), move.by, encode_did(move.source))
-
-
-def _match_tombstone(chart: bytes, other: bytes) -> Tombstone:
-    return Tombstone("namesake", 0, chart, (encode_did(other),))
+def _erasures_among(tombstones: Mapping[bytes, Tombstone | None]) -> dict[bytes, Tombstone]:
+    return {name: each for name, each in tombstones.items() if each and each.is_erasure}
 
 
 class _Eraser:
-    """Carries out the tombstones of one member in one home. Each step can be repeated."""
+    """Carries out the erasures of one member in one home. Each step can be repeated."""
 
-    def __init__(self, data: PatientDataStores, encryption_secrets: Sequence[bytes]) -> None:
+    def __init__(self, data: PatientDataStores) -> None:
         self._data = data
-        self._secrets = encryption_secrets
         self._progress = data.data_keys.rows("forgot")
-        self._objections, self._protections = ChartOptOutStore(data.data_keys), PatientProtections(data.data_keys)
-        self._restrictions: list[Tombstone] | None = None
-        self.newest_objection_ms = 0
-        """The time of the last objection or withdrawal that ``merge`` has seen."""
-        self.possible_erasures: list[bytes] = []
-        """The tombstones of the last ``merge`` that are erasures, or could not be decrypted."""
+        self._protections = PatientProtections(data.data_keys)
 
-    def _ciphers(self) -> list[Aead]:
-        # An older backup may lack the key of the names, or the current encryption key.
-        secrets = (self._data.data_keys.derived_key(_PURPOSE), *self._secrets)
-        return [Aead(hmac.digest(each, _PURPOSE, "sha256")) for each in secrets]
-
-    def encrypt(self, tombstone: Tombstone) -> bytes:
-        content = msgspec.json.encode(tombstone)
-        content += b" " * (-len(content) % _PADDED_BYTES)
-        return b"".join(each.encrypt(content) for each in self._ciphers()[:2])
-
-    def decrypt(self, encrypted: bytes) -> Tombstone | None:
-        """Return a tombstone; None unless this member has made it."""
-        (first, *others), half = self._ciphers(), len(encrypted) // 2
-        for cipher, part in ((first, encrypted[:half]), *((each, encrypted[half:]) for each in others)):
-            with suppress(CryptoError):
-                return msgspec.json.decode(cipher.decrypt(part), type=Tombstone)
-        return None
-
-    def unfinished(self, encrypted: Iterable[bytes]) -> dict[bytes, Tombstone]:
-        """Return, by id, those tombstones that decrypt and are not done here."""
-        due = (
-            each for each in encrypted if (progress := self._load(tombstone_id(each))) is None or not progress.is_marked
-        )
-        opened = {tombstone_id(each): self.decrypt(each) for each in due}
-        if count := [*opened.values()].count(None):
-            log.warning("%d tombstones cannot be decrypted with this home's keys, and are not applied", count)
-        return {
-            name: tombstone for name, tombstone in opened.items() if tombstone and tombstone.subject in ("names", "log")
-        }
-
-    def merge(self, encrypted: Iterable[bytes]) -> list[Tombstone]:
-        """Reconcile MRNs, objections, protections and possible matches. Return the missing tombstones."""
-        decrypted = {each: self.decrypt(each) for each in encrypted}
-        self.possible_erasures = [
-            each for each, tombstone in decrypted.items() if tombstone is None or tombstone.subject in ("names", "log")
-        ]
-        opened = [*filter(None, decrypted.values())]
-        self._restrictions = _restrictions_among(opened)
-        merges = (self._merge_objections, self._merge_protections, self._merge_possible_matches, self._merge_moves)
-        return [missing for merge in merges for missing in merge(opened)]
-
-    def merge_restrictions(self) -> list[Tombstone] | None:
-        """Reconcile only objections and protections, and decrypt no tombstone. Return None before a first ``merge``."""
-        known = self._restrictions
-        return None if known is None else [*self._merge_objections(known), *self._merge_protections(known)]
-
-    def remember_stored(self, tombstones: Iterable[Tombstone]) -> None:
-        """Tell ``merge_restrictions`` of tombstones that were stored after the last ``merge``."""
-        if self._restrictions is not None:
-            self._restrictions.extend(_restrictions_among(tombstones))
-
-    def _merge_moves(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
-        lacking = self._data.mrn_index.merge_moves(
-            MrnMoveInTombstone(each.time_ms, each.numbers[0], parse_did(each.origin), each.did, each.by)
-            for each in tombstones
-            if each.subject == "move"
-        )
-        return [*map(_move_tombstone, lacking)]
-
-    def take_new_changes(self) -> list[Tombstone]:
-        """Return tombstones for the moves and matches since the last call or ``merge``, without reading the others."""
-        moves, matches = (
-            self._data.mrn_index.take_new_moves(),
-            ChartRelationStore(self._data.data_keys).take_new_matches(),
-        )
-        return [*map(_move_tombstone, moves), *(_match_tombstone(*each) for each in matches)]
-
-    def _merge_possible_matches(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
-        told = ((each.did, parse_did(each.numbers[0])) for each in tombstones if each.subject == "namesake")
-        lacking = ChartRelationStore(self._data.data_keys).merge_possible_matches(told)
-        return [_match_tombstone(did, other) for did, other in lacking]
-
-    def _merge_protections(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
-        lacking = self._protections.merge(
-            ProtectionFlag(each.numbers[0], each.by, each.time_ms, each.subject == "protection")
-            for each in tombstones
-            if each.subject in _OF_PROTECTIONS
-        )
-        return [
-            Tombstone("protection" if each.is_set else "release", each.time_ms, b"", (each.mrn,), each.reason)
-            for each in lacking
-        ]
-
-    def _merge_objections(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
-        found = {subject: list[RegistrationOptOut]() for subject in _OF_OBJECTIONS}
-        for each in tombstones:
-            if each.subject in found:
-                cause = ChangeAttribution(each.time_ms, each.by, "")
-                found[each.subject] += [RegistrationOptOut(mrn, cause, each.origin) for mrn in each.numbers]
-                self.newest_objection_ms = max(self.newest_objection_ms, each.time_ms)
-        lacking = self._objections.merge(found["objection"], found["withdrawal"])
-        self.newest_objection_ms = max([self.newest_objection_ms, *(each.cause.time_ms for each in lacking)])
-        return [
-            Tombstone("objection", each.cause.time_ms, b"", (each.number,), each.cause.by, each.origin)
-            for each in lacking
-        ]
+    def unfinished(self, erasures: Mapping[bytes, Tombstone]) -> dict[bytes, Tombstone]:
+        """Return, by id, those erasures that are not done here."""
+        return {name: each for name, each in erasures.items() if not ((step := self._load(name)) and step.is_marked)}
 
     async def remove(self, name: bytes, tombstone: Tombstone) -> int:
         """Remove everything but the search log's entries. Return how many addresses or ids there were."""
@@ -314,8 +178,7 @@ class PatientErasureService(Worker[str]):
     """
 
     name = "forgetting"
-    # Mergers of MRNs and of hospitals add objections that have no tombstone yet.
-    rescan_s = 24 * 3600.0
+    rescan_s = 600.0
 
     def __init__(
         self, context: MemberContext, tombstone_file: TombstoneFile, data: PatientDataStores, *, is_restored: bool
@@ -325,16 +188,18 @@ class PatientErasureService(Worker[str]):
         self._tombstone_file = tombstone_file
         self._names = data.names
         # Attack: somebody has a replaced encryption key, and makes tombstones with it.
-        self._eraser = _Eraser(data, context.custodian.encryption_secrets[:1])
+        self._cipher = TombstoneCipher(data.data_keys, context.custodian.encryption_secrets[:1])
+        self._eraser, self._relations = _Eraser(data), ChartRelationStore(data.data_keys)
+        self._replay = TombstoneReplay(context.member, tombstone_file, self._cipher, data.data_keys, data.mrn_index)
         self._removing = trio.Lock()
         self._unannounced: list[bytes] = []
-        self._has_warned_of_quota = False
+        self._warned_on_day: dict[str, int] = {}
         self._has_large_quota = False
         self.replayed = trio.Event()
         data.names.are_withheld = is_restored
         data.mrn_index.on_move = self.announce_changes_soon
         self.exchange = TombstoneExchange(
-            context, tombstone_file, lambda each: bool(self._eraser.decrypt(each)), self.replay_soon
+            context, tombstone_file, lambda each: bool(self._cipher.decrypt(each)), self.replay_soon
         )
 
     async def forget(self, subject: TombstoneKind, did: bytes, mrns: Sequence[str]) -> PatientErasureResult:
@@ -345,7 +210,7 @@ class PatientErasureService(Worker[str]):
         """
         now_ms, starts = self._context.wall_ms(), range(0, len(mrns) or 1, _NUMBERS_MAX)
         made = [Tombstone(subject, now_ms, did, tuple(mrns[at : at + _NUMBERS_MAX])) for at in starts]
-        encrypted = await in_thread(lambda: [*map(self._eraser.encrypt, made)])
+        encrypted = await in_thread(lambda: [*map(self._cipher.encrypt, made)])
         tombstones, are_notes_done = dict(zip(map(tombstone_id, encrypted), made, strict=True)), False
         try:
             async with self._removing:
@@ -369,76 +234,78 @@ class PatientErasureService(Worker[str]):
             VaultError: a disk is full or missing. If the tombstone is stored, the node finishes the work later.
         """
         subject: TombstoneKind = "withdrawal" if is_withdrawn else "objection"
+        new = [Tombstone(subject, self._context.wall_ms(), b"", (each,), by, origin) for each in mrns]
         try:
             async with self._removing:
-                made = await in_thread(self._merge_restrictions)
-                # The later one wins, also if the clock was set back.
-                time_ms = max(self._context.wall_ms(), self._eraser.newest_objection_ms + 1)
-                made += await in_thread(
-                    self._store, [Tombstone(subject, time_ms, b"", (each,), by, origin) for each in mrns]
-                )
-                made += await in_thread(self._merge_restrictions)
+                made = await in_thread(self._store_objections, mrns, new)
         except VaultError:
             self.replay_soon()
             raise
         return await self.exchange.announce(made)
 
-    async def record_possible_match(self, chart: bytes, other: bytes) -> None:
-        """Have the other members keep that a chart is under another one's exclusions. This reads no other tombstone."""
-        await self._store_and_announce(_match_tombstone(chart, other))
+    def _store_objections(self, mrns: Sequence[str], new: Sequence[Tombstone]) -> list[bytes]:
+        self._replay.catch_up()
+        history = self._replay.history(new)
+        missing = {*self._replay.effects.stored_objections(mrns)} - history
+        # The later one wins, also if the clock was set back.
+        earliest_ms = max((each.time_ms + 1 for each in history | missing), default=0)
+        return self._store_and_apply(
+            [*missing, *(replace(each, time_ms=max(each.time_ms, earliest_ms)) for each in new)]
+        )
 
     async def record_registration(self, chart: bytes, mrn: str) -> None:
         """Have the other members keep a new chart's MRN. It is written as a move, which release 0.7.0 can read."""
-        await self._store_and_announce(Tombstone("move", self._context.wall_ms(), chart, (mrn,), "", encode_did(chart)))
-
-    async def _store_and_announce(self, tombstone: Tombstone) -> None:
+        tombstone = Tombstone("move", self._context.wall_ms(), chart, (mrn,), "", encode_did(chart))
         self._update_quota()
         made = await in_thread(self._store, [tombstone])
         self._unannounced += made
-        self.enqueue(_ANNOUNCE)
+        self.enqueue(_CHANGES)
 
     def _update_quota(self) -> None:
         self._has_large_quota = version_in_force(self._context.state) >= LARGE_QUOTA_VERSION
 
-    def _store_changes(self) -> list[bytes]:
-        return self._merge_restrictions() + self._store(self._eraser.take_new_changes())
-
-    def _merge(self) -> list[bytes]:
-        """Carry out the tombstones that need no row. Return the tombstones that were missing."""
-        return self._store(self._eraser.merge(self._tombstone_file.of(self._context.member)))
-
-    def _merge_restrictions(self) -> list[bytes]:
-        """Do the same for objections and protections alone. Matches between charts are far more numerous."""
-        missing = self._eraser.merge_restrictions()
-        return self._merge() if missing is None else self._store(missing)
+    def _store_and_apply(self, tombstones: Sequence[Tombstone]) -> list[bytes]:
+        if made := self._store(tombstones):
+            self._replay.catch_up()
+        return made
 
     def _store(self, tombstones: Sequence[Tombstone]) -> list[bytes]:
-        encrypted = [self._eraser.encrypt(each) for each in tombstones if not each.is_routine]
-        encrypted += self._encrypt_within_quota(each for each in tombstones if each.is_routine)
+        encrypted = [self._cipher.encrypt(each) for each in tombstones if not each.is_routine]
+        if routine := [each for each in tombstones if each.is_routine]:
+            encrypted += self._encrypt_within_quota(routine)
         self._tombstone_file.add(self._context.member, encrypted)
-        self._eraser.remember_stored(tombstones)
         return encrypted
 
     def _encrypt_within_quota(self, routine: Iterable[Tombstone]) -> Iterator[bytes]:
         size_bytes = self._tombstone_file.size_bytes(self._context.member)
-        for encrypted in map(self._eraser.encrypt, routine):
+        for encrypted in map(self._cipher.encrypt, routine):
             size_bytes += len(encrypted)
             if size_bytes > (ROUTINE_BYTES_MAX if self._has_large_quota else EARLIER_ROUTINE_BYTES_MAX):
-                if not self._has_warned_of_quota:
-                    log.warning(
-                        "the space for tombstones of matches and registrations is full: "
-                        "a restore loses those made after its backup, so make backups more often"
-                    )
-                self._has_warned_of_quota = True
+                self._warn_daily(
+                    "the space for tombstones of matches and registrations is full: "
+                    "a restore loses those made after its backup, so make backups more often"
+                )
                 return
             yield encrypted
 
+    def _warn_daily(self, message: str, *values: object) -> None:
+        if self._warned_on_day.get(message) != (day := self._context.wall_ms() // _DAY_MS):
+            self._warned_on_day[message] = day
+            log.warning(message, *values)
+
     async def replay_in(self, predecessor: str, data: PatientDataStores) -> None:
         """Carry out a predecessor's tombstones in its backup, before that is imported."""
-        eraser = _Eraser(data, self._context.custodian.encryption_secrets)
+        eraser, cipher = _Eraser(data), TombstoneCipher(data.data_keys, self._context.custodian.encryption_secrets)
         encrypted = await self.exchange.fetch(predecessor)
-        await in_thread(eraser.merge, encrypted)
-        tombstones = await in_thread(eraser.unfinished, encrypted)
+        decrypted = await in_thread(lambda: {tombstone_id(each): cipher.decrypt(each) for each in encrypted})
+        if count := [*decrypted.values()].count(None):
+            log.warning(_UNDECRYPTABLE, count)
+        effects = TombstoneEffects(data.data_keys, data.mrn_index)
+        blocked = await in_thread(effects.apply, filter(None, decrypted.values()))
+        # The import would skip a damaged objection, and take in an MRN under the wrong chart.
+        if any(key.startswith(("objection", "move")) for key in blocked):
+            raise RowDamagedError("a damaged row blocks an objection or the move of an MRN")
+        tombstones = await in_thread(eraser.unfinished, _erasures_among(decrypted))
         for each in tombstones.items():
             await eraser.remove(*each)
         await eraser.redact_search_log(tombstones)
@@ -448,53 +315,82 @@ class PatientErasureService(Worker[str]):
         self.enqueue(_CHANGES)
 
     def replay_soon(self) -> None:
-        """Have the tombstones compared with the store."""
+        """Have the new and the unfinished tombstones applied."""
         self.enqueue(_REPLAY)
 
     @override
     async def pending_jobs(self) -> Iterable[str]:
-        """Return the replay: the custody store says which tombstones are done."""
-        self._has_warned_of_quota = False
-        return (_REPLAY,)
+        """Return all jobs. The background check must not delay a start."""
+        return (_REPLAY, _CHANGES, _SWEEP) if self.replayed.is_set() else (_REPLAY, _CHANGES)
 
     @override
     async def work(self, keys: Sequence[str]) -> Iterable[str]:
-        """Carry out all tombstones that are not done."""
+        """Carry out the tombstones that are not done, and then make the missing ones."""
         self._update_quota()
-        if _CHANGES in keys and _REPLAY not in keys:
-            try:
-                async with self._removing:
-                    made = await in_thread(self._store_changes)
-            except VaultError:
-                # Only a replay finds the changes again.
-                self.replay_soon()
-                raise
-            self._unannounced += made
+        has_asked_all = self.exchange.has_asked_all
+        is_replayed = _REPLAY not in keys or await self._replay_unfinished(sweeps=_SWEEP in keys)
+        if has_asked_all and _REPLAY in keys:
+            self.replayed.set()
+        await self._announce()
+        changes = self._replay.needed_by_new_rows()
+        while (needed := await in_thread(partial(next, changes, None))) is not None:
+            # Long work must not delay the replay that follows the members' answers.
+            if len(needed) > _FEW_TOMBSTONES and not self.replayed.is_set():
+                break
+            await self._make_missing(needed)
+        if _SWEEP in keys:
+            await self._make_missing(await in_thread(self._replay.needed_by_swept_rows))
+        if _REPLAY in keys and self.replayed.is_set():
+            indexing = self._relations.update_indexes()
+            while await in_thread(partial(next, indexing, False)):
+                await self._announce()
+        return () if is_replayed else (_REPLAY,)
+
+    async def _announce(self) -> None:
         if new := self._unannounced:
             self._unannounced = []
             await self.exchange.announce(new)
-        if _REPLAY not in keys:
-            return ()
+
+    async def _make_missing(self, needed: Sequence[Tombstone]) -> None:
+        async with self._removing:
+            missing = await in_thread(self._replay.missing_among, needed)
+        if len(missing) > _FEW_TOMBSTONES:
+            await self.exchange.compare_with_all()
+        async with self._removing:
+            made = await in_thread(lambda: self._store_and_apply(self._replay.missing_among(missing)))
+        self._unannounced += made
+        await self._announce()
+
+    async def _replay_unfinished(self, *, sweeps: bool) -> bool:
+        """Apply the new and the unfinished tombstones. Return False if that must be retried soon."""
         has_asked_all, failures = self.exchange.has_asked_all, dict[TombstoneKind, VaultError]()
         try:
             async with self._removing:
-                made = await in_thread(self._merge)
-                tombstones = await in_thread(self._eraser.unfinished, self._eraser.possible_erasures)
-                for name, tombstone in [*tombstones.items()]:
+                unfinished = await in_thread(partial(self._replay.catch_up, retries=True, sweeps=sweeps))
+                erasures = _erasures_among(unfinished)
+                due = await in_thread(self._eraser.unfinished, erasures)
+                for name, tombstone in [*due.items()]:
                     try:
                         await self._eraser.remove(name, tombstone)
                     except VaultError as error:
-                        failures[tombstones.pop(name).subject] = error
+                        failures[tombstone.subject] = error
+                        del due[name], erasures[name]
+            if count := [*unfinished.values()].count(None):
+                self._warn_daily(_UNDECRYPTABLE, count)
+            if blocked := [each for each in unfinished.values() if each and not each.is_erasure]:
+                self._warn_daily("damaged rows block %d tombstones; see caretrace vault verify --backup", len(blocked))
+            # Other damaged rows keep their own chart closed. This one leaves an MRN with the wrong chart.
+            if any(each.subject == "move" and not each.is_routine for each in blocked):
+                failures["names"] = RowDamagedError("a damaged row blocks the move of an MRN")
             # A damaged access log must not keep the names from clinicians.
             if has_asked_all and "names" not in failures:
                 self._names.are_withheld = False
-            await self._eraser.redact_search_log(tombstones)
-            if made:
-                await self.exchange.announce(made)
+            await self._eraser.redact_search_log(due)
+            if erasures:
+                async with self._removing:
+                    await in_thread(partial(self._replay.catch_up, erased=erasures))
         except VaultError as error:
             failures["names"] = error
-        if has_asked_all:
-            self.replayed.set()
         for failure in failures.values():
             log.error("the node cannot finish forgetting a patient, and retries: %s", failure)
-        return keys if failures else ()
+        return not failures

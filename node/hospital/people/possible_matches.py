@@ -132,7 +132,7 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
     async def pending_jobs(self) -> list[bytes]:
         """Return the charts that a hospital has not compared yet, or of whose move it must learn."""
         return await in_thread(
-            lambda: [did for did, each in self._relation_store.all() if each.search or each.former - each.announced],
+            lambda: [did for did, each in self._relation_store.with_peer_work() if each.awaits_peers],
             reads_only=True,
         )
 

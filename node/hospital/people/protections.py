@@ -5,7 +5,6 @@ Both are flags on the hospital's MRNs, because such a patient may have neither a
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import suppress
 from threading import Lock
 from typing import Any, NamedTuple
 
@@ -17,7 +16,6 @@ from node.hospital.member.threads import in_thread
 from node.hospital.people.demographics_store import normalise_mrn
 from node.hospital.people.mrn_index import DESK_SYSTEM
 from node.hospital.vault.data_keys import DataKeyStore
-from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 
 PROTECTED, FORGOTTEN = "patient.protected", "patient.forgotten"
 LABELS = frozenset({"R", "V", "VIP", "CEL", "EMP"})
@@ -36,6 +34,11 @@ class ProtectionFlag(NamedTuple):
     reason: str
     time_ms: int
     is_set: bool
+
+    @property
+    def marks_erasure(self) -> bool:
+        """Whether it says that the patient was forgotten. The erasure's own tombstone sets it again."""
+        return self.reason == _FORGOTTEN
 
 
 def protection_flags_from_ehr(patients: Iterable[dict[str, Any]]) -> dict[str, bool]:
@@ -122,18 +125,10 @@ class PatientProtections:
             self._keep(changes)
         return bool(changes)
 
-    def merge(self, reported_flags: Iterable[ProtectionFlag]) -> list[ProtectionFlag]:
-        """Store the flags that are newer than the stored ones. Return the stored protections that are not among them.
-
-        The order in which they have arrived does not matter.
-        """
-        given = {*reported_flags}
-        with self._changing:
-            for each in given - {*self._all()}:
-                # A damaged row keeps its patient's records closed, and must not cost the others their flags.
-                with suppress(RowDamagedError, DataKeyDamagedError):
-                    self._keep([each])
-            return [each for each in self._all() if each not in given and each.reason != _FORGOTTEN]
+    def merge(self, reported_flags: Iterable[ProtectionFlag]) -> None:
+        """Store the flags that are newer than the stored ones. Their order does not matter."""
+        with self._changing, self._rows.store.transaction():
+            self._keep(reported_flags)
 
     def adopt(self, old: DataKeyStore, renamed: Callable[[str], str]) -> None:
         """Add a predecessor's flags. ``renamed`` returns what one of its MRNs is called here."""

@@ -140,6 +140,10 @@ class TombstoneExchange(Worker[str]):
             self._on_round()
         return ()
 
+    async def compare_with_all(self) -> None:
+        """Compare with all other members now, beside the rounds of this worker."""
+        await self.work(self._others())
+
     async def _find_differing_buckets(self, peer: str, digests: bytes) -> Sequence[int] | None:
         """Return the buckets in which a peer's copy may differ; None if it does not answer."""
         member = self._context.member

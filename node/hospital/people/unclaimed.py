@@ -133,7 +133,7 @@ class ChartOptOutStore:
 
     def find(self, mrns: Sequence[str]) -> RegistrationOptOut | None:
         """Return an objection of the patient with these MRNs."""
-        found = (each for mrn in mrns for each in self._near(mrn) if _may_be_same(mrn, each.number))
+        found = (each for mrn in mrns for each in self.with_value_of(mrn) if _may_be_same(mrn, each.number))
         return next(found, None)
 
     def for_chart(self, state: StateReader, did: bytes, mrns: Sequence[str]) -> RegistrationOptOut | None:
@@ -144,14 +144,12 @@ class ChartOptOutStore:
     def add(self, objection: RegistrationOptOut) -> None:
         """Store an objection. If the MRN has one, the earlier one stays."""
         with self._changing:
-            near = self._near(objection.number)
+            near = self.with_value_of(objection.number)
             if all(each.number != objection.number for each in near):
                 self._rows.put(self._name(objection.number), msgspec.msgpack.encode([*near, objection]))
 
-    def merge(
-        self, noted: Sequence[RegistrationOptOut], withdrawals: Sequence[RegistrationOptOut]
-    ) -> list[RegistrationOptOut]:
-        """Store the ``noted`` objections, and remove those with a later withdrawal. Return the others that it has.
+    def merge(self, noted: Sequence[RegistrationOptOut], withdrawals: Sequence[RegistrationOptOut]) -> None:
+        """Store the ``noted`` objections, and remove those with a later withdrawal. Give all of an MRN together.
 
         The order in which they have arrived does not matter.
         """
@@ -159,21 +157,23 @@ class ChartOptOutStore:
         for each in withdrawals:
             ends[normalise_mrn(each.number)].append(each)
         with self._changing:
+            stored = (
+                each for mrn in {told.number for told in (*noted, *withdrawals)} for each in self.with_value_of(mrn)
+            )
             for each in sorted(
-                {*self.all(), *noted}, key=lambda each: (bool(each.origin), each.cause.time_ms, each.number)
+                {*stored, *noted}, key=lambda each: (bool(each.origin), each.cause.time_ms, each.number)
             ):
                 plain = normalise_mrn(each.number)
                 row, is_withdrawn = rows[plain], any(end.ends(each) for end in ends[plain])
                 if not is_withdrawn and all(other.number != each.number for other in row):
                     row.append(each)
             for plain, row in rows.items():
-                if {*row} == {*self._near(plain)}:
+                if {*row} == {*self.with_value_of(plain)}:
                     continue
                 if row:
                     self._rows.put(self._name(plain), msgspec.msgpack.encode(row))
                 else:
                     self._rows.remove(self._name(plain))
-        return [*{each for row in rows.values() for each in row} - {*noted}]
 
     def all(self) -> list[RegistrationOptOut]:
         """Return all objections, the newest first."""
@@ -182,7 +182,8 @@ class ChartOptOutStore:
         )
         return sorted(found, key=lambda each: -each.cause.time_ms)
 
-    def _near(self, mrn: str) -> list[RegistrationOptOut]:
+    def with_value_of(self, mrn: str) -> list[RegistrationOptOut]:
+        """Return the objections of each MRN that has this value, in any system."""
         row = self._rows.get(self._name(mrn))
         return msgspec.msgpack.decode(row, type=list[RegistrationOptOut]) if row else []
 

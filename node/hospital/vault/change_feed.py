@@ -30,7 +30,7 @@ class ChangeFeed:
     def peek(self) -> Iterator[NamedRow]:
         """Yield the unread rows, and leave them unread."""
         if after := self._store.get_metadata(self._cursor):
-            return self._load(name for _, name in self._rows.names_written_after(after))
+            return self.load(name for _, name in self._rows.names_written_after(after))
         return self._rows.items()
 
     def batches(self) -> Iterator[list[NamedRow]]:
@@ -51,9 +51,10 @@ class ChangeFeed:
 
     def sweep(self, limit: int) -> list[NamedRow]:
         """Return the next rows of an endless pass over all of them, which the readers of a kind share."""
-        return [*self._load(self._rows.sweep_names(limit)[0])]
+        return [*self.load(self._rows.sweep_names(limit)[0])]
 
-    def _load(self, names: Iterable[bytes]) -> Iterator[NamedRow]:
+    def load(self, names: Iterable[bytes]) -> Iterator[NamedRow]:
+        """Yield the intact rows with these names."""
         for name in names:
             try:
                 if content := self._rows.get(name):

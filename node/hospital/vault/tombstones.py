@@ -6,12 +6,15 @@ All calls block on the disk.
 
 import os
 import sqlite3
-from collections.abc import Iterable, Iterator
-from contextlib import closing, contextmanager
+import zlib
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
 from hashlib import sha256
 from pathlib import Path
-from threading import Lock
-from typing import Any
+from typing import Any, NamedTuple
+
+import msgspec
+from nacl.utils import random
 
 from node.hospital.vault.errors import VaultFullError, VaultUnreachableError
 from storage.sqlite import FileSchema
@@ -23,6 +26,39 @@ _SCHEMA = FileSchema(
     "CREATE TABLE IF NOT EXISTS tombstones (member TEXT, id BLOB, content BLOB NOT NULL, PRIMARY KEY (member, id));",
     journal="DELETE",
 )
+_DERIVED_TABLES = {
+    "totals": "(member TEXT PRIMARY KEY, content BLOB NOT NULL)",
+    "history": "(key BLOB, id BLOB, PRIMARY KEY (key, id)) WITHOUT ROWID",
+    "checkpoints": "(token INTEGER NOT NULL, content BLOB NOT NULL)",
+}
+"""Each is created by its first write. A migration would make older releases refuse the file."""
+UNSAVED_ROWS_MAX = 256
+"""Up to this many rows are read again, rather than saving that they were read."""
+PAGE_ROWS = 10_000
+_CHECKPOINTS_KEPT = 64
+_NONCE_BYTES = 16
+
+
+class FilePosition(NamedTuple):
+    """A row of the file, which only grows. The id shows whether it is still the same row."""
+
+    row: int = 0
+    id: bytes = b""
+
+
+class ReplayCheckpoint(NamedTuple):
+    """A store has applied its tombstones up to ``end``, apart from those with the ``unfinished`` ids."""
+
+    end: FilePosition = FilePosition()
+    unfinished: frozenset[bytes] = frozenset()
+
+
+class _Totals(NamedTuple):
+    """The size and the bucket digests of a member's tombstones up to ``end``."""
+
+    end: FilePosition = FilePosition()
+    size_bytes: int = 0
+    digests: bytes = bytes(BUCKETS * DIGEST_BYTES)
 
 
 def tombstone_id(tombstone: bytes) -> bytes:
@@ -45,16 +81,16 @@ def bucket_of(name: bytes) -> int:
     return int.from_bytes(name[:2]) >> 4
 
 
+def _checkpoint_token(content: bytes) -> int:
+    return int.from_bytes(sha256(content).digest()[:7])
+
+
 class TombstoneFile:
     """The tombstones in one folder. None is ever removed. All methods may raise ``VaultUnreachableError``."""
 
     def __init__(self, folder: Path) -> None:
         """Use a folder. The file is created with the first tombstone."""
         self._path = folder / FILE
-        self._sizes: dict[str, int] = {}
-        self._digests: dict[str, tuple[int, list[bytes], bytes]] = {}
-        """By member: the number and the id of the file's last row, and the digests up to it."""
-        self._counting = Lock()
 
     def add(self, member: str, tombstones: Iterable[bytes]) -> None:
         """Store those tombstones of a member that are missing, durably.
@@ -63,21 +99,74 @@ class TombstoneFile:
             VaultFullError: nothing changed.
         """
         if rows := [(member, tombstone_id(each), each) for each in tombstones]:
-            insert = "INSERT OR IGNORE INTO tombstones VALUES (?, ?, ?)"
-            with self._counting:
-                with self._errors(), _SCHEMA.transaction(self._path) as file:
-                    added_bytes = sum(len(row[2]) for row in rows if file.execute(insert, row).rowcount)
-                if member in self._sizes:
-                    self._sizes[member] += added_bytes
+            with self._errors(), _SCHEMA.transaction(self._path) as file:
+                file.executemany("INSERT OR IGNORE INTO tombstones VALUES (?, ?, ?)", rows)
 
     def of(self, member: str, after: bytes = b"", limit: int = -1) -> list[bytes]:
         """Return a member's tombstones in the order of their ids, from behind one id."""
         query = "SELECT content FROM tombstones WHERE member = ? AND id > ? ORDER BY id LIMIT ?"
         return self._select(query, member, after, limit)
 
+    def ids(self, member: str, after: bytes = b"", limit: int = -1) -> list[bytes]:
+        """Return the ids of the tombstones that ``of`` returns."""
+        query = "SELECT id FROM tombstones WHERE member = ? AND id > ? ORDER BY id LIMIT ?"
+        return self._select(query, member, after, limit)
+
+    def with_ids(self, member: str, ids: Collection[bytes]) -> dict[bytes, bytes]:
+        """Return, by id, a member's tombstones with these ids."""
+        query = "SELECT id, CAST(content AS BLOB) FROM tombstones WHERE member = ? AND id = ?"
+        return dict(self._rows(query, [(member, each) for each in ids]))
+
+    def pages(self, member: str, after: int, last: int) -> Iterator[dict[bytes, bytes]]:
+        """Yield, by id, a member's tombstones in a range of rows."""
+        query = """SELECT rowid, CAST(id AS BLOB), CAST(content AS BLOB) FROM tombstones NOT INDEXED
+            WHERE member = ? AND rowid > ? AND rowid <= ? ORDER BY rowid LIMIT ?"""
+        while after < last and (rows := self._rows(query, [(member, after, last, PAGE_ROWS)])):
+            yield {name: content for _, name, content in rows}
+            after = max(after + 1, rows[-1][0])
+
+    def end(self) -> FilePosition:
+        """Return the last row."""
+        found = self._rows("SELECT rowid, CAST(id AS BLOB) FROM tombstones ORDER BY rowid DESC LIMIT 1", [()])
+        return FilePosition(*found[0]) if found else FilePosition()
+
+    def _has(self, position: FilePosition) -> bool:
+        return self._select("SELECT CAST(id AS BLOB) FROM tombstones WHERE rowid = ?", position.row) == [position.id]
+
+    def index(self, keys: Mapping[bytes, bytes]) -> None:
+        """Store a key for each of these ids, for ``with_keys``."""
+        if keys:
+            with self._writing("history") as file:
+                file.executemany("INSERT OR IGNORE INTO history (id, key) VALUES (?, ?)", keys.items())
+
+    def with_keys(self, member: str, keys: Collection[bytes]) -> list[bytes]:
+        """Return a member's tombstones that were indexed under these keys."""
+        query = (
+            "SELECT CAST(content AS BLOB) FROM history CROSS JOIN tombstones USING (id) WHERE member = ? AND key = ?"
+        )
+        return [content for (content,) in self._rows(query, [(member, each) for each in keys], "history")]
+
+    def save_checkpoint(self, checkpoint: ReplayCheckpoint) -> int:
+        """Store a checkpoint. Return its random token, which only this file and its later copies know."""
+        content = random(_NONCE_BYTES) + msgspec.msgpack.encode(checkpoint)
+        with self._writing("checkpoints") as file:
+            file.execute("INSERT INTO checkpoints VALUES (?, ?)", (token := _checkpoint_token(content), content))
+            # After a power failure, the store may name an earlier one.
+            file.execute("DELETE FROM checkpoints WHERE rowid <= last_insert_rowid() - ?", (_CHECKPOINTS_KEPT,))
+        return token
+
+    def load_checkpoint(self, token: int) -> ReplayCheckpoint | None:
+        """Return a checkpoint; None if it is unknown or damaged."""
+        query = "SELECT CAST(content AS BLOB) FROM checkpoints WHERE token = ?"
+        for (content,) in self._rows(query, [(token,)], "checkpoints"):
+            if content and _checkpoint_token(content) == token:
+                checkpoint = msgspec.msgpack.decode(content[_NONCE_BYTES:], type=ReplayCheckpoint)
+                return checkpoint if self._has(checkpoint.end) else None
+        return None
+
     def summary(self, member: str) -> bytes:
         """Return a digest that is equal for two files if they have the same tombstones of a member."""
-        return sha256(b"".join(self._select("SELECT id FROM tombstones WHERE member = ? ORDER BY id", member))).digest()
+        return sha256(b"".join(self.ids(member))).digest()
 
     def in_bucket(self, member: str, bucket: int) -> list[bytes]:
         """Return a member's tombstones in one bucket."""
@@ -85,30 +174,42 @@ class TombstoneFile:
         return self._select(query, member, bucket_start(bucket), bucket_start(bucket + 1))
 
     def bucket_digests(self, member: str) -> bytes:
-        """Return the XOR of the ends of the ids in each bucket. Only the rows since the last call are read."""
-        id_at = "SELECT id FROM tombstones WHERE rowid = ?"
-        row, row_id, known = self._digests.get(member, (0, [], b""))
-        last = sum(self._select("SELECT rowid FROM tombstones ORDER BY rowid DESC LIMIT 1"))
-        # The file may have been lost or replaced. A plus keeps SQLite from searching by that column.
-        if row and self._select(id_at, row) == row_id:
-            digests = bytearray(known)
-            query = "SELECT id FROM tombstones WHERE +member = ? AND rowid BETWEEN ? AND ?"
-        else:
-            row, digests = 0, bytearray(BUCKETS * DIGEST_BYTES)
-            query = "SELECT id FROM tombstones WHERE member = ? AND +rowid BETWEEN ? AND ?"
-        for name in self._select(query, member, row + 1, last):
-            at = bucket_digest_slice(bucket_of(name))
-            digests[at] = (int.from_bytes(digests[at]) ^ int.from_bytes(name[-DIGEST_BYTES:])).to_bytes(DIGEST_BYTES)
-        self._digests[member] = (last, self._select(id_at, last), bytes(digests))
-        return bytes(digests)
+        """Return the XOR of the ends of the ids in each bucket."""
+        return self._totals(member).digests
 
     def size_bytes(self, member: str) -> int:
-        """Return how much space a member's tombstones take. Only the first call reads them: ``add`` keeps count."""
-        query = "SELECT sum(length(content)) FROM tombstones WHERE member = ? GROUP BY member"
-        with self._counting:
-            if member not in self._sizes:
-                self._sizes[member] = sum(self._select(query, member))
-            return self._sizes[member]
+        """Return how much space a member's tombstones take."""
+        return self._totals(member).size_bytes
+
+    def _totals(self, member: str) -> _Totals:
+        """Add the new rows, which an older release may have written, to the saved totals."""
+        saved, end = self._saved_totals(member), self.end()
+        # A plus keeps SQLite from searching by that column.
+        query = "SELECT id, length(content) FROM tombstones WHERE member = ? AND +rowid BETWEEN ? AND ?"
+        if saved.end.row:
+            query = "SELECT id, length(content) FROM tombstones WHERE +member = ? AND rowid BETWEEN ? AND ?"
+        size_bytes, digests = saved.size_bytes, bytearray(saved.digests)
+        for name, length in self._rows(query, [(member, saved.end.row + 1, end.row)]):
+            at = bucket_digest_slice(bucket_of(name))
+            digests[at] = (int.from_bytes(digests[at]) ^ int.from_bytes(name[-DIGEST_BYTES:])).to_bytes(DIGEST_BYTES)
+            size_bytes += length
+        totals = _Totals(end, size_bytes, bytes(digests))
+        if end.row - saved.end.row > UNSAVED_ROWS_MAX:
+            content = zlib.compress(msgspec.msgpack.encode(totals))
+            # On a full or read-only disk, the next call reads these rows again.
+            with suppress(VaultFullError, VaultUnreachableError), self._writing("totals") as file:
+                file.execute("REPLACE INTO totals VALUES (?, ?)", (member, content))
+        return totals
+
+    def _saved_totals(self, member: str) -> _Totals:
+        query = "SELECT CAST(content AS BLOB) FROM totals WHERE member = ?"
+        for (content,) in self._rows(query, [(member,)], "totals"):
+            # zlib has a checksum. Damaged totals are counted again.
+            with suppress(zlib.error):
+                totals = msgspec.msgpack.decode(zlib.decompress(content or b""), type=_Totals)
+                if self._has(totals.end):
+                    return totals
+        return _Totals()
 
     def add_all(self, other: "TombstoneFile") -> None:
         """Store all tombstones of another file that are missing here."""
@@ -116,14 +217,27 @@ class TombstoneFile:
             self.add(member, other.of(member))
 
     def _select(self, query: str, *values: str | bytes | int) -> list[Any]:
+        return [value for (value,) in self._rows(query, [values])]
+
+    def _rows(self, query: str, parameters: Sequence[Sequence[object]], derived_table: str = "") -> list[Any]:
+        """Run a query once for each set of parameters. A ``derived_table`` that it reads may not exist yet."""
         with self._errors():
             # An empty file is being created at this moment.
-            if not self._path.exists() or not self._path.stat().st_size:
+            if not parameters or not self._path.exists() or not self._path.stat().st_size:
                 return []
             # Only a writer can undo the transaction that a crash has left. Backups may be on a read-only disk.
             is_writable = os.access(self._path, os.W_OK)
             with closing(_SCHEMA.open(self._path) if is_writable else _SCHEMA.open_read_only(self._path)) as file:
-                return [value for (value,) in file.execute(query, values)]
+                file.execute("BEGIN")
+                if derived_table and (derived_table,) not in file.execute("SELECT name FROM sqlite_master").fetchall():
+                    return []
+                return [row for values in parameters for row in file.execute(query, values)]
+
+    @contextmanager
+    def _writing(self, derived_table: str) -> Iterator[sqlite3.Connection]:
+        with self._errors(), _SCHEMA.transaction(self._path) as file:
+            file.execute(f"CREATE TABLE IF NOT EXISTS {derived_table} {_DERIVED_TABLES[derived_table]}")
+            yield file
 
     @contextmanager
     def _errors(self) -> Iterator[None]:

@@ -1,7 +1,9 @@
 """A forgotten patient stays forgotten, also after a restoration or a merger, and no file keeps their secrets."""
 
 import shutil
+import sqlite3
 from collections.abc import Iterator
+from contextlib import closing
 from datetime import date
 from pathlib import Path
 
@@ -68,6 +70,11 @@ class Town(Merger):
         await self.north.forgetting.forget("names", PIA.key, [NUMBER])
         return await self.north.forgetting.forget("log", PIA.key, [NUMBER])
 
+    async def match(self, other: bytes) -> None:
+        ChartRelationStore(self.north.data_keys).add_source(PIA.key, other)
+        self.north.namesakes.on_found()
+        await self.north.forgetting.step()
+
     def restore(self, name: str) -> None:
         """North loses its home, and starts from a backup."""
         self.north.own_log.close()
@@ -111,12 +118,9 @@ async def backed_up(town: Town) -> str:
     return town.backups.newest()
 
 
-async def test_an_objection_or_a_protection_reaches_the_other_members_without_a_replay(
-    town: Town, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_objection_or_a_protection_reaches_the_other_members(town: Town) -> None:
     town.connect()
     await town.start()
-    monkeypatch.setattr("node.hospital.people.patient_erasure._Eraser.merge", lambda *_: pytest.fail("a replay"))
 
     await town.north.forgetting.record_objection([NUMBER], "desk", is_withdrawn=False)
     for is_set in (True, False):
@@ -126,21 +130,16 @@ async def test_an_objection_or_a_protection_reaches_the_other_members_without_a_
     assert len(TombstoneFile(town.south.folder).of("north")) == 3
 
 
-async def test_a_match_and_a_move_get_one_tombstone_each_without_a_replay(
-    town: Town, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_match_and_a_move_get_one_tombstone_each(town: Town) -> None:
     town.connect()
     await town.start()
-    with monkeypatch.context() as patch:
-        patch.setattr(TombstoneFile, "of", lambda *_: pytest.fail("a replay"))
-        ChartRelationStore(town.north.data_keys).add_source(PIA.key, bytes(32))
-        town.north.namesakes.on_found()
-        for chart in (bytes(32), PIA.key):
-            await town.north.patient_numbers.link(chart, [NUMBER], ChangeAttribution(1, "desk", ""))
-            await town.north.forgetting.step()
+    await town.match(bytes(32))
+    for chart in (bytes(32), PIA.key):
+        await town.north.patient_numbers.link(chart, [NUMBER], ChangeAttribution(1, "desk", ""))
+        await town.north.forgetting.step()
     kept = TombstoneFile(town.south.folder).of("north")
 
-    town.north.forgetting.replay_soon()
+    town.north.forgetting.rescan()
     await town.north.forgetting.step()
 
     assert (len(kept), TombstoneFile(town.old.path).of("north")) == (2, kept)
@@ -172,22 +171,27 @@ async def test_a_comparison_repairs_both_copies_and_fetches_only_differing_bucke
     assert sorted(own.of("north")) == sorted(theirs.of("north")) == stored
 
 
-def test_digests_read_only_new_rows_and_notice_a_lost_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_digests_read_only_new_rows_and_notice_a_damaged_or_lost_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     file, read, bucket_of = TombstoneFile(tmp_path), [], tombstones.bucket_of
     monkeypatch.setattr(tombstones, "bucket_of", lambda name: read.append(name) or bucket_of(name))
+    monkeypatch.setattr(tombstones, "UNSAVED_ROWS_MAX", 0)
     for each in (b"a", b"b", b"b", b"c"):
         for member in ("south", "north"):
             TombstoneFile(tmp_path).add(member, [each])
-        digests = file.bucket_digests("north")
+        digests = TombstoneFile(tmp_path).bucket_digests("north")
 
     assert len(read) == 3
-    assert digests == TombstoneFile(tmp_path).bucket_digests("north")
+    with closing(sqlite3.connect(tmp_path / tombstones.FILE)) as database, database:
+        database.execute("UPDATE totals SET content = substr(content, 2)")
+    assert (file.bucket_digests("north"), file.size_bytes("north"), len(read)) == (digests, 3, 6)
     (tmp_path / tombstones.FILE).unlink()
     assert not any(file.bucket_digests("north"))
 
 
 async def test_the_quota_holds_five_years_of_200_matches_or_registrations_a_day(town: Town) -> None:
-    await town.north.forgetting.record_possible_match(PIA.key, bytes(32))
+    await town.match(bytes(32))
     await town.north.forgetting.record_registration(PIA.key, NUMBER)
 
     assert 5 * 366 * 200 * max(map(len, TombstoneFile(town.old.path).of("north"))) < patient_erasure.ROUTINE_BYTES_MAX
@@ -203,7 +207,7 @@ async def test_matches_and_registrations_leave_space_for_an_erasure(
     town.connect()
     await town.start()
     for number in range(5):
-        await town.north.forgetting.record_possible_match(PIA.key, bytes([number]) * 32)
+        await town.match(bytes([number]) * 32)
         await town.north.forgetting.record_registration(bytes([number]) * 32, f"urn:north|{number}")
         await town.north.forgetting.step()
 

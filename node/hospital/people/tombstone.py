@@ -1,0 +1,89 @@
+"""The content of a tombstone, and its encryption (docs/spec/forgetting.md)."""
+
+import hmac
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import cached_property
+from typing import Literal
+
+import msgspec
+from nacl.exceptions import CryptoError
+from nacl.secret import Aead
+
+from caretrace.keys.did import encode_did
+from node.hospital.people.demographics_store import normalise_mrn
+from node.hospital.vault.data_keys import DataKeyStore
+
+_PADDED_BYTES = 256
+_PURPOSE = b"CARETRACE/tombstone/1"
+
+TombstoneKind = Literal["names", "log", "objection", "withdrawal", "protection", "release", "namesake", "move"]
+"""``names``: name, birth date, address and e-mail address. ``log``: the patient's ids in the access log."""
+
+
+class Tombstone(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
+    """What was erased about whom, and when. ``numbers`` are MRNs. ``did`` is empty without a key.
+
+    ``by`` says who has recorded an objection, or which label or field has protected the patient. A ``namesake``
+    (possible match) has the other chart's DID in place of an MRN. ``origin`` is as in ``RegistrationOptOut``, or the
+    chart that a ``move`` has left.
+    """
+
+    subject: TombstoneKind
+    time_ms: int
+    did: bytes
+    numbers: tuple[str, ...]
+    by: str = ""
+    origin: str = ""
+
+    @property
+    def ids(self) -> set[str]:
+        """The DID and the MRNs, as the access log and the search log write them."""
+        return {*self.numbers, *([encode_did(self.did)] if self.did else ())}
+
+    @property
+    def is_routine(self) -> bool:
+        """Whether this is a match or a registration, of which a hospital has many each day."""
+        return self.subject == "namesake" or (self.subject == "move" and self.origin == encode_did(self.did))
+
+    @property
+    def is_erasure(self) -> bool:
+        """Whether ``patient forget`` has made it."""
+        return self.subject in ("names", "log")
+
+    @property
+    def history_key(self) -> str:
+        """What the tombstones share that decide one effect together. An erasure has none. Its hash is stored."""
+        if self.subject == "namesake":
+            return f"match {self.did.hex()} {self.numbers[0]}"
+        if self.subject == "move":
+            return f"move {self.numbers[0]}"
+        kind = "objection" if self.subject in ("objection", "withdrawal") else "protection"
+        return f"{kind} {normalise_mrn(self.numbers[0])}"
+
+
+class TombstoneCipher:
+    """Encrypts with two keys, because an older backup may lack the key of the names, or the current encryption key."""
+
+    def __init__(self, data_keys: DataKeyStore, encryption_secrets: Sequence[bytes]) -> None:
+        """Encrypt with the first secret, and decrypt with any. The first use blocks on the disk."""
+        self._data_keys, self._secrets = data_keys, encryption_secrets
+
+    @cached_property
+    def _ciphers(self) -> list[Aead]:
+        secrets = (self._data_keys.derived_key(_PURPOSE), *self._secrets)
+        return [Aead(hmac.digest(each, _PURPOSE, "sha256")) for each in secrets]
+
+    def encrypt(self, tombstone: Tombstone) -> bytes:
+        """Return both ciphertexts, joined."""
+        content = msgspec.json.encode(tombstone)
+        content += b" " * (-len(content) % _PADDED_BYTES)
+        return b"".join(each.encrypt(content) for each in self._ciphers[:2])
+
+    def decrypt(self, encrypted: bytes) -> Tombstone | None:
+        """Return a tombstone; None unless this member has made it."""
+        (first, *others), half = self._ciphers, len(encrypted) // 2
+        for cipher, part in ((first, encrypted[:half]), *((each, encrypted[half:]) for each in others)):
+            with suppress(CryptoError):
+                return msgspec.json.decode(cipher.decrypt(part), type=Tombstone)
+        return None
