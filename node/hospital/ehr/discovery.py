@@ -168,8 +168,8 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
     async def store_link(self, chart: bytes, link: ChartLink) -> None:
         """Store a link, have the members keep its restrictions, and tell this hospital's patient of it."""
         state, member = self._context.state, self._context.member
-        if await in_thread(self._relations.set_link, state, chart, link):
-            self._tombstones.announce_changes_soon()
+        for pair in await in_thread(self._relations.set_link, state, chart, link):
+            await self._tombstones.record_possible_match(*pair)
         if link.grade in ("match", "possible"):
             for own, other in ((chart, link.chart), (link.chart, chart)):
                 if sponsor_of_chart(state, own) == member and is_unclaimed_patient(state, other):

@@ -30,7 +30,7 @@ from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.protections import PatientProtections
 from node.hospital.people.search_log import PatientSearchLog, SearchLogEntry
 from node.hospital.people.tombstone import Tombstone, TombstoneCipher, TombstoneKind
-from node.hospital.people.tombstone_effects import TombstoneEffects
+from node.hospital.people.tombstone_effects import TombstoneEffects, match_tombstone
 from node.hospital.people.tombstone_exchange import MEMBER_BYTES_MAX, TombstoneExchange
 from node.hospital.people.tombstone_replay import TombstoneReplay
 from node.hospital.vault.data_keys import DataKeyStore
@@ -253,9 +253,15 @@ class PatientErasureService(Worker[str]):
             [*missing, *(replace(each, time_ms=max(each.time_ms, earliest_ms)) for each in new)]
         )
 
+    async def record_possible_match(self, chart: bytes, other: bytes) -> None:
+        """Have the other members keep that a chart is under another one's exclusions. This reads no other tombstone."""
+        await self._store_and_announce(match_tombstone(chart, other))
+
     async def record_registration(self, chart: bytes, mrn: str) -> None:
         """Have the other members keep a new chart's MRN. It is written as a move, which release 0.7.0 can read."""
-        tombstone = Tombstone("move", self._context.wall_ms(), chart, (mrn,), "", encode_did(chart))
+        await self._store_and_announce(Tombstone("move", self._context.wall_ms(), chart, (mrn,), "", encode_did(chart)))
+
+    async def _store_and_announce(self, tombstone: Tombstone) -> None:
         self._update_quota()
         made = await in_thread(self._store, [tombstone])
         self._unannounced += made
@@ -320,8 +326,8 @@ class PatientErasureService(Worker[str]):
 
     @override
     async def pending_jobs(self) -> Iterable[str]:
-        """Return all jobs. The background check must not delay a start."""
-        return (_REPLAY, _CHANGES, _SWEEP) if self.replayed.is_set() else (_REPLAY, _CHANGES)
+        """Return the replay, and the background check unless it would delay a start."""
+        return (_REPLAY, _SWEEP) if self.replayed.is_set() else (_REPLAY,)
 
     @override
     async def work(self, keys: Sequence[str]) -> Iterable[str]:

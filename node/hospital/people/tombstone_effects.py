@@ -72,6 +72,11 @@ def _as_opt_outs(history: Collection[Tombstone], subject: str) -> list[Registrat
     ]
 
 
+def match_tombstone(chart: bytes, other: bytes) -> Tombstone:
+    """Return the tombstone that puts a chart under another one's exclusions."""
+    return Tombstone("namesake", 0, chart, (encode_did(other),))
+
+
 def _objection_tombstone(objection: RegistrationOptOut) -> Tombstone:
     cause = objection.cause
     return Tombstone("objection", cause.time_ms, b"", (objection.number,), cause.by, objection.origin)
@@ -96,7 +101,7 @@ def _moves_in(_name: bytes, row: bytes) -> list[Tombstone]:
 
 def _matches_in(chart: bytes, row: bytes) -> list[Tombstone]:
     others = msgspec.msgpack.decode(row, type=StoredChartRelations).namesakes
-    return [Tombstone("namesake", 0, chart, (encode_did(other),)) for other in others]
+    return [match_tombstone(chart, other) for other in others]
 
 
 TOMBSTONES_BY_ROW_KIND: dict[str, Callable[[bytes, bytes], list[Tombstone]]] = {

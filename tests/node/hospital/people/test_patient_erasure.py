@@ -70,11 +70,6 @@ class Town(Merger):
         await self.north.forgetting.forget("names", PIA.key, [NUMBER])
         return await self.north.forgetting.forget("log", PIA.key, [NUMBER])
 
-    async def match(self, other: bytes) -> None:
-        ChartRelationStore(self.north.data_keys).add_source(PIA.key, other)
-        self.north.namesakes.on_found()
-        await self.north.forgetting.step()
-
     def restore(self, name: str) -> None:
         """North loses its home, and starts from a backup."""
         self.north.own_log.close()
@@ -133,7 +128,8 @@ async def test_an_objection_or_a_protection_reaches_the_other_members(town: Town
 async def test_a_match_and_a_move_get_one_tombstone_each(town: Town) -> None:
     town.connect()
     await town.start()
-    await town.match(bytes(32))
+    ChartRelationStore(town.north.data_keys).add_source(PIA.key, bytes(32))
+    await town.north.forgetting.record_possible_match(PIA.key, bytes(32))
     for chart in (bytes(32), PIA.key):
         await town.north.patient_numbers.link(chart, [NUMBER], ChangeAttribution(1, "desk", ""))
         await town.north.forgetting.step()
@@ -191,7 +187,7 @@ def test_digests_read_only_new_rows_and_notice_a_damaged_or_lost_file(
 
 
 async def test_the_quota_holds_five_years_of_200_matches_or_registrations_a_day(town: Town) -> None:
-    await town.match(bytes(32))
+    await town.north.forgetting.record_possible_match(PIA.key, bytes(32))
     await town.north.forgetting.record_registration(PIA.key, NUMBER)
 
     assert 5 * 366 * 200 * max(map(len, TombstoneFile(town.old.path).of("north"))) < patient_erasure.ROUTINE_BYTES_MAX
@@ -207,7 +203,7 @@ async def test_matches_and_registrations_leave_space_for_an_erasure(
     town.connect()
     await town.start()
     for number in range(5):
-        await town.match(bytes([number]) * 32)
+        await town.north.forgetting.record_possible_match(PIA.key, bytes([number]) * 32)
         await town.north.forgetting.record_registration(bytes([number]) * 32, f"urn:north|{number}")
         await town.north.forgetting.step()
 
