@@ -74,7 +74,7 @@ class RecordConverter:
             return None
         waiting = [first := load_versions(state, version)[0]]
         async with self._components.patient_locks.wait(entry.patient):
-            self._components.held.just_parsed.pop(version)
+            parsed = self._components.held.just_parsed.pop(version)
             row, newest = await self._find(first), load_versions(state, first)[-1]
             if (
                 row
@@ -84,7 +84,7 @@ class RecordConverter:
             ):
                 return row
             for each in waiting:
-                cache = ConversionCache()
+                cache = ConversionCache(parsed if each == first else None)
                 waiting += await self._convert_one(entry.patient, each, cache) - {*waiting}
             # Only now, so that an interruption leaves none of the others behind.
             for each in reversed(waiting[1:]):
@@ -190,11 +190,11 @@ class RecordConverter:
         row, named = plan.converted, {name: plan.records.get(name) or chart.named(name) for name in plan.stated}
         row.records = {name: IdKind.RECORD.parse(record) for name, record in named.items() if record}
         self._table.store_original(first, row)
-        if not plan.deliveries or (known := self._components.held.known(row.version)) is None:
+        if not (plan.deliveries or plan.categories) or (known := self._components.held.known(row.version)) is None:
             return None
         original = IdKind.RECORD.id(first)
         labels = {label for each in plan.deliveries for label in each.about.guessed} - chart.topics(original).all
-        categories = {name for each in plan.deliveries for name in each.about.categories} - {*known.categories}
+        categories = plan.categories.union(*(each.about.categories for each in plan.deliveries)) - {*known.categories}
         labels, categories = (each - {*chart.denied(original), *WRAPPING_CATEGORIES} for each in (labels, categories))
         about = RecordMetadata(patient=chart.patient, categories=tuple(sorted(categories)))
         return with_labels(about, labels) if labels or categories else None

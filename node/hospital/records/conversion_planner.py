@@ -6,12 +6,12 @@ Planning compares the table with the chart, so it can be repeated after any inte
 import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from functools import lru_cache
 from typing import TypeVar
 
 from msgspec.structs import replace
 
 from caretrace.keys.did import encode_did
+from caretrace.protocol.codes import categories_in
 from caretrace.protocol.ids import IdKind
 from node.formats.analysis.identity_keys import (
     NOT_STRICT,
@@ -30,7 +30,14 @@ from node.formats.conversion.facts import (
     OrderEvent,
 )
 from node.formats.conversion.genetics import find_facts_beside_genetics
-from node.formats.conversion.originals import assign_fact_ids, convert_cda_or_hl7v2, encode_resource, is_convertible
+from node.formats.conversion.originals import (
+    ParsedOriginal,
+    assign_fact_ids,
+    categories_of_facts,
+    convert_cda_or_hl7v2,
+    encode_resource,
+    is_convertible,
+)
 from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, parse_resource, read_file_as_resource
 from node.hospital.records.chart_view import IngestRecordLookup
@@ -82,6 +89,7 @@ class ConversionPlan:
         stated: the facts that the original states, or has stated until its erasure.
         records: the new record of each delivered fact.
         deliveries: new records and versions.
+        categories: those of all facts of an original's first version, also of facts that it only repeats.
         withdrawals: records that no original states any more; True if they were another patient's.
         unlabelled: records that have inherited a label which a person has since removed from the original.
         others: originals whose statement now counts, so that they must be converted again.
@@ -91,19 +99,27 @@ class ConversionPlan:
     stated: list[str] = field(default_factory=list)
     records: dict[str, str] = field(default_factory=dict)
     deliveries: list[IngestItem] = field(default_factory=list)
+    categories: set[str] = field(default_factory=set)
     withdrawals: dict[str, bool] = field(default_factory=dict)
     unlabelled: list[str] = field(default_factory=list)
     others: set[bytes] = field(default_factory=set)
 
 
 class ConversionCache:
-    """Saves work when an original is planned twice, because its facts have given it a category or a label."""
+    """Saves work that ingest has done, or an earlier plan whose facts have given the original a category or a label."""
 
-    def __init__(self) -> None:
-        """Begin empty. Use it for one original only."""
-        self.convert = lru_cache(1)(convert_cda_or_hl7v2)
+    def __init__(self, parsed: ParsedOriginal | None) -> None:
+        """Use it for one original only."""
+        self._conversions = {parsed.content: parsed.conversions} if parsed else {}
+        self.resources = {parsed.content: parsed.resource} if parsed else {}
         self.guessed_labels = dict[bytes, set[str]]()
         self.keys_by_content = dict[bytes, DeduplicationKeys]()
+
+    def convert(self, content: bytes) -> list[Conversion]:
+        """Convert a content, unless that is done."""
+        if content not in self._conversions:
+            self._conversions[content] = convert_cda_or_hl7v2(content)
+        return self._conversions[content]
 
 
 def read_row_unless_damaged(find: Callable[[T], Row | None], name: T) -> Row | None:
@@ -171,6 +187,8 @@ class ConversionPlanner:
             for name in sorted(row.facts):
                 self._open_history(name, "")
         conversions = self._cache.convert(content) if content else []
+        if len(self._versions) == 1:  # A person may have chosen the categories of a later version.
+            self._plan.categories = categories_of_facts(conversions) & {*categories_in(version_in_force(self._state))}
         scope = f"{self._chart.patient.hex()} {'' if system == IMPORT else system}"
         for conversion in conversions if system == EHR_SYSTEM else ():
             conversion.mark_active_medications_unknown()
@@ -226,9 +244,8 @@ class ConversionPlanner:
             return True
         if content not in (guessed := self._cache.guessed_labels):
             about, version = RecordMetadata(patient=self._chart.patient, categories=()), version_in_force(self._state)
-            _, found = classify_with_metadata(
-                read_file_as_resource(content) or {}, about, self._components.wall_ms(), version
-            )
+            resource = self._cache.resources.get(content) or read_file_as_resource(content) or {}
+            _, found = classify_with_metadata(resource, about, self._components.wall_ms(), version)
             guessed[content] = {*found.guessed_labels}
         return self._labels <= guessed[content]
 

@@ -1,0 +1,138 @@
+"""An original is parsed once, and needs one block more than its facts. What saves that work changes no result."""
+
+import json
+from unittest.mock import Mock
+from xml.parsers import expat
+
+import hl7
+import pytest
+
+from node.formats.analysis.classification import classify_resource
+from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
+from node.formats.conversion import originals
+from node.formats.conversion.originals import PARSED_BYTES_MAX, convert_cda_or_hl7v2, parse_original
+from node.formats.fhir.file_formats import read_file_as_resource
+from node.hospital.records.ingest import IngestService
+from node.hospital.records.ingest_planner import IngestItem
+from node.hospital.records.ingest_request import IMPORT, IngestEntry, IngestOptions, as_chunks
+from node.hospital.records.uploads import RecordMetadata
+from tests.support.clinical_files import ccd, cda_allergy, cda_medicine, hl7_message, letter, oru
+from tests.support.converting_town import converting_town
+from tests.support.fhir_gateways import PIA
+
+HEPARIN, RAMIPRIL = ("48765-2", cda_allergy("Heparin")), ("10160-0", cda_medicine("Ramipril"))
+PRIVATE = ("11450-4", "<text>HIV infection</text>")
+FRACTURE = (
+    '<observation moodCode="EVN"><code code="18748-4" codeSystem="2.16.840.1.113883.6.1" displayName="Study"/>'
+    '<value xsi:type="ST">Fracture</value></observation>'
+)
+X_RAY = ("30954-2", FRACTURE)
+ELECTROLYTES = oru(("K", 6.9, "F"), ("Na", 140, "F"))
+
+
+@pytest.fixture
+async def town(tmp_path):
+    async with converting_town(tmp_path, mllp="127.0.0.1:2575", mllp_store=("ORU",)) as made:
+        yield made
+
+
+def height_of(town):
+    return town.north.context.ledger.head.height
+
+
+def spy_on(monkeypatch, module, name):
+    monkeypatch.setattr(module, name, spy := Mock(wraps=getattr(module, name)))
+    return spy
+
+
+async def import_file(town, content):
+    await town.ingest(content)
+
+
+async def add_file(town, content):
+    about = RecordMetadata(patient=PIA.key, categories=())
+    entry = IngestEntry(
+        IngestItem(content=b"", resource=None, facts=NO_IDENTITY_KEYS, about=about), IMPORT, converts=True
+    )
+    await IngestService(town.north.filing).ingest_stream(as_chunks(content), entry, IngestOptions(), once=False)
+    await town.settle()
+
+
+@pytest.mark.parametrize("send", [import_file, add_file])
+async def test_a_summary_with_an_x_ray_and_a_sensitive_topic_takes_one_parse_and_two_blocks(town, monkeypatch, send):
+    await town.north.labels.for_record(PIA.key, ("HIV",))
+    parses, before = spy_on(monkeypatch, expat, "ParserCreate"), height_of(town)
+
+    await send(town, ccd(HEPARIN, RAMIPRIL, PRIVATE, X_RAY))
+
+    assert (parses.call_count, height_of(town) - before) == (1, 2)
+    assert await town.search("AllergyIntolerance") == ["Heparin"]
+
+
+async def test_results_by_mllp_take_one_parse_and_two_blocks(town, monkeypatch):
+    parses, before = spy_on(monkeypatch, hl7, "parse"), height_of(town)
+
+    await town.north.source.admissions.handle_message(ELECTROLYTES)
+    await town.settle()
+
+    assert (sum("OBX" in each.args[0] for each in parses.call_args_list), height_of(town) - before) == (1, 2)
+    assert await town.search("Observation") == ["K 6.9", "Na 140"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("wrap", [bytes, lambda each: json.dumps(letter(each)).encode()], ids=["file", "attachment"])
+async def test_an_exclusion_of_imaging_covers_a_summary_that_only_repeats_an_x_ray(town, wrap):
+    summaries = [await town.ingest(wrap(ccd(X_RAY, own_id=each, day=f"2026030{each}"))) for each in "12"]
+    assert [await town.can_read(each) for each in summaries] == [True, True]
+
+    town.exclude(categories=("imaging",))
+
+    assert [await town.can_read(each) for each in summaries] == [False, False]
+
+
+@pytest.mark.slow
+async def test_an_original_that_is_no_longer_in_memory_is_converted_from_the_vault(town, monkeypatch):
+    monkeypatch.setattr(town.north.filing.held.just_parsed, "pop", lambda _: None)
+
+    await town.ingest(ELECTROLYTES)
+
+    assert await town.search("Observation") == ["K 6.9", "Na 140"]
+
+
+async def test_a_converted_original_does_not_stay_in_memory(town):
+    assert town.north.filing.held.just_parsed.get(await town.ingest(ELECTROLYTES)) is None
+
+
+@pytest.mark.slow
+async def test_a_fault_of_the_mapper_refuses_no_original(town, monkeypatch):
+    monkeypatch.setattr(originals, "convert_cda", Mock(side_effect=TypeError))
+
+    assert await town.can_read(await town.ingest(ccd(HEPARIN)))
+    assert await town.search("AllergyIntolerance") == ["gap"]
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        ccd(HEPARIN, ("11450-4", '<text><content revised="delete">HIV infection</content></text>')),
+        oru(("HIV", 1, "F")),
+    ],
+    ids=["struck-out text", "result"],
+)
+def test_one_parse_gives_the_same_labels_and_facts_as_separate_ones(content):
+    parsed = parse_original(content)
+    shared, separate = (
+        classify_resource(each, None, 2030) for each in (parsed.resource, read_file_as_resource(content))
+    )
+
+    assert (shared, shared.guessed_labels) == (separate, ("HIV",))
+    assert repr(parsed.conversions) == repr(convert_cda_or_hl7v2(content))
+
+
+def test_neither_a_large_original_nor_large_facts_wait_in_memory():
+    results = (f"OBX|1|NM|T{each}||1||||||F" for each in range(20))
+    repeating_its_order = hl7_message("ORU^R01", f"OBR|1||{'7' * (PARSED_BYTES_MAX // 10)}|Panel", *results)
+
+    for each in (ccd(HEPARIN) + b" " * PARSED_BYTES_MAX, repeating_its_order):
+        assert parse_original(each) is None
+        assert convert_cda_or_hl7v2(each)[0].facts
