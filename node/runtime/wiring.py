@@ -56,6 +56,7 @@ from node.hospital.records.chart_holds import ChartHolds
 from node.hospital.records.classification import ClassificationReviewer
 from node.hospital.records.conversion import ConversionWorker
 from node.hospital.records.copies import RecordCopyService
+from node.hospital.records.copy_consents import CopyConsentWorker
 from node.hospital.records.disclosures import DisclosureService
 from node.hospital.records.erasure import RecordErasureWorker, RetentionPolicy
 from node.hospital.records.fact_store import DeduplicationFactStore
@@ -238,6 +239,7 @@ class NodeComponents(ReplicaComponents):
             self.staff,
             self.uploads.registrations,
             self.erasures,
+            self.copy_consents,
             self.conversions,
             self.stale_keys,
             self.migration,
@@ -359,12 +361,13 @@ class NodeComponents(ReplicaComponents):
         context, vault = self.context, self.vault
         retention = RetentionPolicy(self.config.retain_basis, self.config.retain_years)
         self.erasures = RecordErasureWorker(context, vault, data_keys, retention, self.copies)
-        self.stale_keys = ErasedRecordKeyCleaner(context, vault, data_keys, self.erasures.rescan)
+        self.copy_consents = CopyConsentWorker(context, data_keys, self.erasures)
+        self.stale_keys = ErasedRecordKeyCleaner(context, vault, data_keys, self.copy_consents.rescan)
         self.migration = StoreMigration(context, vault, data_keys)
         self.sampling = VaultScrubber(context, home, restore_marker_file(home), self.held, vault, data_keys)
         self.gatekeeper.on_failed_read = self.sampling.on_failed_read
         self.inspection.on_findings = self.sampling.on_findings
-        self.copies.on_kept += [self.erasures.track_copy, self.sampling.on_recovered]
+        self.copies.on_kept += [self.copy_consents.track_copy, self.sampling.on_recovered]
 
     def _make_names(self, home: Home, data_keys: DataKeyStore) -> None:
         self.mrn_index = MrnIndex(data_keys, self.config.patient_number_system, self.config.patient_identifier_systems)

@@ -11,6 +11,7 @@ from caretrace.keys.encryption import Release, decrypt_stream, open_data_key
 from caretrace.protocol.access import AccessServed
 from caretrace.protocol.record import HoldRecord
 from node.hospital.member.custodian import ReleaseRefusedError
+from node.hospital.records.copy_consents import CopyConsentWorker
 from node.hospital.records.erasure import RecordErasureWorker, RetentionPolicy
 from node.hospital.records.read_messages import ReleasedKey
 from node.hospital.records.uploads import RecordMetadata
@@ -80,9 +81,15 @@ class Hospitals:
 def erasures_of(chain: LiveChain, node: MemberNode, retain_years: int = 0) -> RecordErasureWorker:
     retention = RetentionPolicy("legal-obligation", retain_years)
     erasures = RecordErasureWorker(node.context, node.vault, node.data_keys, retention, node.copies)
-    node.copies.on_kept.append(erasures.track_copy)
     chain.followers.append(erasures)
     return erasures
+
+
+def copy_consents_of(chain: LiveChain, node: MemberNode, erasures: RecordErasureWorker) -> CopyConsentWorker:
+    worker = CopyConsentWorker(node.context, node.data_keys, erasures)
+    node.copies.on_kept.append(worker.track_copy)
+    chain.followers.append(worker)
+    return worker
 
 
 @asynccontextmanager
@@ -91,10 +98,17 @@ async def erasing(chain: LiveChain, node: MemberNode, retain_years: int = 0) -> 
     erasures = erasures_of(chain, node, retain_years)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(erasures.run)
+        nursery.start_soon(copy_consents_of(chain, node, erasures).run)
         await all_is_done()
         yield erasures
         await all_is_done()
         nursery.cancel_scope.cancel()
+
+
+def record_files(node: MemberNode) -> list[str]:
+    """What a member keeps of records, without the position and the indexes of its ``CopyConsentWorker``."""
+    own = ("datakeys/known-", "datakeys/names.key", "datakeys/copied-", "datakeys/copydue-")
+    return [name for name in node.files() if not name.startswith(own)]
 
 
 async def blob_of(node: MemberNode, access: bytes) -> bytes:

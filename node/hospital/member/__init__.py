@@ -6,6 +6,7 @@
 | ``custodian`` | holds the member's keys, and signs its transactions |
 | ``workers`` | runs the background jobs that new blocks cause |
 | ``patient_worker`` | a worker that persists its pending patients, and rereads missed blocks |
+| ``row_worker`` | such a worker that also follows the store's rows of one kind |
 | ``transaction_outbox`` | signs and submits transactions again until they are committed |
 | ``peer_service`` | declares a request between members |
 | ``older_clients`` | counts the clients of older releases that still write |

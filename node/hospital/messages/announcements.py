@@ -4,23 +4,32 @@ An announcement says nothing about the message. Sending it again does no harm.
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Sequence
 
 import msgspec
 import trio
 from typing_extensions import override
 
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
+from caretrace.protocol.people import PatientRegistered, PractitionerEnrolled
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerRpcMethod
+from node.hospital.member.row_worker import RowFollowingWorker
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import CommittedBlock, Worker
+from node.hospital.member.workers import CommittedBlock
 from node.hospital.messages.store import MessageStore
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import PEOPLE, latest_successor_or_self
+from node.ledger.views.index import CATCH_UP_S, LedgerIndex
+from storage.index_store import IndexUnavailableError
 
 log = logging.getLogger("caretrace.custody")
+
+RECENT_S = 7 * 86_400
+"""For so long, an announcement is repeated whenever its receiver connects. The sweep repeats all others."""
+REPEAT_PAUSE_S = 0.02
+"""A member answers 100 requests a second, and consensus needs some of them."""
 
 SendMail = Callable[[bytes, bytes], Awaitable[None]]
 """Queues an e-mail to a reader about a patient."""
@@ -48,83 +57,147 @@ ANNOUNCEMENT_SERVICE: PeerRpcMethod[MessageAnnouncement, bool] = PeerRpcMethod(
 )
 
 
-class AnnouncementWorker(Worker[bytes]):
-    """Sends this member's announcements, and keeps those of all members for its own people. A job is a patient."""
+class AnnouncementWorker(RowFollowingWorker):
+    """Sends this member's announcements, and keeps those of all members for its own people.
+
+    A job is a person: it covers their own messages, and those of the patients for whom they read.
+    """
 
     name = "message_announcements"
+    stored_as = b"people with messages to announce"
     retry_s = 30.0
-    # A merger gives readers another hospital.
-    rescan_s = 24 * 3600.0
-    needs_current_ledger = True
+    # A hidden notice appears when a freeze or a delegate's exclusion ends.
+    sweep_every_s = 24 * 3600.0
 
     def __init__(
         self, context: MemberContext, data_keys: DataKeyStore, store: MessageStore, send_mail: SendMail
     ) -> None:
         """Announce the messages in ``store``."""
-        super().__init__(context)
+        super().__init__(context, data_keys, store.feed)
         self._rows = data_keys.rows("senders")
-        self._store = store
+        self._messages = store
         self._send_mail = send_mail
         self._changing = trio.Lock()
-        self._patients = set[bytes]()
-        # By member, reader and patient: the ``news_ms`` that the member has confirmed.
-        self._told = dict[tuple[str, bytes, bytes], int]()
+        self._announced_at = data_keys.rows("announced")
+        self._reconnected = set[str]()
         store.on_change = self.enqueue
 
     @override
     def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
-        """Yield the patients with messages who have a new delegate, or of whom a reader has another hospital."""
-        if self._patients:
-            for _, event in block.events("identity."):
-                people = {getattr(event, name, b"") for name in ("patient", "person")}
-                yield from people & self._patients
-                yield from (patient for _, reader, patient in self._told if reader in people)
-
-    @override
-    async def pending_jobs(self) -> set[bytes]:
-        """Return all patients with messages."""
-        self._patients |= {*await self._store.open_counts()}
-        return {*self._patients}
+        """Yield the people who may have a new delegate, a key of their own, or another hospital."""
+        for _, event in block.events("identity."):
+            if not isinstance(event, PatientRegistered | PractitionerEnrolled):
+                yield from filter(None, (getattr(event, name, b"") for name in ("patient", "person", "practitioner")))
 
     def on_connected(self, member: str) -> None:
         """Tell a member again when it is back: it may have been restored from an older backup."""
-        told = [each for each in self._told if each[0] == member]
-        for each in told:
-            del self._told[each]
-        self.enqueue(*self.pending, *(patient for _, _, patient in told))
+        self._reconnected.add(member)
+        self.rescan()
 
     @override
-    async def work(self, keys: Sequence[bytes]) -> list[bytes]:
-        """Announce the messages of these patients. Return those of whom a hospital has not answered."""
-        self._patients.update(keys)
-        silent, unfinished = set[str](), []
-        for patient in keys:
-            try:
-                if not all([await self._announce(each, patient, silent) for each in self._store.readers(patient)]):
-                    unfinished.append(patient)
-            except VaultError as error:
-                log.error("a patient's messages cannot be announced, and the node retries: %s", error)
-                unfinished.append(patient)
+    async def pending_jobs(self) -> set[bytes]:
+        """Also repeat the recent announcements to the members that have connected."""
+        await super().pending_jobs()
+        if self._reconnected:
+            recent = await in_thread(self._list_recent)
+            members, self._reconnected = self._reconnected, set()
+            await self._repeat(recent, members)
+        return self._stored
+
+    @override
+    async def index_rows(self, names: Sequence[bytes]) -> Sequence[bytes]:
+        """Index the open requests of these patients."""
+        await self._messages.index_open_requests(names)
+        return names
+
+    @override
+    async def sweep(self, limit: int) -> bool:
+        """Index and announce the next patients' messages again."""
+        patients, has_more = await self._messages.sweep(limit)
+        await self._repeat(await self.index_rows(patients))
+        if not has_more:
+            await in_thread(self._list_recent)
+        return has_more
+
+    def _list_recent(self) -> list[bytes]:
+        """Return the patients with a recent announcement, and remove the rows of all others."""
+        times = {patient: int.from_bytes(row) for patient, row in self._announced_at.items()}
+        if old := {patient for patient, time_s in times.items() if time_s < self._context.now_s() - RECENT_S}:
+            self._announced_at.remove(*old)
+        return [*times.keys() - old]
+
+    async def _repeat(self, patients: Iterable[bytes], members: Container[str] | None = None) -> None:
+        """Announce again, to all members or to some. A failure becomes a job."""
+        silent = set[str]()
+        for patient in patients:
+            readers = [*self._readers_at(patient, members)]
+            if not await self._announce(patient, readers, silent):
+                self.enqueue(patient)
+            is_sent = any(member not in (self._context.member, *silent) for _, member in readers)
+            await trio.sleep(REPEAT_PAUSE_S if is_sent else 0)
+
+    @override
+    async def work_for(self, patients: Sequence[bytes]) -> set[bytes]:
+        """Announce the messages of these people. Return those for whom a hospital has not answered."""
+        silent = set[str]()
+        unfinished = {patient for patient in patients if not await self._announce_news(patient, silent)}
+        for place, reader in enumerate(patients):
+            if (represented := await self._represented_by(reader)) is None:
+                return unfinished | {*patients[place:]}
+            if not all([await self._announce_news(patient, silent) for patient in represented]):
+                unfinished.add(reader)
         return unfinished
 
-    async def _announce(self, reader: bytes, patient: bytes, silent: set[str]) -> bool:
-        context, messages = self._context, await self._store.shown_to(reader, patient)
-        person = PEOPLE.get(context.state, reader)
-        if person is None or not messages:
+    async def _represented_by(self, reader: bytes) -> list[bytes] | None:
+        """Return the patients for whom a person reads; None while the ledger's index cannot tell."""
+        with trio.move_on_after(CATCH_UP_S):
+            try:
+                patients = await LedgerIndex(self._context.ledger).patients_of(reader)
+                return [each for each in patients if reader in self._messages.readers(each)]
+            except IndexUnavailableError as error:
+                log.warning("announcements to delegates wait for the ledger's index: %s", error)
+        return None
+
+    async def _announce_news(self, patient: bytes, silent: set[str]) -> bool:
+        if not await self._messages.of(patient):
             return True
-        member, news_ms = (
-            latest_successor_or_self(person.member, context.state),
-            max(each.news_ms(reader) for each in messages),
-        )
-        if self._told.get((member, reader, patient), -1) >= news_ms:
+        readers = [*self._readers_at(patient)]
+        if not await self._announce(patient, readers, silent):
+            return False
+        async with self._changing:
+            # The patient may have been forgotten meanwhile.
+            if any(member != self._context.member for _, member in readers) and await self._messages.of(patient):
+                await in_thread(self._announced_at.put, patient, self._context.now_s().to_bytes(8))
+        return True
+
+    def _readers_at(self, patient: bytes, members: Container[str] | None = None) -> Iterator[tuple[bytes, str]]:
+        """Yield a patient's readers at all members or at some, each with their hospital."""
+        state = self._context.state
+        for reader in self._messages.readers(patient):
+            if person := PEOPLE.get(state, reader):
+                member = latest_successor_or_self(person.member, state)
+                if members is None or member in members:
+                    yield reader, member
+
+    async def _announce(self, patient: bytes, readers: Iterable[tuple[bytes, str]], silent: set[str]) -> bool:
+        """Return whether the hospitals of all these readers have stored the announcement."""
+        try:
+            return all([await self._announce_to(member, reader, patient, silent) for reader, member in readers])
+        except VaultError as error:
+            log.error("a patient's messages cannot be announced, and the node retries: %s", error)
+            return False
+
+    async def _announce_to(self, member: str, reader: bytes, patient: bytes, silent: set[str]) -> bool:
+        context, messages = self._context, await self._messages.shown_to(reader, patient)
+        if not messages:
             return True
+        news_ms = max(each.news_ms(reader) for each in messages)
         announcement = MessageAnnouncement(reader, patient, news_ms, context.ledger.head.height)
         if member == context.member:
             await self.record_announcement(member, announcement)
         elif member in silent or not await ANNOUNCEMENT_SERVICE.try_request(context.peers, member, announcement):
             silent.add(member)
             return False
-        self._told[member, reader, patient] = news_ms
         return True
 
     # --- At the reader's hospital -------------------------------------------------------------------------------------
@@ -135,7 +208,7 @@ class AnnouncementWorker(Worker[bytes]):
         if not await self._context.catch_up(announcement.height):
             return False
         try:
-            if announcement.reader in self._store.readers(announcement.patient):
+            if announcement.reader in self._messages.readers(announcement.patient):
                 await self.record_announcement(peer, announcement)
         except VaultError as error:
             log.error("an announcement of %s cannot be stored: %s", peer, error)
@@ -167,3 +240,4 @@ class AnnouncementWorker(Worker[bytes]):
         """Destroy a reader's announcements."""
         async with self._changing:
             await in_thread(self._rows.erase, reader)
+            await in_thread(self._announced_at.erase, reader)

@@ -1,6 +1,7 @@
 """Keeps the messages between this hospital and its patients in the custody store, one row for each patient."""
 
 from collections.abc import Callable, Iterable, Sequence
+from itertools import chain
 from typing import Annotated
 
 import msgspec
@@ -11,7 +12,9 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.records.chart_holds import ChartHolds
 from node.hospital.records.guardian_limits import NOTHING_CLOSED, GuardianRecordFilter
+from node.hospital.vault.change_feed import ChangeFeed
 from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.id_set import StoredIdSet
 from node.ledger.contracts.signers import DELEGATES, may_read_as_patient_or_delegate
 from node.ledger.views.delegates import find_delegate_restrictions
 
@@ -89,6 +92,7 @@ class MessageStore:
 
     Attributes:
         on_change: is called with a patient after their messages have changed.
+        feed: the changed rows. Its reader must call ``index_open_requests`` for them.
     """
 
     def __init__(
@@ -101,19 +105,38 @@ class MessageStore:
         self._limits = limits
         self._chart_holds = chart_holds
         self._changing = trio.Lock()
-        self._open_counts: dict[bytes, int] | None = None
+        self._with_open_requests = StoredIdSet(data_keys.store, "requesting")
+        self.feed = ChangeFeed(self._rows, _KIND)
 
     async def of(self, patient: bytes) -> list[StoredMessage]:
         """Return all messages about a patient, the oldest first."""
         return _decode(await in_thread(self._rows.get, patient, reads_only=True))
 
     async def open_counts(self) -> dict[bytes, int]:
-        """Return each patient who has messages, with the number of their open requests."""
+        """Return each patient who has open requests, with their number."""
         async with self._changing:
-            if self._open_counts is None:
-                rows = await in_thread(lambda: [*self._rows.items()], reads_only=True)
-                self._open_counts = {patient: _count_open(_decode(row)) for patient, row in rows}
-            return dict(self._open_counts)
+            return await in_thread(self._count_open_requests, reads_only=True)
+
+    def _count_open_requests(self) -> dict[bytes, int]:
+        rows = chain(self.feed.peek(), self.feed.load(self._with_open_requests))
+        return {patient: count for patient, row in rows if (count := _count_open(_decode(row)))}
+
+    async def index_open_requests(self, patients: Iterable[bytes]) -> None:
+        """List those of these patients who have open requests, and remove all who no longer have one."""
+
+        def index() -> None:
+            listed = {*self._with_open_requests}
+            waiting = {patient for patient, row in self.feed.load({*patients, *listed}) if _count_open(_decode(row))}
+            self._with_open_requests.update(waiting - listed)
+            for patient in listed - waiting:
+                self._with_open_requests.discard(patient)
+
+        async with self._changing:
+            await in_thread(index)
+
+    async def sweep(self, limit: int) -> tuple[list[bytes], bool]:
+        """Return the next patients of a pass over all who have messages, and whether it has more."""
+        return await in_thread(self._rows.sweep_names, limit)
 
     async def change(self, patient: bytes, change: Change, *, erases: bool = False) -> None:
         """Replace a patient's messages. With ``erases``, the earlier ones are destroyed at once."""
@@ -122,8 +145,6 @@ class MessageStore:
             if (new := change(old)) == old:
                 return
             await in_thread(self._keep, patient, new, erases)
-            if self._open_counts is not None:
-                self._open_counts[patient] = _count_open(new)
         self.on_change(patient)
 
     def _keep(self, patient: bytes, messages: list[StoredMessage], erases: bool) -> None:
@@ -132,6 +153,8 @@ class MessageStore:
                 self._rows.erase(patient)
             if messages:
                 self._rows.put(patient, msgspec.msgpack.encode(messages))
+            else:
+                self._with_open_requests.discard(patient)
 
     async def add(self, patient: bytes, *new: StoredMessage) -> None:
         """Add those messages whose ids the patient does not have yet."""

@@ -9,6 +9,7 @@
   ``guardian_limits`` and ``delayed_release``.
 * Reads: ``record_search`` finds records in ``search_index``. The reader's ``fetcher`` sends ``read_messages`` to the
   custodian's ``key_release``. ``copies`` replicates a record to another member, and ``erasure`` destroys it.
+  ``copy_consents`` finds the copies that consents no longer permit.
 * Sensitivity labels: ``labels`` provides tags and exchanges keys, using ``label_keys``, ``label_tags``, ``label_usage``
   and ``label_rules``. ``sensitive`` finds the records that an exclusion of a topic would cover.
 """

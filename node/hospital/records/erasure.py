@@ -9,7 +9,7 @@ asks the other holders whether they still have the record, because the patient h
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import NamedTuple, Protocol
@@ -19,28 +19,25 @@ from msgspec.structs import replace
 from typing_extensions import override
 
 from caretrace.keys.encryption import SealError
-from caretrace.protocol.consent import Exclude, Revoke
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.erasure_certificate import Holder
 from caretrace.protocol.record import DestroyedRecord, HoldRecord, RequestErasure, RetainRecord, TakeBackCopy
-from caretrace.protocol.transaction import calls_of, derived_id
+from caretrace.protocol.transaction import calls_of
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import CommittedBlock, Worker
+from node.hospital.member.workers import CommittedBlock, SingleJobWorker
 from node.hospital.records.held_records import OffLedgerRecordFactsReader
 from node.hospital.records.search_index import erase_search_index
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import BlobNotFoundError, DataKeyDamagedError, DiskMissingError, VaultUnreachableError
 from node.hospital.vault.vault import Vault
 from node.ledger.contracts.entries import (
-    CONSENTS,
     RECORDS,
     RecordEntry,
     is_member_or_successor,
     member_and_predecessors,
 )
 from node.ledger.contracts.policy import RecordFacts
-from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record import must_destroy_copy
 from node.ledger.contracts.record_state import (
     ERASURE_COUNTS,
@@ -54,7 +51,6 @@ from node.ledger.contracts.record_state import (
 LOOK_EVERY_S = 3600.0
 AGAIN_S = 30.0
 LIFETIME_S = 60
-RECORDS_PER_TURN = 100
 
 log = logging.getLogger("caretrace.custody")
 
@@ -118,16 +114,12 @@ def _remove_ciphertext(vault: Vault, record: bytes, blob: bytes) -> None:
         log.warning("the ciphertext of record %s stays in the vault, but is unreadable: %s", record.hex(), error)
 
 
-_REQUESTS = b""
-"""The job for all erasure requests on the ledger. The other jobs are patients with copies here."""
-
-
-class RecordErasureWorker(Worker[bytes]):
+class RecordErasureWorker(SingleJobWorker):
     """Carries out patients' requests to erase records, and confirms on the ledger that this member has done so."""
 
     name = "erasures"
     retry_s = AGAIN_S
-    # Consents also expire, corrections add labels, and a law keeps a record only for a time.
+    # A law keeps a record only for a time.
     rescan_s = LOOK_EVERY_S
     # A restored or new ledger may not have the newest requests and confirmations yet.
     needs_current_ledger = True
@@ -154,9 +146,7 @@ class RecordErasureWorker(Worker[bytes]):
         self._held_copies = copies
         # By record: when our submitted response expires (seconds since 1970).
         self._answered_until_s: dict[bytes, int] = {}
-        # By patient: the copies at this member.
-        self._copies: dict[bytes, set[bytes]] = {}
-        self._silent: set[str] = set()
+        self._answering = trio.Lock()
         self._reported_as_last: set[bytes] = set()
         self.adopting: set[str] = set()
         """Predecessors whose backups are not imported yet. Their erasures wait, because the keys are still there."""
@@ -164,67 +154,45 @@ class RecordErasureWorker(Worker[bytes]):
         """Each destroys what depends on a record, and returns False if the erasure must be tried again later."""
 
     @override
-    def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
-        """Find requests to erase, new copies and ended permissions in a block."""
-        state = self._ledger.state
-        for transaction in calls_of(block.transactions, RequestErasure, TakeBackCopy, HoldRecord, Revoke, Exclude):
-            match call := transaction.arguments:
-                case RequestErasure() | TakeBackCopy():
-                    yield _REQUESTS
-                case HoldRecord() if transaction.body.payer == self._custodian.member:
-                    self._answered_until_s.pop(call.record, None)
-                    self.track_copy(call.record)
-                case Revoke() | Exclude() if self._copies:
-                    rule = CONSENTS.get(state, call.consent if isinstance(call, Revoke) else derived_id(transaction.id))
-                    if rule is not None and rule.patient in self._copies:
-                        yield rule.patient
+    def jobs_in_block(self, block: CommittedBlock) -> list[None]:
+        """Return the job if a block asks to erase a record, or takes a copy back."""
+        for transaction in calls_of(block.transactions, HoldRecord):
+            if transaction.body.payer == self._custodian.member:
+                self._answered_until_s.pop(transaction.arguments.record, None)
+        return [None] if calls_of(block.transactions, RequestErasure, TakeBackCopy) else []
 
     @override
-    async def pending_jobs(self) -> Iterable[bytes]:
-        """Return the ledger's requests, and all patients of whom the store has a copy."""
-        for number, record in enumerate(await in_thread(self._data_keys.copies, reads_only=True)):
-            self.track_copy(record)
-            if number % RECORDS_PER_TURN == 0:
-                await trio.lowlevel.checkpoint()
-        return (_REQUESTS, *self._copies)
-
-    def track_copy(self, record: bytes) -> None:
-        """Watch a record from now on, if this member has it as a copy."""
-        entry = RECORDS.get(self._ledger.state, record)
-        if entry is not None and not is_member_or_successor(
-            self._custodian.member, entry.custodian, self._ledger.state
-        ):
-            self._copies.setdefault(entry.patient, set()).add(record)
-
-    @override
-    async def work(self, keys: Sequence[bytes]) -> Iterable[bytes]:
-        """Erase records and respond on the ledger. A job is unfinished until all its responses are committed."""
-        now_s = self._context.now_s()
-        self._silent = set()
+    async def do(self) -> bool:
+        """Erase records and respond on the ledger. The job is unfinished until all responses are committed."""
+        now_s, silent = self._context.now_s(), set[str]()
         self._answered_until_s = {
             record: until_s for record, until_s in self._answered_until_s.items() if now_s <= until_s
         }
-        return [key for key in keys if await (self._answer_all() if key == _REQUESTS else self._give_back_all(key))]
+        names = member_and_predecessors(self._custodian.member, self._ledger.state)
+        return not any([await self._answer_list(name, silent) for name in names if name not in self.adopting])
 
-    async def _give_back_all(self, patient: bytes) -> bool:
-        """Destroy the copies that a patient no longer permits. Return True if the ledger lacks a response."""
-        records = tuple(self._copies.get(patient, ())) if version_in_force(self._ledger.state) >= 3 else ()
-        return any([await self._give_back(record) for record in records])
+    async def give_back(self, record: bytes, silent: set[str]) -> bool:
+        """Destroy a copy if its patient no longer permits it. Return True if the ledger lacks a response.
 
-    async def _give_back(self, record: bytes) -> bool:
-        member, entry = self._custodian.member, RECORDS.get(self._ledger.state, record)
-        assert entry is not None, "a copy is of a registered record"
+        ``silent`` collects the holders that are offline, so that they are asked only once.
+        """
+        async with self._answering:
+            if not await self.must_give_back(record):
+                return False
+            if self.adopting and not await in_thread(self._data_keys.has, record, reads_only=True):
+                return True
+            return await self._answer(record, silent)
+
+    async def must_give_back(self, record: bytes) -> bool:
+        """Tell whether consents forbid a copy here, and no request to erase it is open."""
+        if (entry := RECORDS.get(self._ledger.state, record)) is None:
+            return False
         known = await in_thread(self._known, record, reads_only=True)
-        mine, state = self._holder(record, entry), self._ledger.state
-        if mine is None or mine.destroyed_ms is not None:
-            self._copies[entry.patient].discard(record)
-            return False
+        state, member = self._ledger.state, self._custodian.member
         time_s = self._ledger.head.header.time_ms // 1000
-        if is_erasure_pending(state, record, member) or not must_destroy_copy(
+        return not is_erasure_pending(state, record, member) and must_destroy_copy(
             state, member, record, entry, time_s, facts=known
-        ):
-            return False
-        return record in self._answered_until_s or await self._answer(record)
+        )
 
     def _known(self, record: bytes) -> RecordFacts | None:
         with suppress(SealError):
@@ -232,28 +200,22 @@ class RecordErasureWorker(Worker[bytes]):
             return replace(OffLedgerRecordFactsReader(self._ledger.state, self._data_keys).kept(record).facts, marks=())
         return None
 
-    async def _answer_all(self) -> bool:
-        """Respond to all erasure requests. Return True if a response is not committed yet."""
-        names = [
-            name
-            for name in member_and_predecessors(self._custodian.member, self._ledger.state)
-            if name not in self.adopting
-        ]
-        return any([await self._answer_list(name) for name in names])
-
-    async def _answer_list(self, member: str) -> bool:
+    async def _answer_list(self, member: str, silent: set[str]) -> bool:
         is_waiting = False
         # Go from the last to the first. If one is finished meanwhile, the last one takes its index, and was already
         # seen.
         for number in reversed(range(ERASURE_COUNTS.get(self._ledger.state, member))):
             if number < ERASURE_COUNTS.get(self._ledger.state, member):
                 record = load_pending_erasure_at(self._ledger.state, number, member)
-                is_waiting |= record in self._answered_until_s or await self._answer(record)
-            if number % RECORDS_PER_TURN == 0:
-                await trio.lowlevel.checkpoint()
+                async with self._answering:
+                    # A copy that was taken back may have been given again while this task waited.
+                    if is_erasure_pending(self._ledger.state, record, member):
+                        is_waiting |= await self._answer(record, silent)
         return is_waiting
 
-    async def _answer(self, record: bytes) -> bool:
+    async def _answer(self, record: bytes, silent: set[str]) -> bool:
+        if self._context.now_s() <= self._answered_until_s.get(record, -1):
+            return True
         entry = RECORDS.get(self._ledger.state, record)
         assert entry is not None, "a record to erase is registered"
         mine, now_s = self._holder(record, entry), self._ledger.head.header.time_ms // 1000
@@ -270,7 +232,7 @@ class RecordErasureWorker(Worker[bytes]):
         if not is_member_or_successor(self._custodian.member, entry.custodian, self._ledger.state):
             await self._held_copies.abandon(record)
             is_erased = load_holders(self._ledger.state, record, entry).requested_ms is not None
-            if not is_erased and await self._held_copies.may_be_last(record, self._silent):
+            if not is_erased and await self._held_copies.may_be_last(record, silent):
                 if record not in self._reported_as_last:
                     self._reported_as_last.add(record)
                     log.warning("the copy of record %s stays until another holder confirms it has it", record.hex())

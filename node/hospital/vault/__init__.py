@@ -6,6 +6,7 @@
 | ``data_keys`` | stores data keys, label keys and named values, as encrypted rows (``row_encryption``) |
 | ``store`` | reads, writes and erases rows. ``ErasableRows`` has those of one kind |
 | ``change_feed`` | tells a reader which rows of one kind are new to it |
+| ``id_set``, ``due_queue`` | a set of ids, and a queue by due time, as rows |
 | ``store_files`` | finds and opens its database and key file, and checks that they belong together |
 | ``rows`` | the format of both files |
 | ``store_repair`` | rebuilds a damaged database |

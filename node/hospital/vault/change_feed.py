@@ -9,8 +9,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 
-from node.hospital.vault.data_keys import EncryptedRows
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultFullError, VaultUnreachableError
+from node.hospital.vault.store import ErasableRows
 
 BATCH_ROWS = 2000
 
@@ -22,7 +22,7 @@ log = logging.getLogger("caretrace.custody")
 class ChangeFeed:
     """New and changed rows, each at least once. Removed rows are not reported, and damaged ones only logged."""
 
-    def __init__(self, rows: EncryptedRows, reader: str) -> None:
+    def __init__(self, rows: ErasableRows, reader: str) -> None:
         """The cursor is stored under the name ``reader``."""
         self._rows, self._store, self._cursor = rows, rows.store, f"feed of {reader}"
         self._rewinds = 0

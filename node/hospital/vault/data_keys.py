@@ -103,6 +103,7 @@ class DataKeyStore:
 
     Attributes:
         store: their store. Use ``store.transaction()`` to make several writes one transaction.
+        copies: a row for each record that another holder has sent.
     """
 
     def __init__(
@@ -120,7 +121,7 @@ class DataKeyStore:
         self._cipher = AtRestCipher(encryption_key, encryption_secrets, version)
         self._public = encryption_key
         self._secrets = encryption_secrets
-        self._copies = ErasableRows(store, _COPY)
+        self.copies = ErasableRows(store, _COPY)
         self._known_key = b""
         self._pointers = BoundedCache[tuple[bytes, bytes], Location | str](POINTERS_MAX)
         # By the stored bytes, so that a value that was changed or damaged is decrypted again.
@@ -143,12 +144,8 @@ class DataKeyStore:
 
     def mark_as_copy(self, record: bytes) -> None:
         """List a record among the ``copies``."""
-        if self._copies.get(record) is None:
-            self._copies.put(record, b"\x01")
-
-    def copies(self) -> list[bytes]:
-        """Return the records that another holder has sent."""
-        return [record for record, _ in self._copies.items()]
+        if self.copies.get(record) is None:
+            self.copies.put(record, b"\x01")
 
     def confirm(self, record: bytes) -> None:
         """Give a pending key of release 0.5.0 the name that all other keys have."""

@@ -33,6 +33,7 @@ from node.hospital.people import demographics_store, mrn_index, unclaimed
 from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.key_backups import WrappedKeyBackup, WrappedKeyBackupList
 from node.hospital.people.unclaimed import IdentityCheck, RegistrationOptOut
+from node.hospital.records.copy_consents import CopyConsentWorker
 from node.hospital.records.held_records import load_whole_part_links
 from node.hospital.records.patient_transfers import PatientTransferWorker
 from node.hospital.records.store_maintenance import ErasedRecordKeyCleaner
@@ -203,6 +204,7 @@ async def test_a_record_that_was_erased_after_the_backup_does_not_come_back(merg
         assert await merger.take_in() == []
         # A successor keeps the key of its predecessor's registrations, which is about no patient.
         merger.east.data_keys.erase_value(unclaimed._ADOPTED_SEEDS)
+        merger.east.data_keys.erase_value(b"position of " + CopyConsentWorker.stored_as)
         assert merger.east.files() == ["datakeys/names.key"]
 
 

@@ -12,6 +12,7 @@ import pytest
 
 import node.runtime.process  # noqa: F401 - loads all followers
 from caretrace.keys.encryption import Same, make_link
+from caretrace.protocol.consent import Exclude
 from caretrace.protocol.emergency import OpenEmergency, ReviewCase
 from caretrace.protocol.people import ChooseMember, LinkIdentity
 from caretrace.protocol.product import lot_id
@@ -43,10 +44,11 @@ from tests.node.hospital.records.test_registrations import accept_without_quorum
 from tests.node.hospital.records.test_release_policy import deposit
 from tests.node.hospital.research.test_encrypted_rules import Sealing
 from tests.node.servers.api import test_key_boxes_api as boxes
-from tests.support.hospitals import BEN, PIA, Hospitals, content_of, copied, erasures_of
+from tests.support.hospitals import BEN, PIA, Hospitals, content_of, copied, copy_consents_of, erasures_of
 from tests.support.json_views import as_json
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.product_ledger import GTIN, LOT
+from tests.support.provisions import provision
 from tests.support.research_ledger import rule
 from tests.support.small_ledger import Actor, service
 from tests.support.source_tree import python_files
@@ -243,6 +245,14 @@ async def label_keys(world, trial):
 async def erasures(world, trial):
     await trial.begin(world.north, lambda node: [node.deposits.registrations, erasures_of(world.chain, node)])
     world.chain.do("record.request_erasure", RequestErasure(world.record), [PIA])
+    return lambda: calls(world.chain, "record.destroyed")
+
+
+@case(hospitals)
+async def copy_consents(world, trial):
+    await copied(world, world.east)
+    await trial.begin(world.east, lambda node: [copy_consents_of(world.chain, node, erasures_of(world.chain, node))])
+    world.chain.do("consent.exclude", Exclude(provision("deny", members=("east",)), False, None), [PIA])
     return lambda: calls(world.chain, "record.destroyed")
 
 

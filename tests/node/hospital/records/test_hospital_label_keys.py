@@ -37,7 +37,7 @@ from node.ledger.contracts.entries import PEOPLE, RECORDS
 from node.ledger.contracts.policy import EMERGENCY, decide_as_holder
 from node.ledger.views.access import PractitionerChartRights
 from tests.support.governance_ledger import card, vote_for, vote_out
-from tests.support.hospitals import BEN, PIA, Hospitals, content_of, erasing
+from tests.support.hospitals import BEN, PIA, Hospitals, content_of, erasing, record_files
 from tests.support.json_views import audit
 from tests.support.live_node import MemberNode
 from tests.support.provisions import provision
@@ -451,7 +451,7 @@ async def test_a_denial_that_may_mean_a_copys_label_does_not_destroy_the_copy(wa
     async with erasing(ward.chain, ward.east):
         pass
 
-    assert len(ward.east.files()) == 2
+    assert len(record_files(ward.east)) == 2
 
 
 def move(ward: Labelling, member: str) -> None:

@@ -17,7 +17,7 @@ from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records.copies import RecordCopyError
 from node.hospital.records.read_messages import RecordKeyRequest
 from tests.support.governance_ledger import vote_out
-from tests.support.hospitals import BEN, PIA, Hospitals, change_record, erasing, whole
+from tests.support.hospitals import BEN, PIA, Hospitals, change_record, erasing, record_files, whole
 from tests.support.json_views import audit, show_erasure, show_record
 from tests.support.live_node import all_is_done
 from tests.support.provisions import provision
@@ -78,10 +78,10 @@ async def test_a_copy_is_destroyed_with_a_line_and_the_record_stays(sharing: Sha
         sharing.ends(how)
     async with sharing.east_runs():
         if not is_away:
-            assert len(sharing.east.files()) == 2
+            assert len(record_files(sharing.east)) == 2
             sharing.ends(how)
 
-    assert sharing.east.files() == []
+    assert record_files(sharing.east) == []
     assert sharing.lines() == ["hold-record", *["take-back"] * (how == "take-back"), "destroy-record"]
     shown = show_record(sharing.chain.kept.state, sharing.record)
     assert (shown["holders"], shown["erasure"]) == (["north"], None)
@@ -93,7 +93,7 @@ async def test_a_copy_that_arrives_after_a_restart_is_destroyed_when_its_consent
         await whole(sharing, sharing.east)
         sharing.ends("revoke")
 
-    assert sharing.east.files() == []
+    assert record_files(sharing.east) == []
 
 
 async def test_a_copy_stays_until_the_last_consent_for_it_has_expired(sharing: Sharing) -> None:
@@ -102,13 +102,13 @@ async def test_a_copy_stays_until_the_last_consent_for_it_has_expired(sharing: S
 
     async with sharing.east_runs():
         sharing.ends("revoke")
-    before = sharing.east.files()
+    before = record_files(sharing.east)
     sharing.chain.wait(2 * DAY_S)
     sharing.chain.register(Actor("in time"))
     async with sharing.east_runs():
         pass
 
-    assert (len(before), sharing.east.files()) == (2, [])
+    assert (len(before), record_files(sharing.east)) == (2, [])
 
 
 @pytest.mark.parametrize("how", ["revoke", "take-back"])
@@ -123,14 +123,14 @@ async def test_nothing_stays_of_a_copy_that_is_taken_back_while_it_is_fetched_an
         begun = await sharing.east.copies.fetch(sharing.record)
         sharing.ends(how)
         await all_is_done()
-        left = sharing.east.files()
+        left = record_files(sharing.east)
         with pytest.raises(RecordCopyError):
             await sharing.east.copies.fetch(sharing.record)
         sharing.share()
         await whole(sharing, sharing.east)
 
     assert 0 < begun.received_bytes < begun.size_bytes
-    assert (left, len(sharing.east.files())) == ([], 2)
+    assert (left, len(record_files(sharing.east))) == ([], 2)
     assert sharing.lines()[-2:] == ["destroy-record", "hold-record"]
 
 
@@ -141,7 +141,7 @@ async def test_a_copy_that_a_law_keeps_is_served_to_nobody_and_destroyed_afterwa
 
     async with sharing.east_runs(retain_years=10):
         sharing.ends(how)
-    kept = sharing.east.files()
+    kept = record_files(sharing.east)
     with pytest.raises(ReleaseRefusedError) as withheld:
         await sharing.east.gatekeeper.key("south", RecordKeyRequest(access, 0))
     sharing.chain.wait(12 * 366 * DAY_S)
@@ -149,7 +149,7 @@ async def test_a_copy_that_a_law_keeps_is_served_to_nobody_and_destroyed_afterwa
     async with sharing.east_runs(retain_years=10):
         pass
 
-    assert (len(kept), withheld.value.code, sharing.east.files()) == (2, "record.not_held", [])
+    assert (len(kept), withheld.value.code, record_files(sharing.east)) == (2, "record.not_held", [])
     assert [line for line in sharing.lines() if line != "read"][-2:] == ["retain-record", "destroy-record"]
 
 
@@ -161,7 +161,7 @@ async def test_the_last_copy_stays_when_the_custodian_has_left(sharing: Sharing)
     async with sharing.east_runs():
         assert sharing.does(Revoke(sharing.consent)) == "ok"
 
-    assert (refused, len(sharing.east.files())) == ("record.original", 2)
+    assert (refused, len(record_files(sharing.east))) == ("record.original", 2)
 
 
 @pytest.mark.slow
@@ -181,7 +181,7 @@ async def test_a_copy_stays_shut_until_the_custodian_confirms_that_it_has_the_re
 
     async with sharing.east_runs():
         sharing.ends(how)
-    kept = sharing.east.files()
+    kept = record_files(sharing.east)
     with pytest.raises(ReleaseRefusedError):
         await sharing.east.gatekeeper.key("south", RecordKeyRequest(access, 0))
     sharing.east.peers.nodes = north.peers.nodes
@@ -189,7 +189,7 @@ async def test_a_copy_stays_shut_until_the_custodian_confirms_that_it_has_the_re
     async with sharing.east_runs():
         pass
 
-    assert (len(kept), sharing.east.files()) == (2, [])
+    assert (len(kept), record_files(sharing.east)) == (2, [])
     assert await sharing.south.reader.fetch_key(access)
 
 
@@ -200,7 +200,7 @@ async def test_an_erasure_destroys_a_copy_while_the_custodian_is_offline(sharing
     async with sharing.east_runs():
         assert sharing.does(RequestErasure(sharing.record)) == "ok"
 
-    assert sharing.east.files() == []
+    assert record_files(sharing.east) == []
 
 
 def test_the_ledger_lets_no_member_serve_a_copy_that_was_taken_back(sharing: Sharing) -> None:
