@@ -6,7 +6,8 @@ and return it to a node that was restored from an older backup. Stored and signe
 """
 
 import logging
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from heapq import nsmallest
 from typing import Annotated
 
@@ -15,7 +16,7 @@ import trio
 from msgspec.structs import replace
 from typing_extensions import override
 
-from caretrace.protocol.codec import Bytes32, Bytes64, Form, MemberName, Uint, Value, encode
+from caretrace.protocol.codec import Bytes32, Form, Uint, Value, encode
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.signatures import SignatureError, sign, verify_signature
 from node.hospital.member.context import MemberContext
@@ -23,6 +24,7 @@ from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker, run_jobs_concurrently
 from node.hospital.people.mrn_index import ChangeAttribution
+from node.hospital.records.chart_hold_store import ChartHold, ChartHoldStore, SignedHold, StoredHold, read_all_holds
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.ledger.contracts.entries import (
@@ -41,35 +43,6 @@ log = logging.getLogger("caretrace.custody")
 
 PAGE_LENGTH = 512
 START_WAIT_S = 3.0
-_KIND = "closure"
-
-
-class ChartHold(Value, frozen=True):
-    """A member's hold on a chart (a DID) or a record (its first version). The member's newest one applies.
-
-    For a chart, ``count`` is 1 while it is frozen. For a record, the first ``count`` versions are blocked.
-    """
-
-    member: MemberName
-    subject: Bytes32
-    count: Uint
-    time_ms: Uint
-
-
-class SignedHold(Value, frozen=True):
-    """A hold, with the signature of a service key of its member."""
-
-    closure: ChartHold
-    key: Bytes32
-    signature: Bytes64
-
-
-class StoredHold(msgspec.Struct, frozen=True):
-    """A stored hold. Only the issuing member has the ``cause``, and the pending recipients in ``owed_to``."""
-
-    signed: SignedHold
-    cause: ChangeAttribution | None = None
-    owed_to: tuple[str, ...] = ()
 
 
 _Page = Annotated[tuple[SignedHold, ...], msgspec.Meta(max_length=2 * PAGE_LENGTH)]
@@ -90,6 +63,9 @@ HOLDS_SERVICE: PeerRpcMethod[HoldExchangeRequest, tuple[SignedHold, ...] | None]
     10.0,
     lambda _: None,
 )
+DIGEST_SERVICE: PeerRpcMethod[bytes, bool] = PeerRpcMethod(
+    "custody.closures_equal", Form(Bytes32, 64), Form(bool, 1), 10.0, lambda _: False
+)
 
 
 class ChartHolds(Worker[str]):
@@ -105,7 +81,10 @@ class ChartHolds(Worker[str]):
         """Store them with the data keys. ``notify_of_reads`` adds the reads of some records to a patient's list."""
         super().__init__(context)
         self._notify_of_reads = notify_of_reads
-        self._rows = data_keys.rows(_KIND)
+        self._data_keys = data_keys
+        # A ledger that is behind knows neither the chart nor the record.
+        self._holds = ChartHoldStore(data_keys, lambda subject: RECORDS.get(context.state, subject) is None)
+        self._damaged_count = 0
         self._changing = trio.Lock()
         # The members whose holds this run has fetched, and those that have all of this member's.
         self._fetched, self._informed = set[str](), set[str]()
@@ -115,7 +94,7 @@ class ChartHolds(Worker[str]):
 
     def freezes(self, patient: bytes) -> list[StoredHold]:
         """Return the freezes of a chart that are in force, of any member."""
-        return [each for each in self._load(patient) if each.signed.closure.count]
+        return [each for each in self._holds.load(patient) if each.signed.closure.count]
 
     def is_frozen(self, patient: bytes, custodian: str = "") -> bool:
         """Tell whether a freeze blocks this member's records in a chart, or its copies of a ``custodian``'s.
@@ -131,7 +110,7 @@ class ChartHolds(Worker[str]):
 
     def frozen_charts(self) -> list[StoredHold]:
         """Return the freezes of all charts that are in force, the newest first."""
-        found = (each for each in self._all() if each.signed.closure.count)
+        found = (each for each in self._holds.list_frozen() if each.signed.closure.count)
         files = (each for each in found if PEOPLE.get(self._context.state, each.signed.closure.subject))
         return sorted(files, key=lambda each: -each.signed.closure.time_ms)
 
@@ -139,30 +118,20 @@ class ChartHolds(Worker[str]):
         """Tell whether a custodian of a record has said that this version belongs to another patient."""
         state = self._context.state
         versions = load_versions(state, record)
-        holds = (each.signed.closure for each in self._load(versions[0]))
+        holds = (each.signed.closure for each in self._holds.load(versions[0]))
         return any(record in versions[: each.count] and _has_made(state, each.member, versions) for each in holds)
-
-    def _load(self, subject: bytes) -> list[StoredHold]:
-        row = self._rows.get(subject)
-        return _decode(row) if row else []
-
-    def _all(self) -> Iterator[StoredHold]:
-        return (each for _, row in self._rows.items() for each in _decode(row))
 
     def _keep(self, new: StoredHold) -> None:
         """Store a hold, unless a newer one from the same member is stored."""
         hold, state = new.signed.closure, self._context.state
         try:
-            known = self._load(hold.subject)
+            known = self._holds.load(hold.subject)
         except (RowDamagedError, DataKeyDamagedError) as error:
             log.warning("a damaged row of chart holds is replaced with another member's copy: %s", error)
             known = []
         same = [each for each in known if are_same_member(each.signed.closure.member, hold.member, state)]
         if all(each.signed.closure.time_ms < hold.time_ms for each in same):
-            self._store(hold.subject, [*(each for each in known if each not in same), new])
-
-    def _store(self, subject: bytes, holds: list[StoredHold]) -> None:
-        self._rows.put(subject, msgspec.msgpack.encode(holds))
+            self._holds.put(hold.subject, [*(each for each in known if each not in same), new])
 
     # --- Placing holds ------------------------------------------------------------------------------------------------
 
@@ -179,7 +148,7 @@ class ChartHolds(Worker[str]):
     async def _close(self, subject: bytes, count: int, cause: ChangeAttribution | None) -> None:
         context, custodian, others = self._context, self._context.custodian, self._others()
         async with self._changing:
-            known = (each.signed.closure for each in await in_thread(self._load, subject))
+            known = (each.signed.closure for each in await in_thread(self._holds.load, subject))
             own = next((each for each in known if are_same_member(each.member, context.member, context.state)), None)
             if count != (own.count if own else 0):
                 hold = ChartHold(context.member, subject, count, max(context.wall_ms(), own.time_ms + 1 if own else 0))
@@ -191,8 +160,7 @@ class ChartHolds(Worker[str]):
 
     async def adopt(self, old: DataKeyStore) -> None:
         """Add the holds in a predecessor's store."""
-        rows = await in_thread(lambda: [row for _, row in old.rows(_KIND).items()], reads_only=True)
-        await self._accept([each.signed for row in rows for each in _decode(row)])
+        await self._accept(await in_thread(read_all_holds, old, reads_only=True))
 
     def _others(self) -> tuple[str, ...]:
         state = self._context.state
@@ -211,7 +179,12 @@ class ChartHolds(Worker[str]):
 
     @override
     async def pending_jobs(self) -> set[str]:
-        """Return the members with which no exchange has ended since the start, or since the newest hold."""
+        """Return the members with which no exchange has ended since the start, the newest hold or new damage."""
+        if self._damaged_count != len(self._holds.damaged):
+            self._damaged_count = len(self._holds.damaged)
+            self._fetched.clear()
+            self._informed.clear()
+        await in_thread(self._holds.save_summary)
         return {*self._others()} - self._informed
 
     @override
@@ -224,25 +197,24 @@ class ChartHolds(Worker[str]):
         finally:
             self._informed -= due
         self._has_asked.set()
+        await in_thread(self._holds.save_summary)
         return []
 
     async def _exchange_with(self, member: str) -> bool:
-        """Fetch a member's holds once, and send it the pending ones. Return whether it responded."""
+        """Fetch a member's holds once if they differ, and send it the pending ones. Return whether it responded."""
 
         async def ask(holds: tuple[SignedHold, ...], after: bytes | None) -> tuple[SignedHold, ...] | None:
             request = HoldExchangeRequest(holds, self._context.ledger.head.height, after)
             return await HOLDS_SERVICE.try_request(self._context.peers, member, request)
 
-        after = None if member in self._fetched else b""
+        after = None if member in self._fetched or await self._has_same_holds(member) else b""
         while after is not None:
             if (page := await ask((), after)) is None:
                 return False
             subjects = await self._accept(page)
             after = max((each for each in subjects if each > after), default=None)
         self._fetched.add(member)
-        pending = await in_thread(
-            lambda: [each.signed for each in self._all() if member in each.owed_to], reads_only=True
-        )
+        pending = await in_thread(self._holds.list_undelivered, member, reads_only=True)
         for first in range(0, len(pending), PAGE_LENGTH):
             some = tuple(pending[first : first + PAGE_LENGTH])
             if await ask(some, None) is None:
@@ -251,13 +223,27 @@ class ChartHolds(Worker[str]):
                 await in_thread(self._mark_delivered, member, some)
         return True
 
+    async def _has_same_holds(self, member: str) -> bool:
+        return bool(await DIGEST_SERVICE.try_request(self._context.peers, member, await self._digest(member)))
+
+    @DIGEST_SERVICE.handler
+    async def on_digest(self, peer: str, digest: bytes) -> bool:
+        """Tell a member whether both have the same holds of the two of them."""
+        return digest == await self._digest(peer)
+
+    async def _digest(self, peer: str) -> bytes:
+        return await in_thread(self._holds.digest, partial(self._is_exchanged_with, peer), reads_only=True)
+
+    def _is_exchanged_with(self, peer: str, issuer: str) -> bool:
+        return latest_successor_or_self(issuer, self._context.state) in (peer, self._context.member)
+
     def _mark_delivered(self, member: str, holds: Iterable[SignedHold]) -> None:
         for signed in holds:
             stored = [
                 replace(each, owed_to=tuple({*each.owed_to} - {member})) if each.signed == signed else each
-                for each in self._load(signed.closure.subject)
+                for each in self._holds.load(signed.closure.subject)
             ]
-            self._store(signed.closure.subject, stored)
+            self._holds.put(signed.closure.subject, stored)
 
     @HOLDS_SERVICE.handler
     async def on_exchange(self, peer: str, request: HoldExchangeRequest) -> tuple[SignedHold, ...] | None:
@@ -268,9 +254,8 @@ class ChartHolds(Worker[str]):
         return () if request.after is None else await in_thread(self._page, peer, request.after, reads_only=True)
 
     def _page(self, peer: str, after: bytes) -> tuple[SignedHold, ...]:
-        state, pair = self._context.state, (peer, self._context.member)
-        later = [each.signed for each in self._all() if each.signed.closure.subject > after]
-        wanted = [each for each in later if latest_successor_or_self(each.closure.member, state) in pair]
+        later = [each for each in read_all_holds(self._data_keys) if each.closure.subject > after]
+        wanted = [each for each in later if self._is_exchanged_with(peer, each.closure.member)]
         subjects = set(nsmallest(PAGE_LENGTH, {each.closure.subject for each in wanted}))
         return tuple(each for each in wanted if each.closure.subject in subjects)
 
@@ -307,10 +292,6 @@ def freeze_covers_all_custodians(state: StateReader, member: str, patient: bytes
     person = PEOPLE.get(state, patient)
     hospitals = (person.member, *former_hospitals(state, patient)) if person else ()
     return any(are_same_member(member, each, state) for each in hospitals)
-
-
-def _decode(row: bytes) -> list[StoredHold]:
-    return msgspec.msgpack.decode(row, type=list[StoredHold])
 
 
 def _has_made(state: StateReader, member: str, versions: Iterable[bytes]) -> bool:

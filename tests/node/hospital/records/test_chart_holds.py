@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -9,9 +10,10 @@ from msgspec.structs import replace
 
 from caretrace.protocol.consent import Provision
 from caretrace.protocol.record import HoldRecord
-from node.hospital.member.custodian import ReleaseRefusedError
+from node.hospital.member.custodian import PeerUnreachableError, ReleaseRefusedError
 from node.hospital.people.mrn_index import ChangeAttribution
-from node.hospital.records.chart_holds import HOLDS_SERVICE, HoldExchangeRequest
+from node.hospital.records import chart_hold_store
+from node.hospital.records.chart_holds import DIGEST_SERVICE, HOLDS_SERVICE, HoldExchangeRequest
 from node.hospital.records.copies import RecordCopyError
 from node.hospital.records.read_messages import RecordKeyRequest
 from node.hospital.records.uploads import RecordMetadata
@@ -143,3 +145,67 @@ async def test_no_member_ends_another_ones_freeze_and_an_old_word_does_not_retur
     await closures.freeze(PIA.key, WHY, is_frozen=False)
     await HOLDS_SERVICE.request(town.east.peers, "north", HoldExchangeRequest((frozen,), 0))
     assert not closures.freezes(PIA.key)
+
+
+async def test_a_start_and_a_new_freeze_read_no_more_with_ten_times_the_holds(town: Town) -> None:
+    async def count_reads(more: int) -> int:
+        await town.nodes["north"].closures.freeze(PIA.key, WHY, is_frozen=False)
+        for _ in range(more):
+            await town.nodes["north"].closures.mark_misfiled([await town.add("north")], 1, None)
+        for node in town.nodes.values():
+            node.closures.rescan()
+            await node.closures.step()
+        with patch.object(chart_hold_store, "_decode", wraps=chart_hold_store._decode) as decode:
+            north, east = town.start("north").closures, town.start("east").closures
+            await east.step()
+            await north.step()
+            await north.freeze(PIA.key, WHY)
+            await north.step()
+            assert len(east.frozen_charts()) == 1
+        return decode.call_count
+
+    await town.north.closures.freeze(PIA.key, WHY)
+
+    assert await count_reads(2) == await count_reads(18)
+
+
+async def test_a_hold_that_the_stored_summary_lacks_is_listed_and_sent_after_a_kill(town: Town) -> None:
+    """An older release leaves such a summary too."""
+    for is_frozen in (True, False):
+        await town.north.closures.freeze(PIA.key, WHY, is_frozen=is_frozen)
+        await town.north.closures.step()
+    await town.north.closures.freeze(PIA.key, WHY)
+
+    north = town.start("north").closures
+    await north.step()
+
+    assert (len(north.frozen_charts()), len(town.east.closures.frozen_charts())) == (1, 1)
+
+
+async def test_a_lost_hold_returns_at_a_start_and_a_damaged_one_without_it(town: Town) -> None:
+    record, rows = await town.add("north"), ErasableRows(town.north.store, "closure")
+    await town.north.closures.freeze(PIA.key, WHY)
+    await town.north.closures.step()
+
+    rows.put(PIA.key, b"not encrypted")
+    assert await town.read(record, "north") == "record.damaged"
+    town.north.closures.rescan()
+    await town.north.closures.step()
+    assert await town.read(record, "north") == "file.frozen"
+
+    rows.remove(PIA.key)
+    await town.start("north").closures.step()
+    assert await town.read(record, "north") == "file.frozen"
+
+
+async def test_holds_are_fetched_from_a_release_that_compares_no_digests(town: Town) -> None:
+    async def refuse_digests(member: str, name: str, *rest, request=town.east.peers.request) -> bytes:
+        if name == DIGEST_SERVICE.name:
+            raise PeerUnreachableError("no such service")
+        return await request(member, name, *rest)
+
+    await town.north.closures.freeze(PIA.key, WHY)
+    with patch.object(town.east.peers, "request", refuse_digests):
+        await town.east.closures.step()
+
+    assert town.east.closures.is_frozen(PIA.key)

@@ -1,0 +1,178 @@
+"""Stores chart holds, with a summary that saves reading all of them. All methods block on the disk.
+
+The summary is only a cache. It is computed again after a kill, damage, a restore, or a write by an older release.
+"""
+
+import logging
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from threading import RLock
+
+import msgspec
+
+from caretrace.protocol.codec import Bytes32, Bytes64, MemberName, Uint, Value, encode, tagged_digest
+from node.hospital.people.mrn_index import ChangeAttribution
+from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultFullError, VaultUnreachableError
+
+log = logging.getLogger("caretrace.custody")
+
+_KIND = "closure"
+_SUMMARY = "summary of closures"
+_EMPTY_DIGEST = bytes(32)
+
+
+class ChartHold(Value, frozen=True):
+    """A member's hold on a chart (a DID) or a record (its first version). The member's newest one applies.
+
+    For a chart, ``count`` is 1 while it is frozen. For a record, the first ``count`` versions are blocked.
+    """
+
+    member: MemberName
+    subject: Bytes32
+    count: Uint
+    time_ms: Uint
+
+
+class SignedHold(Value, frozen=True):
+    """A hold, with the signature of a service key of its member."""
+
+    closure: ChartHold
+    key: Bytes32
+    signature: Bytes64
+
+
+class StoredHold(msgspec.Struct, frozen=True):
+    """A stored hold. Only the issuing member has the ``cause``, and the pending recipients in ``owed_to``."""
+
+    signed: SignedHold
+    cause: ChangeAttribution | None = None
+    owed_to: tuple[str, ...] = ()
+
+
+class _HoldSummary(msgspec.Struct):
+    """The XOR of the hashes of each issuer's holds, each recipient's undelivered subjects, and the frozen charts."""
+
+    row_count: int = 0
+    digests: dict[str, bytes] = {}
+    undelivered: dict[str, set[bytes]] = {}
+    frozen: set[bytes] = set()
+
+
+class ChartHoldStore:
+    """One row for each subject, with the newest hold of each member.
+
+    Attributes:
+        damaged: the subjects whose rows could not be read in this run.
+    """
+
+    def __init__(self, data_keys: DataKeyStore, is_chart: Callable[[bytes], bool]) -> None:
+        """``is_chart`` tells whether a subject may be a chart."""
+        self.damaged: set[bytes] = set()
+        self._data_keys, self._rows, self._is_chart = data_keys, data_keys.rows(_KIND), is_chart
+        self._lock = RLock()
+        self._summary: _HoldSummary | None = None
+        self._is_saved = False
+
+    def load(self, subject: bytes) -> list[StoredHold]:
+        """Return the holds on a subject.
+
+        Raises:
+            RowDamagedError, DataKeyDamagedError: they cannot be read.
+        """
+        try:
+            row = self._rows.get(subject)
+        except (RowDamagedError, DataKeyDamagedError):
+            if subject not in self.damaged:
+                self.damaged.add(subject)
+                self._summary = None
+            raise
+        return _decode(row) if row else []
+
+    def put(self, subject: bytes, holds: list[StoredHold]) -> None:
+        """Replace the holds on a subject."""
+        with self._lock:
+            before, summary = self._load_intact([subject]), self._summarise()
+            self._rows.put(subject, msgspec.msgpack.encode(holds))
+            self._update(summary, subject, before, holds)
+
+    def list_frozen(self) -> list[StoredHold]:
+        """Return all holds on charts that some member has frozen."""
+        with self._lock:
+            return self._load_intact(self._summarise().frozen)
+
+    def list_undelivered(self, member: str) -> list[SignedHold]:
+        """Return the holds that a member must still be sent."""
+        with self._lock:
+            holds = self._load_intact(self._summarise().undelivered.get(member, ()))
+        return [each.signed for each in holds if member in each.owed_to]
+
+    def digest(self, is_wanted: Callable[[str], bool]) -> bytes:
+        """Return a digest of the holds of some issuers. Stores with the same such holds have the same digest."""
+        with self._lock:
+            digests = self._summarise().digests.items()
+            wanted = sorted((issuer, each) for issuer, each in digests if each != _EMPTY_DIGEST and is_wanted(issuer))
+        return tagged_digest(b"CARETRACE/closures/1", encode(wanted))
+
+    def save_summary(self) -> None:
+        """Store the summary for the next start, if possible. The node's status reports a full or damaged store."""
+        with self._lock, suppress(RowDamagedError, DataKeyDamagedError, VaultFullError, VaultUnreachableError):
+            if (summary := self._summary) and summary.row_count and not self._is_saved:
+                _, last_slot = self._rows.store.count_after(_KIND, 0)
+                self._data_keys.put_value(_SUMMARY.encode(), msgspec.msgpack.encode(summary))
+                self._rows.store.set_metadata(_SUMMARY, last_slot)
+                self._is_saved = True
+
+    def _summarise(self) -> _HoldSummary:
+        if not (summary := self._summary or self._load_summary()):
+            summary = _HoldSummary()
+            for subject, row in self._rows.items():
+                self._update(summary, subject, [], _decode(row))
+        self._summary = summary
+        return summary
+
+    def _load_summary(self) -> _HoldSummary | None:
+        """Return the stored summary if no row was written, lost or found damaged since."""
+        store = self._rows.store
+        if self.damaged or not (slot := store.get_metadata(_SUMMARY)) or any(self._rows.names_written_after(slot)):
+            return None
+        try:
+            content = self._data_keys.get_value(_SUMMARY.encode())
+        except (RowDamagedError, DataKeyDamagedError) as error:
+            log.warning("the summary of chart holds is damaged, and is computed again: %s", error)
+            return None
+        summary = msgspec.msgpack.decode(content, type=_HoldSummary) if content else None
+        self._is_saved = summary is not None and summary.row_count == store.count_after(_KIND, 0)[0]
+        return summary if self._is_saved else None
+
+    def _update(self, summary: _HoldSummary, subject: bytes, before: list[StoredHold], after: list[StoredHold]) -> None:
+        self._is_saved = False
+        summary.row_count += not before
+        for hold in (each.signed.closure for each in (*before, *after)):
+            old, own = summary.digests.get(hold.member, _EMPTY_DIGEST), tagged_digest(b"CARETRACE/hold/1", encode(hold))
+            summary.digests[hold.member] = (int.from_bytes(old) ^ int.from_bytes(own)).to_bytes(len(own))
+        for subjects in (summary.frozen, *summary.undelivered.values()):
+            subjects.discard(subject)
+        for each in after:
+            for member in each.owed_to:
+                summary.undelivered.setdefault(member, set()).add(subject)
+            if each.signed.closure.count and self._is_chart(subject):
+                summary.frozen.add(subject)
+
+    def _load_intact(self, subjects: Iterable[bytes]) -> list[StoredHold]:
+        holds = list[StoredHold]()
+        for subject in subjects:
+            try:
+                holds += self.load(subject)
+            except (RowDamagedError, DataKeyDamagedError) as error:
+                log.error("a row of chart holds is damaged: %s", error)
+        return holds
+
+
+def read_all_holds(data_keys: DataKeyStore) -> list[SignedHold]:
+    """Return all intact holds in a store."""
+    return [each.signed for _, row in data_keys.rows(_KIND).items() for each in _decode(row)]
+
+
+def _decode(row: bytes) -> list[StoredHold]:
+    return msgspec.msgpack.decode(row, type=list[StoredHold])
