@@ -96,6 +96,7 @@ class RecalledProduct(Struct, kw_only=True):
     product: str
     lot: str
     is_uncertain: bool
+    reasons: list[str] = []
 
 
 class RecalledProducts(Struct, kw_only=True):

@@ -27,6 +27,15 @@ _Recalls = Annotated[tuple[tuple[_Text, _Text, bool], ...], msgspec.Meta(max_len
 RECALLS_SERVICE: PeerRpcMethod[RecordRelevanceRequest, _Recalls] = PeerRpcMethod(
     "custody.recalls", Form(RecordRelevanceRequest, 1024), Form(_Recalls, RECALLS_MAX * 4200), 8.0, lambda _: None
 )
+_Reasons = Annotated[tuple[Annotated[str, msgspec.Meta(max_length=32)], ...], msgspec.Meta(max_length=32)]
+_Explained = Annotated[tuple[tuple[_Text, _Text, bool, _Reasons], ...], msgspec.Meta(max_length=RECALLS_MAX)] | None
+REASONS_SERVICE: PeerRpcMethod[RecordRelevanceRequest, _Explained] = PeerRpcMethod(
+    "custody.recalls_with_reasons",
+    Form(RecordRelevanceRequest, 1024),
+    Form(_Explained, RECALLS_MAX * 5400),
+    8.0,
+    lambda _: None,
+)
 
 
 class PatientRecallNoticeLookup:
@@ -44,12 +53,13 @@ class PatientRecallNoticeLookup:
         request = RecordRelevanceRequest(patient, reader, context.ledger.head.height, ())
 
         async def ask(member: str) -> bool:
-            if member == context.member:
-                told = await self._own_recalls(member, request)
-            else:
-                told = await RECALLS_SERVICE.try_request(context.peers, member, request)
-            for product, lot, is_uncertain in told or ():
-                found.append(RecalledProduct(hospital=member, product=product, lot=lot, is_uncertain=is_uncertain))
+            told = await (self._own_recalls if member == context.member else self._fetch)(member, request)
+            for product, lot, is_uncertain, reasons in told or ():
+                found.append(
+                    RecalledProduct(
+                        hospital=member, product=product, lot=lot, is_uncertain=is_uncertain, reasons=[*reasons]
+                    )
+                )
             return told is not None
 
         silent = await run_jobs_concurrently(
@@ -57,12 +67,25 @@ class PatientRecallNoticeLookup:
         )
         return RecalledProducts(recalls=sorted(found, key=msgspec.structs.astuple), unanswered=sorted(silent))
 
+    async def _fetch(self, member: str, request: RecordRelevanceRequest) -> _Explained:
+        """Ask for reasons only if there is a recall. An older release tells none."""
+        if (told := await RECALLS_SERVICE.try_request(self._context.peers, member, request)) is None:
+            return None
+        explained = await REASONS_SERVICE.try_request(self._context.peers, member, request) if told else None
+        return tuple((*each, ()) for each in told) if explained is None else explained
+
     @RECALLS_SERVICE.handler
     async def on_request(self, peer: str, request: RecordRelevanceRequest) -> _Recalls:
-        """Respond to the member of the reader."""
+        """Respond to the member of the reader, without reasons."""
+        told = await self._own_recalls(peer, request)
+        return None if told is None else tuple(each[:3] for each in told)
+
+    @REASONS_SERVICE.handler
+    async def on_reasons_request(self, peer: str, request: RecordRelevanceRequest) -> _Explained:
+        """Respond with the reasons."""
         return await self._own_recalls(peer, request)
 
-    async def _own_recalls(self, peer: str, request: RecordRelevanceRequest) -> _Recalls:
+    async def _own_recalls(self, peer: str, request: RecordRelevanceRequest) -> _Explained:
         """Return the newest notice about each lot; None if this node cannot tell."""
         try:
             is_permitted = await self._records.offers_all(peer, request, {"medication", "device"})
@@ -71,5 +94,5 @@ class PatientRecallNoticeLookup:
             log.error("a patient's recalls cannot be read: %s", error)
             return None
         notices = (each.details for each in messages if each.kind == "recall")
-        lots = {(each.about, each.reference): each.is_uncertain for each in notices}
-        return None if is_permitted is None else tuple((*lot, unsure) for lot, unsure in lots.items())[-RECALLS_MAX:]
+        lots = {(each.about, each.reference): (each.is_uncertain, each.reasons) for each in notices}
+        return None if is_permitted is None else tuple((*lot, *rest) for lot, rest in lots.items())[-RECALLS_MAX:]

@@ -62,10 +62,10 @@ test('the note of a specimen stands beside the value', async () => {
 });
 
 test('a disputed entry and a recalled medicine are marked, and so is a recall without a prescription', async () => {
-  const recalls = [{ product: 'METFORMIN 500 mg', lot: 'B1' }, { product: 'Valsartan', lot: 'B2' }];
+  const recalls = [{ product: 'METFORMIN 500 mg', lot: 'B1', reasons: ['impurity'] }, { product: 'Valsartan', lot: 'B2' }];
   const page = await pageOf([{ content: LATEX, dispute: 'open' }, { content: METFORMIN }], { recalls });
   assert.deepEqual(entriesIn(page, 'allergies'), ['Check Latex · Disputed by patient']);
-  assert.match(entriesIn(page, 'medicines')[0], /Recalled: METFORMIN 500 mg, batch B1/);
+  assert.match(entriesIn(page, 'medicines')[0], /Recalled: METFORMIN 500 mg, batch B1\. Reason: it may contain too much of an impurity\./);
   assert.match(sightOf(page).text, /Recalled: Valsartan, batch B2/);
 });
 

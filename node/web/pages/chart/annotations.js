@@ -1,11 +1,11 @@
 // What is known of a line beyond its records: that the patient disputes it, or that its product was recalled.
 import { detailsOf, fetchMessages } from '../../js/messages.js';
 import { get } from '../../js/node.js';
-import { words } from '../../words/words.js';
+import { hasWords, words } from '../../words/words.js';
 import { unique, wordsIn } from '../summary/entries.js';
 
 /** @typedef {import('./contents.js').Line} Line */
-/** @typedef {{ product: string, lot: string, is_uncertain?: boolean }} Recall */
+/** @typedef {{ product: string, lot: string, is_uncertain?: boolean, reasons?: string[] }} Recall */
 /** @typedef {{ recalls: Recall[], unanswered: string[] }} Recalls */
 
 /**
@@ -24,7 +24,11 @@ export async function fetchRecalls(me, patient, isForPatient) {
 }
 
 /** @param {Recall} recall */
-export const formatRecall = (recall) => words(recall.is_uncertain ? 'chart.possiblyRecalled' : 'chart.recalled', recall);
+export function formatRecall(recall) {
+  const reasons = (recall.reasons ?? []).map((code) => (hasWords(`recallReason.${code}`) ? words(`recallReason.${code}`) : code));
+  const product = words(recall.is_uncertain ? 'chart.possiblyRecalled' : 'chart.recalled', { product: recall.product, lot: recall.lot });
+  return reasons.length ? `${product}. ${reasons.join(' ')}` : product;
+}
 
 /** @type {(recall: Recall, line: Line) => boolean} Prescriptions name no product code. So this goes by the name, and the note repeats the product. */
 export const mayConcern = ({ product }, { title }) => wordsIn(title).includes(wordsIn(product)[0]);

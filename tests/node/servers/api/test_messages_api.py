@@ -20,6 +20,7 @@ from caretrace.protocol.people import ChooseMember, Delegate
 from caretrace.protocol.record import RequestCorrection
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import decode_transaction
+from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.messages import exchange
 from node.hospital.messages.notices import build_notice
 from node.hospital.messages.store import PrivateMessageDetails
@@ -302,6 +303,27 @@ async def test_a_recall_reaches_only_a_clinician_who_may_read_all_medicines(offi
     assert await lots() == [LOT]
     office.chain.do("consent.exclude", Exclude(provision("deny", categories=("medication",)), False, None), [PIA])
     assert await lots() == []
+
+
+@pytest.mark.parametrize(("unknown_service", "reasons"), [("", ["impurity"]), ("custody.recalls_with_reasons", [])])
+async def test_a_clinician_gets_the_reason_of_a_recall_unless_an_older_release_tells_none(
+    office: Office, monkeypatch: pytest.MonkeyPatch, unknown_service: str, reasons: list[str]
+) -> None:
+    async def request(member: str, name: str, *rest, send=office.south.peers.request) -> bytes:
+        if name == unknown_service:
+            raise PeerUnreachableError("no such service")
+        return await send(member, name, *rest)
+
+    monkeypatch.setattr(office.south.peers, "request", request)
+    office.chain.enrol(DORA, "south")
+    office.chain.grant(PIA, provision(practitioners=(DORA.key,), purposes=("TREAT",)))
+    await office.record()
+    details = PrivateMessageDetails(reference=LOT, reasons=("impurity",))
+    await office.north.messages.store.add(PIA.key, build_notice("recall", details, 0))
+
+    found = (await office.people["south"].get(f"/v1/patient-recalls?patient={HERSELF}", auth=By(DORA))).json()
+
+    assert [(each["lot"], each["reasons"]) for each in found["recalls"]] == [(LOT, reasons)]
 
 
 async def test_a_delegate_sees_notices_and_own_requests_but_not_those_of_the_patient(office: Office) -> None:
