@@ -17,7 +17,10 @@ from storage.files import make_folder
 
 log = logging.getLogger("caretrace.state")
 
-_POSITION = META + b"position"
+_POSITION = META + b"position/2"
+_OLDER_POSITION = META + b"position"
+"""Releases that derive fewer keys read and advance only this one. So their blocks are indexed again."""
+_CACHED = META + b"cached/"
 _DAMAGES_MAX = 3
 
 
@@ -51,12 +54,14 @@ class IndexStore:
         self._is_closed = False
 
     def read_position(self) -> bytes | None:
-        """Return the position that was written last."""
+        """Return the position that was written last. An index that only an older release has written is cleared."""
         with self._opened() as database:
-            return database.get(_POSITION)
+            if (position := database.get(_POSITION)) is None and database.get(_OLDER_POSITION):
+                self.clear()
+            return position
 
     def read_keys(self, prefix: bytes, start: bytes, limit: int) -> list[bytes]:
-        """Return the rest of the keys with a prefix, in order, from ``start`` on. A rest has at most 32 bytes."""
+        """Return the rest of the keys with a prefix, in order, from ``start`` on."""
         with self._opened() as database:
             entries = database.scan(TRAIL, prefix + start, prefix + b"\xff" * 33)
             return [key[len(TRAIL + prefix) :] for key, _ in islice(entries, limit)]
@@ -68,10 +73,23 @@ class IndexStore:
             for key in keys:
                 batch.put(TRAIL + key, b"")
             batch.put(_POSITION, position)
+            batch.put(_OLDER_POSITION, position)
+            database.write(batch)
+
+    def read_cached(self, name: bytes) -> bytes | None:
+        """Return a cached value."""
+        with self._opened() as database:
+            return database.get(_CACHED + name)
+
+    def write_cached(self, name: bytes, value: bytes) -> None:
+        """Cache a value that was derived from the ledger."""
+        with self._opened() as database:
+            batch = database.batch(sync=False)
+            batch.put(_CACHED + name, value)
             database.write(batch)
 
     def clear(self) -> None:
-        """Remove all keys and the position."""
+        """Remove all keys, cached values and the position."""
         with self.lock:
             self._close_database()
             shutil.rmtree(self.path)

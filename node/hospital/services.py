@@ -225,7 +225,7 @@ class NodeServices:
     is_connected: Callable[[], bool]
     """Whether this node reaches a quorum, and has the newest blocks."""
     why_not_ready: Callable[[], Sequence[str]]
-    metrics: Callable[[], bytes]
+    metrics: Callable[[], Awaitable[bytes]]
     verify: VerifyLedger
     inspect: VerifyVault
     pruning: BlockPruner

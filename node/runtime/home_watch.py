@@ -160,7 +160,7 @@ class HomeIntegrityWatch:
         accepted = self._inventory.accepted()
         if not self._parts.trade_problem and not any(name.startswith("trade/") for name in self._damaged_files):
             with suppress(sqlite3.Error):  # The daily check names the file.
-                losses += self._goods.recover(self._parts.context.state, accepted)
+                losses += self._goods.recover(self._parts.context.ledger, accepted)
         losses = [each for each in losses if each.line not in accepted]
         self._inventory.publish(losses)
         return losses

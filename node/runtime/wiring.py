@@ -460,6 +460,11 @@ class NodeComponents(ReplicaComponents):
         self.chart_matcher.on_found = self.forgetting.announce_changes_soon
         self.encryption = EncryptionMigration(self.context, home, self.own_log, self.store)
 
+    async def render_metrics(self) -> bytes:
+        """Return the text for Prometheus. Counting implants reads the disk, and consensus must not wait for that."""
+        self.metrics.implants_recalled.set(await trio.to_thread.run_sync(self.trade.implants.count_recalled))
+        return self.metrics.render()
+
     def _recalls(self) -> Sequence[RecallNotice]:
         return self.trade.recall_work.listed()
 
@@ -473,7 +478,6 @@ class NodeComponents(ReplicaComponents):
             # The components need files to start. They stay unused, and these files are not kept.
             folder = stand_in
         self.trade = SupplyChainComponents(self.context, folder)
-        self.metrics.implants_recalled.set_function(self.trade.implants.count_recalled)
         self.capture = CaptureService(folder / "events.db", self.trade, ledger, wall_ms)
         for service, handler in self.trade.services.items():
             self.network.on_request(

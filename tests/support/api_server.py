@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import httpx
 import trio
@@ -86,7 +87,7 @@ def services_of(node: MemberNode, chain: LiveChain, **other: Any) -> NodeService
         "last_hour": LastHourMetricsRecorder(chain.wall_ms).last_hour,
         "why_not_ready": list,
         "is_connected": lambda: True,
-        "metrics": lambda: b"caretrace_height 1\n",
+        "metrics": AsyncMock(return_value=b"caretrace_height 1\n"),
         "verify": no_verification,
         "inspect": node.inspection.run,
         "pruning": None,

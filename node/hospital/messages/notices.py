@@ -14,8 +14,9 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, SingleJobWorker, Worker
 from node.hospital.messages.store import MessageStore, PrivateMessageDetails, StoredMessage
-from node.ledger.contracts.emergency import CASE_COUNTS, CASES, load_nth_emergency_id
+from node.ledger.contracts.emergency import CASE_COUNTS, CASE_PLACES, CASES
 from node.ledger.contracts.entries import MEMBERS
+from node.ledger.views.index import LedgerIndex
 from node.ledger.views.rendering import format_time_ms
 
 ListRecalls = Callable[[], Sequence[RecallNotice]]
@@ -54,9 +55,16 @@ class UnjustifiedAccessNoticeWorker(Worker[bytes]):
         state = self._context.state
         if (member := MEMBERS.get(state, self._context.member)) is None:
             return []
-        key = member.organisation_key
-        cases = (load_nth_emergency_id(state, key, number) for number in range(CASE_COUNTS.get(state, key)))
-        return [emergency_id for emergency_id in cases if self._news(emergency_id)]
+        index, tables = LedgerIndex(self._context.ledger), (CASE_COUNTS, CASE_PLACES)
+        cases = index.list_unsettled("verdict notices", member.organisation_key, tables, self._is_settled)
+        return [emergency_id for emergency_id in cases.values() if self._news(emergency_id)]
+
+    def _is_settled(self, emergency_id: bytes) -> bool:
+        """Tell whether an access can never cause a notice again."""
+        entry, now_ms = CASES.get(self._context.state, emergency_id), self._context.ledger.head.header.time_ms
+        if entry is None or entry.reviewed_ms is None:
+            return False
+        return entry.verdict != "unjustified" or entry.reviewed_ms < now_ms - _VERDICT_NEWS_MS
 
     def _news(self, emergency_id: bytes) -> tuple[bytes, StoredMessage] | None:
         """Return the patient and the notice, if this member owes one."""

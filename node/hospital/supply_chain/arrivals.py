@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 from caretrace.answers import product as answers
-from caretrace.protocol.product_state import HOLDINGS, HoldingEntry, LotEntry, Runs, unit_count
+from caretrace.protocol.product_state import HoldingEntry, LotEntry, Runs, unit_count
 from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore
 from node.hospital.supply_chain.stock import StockLocator, StockStore
 from node.ledger.views.rendering import format_id, format_time_ms, format_time_s
@@ -25,22 +25,21 @@ class IncomingGoodsQueries:
 
     def shipments_in_transit(self, *, leaving: bool = False) -> list[tuple[bytes, HoldingEntry]]:
         """Return the shipments to this member that it can still receive, or else those from it, the oldest first."""
-        state, time_ms, found = self._ledger.state, self._ledger.head.header.time_ms, []
-        for shipment in self._stock_store.shipments():
-            entry = HOLDINGS.get(state, shipment)
-            transfer = entry and entry.on_its_way(time_ms)
-            if entry and transfer and self._stock_store.is_own(entry.holder if leaving else transfer.receiver):
+        time_ms, found = self._ledger.head.header.time_ms, []
+        for shipment, entry in self._stock.current_holdings():
+            transfer = entry.on_its_way(time_ms)
+            is_own = transfer and self._stock_store.is_own(entry.holder if leaving else transfer.receiver)
+            if is_own and self._stock_store.terms_of(shipment):
                 found.append((shipment, entry))
         return sorted(found, key=lambda each: each[1].since_ms)
 
     def listed(self) -> answers.Arrivals:
         """Return the shipments, and the closed containers that are in no other closed one."""
         state = self._ledger.state
-        holdings = ((holding, HOLDINGS.get(state, holding)) for holding in self._stock_store.holdings())
         containers = [
             self._container(holding)
-            for holding, entry in holdings
-            if entry and entry.is_closed and self._stock.key_of(state, entry) and not self._stock.closed_around(entry)
+            for holding, entry in self._stock.current_holdings()
+            if entry.is_closed and self._stock.key_of(state, entry) and not self._stock.closed_around(entry)
         ]
         shipments = [self._shipment(*each) for each in self.shipments_in_transit() if each[1].stock or each[1].holdings]
         return answers.Arrivals(shipments=shipments, containers=sorted(containers, key=lambda each: each.sscc or ""))

@@ -43,6 +43,7 @@ from node.ledger.contracts.access_decisions import applicable_consents
 from node.ledger.contracts.entries import MEMBERS, is_member_or_successor
 from node.ledger.contracts.policy import PolicyRequest, evaluate_consents
 from node.ledger.contracts.protocol import version_in_force
+from node.ledger.views.index import LedgerIndex
 from node.ledger.views.rendering import format_time_ms
 
 IMPLANTS_TIMEOUT_S = 15.0
@@ -271,9 +272,13 @@ class ImplantRegistry:
         If single devices of a lot are recalled, each implant of it without a scanned serial number is ``possibly``
         among them, and counts as recalled. An entry names the patient only while they permit it.
         """
-        lines = []
-        recall_of = cache(partial(self._recall_of, cache(self._lots.partly_recalled_lots)))
-        for each in self._implants(patient, lambda gtin, lot: not recalled or any(recall_of(gtin, lot))):
+        lines, index = [], LedgerIndex(self._context.ledger)
+        lots = index.find_recalled_lots() if recalled and patient is None else None
+        series = None if lots is None else index.find_recalled_series()
+        # If all implants are read, so are most lots of their products.
+        by_product = cache(self._lots.partly_recalled_lots) if series is None and patient is None else None
+        recall_of = cache(partial(self._recall_of, by_product))
+        for each in self._implants(patient, series, lots, lambda gtin, lot: not recalled or any(recall_of(gtin, lot))):
             level, has_recalled_packs = recall_of(each.gtin, each.lot)
             is_certain = level is not None or (each.is_scanned and each.is_named_by_recall)
             is_possible = not is_certain and not each.is_scanned and (each.is_named_by_recall or has_recalled_packs)
@@ -295,15 +300,23 @@ class ImplantRegistry:
                 )
         return lines
 
-    def _recall_of(self, partly_recalled: Callable[[str], set[bytes]], gtin: str, lot: str) -> tuple[int | None, bool]:
+    def _recall_of(
+        self, by_product: Callable[[str], set[bytes]] | None, gtin: str, lot: str
+    ) -> tuple[int | None, bool]:
         """Return the class of a recall of the whole lot, if any, and whether single packs of it are recalled."""
         entry = LOTS.get(self._context.state, lot_id(gtin, lot))
         level = None if entry is None else entry.level
-        return level, lot_id(gtin, lot) in partly_recalled(gtin)
+        return level, lot_id(gtin, lot) in by_product(gtin) if by_product else self._lots.is_partly_recalled(gtin, lot)
 
-    def _implants(self, patient: bytes | None, is_wanted: Callable[[str, str], bool]) -> Iterator[Implant]:
+    def _implants(
+        self,
+        patient: bytes | None,
+        among: list[bytes] | None,
+        lots: list[str] | None,
+        is_wanted: Callable[[str, str], bool],
+    ) -> Iterator[Implant]:
         state = self._context.state
-        for series in self._stock_store.implanted_series(patient):
+        for series in self._stock_store.implanted_series(patient, among):
             entry = SERIES.get(state, series)
             lot = None if entry is None else LOTS.get(state, entry.lot)
             if entry is None or lot is None or not (entry.recalled or is_wanted(lot.gtin, lot.lot)):
@@ -320,7 +333,7 @@ class ImplantRegistry:
                         is_scanned=self._stock_store.is_scanned(commitment),
                         is_named_by_recall=holds(entry.recalled, given.number),
                     )
-        yield from (Implant(**each._asdict()) for each in self._stock_store.lot_implants(patient))
+        yield from (Implant(**each._asdict()) for each in self._stock_store.lot_implants(patient, lots))
 
     def is_unconfirmed(self, unit: LedgerUnitId) -> bool:
         """Tell whether a unit is in a patient by a serial number that may have been chosen instead of scanned."""

@@ -1,7 +1,7 @@
 """Lists for a member's operator: stock, shipments, reports about recalled lots, and open quarantines."""
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import islice
 
 import msgspec
@@ -16,6 +16,7 @@ from node.hospital.supply_chain.recalls import RecallReportWorker
 from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore
 from node.hospital.supply_chain.stock import ShipmentPrice, ShipmentTerms, StockLocator, StockStore
 from node.ledger.contracts.entries import is_member_or_successor
+from node.ledger.views.index import LedgerIndex
 from node.ledger.views.product import show_quarantine, show_recall_reasons
 from node.ledger.views.rendering import format_id, format_time_ms, format_time_s
 from storage.ledger import Ledger
@@ -57,9 +58,8 @@ class InventoryQueries:
         state = self._ledger.state
         lots, recalled = Counter[bytes](), Counter[bytes]()
         containers = []
-        for holding in self._stock_store.holdings():
-            entry = HOLDINGS.get(state, holding)
-            if entry is None or not (entry.stock or entry.holdings) or not self._stock.key_of(state, entry):
+        for holding, entry in self._stock.current_holdings():
+            if not (entry.stock or entry.holdings) or not self._stock.key_of(state, entry):
                 continue
             for stock in entry.stock:
                 series = SERIES.get(state, stock.series)
@@ -130,12 +130,14 @@ class InventoryQueries:
             shares = REPORT.decode(report).shares
             held, dispensed = sum(share.held for share in shares), sum(share.dispensed for share in shares)
             holders.append(answers.RecallReport(member=member, held=held, dispensed=dispensed))
-        here = self._find_here(self._series_by_lot()[lot], self._recalled_implants_by_lot()[lot])
+        entry = LOTS.get(self._ledger.state, lot)
+        series = LedgerIndex(self._ledger).find_series_of_lot(entry.gtin, entry.lot) if entry else ()
+        here = self._find_here(self._series_by_lot(series)[lot], self._recalled_implants_by_lot()[lot])
         return LotDistribution(holders=holders, here=here)
 
-    def _series_by_lot(self) -> defaultdict[bytes, dict[bytes, SeriesEntry]]:
+    def _series_by_lot(self, among: Sequence[bytes] | None) -> defaultdict[bytes, dict[bytes, SeriesEntry]]:
         found = defaultdict[bytes, dict[bytes, SeriesEntry]](dict)
-        for series in self._stock_store.series():
+        for series in self._stock_store.series(among):
             if entry := SERIES.get(self._ledger.state, series):
                 found[entry.lot][series] = entry
         return found
@@ -192,7 +194,8 @@ class InventoryQueries:
     def recalls(self) -> list[answers.RecallNotice]:
         """Return the recalls of packs that this member has or has dispensed, the most serious class first."""
         state, found = self._ledger.state, list[answers.RecallNotice]()
-        series, implants = self._series_by_lot(), self._recalled_implants_by_lot()
+        series = self._series_by_lot(LedgerIndex(self._ledger).find_recalled_series())
+        implants = self._recalled_implants_by_lot()
         for name in dict.fromkeys((*series, *implants)):
             lot = LOTS.get(state, name)
             is_in_part = implants[name] or any(each.recalled for each in series[name].values())
@@ -259,7 +262,8 @@ class QuarantineQueries:
         return sorted(waiting, key=lambda each: each.due)
 
     def _known(self) -> Iterator[bytes]:
-        for series in self._serials.series():
+        indexed = LedgerIndex(self._ledger).find_quarantined_series()
+        for series in self._serials.series() if indexed is None else filter(self._serials.has, indexed):
             entry = SERIES.get(self._ledger.state, series)
             # Few series have packs in quarantine now. Do not read the trails of the others.
             if entry is None or not entry.quarantined:

@@ -5,13 +5,14 @@ The ledger does not show who has received a shipment, so goods that have arrived
 
 from collections.abc import Container
 
-from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.product_state import HOLDINGS, SERIES
 from caretrace.protocol.transaction import derived_id
 from node.hospital.supply_chain.serials import SerialListStore
 from node.hospital.supply_chain.stock import StockStore
 from node.hospital.vault.inventory import ACCEPTED, MISSING, DataLoss
 from node.ledger.contracts.product import lot_of
+from node.ledger.views.index import LedgerIndex
+from storage.ledger import Ledger
 
 _ADVICE = "they cannot be shipped or dispensed without their key: restore a newer trade/book.db, if you have one"
 _ADVICE_FOR_REST = (
@@ -29,17 +30,17 @@ class LostStockRecovery:
         self._stock_store = stock_store
         self._serials = serials
         self._settled: set[bytes] = set()
+        self._unchecked: set[bytes] = set()
+        self._listed_height = 0
 
-    def recover(self, state: StateReader, accepted: Container[str] = ()) -> list[DataLoss]:
+    def recover(self, ledger: Ledger, accepted: Container[str] = ()) -> list[DataLoss]:
         """Put lost commissions back into the stock store, and return those that stay lost. This blocks on the disk.
 
         If some packs have left a commission, the others return once that loss is ``accepted``. Until then it is
         reported.
         """
-        if self._serials.count_series() == len(self._settled):
-            return []
-        found = []
-        for series in sorted({*self._serials.series()} - self._settled):
+        state, found = ledger.state, []
+        for series in self._list_unchecked(ledger):
             if (entry := SERIES.get(state, series)) is None:
                 continue
             lot, holding, line = lot_of(entry, state), derived_id(entry.transaction), f"series {series.hex()}"
@@ -55,3 +56,11 @@ class LostStockRecovery:
             what = f"trade/book.db lacks {entry.count} packs of {lot.gtin}, lot {lot.lot}, that were commissioned here"
             found.append(DataLoss(line, what, advice))
         return found
+
+    def _list_unchecked(self, ledger: Ledger) -> list[bytes]:
+        """Return the series that may be this member's, and whose lists are here, unless they are settled."""
+        height = ledger.head.height
+        if (new := LedgerIndex(ledger).find_commissions(self._member, self._listed_height + 1)) is None:
+            return sorted({*self._serials.series()} - self._settled)
+        self._unchecked, self._listed_height = {*self._unchecked, *new} - self._settled, height
+        return sorted(filter(self._serials.has, self._unchecked))

@@ -28,6 +28,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore, is_placeholder_serial
 from node.hospital.supply_chain.stock import Pack, StockLocator, StockStore, SupplyChainError, consecutive_runs
 from node.ledger.contracts.product import UNDO_DAYS
+from node.ledger.views.index import LedgerIndex
 
 CHOSEN_MS = 10 * 60_000
 """How long a chosen unit's transaction may be pending. Other transactions prefer other units meanwhile."""
@@ -64,7 +65,9 @@ class LotStockLocator:
     def series(self, gtin: str, lot: str) -> dict[bytes, SeriesEntry]:
         """Return the series of a lot whose lists this node has."""
         state, name = self._context.state, lot_id(gtin, lot)
-        entries = ((series, SERIES.get(state, series)) for series in self._serials.series(gtin))
+        indexed = LedgerIndex(self._context.ledger).find_series_of_lot(gtin, lot)
+        listed = self._serials.series(gtin) if indexed is None else filter(self._serials.has, indexed)
+        entries = ((series, SERIES.get(state, series)) for series in listed)
         return {series: entry for series, entry in entries if entry is not None and entry.lot == name}
 
     def lot_numbers(self, gtin: str) -> set[str]:
@@ -105,7 +108,7 @@ class LotStockLocator:
 
     def is_partly_recalled(self, gtin: str, lot: str) -> bool:
         """Tell whether single packs of a lot are recalled."""
-        return lot_id(gtin, lot) in self.partly_recalled_lots(gtin)
+        return any(entry.recalled for entry in self.series(gtin, lot).values())
 
     def partly_recalled_lots(self, gtin: str) -> set[bytes]:
         """Return the ids of a product's lots of which single packs are recalled."""

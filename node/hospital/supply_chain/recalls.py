@@ -44,6 +44,8 @@ from node.hospital.supply_chain.deliveries import (
 )
 from node.hospital.supply_chain.stock import StockLocator, StockStore, UnhandledRecallPeriod, consecutive_runs
 from node.ledger.contracts.entries import latest_successor_or_self
+from node.ledger.views.index import LedgerIndex
+from storage.ledger import Ledger
 
 REPORT_LIFETIME_S = 90 * 86_400
 HISTORY_WAIT_MS = 30 * 86_400_000
@@ -53,10 +55,11 @@ Movement = ShipmentAnswered | ShipmentSplit | UnitTakenBack | UnitsEnded | Units
 log = logging.getLogger("caretrace.trade")
 
 
-def _own_series(stock_store: StockStore, state: StateReader) -> Iterator[tuple[bytes, SeriesEntry]]:
-    return (
-        (series, entry) for series in stock_store.known_series() if (entry := SERIES.get(state, series)) is not None
-    )
+def _recall_candidates(stock_store: StockStore, ledger: Ledger) -> Iterator[tuple[bytes, SeriesEntry]]:
+    """Yield this member's series that may be recalled."""
+    for series in stock_store.known_series(LedgerIndex(ledger).find_recalled_series()):
+        if entry := SERIES.get(ledger.state, series):
+            yield series, entry
 
 
 # --- Reports ----------------------------------------------------------------------------------------------------------
@@ -87,7 +90,7 @@ class RecallReportWorker(Worker[bytes | Event]):
 
     @override
     async def pending_jobs(self) -> list[bytes]:
-        """Return the lots that this member has packs of, or has reported about."""
+        """Return the recalled lots that this member has packs of, or has reported about."""
         self._deliveries.rescan()  # A round that has failed may have stored reports without queueing them.
         return list(await trio.to_thread.run_sync(self._series_by_lot))
 
@@ -103,14 +106,15 @@ class RecallReportWorker(Worker[bytes | Event]):
         yield from self._on_moves([key for key in keys if isinstance(key, Movement | UnitDispensed)])
         for event in keys:
             if isinstance(event, LotRecalled):
-                yield from self._report(event.lot_id, self._stock_store.series())
+                series = LedgerIndex(self._context.ledger).find_series_of_lot(event.gtin, event.lot)
+                yield from self._report(event.lot_id, self._stock_store.series(series))
             elif isinstance(event, UnusableDispensed):
                 words = "a pack of lot %s of %s was dispensed offline, and is %s: caretrace product lot"
                 log.warning(words, event.lot, event.gtin, event.reason)
 
     def _series_by_lot(self) -> dict[bytes, list[bytes]]:
         by_lot = {lot: list[bytes]() for lot in self._stock_store.reported_lots()}
-        for series, entry in _own_series(self._stock_store, self._context.state):
+        for series, entry in _recall_candidates(self._stock_store, self._context.ledger):
             by_lot.setdefault(entry.lot, []).append(series)
         return by_lot
 
@@ -286,10 +290,8 @@ class RecallDispatcher(Worker[CommittedRecall | UnhandledRecallPeriod]):
 
         The state has the recalls of whole lots. Only the blocks have those of single packs.
         """
-        ledger, entries = (
-            self._context.ledger,
-            [entry for _, entry in _own_series(self._stock_store, self._context.state)],
-        )
+        ledger = self._context.ledger
+        entries = [entry for _, entry in _recall_candidates(self._stock_store, ledger)]
         with_packs = sorted({entry.lot for entry in entries if entry.recalled})
         recalls = [
             CommittedRecall(event, ledger.header(height).time_ms)

@@ -143,11 +143,6 @@ class SerialListStore:
         with self._reading_lock:
             return [row[0] for row in self._reading.execute(query, {"gtin": gtin})]
 
-    def count_series(self) -> int:
-        """Return how many lists are here."""
-        with self._reading_lock:
-            return int(self._reading.execute("SELECT count(*) FROM lists").fetchone()[0])
-
     def serials_of(self, series: bytes) -> tuple[str, ...]:
         """Return the serial numbers of a series, in order; an empty tuple if the list is not here."""
         with self._reading_lock:

@@ -5,8 +5,10 @@ of shipments. ``StockLocator`` uses these keys to find packs and containers on t
 """
 
 import hmac
+import logging
+import sqlite3
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from operator import methodcaller
 from pathlib import Path
 from threading import Lock
@@ -41,6 +43,8 @@ from node.ledger.contracts.product import lot_of
 from node.ledger.views.rendering import format_time_ms, format_time_s
 from storage.ledger import Ledger
 from storage.sqlite import FileSchema
+
+log = logging.getLogger("caretrace.trade")
 
 # --- The terms of a shipment ------------------------------------------------------------------------------------------
 # The ledger has a commitment to the terms, and only the sender and the receiver can open it. The commitment covers the
@@ -177,7 +181,19 @@ _DISTINCT_SERIES = """WITH RECURSIVE found (id) AS (
     SELECT min(series) FROM {0} UNION ALL SELECT (SELECT min(series) FROM {0} WHERE series > id) FROM found
     WHERE id NOT NULL
 ) SELECT id FROM found WHERE id NOT NULL"""
-_NOT_ADOPTED = ("own_reports", "outbox", "answered")
+# This is no migration, so older releases still open the file. The trigger also notes the holdings that they record.
+_INDEXES = """BEGIN IMMEDIATE;
+CREATE INDEX IF NOT EXISTS implants_by_patient ON implants (patient, series);
+CREATE INDEX IF NOT EXISTS lot_implants_by_lot ON lot_implants (gtin || lot);
+CREATE TABLE IF NOT EXISTS current_holdings (holding BLOB PRIMARY KEY) WITHOUT ROWID;
+INSERT OR IGNORE INTO current_holdings SELECT holding FROM holdings;
+CREATE TRIGGER IF NOT EXISTS holding_recorded BEFORE INSERT ON holdings BEGIN
+    INSERT INTO current_holdings VALUES (new.holding) ON CONFLICT DO NOTHING;
+END;
+COMMIT;
+"""
+_NOT_ADOPTED = ("own_reports", "outbox", "answered", "current_holdings")
+_KEYS_PER_QUERY = 500
 
 
 class UnhandledRecallPeriod(NamedTuple):
@@ -241,13 +257,18 @@ class StockStore:
 
     Only the ledger decides whether a holding exists and who has it. So the node records the result of a transaction
     here before it sends the transaction, and a crash loses nothing.
+
+    Lists with ``among`` look up only those series or lots. None means all.
     """
 
     def __init__(self, path: Path, custodian: Custodian) -> None:
         """Open the stock store of a member, or create it."""
         self._file = _SCHEMA.open(path)
         self._lock = Lock()
+        self._adopting = Lock()
         self._custodian = custodian
+        if not self._rows("SELECT 1 FROM sqlite_master WHERE name = 'holding_recorded'"):
+            self._file.executescript(_INDEXES)
 
     def close(self) -> None:
         """Close the file."""
@@ -255,7 +276,7 @@ class StockStore:
 
     def adopt(self, path: Path) -> None:
         """Add a predecessor's keys, goods and implants from its stock store. Existing rows stay."""
-        with self._lock, _SCHEMA.attached(self._file, path):
+        with self._adopting, self._lock, _SCHEMA.attached(self._file, path):
             for (table,) in self._file.execute("SELECT name FROM main.sqlite_master WHERE type = 'table'").fetchall():
                 if table not in _NOT_ADOPTED:
                     self._file.execute(f"INSERT OR IGNORE INTO main.{table} SELECT * FROM old.{table}")  # noqa: S608
@@ -306,9 +327,9 @@ class StockStore:
                 damaged.append(public)
         return damaged
 
-    def known_series(self) -> list[bytes]:
+    def known_series(self, among: Sequence[bytes] | None) -> list[bytes]:
         """Return the series of which this member has, has decommissioned or has implanted packs."""
-        return sorted({*self.series(), *self.ended_series(), *self.implanted_series()})
+        return self._series_in(("places", "patients", "parts", "endings", "implants"), among)
 
     def record_holding(
         self, holding: bytes, series: Iterable[bytes], lineage: Iterable[bytes] = (), sscc: str | None = None
@@ -322,9 +343,16 @@ class StockStore:
             self._file.executemany("INSERT OR IGNORE INTO places VALUES (?, ?)", [(each, holding) for each in series])
             self._file.executemany("INSERT OR IGNORE INTO lineage VALUES (?, ?)", [(holding, each) for each in lineage])
 
-    def holdings(self) -> list[bytes]:
-        """Return all holdings that were ever recorded."""
-        return [row[0] for row in self._rows("SELECT holding FROM holdings")]
+    def current_holdings(self, is_gone: Callable[[bytes], bool]) -> list[bytes]:
+        """Return the holdings that are not gone. One that is gone is not checked again until it is recorded again."""
+        with self._adopting:  # A predecessor's keys bring goods back.
+            listed = [row[0] for row in self._rows("SELECT holding FROM current_holdings")]
+            gone = {*filter(is_gone, listed)}
+            try:
+                self._write("DELETE FROM current_holdings WHERE holding = ?", [(each,) for each in gone])
+            except sqlite3.OperationalError as error:
+                log.warning("book.db takes no writes, so lists of goods stay slow: %s", error)
+        return [each for each in listed if each not in gone]
 
     def knows(self, holding: bytes) -> bool:
         """Return whether a holding was ever recorded."""
@@ -460,9 +488,11 @@ class StockStore:
         rows = [(commitment, *given, hospital) for commitment, given in implants]
         self._write("INSERT OR IGNORE INTO implants VALUES (?, ?, ?, ?, ?, ?)", rows)
 
-    def implanted_series(self, patient: bytes | None = None) -> list[bytes]:
-        """Return the series that have implants which this member tracks: all of them, or those of one patient."""
-        query = "SELECT DISTINCT series FROM implants WHERE patient = ifnull(?, patient) ORDER BY series"
+    def implanted_series(self, patient: bytes | None, among: Sequence[bytes] | None = None) -> list[bytes]:
+        """Return the series that have implants which this member tracks: of one patient, or else ``among`` some."""
+        if patient is None:
+            return self._series_in(("implants",), among)
+        query = "SELECT DISTINCT series FROM implants WHERE patient = ? ORDER BY series"
         return [row[0] for row in self._rows(query, patient)]
 
     def implants(self, series: bytes, patient: bytes | None = None) -> list[tuple[bytes, PackRecipient, str]]:
@@ -478,10 +508,18 @@ class StockStore:
         """Tell whether an implant's serial number was scanned from the device."""
         return bool(self._rows("SELECT 1 FROM scanned WHERE commitment = ?", commitment))
 
-    def lot_implants(self, patient: bytes | None = None) -> list[StoredLotOnlyImplant]:
-        """Return the implants of which only the lot is known, the oldest first: all, or those of one patient."""
-        query = "SELECT * FROM lot_implants WHERE patient = ifnull(?, patient) ORDER BY time_ms"
-        return [StoredLotOnlyImplant(*row) for row in self._rows(query, patient)]
+    def lot_implants(self, patient: bytes | None, among: Sequence[str] | None = None) -> list[StoredLotOnlyImplant]:
+        """Return the implants of which only the lot is known, the oldest first: of one patient, or else of some lots.
+
+        A lot is its GTIN followed by its number.
+        """
+        if patient is not None:
+            rows = self._rows("SELECT * FROM lot_implants WHERE patient = ?", patient)
+        elif among is not None:
+            rows = self._rows_among("SELECT * FROM lot_implants WHERE gtin || lot", among)
+        else:
+            rows = self._rows("SELECT * FROM lot_implants")
+        return sorted((StoredLotOnlyImplant(*row) for row in rows), key=lambda each: (each.time_ms, each))
 
     def change_lot_implants(
         self, *, add: Iterable[StoredLotOnlyImplant] = (), remove: Iterable[StoredLotOnlyImplant] = ()
@@ -523,14 +561,17 @@ class StockStore:
         rows = self._rows("SELECT pharmacist, time_s FROM recall_tasks WHERE task = ?", task)
         return rows[0] if rows else None
 
-    def series(self) -> list[bytes]:
+    def series(self, among: Sequence[bytes] | None) -> list[bytes]:
         """Return each series whose units this member has or had."""
-        tables = ("places", "patients", "parts")
-        return sorted({row[0] for table in tables for row in self._rows(_DISTINCT_SERIES.format(table))})
+        return self._series_in(("places", "patients", "parts"), among)
 
-    def ended_series(self) -> list[bytes]:
-        """Return each series whose units this member has taken out of use, for example to make other packs."""
-        return [row[0] for row in self._rows("SELECT DISTINCT series FROM endings")]
+    def _series_in(self, tables: Iterable[str], among: Sequence[bytes] | None) -> list[bytes]:
+        if among is None:
+            found = (self._rows(_DISTINCT_SERIES.format(table)) for table in tables)
+        else:
+            query = "SELECT DISTINCT series FROM {} WHERE series"
+            found = (self._rows_among(query.format(table), among) for table in tables)
+        return sorted({row[0] for rows in found for row in rows})
 
     def record_report(self, lot: bytes, member: str, report: bytes) -> None:
         """Record how much of a recalled lot a member reports. The newest report counts."""
@@ -603,6 +644,11 @@ class StockStore:
     def _write(self, statement: str, rows: Sequence[tuple[Any, ...]]) -> None:
         with self._lock, self._file:
             self._file.executemany(statement, rows)
+
+    def _rows_among(self, query: str, keys: Sequence[bytes | str]) -> list[Any]:
+        """Run a query that ends with an expression, for the rows in which that equals one of the keys."""
+        batches = (keys[first : first + _KEYS_PER_QUERY] for first in range(0, len(keys), _KEYS_PER_QUERY))
+        return [row for some in batches for row in self._rows(f"{query} IN ({','.join('?' * len(some))})", *some)]
 
     def _rows(self, query: str, *keys: Any) -> list[Any]:
         with self._lock:
@@ -872,6 +918,24 @@ class StockLocator:
         return [
             (Part(holding, series, consecutive_runs(found)), key) for (holding, series, key), found in numbers.items()
         ]
+
+    def current_holdings(self) -> list[tuple[bytes, HoldingEntry]]:
+        """Return the holdings with goods that are here, arriving or leaving, and all inside them. Call it in a thread.
+
+        A container that was gone comes back only inside a new shipment. So it is found even if a ledger that was
+        behind has shown it as gone.
+        """
+        # The second check sees a block that has moved a container in the middle of the first.
+        listed = self._stock_store.current_holdings(lambda each: self._is_gone(each) and self._is_gone(each))
+        return sorted(dict(self.inside(listed)).items())
+
+    def _is_gone(self, holding: bytes) -> bool:
+        """Tell whether a holding is another member's, or empty. It never gains goods, and is never closed again."""
+        state = self._ledger.state
+        if (entry := HOLDINGS.get(state, holding)) is None:
+            return False
+        is_own = self.key_of(state, entry, arriving=True, leaving=True)
+        return not (is_own and any(each.stock or each.is_closed for _, each in self.inside([holding])))
 
     def inside(self, holdings: Iterable[bytes]) -> Iterator[tuple[bytes, HoldingEntry]]:
         """Yield holdings, and all holdings inside them."""

@@ -1,5 +1,7 @@
 """Shows break-glass accesses (emergencies): who opened them and why, until when, and the result of their review."""
 
+from collections.abc import Collection
+
 from caretrace.answers.emergency import Emergency, EmergencyPage
 from caretrace.protocol.declaring import StateReader
 from node.ledger.contracts.emergency import (
@@ -12,8 +14,11 @@ from node.ledger.contracts.emergency import (
     review_lifts_cosigner_need,
     reviewers_of,
 )
+from node.ledger.contracts.entries import MEMBERS
 from node.ledger.contracts.treatment import has_other_treating_member
+from node.ledger.views.index import LedgerIndex
 from node.ledger.views.rendering import PAGE_LENGTH_MAX, EntryFilter, format_id, format_time_ms, numbered_page
+from storage.ledger import Ledger
 
 
 def show_emergency(state: StateReader, emergency_id: bytes, time_ms: int) -> Emergency | None:
@@ -60,11 +65,12 @@ def list_emergencies(
     limit: int = PAGE_LENGTH_MAX,
     is_open: bool = False,
     entry_filter: EntryFilter = None,
+    among: Collection[int] | None = None,
 ) -> EmergencyPage:
     """List the emergencies about a person, or of a member by its organisation key, the newest first.
 
     ``before`` is the ``next`` of the previous page, which is None after the last one. ``is_open``: only those without a
-    review.
+    review. ``among``: the numbers from ``list_unreviewed``.
     """
 
     def show(emergency_id: bytes) -> Emergency | None:
@@ -74,6 +80,31 @@ def list_emergencies(
 
     tables = (CASE_COUNTS, CASE_PLACES)
     cases, following = numbered_page(
-        state, subject, tables, show, before=before, limit=limit, is_open=is_open, entry_filter=entry_filter
+        state,
+        subject,
+        tables,
+        show,
+        before=before,
+        limit=limit,
+        is_open=is_open,
+        entry_filter=entry_filter,
+        among=among,
     )
     return EmergencyPage(cases=cases, next=following)
+
+
+def list_unreviewed(ledger: Ledger, subject: bytes) -> dict[int, bytes]:
+    """Return the ids of a subject's emergencies without a review, by their numbers. Call it in a thread."""
+
+    def is_reviewed(emergency_id: bytes) -> bool:
+        entry = CASES.get(ledger.state, emergency_id)
+        return entry is not None and entry.verdict is not None
+
+    return LedgerIndex(ledger).list_unsettled("reviews", subject, (CASE_COUNTS, CASE_PLACES), is_reviewed)
+
+
+def count_due_reviews(ledger: Ledger, member: str) -> int:
+    """Count the emergencies in a member's list that wait for its review. Call it in a thread."""
+    state, own = ledger.state, MEMBERS.get(ledger.state, member)
+    ids = {*list_unreviewed(ledger, own.organisation_key).values()} if own else ()
+    return sum(member in reviewers_of(entry, state) for each in ids if (entry := CASES.get(state, each)))

@@ -7,6 +7,7 @@
 | ``r`` | a member, and a record that it has held |
 | ``b`` | a member, and the height of a block that may concern it |
 
+``product_index`` has the keys about products.
 Keys are only added. So the index says where to look, and the state decides what is still valid.
 It follows the stored blocks, outside of consensus. Where the oldest blocks are missing, it begins with the state.
 """
@@ -17,7 +18,7 @@ from contextlib import suppress
 from functools import partial
 from heapq import merge
 from itertools import groupby
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 import trio
 from msgspec.msgpack import Decoder
@@ -28,6 +29,7 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.consent import CareTeamChanged, ConsentGranted
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.people import DelegationMade, GuardianAppointed, PatientMoved, PatientRegistered
+from caretrace.protocol.product import LotCorrected, UnitsCommissioned, lot_id
 from caretrace.protocol.record import RecordAddedAgain, RecordAmended, RecordHeld, RecordRegistered
 from caretrace.protocol.transaction import Body, Envelope
 from node.ledger.contracts.consent import CARE_TEAM_LISTS, CARE_TEAMS
@@ -42,9 +44,10 @@ from node.ledger.contracts.entries import (
 )
 from node.ledger.contracts.record_state import load_holders
 from node.ledger.contracts.signers import DELEGATES, load_key_owner
-from node.ledger.views.rendering import walk_linked_list
+from node.ledger.views import product_index
+from node.ledger.views.rendering import NumberedTables, load_numbered_list, walk_linked_list
 from storage.blocks import height_key
-from storage.database import HistoryIncompleteError
+from storage.database import DiskFailedError, DiskFullError, HistoryIncompleteError
 from storage.index_store import IndexDamagedError, IndexUnavailableError
 from storage.ledger import Ledger
 
@@ -53,7 +56,11 @@ WORK_PER_TURN = 500
 KEYS_AT_ONCE = 256
 CATCH_UP_S = 2.0
 LOCK_WAIT_S = 0.02
+THREAD_WAIT_S = 0.5
+CATCH_UP_TURNS = 12
 _PATIENTS, _GRANTEES, _RECORDS, _BLOCKS = b"p", b"g", b"r", b"b"
+
+T = TypeVar("T")
 
 
 class _Position(NamedTuple):
@@ -65,6 +72,16 @@ class _Position(NamedTuple):
     bucket: int | None
 
 
+class _Unsettled(NamedTuple):
+    """The numbers of the unsettled entries among the first ``length`` of a list, as of a block."""
+
+    height: int = 0
+    digest: bytes = b""
+    length: int = 0
+    numbers: tuple[int, ...] = ()
+
+
+_decode_unsettled = Decoder(_Unsettled).decode
 _decode_position = Decoder(_Position).decode
 # Stored blocks are known to be canonical, so these decoders skip that check.
 _decode_outcome, _decode_envelope, _decode_body = (
@@ -155,6 +172,99 @@ class LedgerIndex:
                     return
                 after = keys[-1]
 
+    # --- Shortcuts ----------------------------------------------------------------------------------------------------
+    # No recall or review depends on the index. While it is being built or cannot be used, a ``find`` method returns
+    # None, and its caller checks all entries that it knows.
+
+    def find_recalled_series(self) -> list[bytes] | None:
+        """Return the series of all lots that were recalled, whole or in part."""
+        return self._find_keys(product_index.RECALLED_SERIES)
+
+    def find_recalled_lots(self) -> list[str] | None:
+        """Return these lots, each as its GTIN followed by its number."""
+        names = self._find_keys(product_index.RECALLED_LOTS)
+        return None if names is None else [name[:-1].decode() for name in names]
+
+    def find_quarantined_series(self) -> list[bytes] | None:
+        """Return the series that have had packs in quarantine."""
+        return self._find_keys(product_index.QUARANTINED_SERIES)
+
+    def find_commissions(self, maker: str, from_height: int) -> list[bytes] | None:
+        """Return the series that a member has commissioned from a block on."""
+        start = height_key(from_height)
+        keys = self._find_keys(product_index.maker_prefix(maker), start)
+        return None if keys is None else [key[len(start) :] for key in keys]
+
+    def find_series_of_lot(self, gtin: str, lot: str) -> list[bytes] | None:
+        """Return the series that have belonged to a lot, in order. It indexes no block, so the loop may call it."""
+        ledger, prefix = self._ledger, product_index.LOT_SERIES + product_index.lot_name(gtin, lot)
+
+        def find() -> list[bytes] | None:
+            if (position := self._load_position()).bucket is not None:
+                return None
+            places = ledger.trail(lot_id(gtin, lot), from_height=position.last + 1)
+            events = (event for place in places for event in ledger.outcome(*place).events)
+            newer = {each.series for each in events if isinstance(each, UnitsCommissioned | LotCorrected)}
+            return sorted(newer.union(self._store.read_keys(prefix, b"", sys.maxsize)))
+
+        return self._attempt(find, LOCK_WAIT_S)
+
+    def list_unsettled(
+        self, purpose: str, subject: bytes, tables: NumberedTables, is_settled: Callable[[bytes], bool]
+    ) -> dict[int, bytes]:
+        """Return the ids in a numbered list of the state that are not settled, by their numbers in rising order.
+
+        Settled entries are remembered under ``purpose``, and never read again. So ``is_settled`` must depend only on
+        the ledger, and stay true in all later blocks.
+        """
+        ledger = self._ledger
+        owners, length, load = load_numbered_list(ledger.state, subject, *tables)
+        if not length:
+            return {}
+        name = encode((purpose, owners))  # A merger renumbers the list.
+        known = self._attempt(partial(self._load_unsettled, name)) or _Unsettled()
+        # Another thread may have seen a longer list.
+        numbers = (*(each for each in known.numbers if each < length), *range(known.length, length))
+        found = {number: each for number in numbers if not is_settled(each := load(number))}
+        if (length, tuple(found)) != (known.length, known.numbers):
+            head = ledger.head
+            value = encode(_Unsettled(head.height, head.digest, length, tuple(found)))
+            self._attempt(partial(self._store.write_cached, name, value))
+        return found
+
+    def _load_unsettled(self, name: bytes) -> _Unsettled | None:
+        """Return what is cached about a list, unless the ledger was set back or replaced since."""
+        ledger, stored = self._ledger, self._store.read_cached(name)
+        if stored is None or (known := _decode_unsettled(stored)).height > ledger.head.height:
+            return None
+        is_pruned = known.height < ledger.history_from
+        return known if is_pruned or ledger.header(known.height).digest() == known.digest else None
+
+    def _find_keys(self, prefix: bytes, start: bytes = b"") -> list[bytes] | None:
+        height = self._ledger.head.height
+
+        def find() -> list[bytes] | None:
+            for _ in range(CATCH_UP_TURNS):
+                if (position := self._load_position()).bucket is not None:
+                    break
+                if position.last >= height:
+                    return self._store.read_keys(prefix, start, sys.maxsize)
+                self._advance()
+            return None
+
+        return self._attempt(find)
+
+    def _attempt(self, use: Callable[[], T], wait_s: float = THREAD_WAIT_S) -> T | None:
+        """Use the store alone; None if it is busy or fails. ``update`` meets lasting failures too, and reports them."""
+        if not self._store.lock.acquire(timeout=wait_s):
+            return None
+        try:
+            return use()
+        except (IndexDamagedError, IndexUnavailableError, DiskFullError, DiskFailedError, HistoryIncompleteError):
+            return None
+        finally:
+            self._store.lock.release()
+
     # --- Following the ledger -----------------------------------------------------------------------------------------
 
     def update(self) -> Iterator[None]:
@@ -180,7 +290,7 @@ class LedgerIndex:
                 position = position._replace(first=self._read_blocks(older, keys))
             else:
                 return False
-            self._store.add_keys(keys, encode(position))
+            self._store.add_keys(keys | product_index.join_recalled_series(self._store, keys), encode(position))
             lacks_history = with_history and position.first > ledger.history_from
             return position.bucket is not None or position.last < head_height or lacks_history
         return True
@@ -207,6 +317,8 @@ class LedgerIndex:
             for value in values:
                 if value.startswith(_PATIENT_TAG):
                     keys.update(_keys_of_patient(state, _decode_patient(value)))
+                elif value.startswith(product_index.VALUE_STARTS):
+                    keys.update(product_index.keys_of_value(state, value))
             if (work := work + len(values)) + len(keys) >= WORK_PER_TURN:
                 return bucket + 1
         return None
@@ -258,7 +370,7 @@ def _keys_of_event(ledger: Ledger, event: Event) -> Iterable[bytes]:
         case PatientMoved():
             prefix = _member_prefix(_BLOCKS, event.member)
             return [prefix + height_key(height) for height, _ in ledger.trail(event.patient)]
-    return ()
+    return product_index.keys_of_event(ledger.state, event)
 
 
 def _keys_of_patient(state: StateReader, patient: Patient) -> Iterator[bytes]:

@@ -1,5 +1,6 @@
 """Shows records: their public description, their holders, erasures, and the corrections that patients ask for."""
 
+from collections.abc import Collection
 from functools import partial
 from itertools import islice
 
@@ -30,7 +31,9 @@ from node.ledger.contracts.record_state import (
     serving_members,
 )
 from node.ledger.contracts.signers import is_removed
+from node.ledger.views.index import LedgerIndex
 from node.ledger.views.rendering import format_id, format_time_ms, format_time_s, numbered_page
+from storage.ledger import Ledger
 
 
 def show_record(state: StateReader, record: bytes, *, is_in_list: bool = False) -> Record | None:
@@ -153,11 +156,28 @@ def _shown_correction(state: StateReader, record: bytes, entry: CorrectionReques
 
 
 def list_requested_corrections(
-    state: StateReader, subject: bytes, *, before: int | None, limit: int, is_open: bool
+    state: StateReader,
+    subject: bytes,
+    *,
+    before: int | None,
+    limit: int,
+    is_open: bool,
+    among: Collection[int] | None = None,
 ) -> tuple[list[Correction], int | None]:
     """List a patient's correction requests, or a custodian's by its organisation key, the newest record first.
 
     Returns them with the ``before`` of the next page, None after the last. ``is_open``: only those without an answer.
+    ``among``: the numbers from ``list_uncorrected``.
     """
     tables, show = (CORRECTION_COUNTS, CORRECTION_PLACES), partial(show_newest_correction_request, state)
-    return numbered_page(state, subject, tables, show, before=before, limit=limit, is_open=is_open)
+    return numbered_page(state, subject, tables, show, before=before, limit=limit, is_open=is_open, among=among)
+
+
+def list_uncorrected(ledger: Ledger, subject: bytes) -> dict[int, bytes]:
+    """Return the records with an open or a refused request, which may open again, by number. Call it in a thread."""
+
+    def is_corrected(record: bytes) -> bool:
+        return next_record_version(ledger.state, record) is not None
+
+    tables = (CORRECTION_COUNTS, CORRECTION_PLACES)
+    return LedgerIndex(ledger).list_unsettled("corrections", subject, tables, is_corrected)

@@ -1,6 +1,7 @@
 """What all views use: formats ids, times, provisions and events, and reads lists in the state in pages."""
 
-from collections.abc import Callable, Iterator
+from bisect import bisect_left
+from collections.abc import Callable, Collection, Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any, Protocol, TypeVar, overload
 
@@ -155,6 +156,7 @@ def _fields(struct: msgspec.Struct) -> dict[str, Any]:
 
 LIST_LENGTH_MAX = 1000
 PAGE_LENGTH_MAX = 100
+NumberedTables = tuple[Table[int, int, bytes], Table[bytes, None, bytes, int]]
 PLACES_READ_MAX = 1000
 T = TypeVar("T", Practitioner, RecordEntry, ConsentEntry, EquivocationEvidenceEntry, ProposalEntry)
 
@@ -192,10 +194,10 @@ def walk_linked_list(
         newest = entry.previous
 
 
-def _with_inherited(
+def load_numbered_list(
     state: StateReader, subject: bytes, counts: Table[int, int, bytes], places: Table[bytes, None, bytes, int]
-) -> tuple[int, Callable[[int], bytes]]:
-    """Return the length of a subject's numbered list, and a function that loads an id by its number.
+) -> tuple[tuple[bytes, ...], int, Callable[[int], bytes]]:
+    """Return the owners and the length of a subject's numbered list, and a function that loads an id by its number.
 
     A member's list, by its organisation key, begins with the lists of its predecessors, which no longer grow.
     """
@@ -210,37 +212,39 @@ def _with_inherited(
             number -= length
         raise AssertionError("a list in the state is shorter than its stored count")
 
-    return sum(lengths.values()), load
+    return tuple(lengths), sum(lengths.values()), load
 
 
 def numbered_page(
     state: StateReader,
     subject: bytes,
-    tables: tuple[Table[int, int, bytes], Table[bytes, None, bytes, int]],
+    tables: NumberedTables,
     show: Callable[[bytes], S | None],
     *,
     before: int | None,
     limit: int,
     is_open: bool,
     entry_filter: EntryFilter = None,
+    among: Collection[int] | None = None,
 ) -> tuple[list[S], int | None]:
     """Show a page of a subject's numbered list, and return the ``before`` of the next page; None after the last.
 
     ``tables`` have its length and its ids. ``is_open``: only entries with the status ``open``. Entries for which
-    ``show`` returns None are skipped.
+    ``show`` returns None are skipped. Without a filter, ``among`` limits the numbers that are read.
     """
-    count, load = _with_inherited(state, subject, *tables)
+    _, count, load = load_numbered_list(state, subject, *tables)
     if entry_filter is not None:
         # Only the kept entries have numbers, so that the number of a page does not count hidden ones.
         kept = list(filter(entry_filter, map(load, range(count))))
         count, load = len(kept), kept.__getitem__
-    number = count if before is None else min(before, count)
-    last = max(0, number - PLACES_READ_MAX)
+    numbers = range(count) if among is None or entry_filter else sorted(among)
+    place = len(numbers) if before is None else bisect_left(numbers, before)
+    last = max(0, place - PLACES_READ_MAX)
     # Hospitals that have merged may both have an entry in their lists.
     listed: dict[bytes, S] = {}
-    while number > last and len(listed) < limit:
-        number -= 1
-        shown = show(raw := load(number))
+    while place > last and len(listed) < limit:
+        place -= 1
+        shown = show(raw := load(numbers[place]))
         if shown is not None and (shown.status == "open" or not is_open):
             listed[raw] = shown
-    return list(listed.values()), number or None
+    return list(listed.values()), numbers[place] if place else None

@@ -1,7 +1,7 @@
 """The HTTP applications of a node: for its operator on the Unix socket, and for people over the network."""
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Annotated
 
@@ -228,7 +228,7 @@ class NodeRoutes:
     @route("GET /metrics", reveals=DisclosureLevel.NETWORK)
     async def metrics(self) -> Metrics:
         """Metrics for Prometheus."""
-        return _metrics_reply(self._services.metrics())
+        return _metrics_reply(await self._services.metrics())
 
 
 def create_app(services: NodeServices, people_url: str = "", *, other_urls: Sequence[str] = ()) -> FastAPI:
@@ -344,7 +344,7 @@ def _metrics_reply(text: bytes) -> Response:
 
 def create_health_app(
     why_not_ready: Callable[[], Sequence[str]],
-    metrics: Callable[[], bytes] | None = None,
+    metrics: Callable[[], Awaitable[bytes]] | None = None,
     is_live: Callable[[], bool] = lambda: True,
 ) -> RequestLimitMiddleware:
     """Return the app for everybody on TCP. With ``metrics``, it also serves these. It takes no body."""
@@ -352,7 +352,7 @@ def create_health_app(
     if metrics:
 
         async def answer_metrics(_: Request) -> Response:
-            return _metrics_reply(metrics())
+            return _metrics_reply(await metrics())
 
         handlers["/metrics"] = answer_metrics
     app = Starlette(

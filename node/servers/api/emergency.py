@@ -23,7 +23,7 @@ from node.ledger.contracts.emergency import (
 )
 from node.ledger.contracts.entries import MEMBERS, PEOPLE
 from node.ledger.contracts.signers import load_key_owner
-from node.ledger.views.emergency import list_emergencies, show_emergency
+from node.ledger.views.emergency import list_emergencies, list_unreviewed, show_emergency
 from node.ledger.views.rendering import PAGE_LENGTH_MAX, format_id, format_time_ms
 from node.servers.api import authorization
 from node.servers.api.authorization import visibility_filter
@@ -98,6 +98,8 @@ class EmergencyRoutes:
         listing = partial(
             list_emergencies, state, subject, time_ms, before=before, limit=limit, is_open=is_open, entry_filter=keep
         )
+        if is_open and not (patient or practitioner):
+            listing = partial(listing, among=await in_thread(list_unreviewed, self._ledger, subject, reads_only=True))
         # A filter reads the whole list.
         found = await in_thread(listing, reads_only=True) if keep else listing()
         found.cases, found.height = [self._named(each) for each in found.cases], self._ledger.head.header.height

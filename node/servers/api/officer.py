@@ -107,8 +107,7 @@ from node.hospital.access_log.patient_queries import StaffNameDisclosurePolicy
 from node.hospital.access_log.store import END_MS, Complaint, DailyChartAccess
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
-from node.ledger.contracts.entries import MEMBERS
-from node.ledger.views.emergency import list_emergencies
+from node.ledger.views.emergency import count_due_reviews
 from node.ledger.views.rendering import format_time_ms
 from node.servers.api.access_log import (
     PAGE_LINES,
@@ -393,16 +392,7 @@ class PrivacyOfficerRoutes:
         )
 
     def _counts(self, requests: int) -> InboxCounts:
-        ledger, member = self._services.ledger, self._services.custodian.member
-        state, entry = ledger.state, MEMBERS.get(ledger.state, member)
-        emergencies, before = 0, None
-        while entry:
-            page = list_emergencies(
-                state, entry.organisation_key, ledger.head.header.time_ms, before=before, is_open=True
-            )
-            emergencies += sum(member in each.reviewers for each in page.cases)
-            if (before := page.next) is None:
-                break
+        emergencies = count_due_reviews(self._services.ledger, self._services.custodian.member)
         changes = self._inquiry.additions + self._inquiry.removals
         complaints = len(self._log.open_complaints())
         return InboxCounts(emergencies=emergencies, complaints=complaints, changes=changes, requests=requests)

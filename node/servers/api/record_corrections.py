@@ -10,9 +10,10 @@ from caretrace.keys.encryption import Words, find_words
 from caretrace.operations import record as operations
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import decode_transaction
+from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import MEMBERS
-from node.ledger.views.record import list_requested_corrections, show_newest_correction_request
+from node.ledger.views.record import list_requested_corrections, list_uncorrected, show_newest_correction_request
 from node.ledger.views.rendering import PAGE_LENGTH_MAX
 from node.servers.api import authorization
 from node.servers.api.delegates import hidden_from_delegate_error, is_record_hidden_from_delegate
@@ -59,7 +60,11 @@ class CorrectionRoutes:
         """
         state = self._ledger.state
         subject = parse_did_param(patient, "patient") if patient else self._organisation(self._custodian.member)
-        listed, following = list_requested_corrections(state, subject, before=before, limit=limit, is_open=is_open)
+        is_inbox = is_open and not patient
+        among = await in_thread(list_uncorrected, self._ledger, subject, reads_only=True) if is_inbox else None
+        listed, following = list_requested_corrections(
+            state, subject, before=before, limit=limit, is_open=is_open, among=among
+        )
         listed = [
             each
             for each in listed

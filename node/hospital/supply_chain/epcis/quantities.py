@@ -5,6 +5,7 @@ Such packs are all alike, so the ledger cannot show that an event was already ex
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from functools import partial
 
 import trio
 
@@ -152,11 +153,12 @@ class QuantityEventExecutor:
             SupplyChainError: too few loose packs are in transit. Then nothing changes.
         """
         is_arriving = business_step_of(event) in RECEIVING
-        shares, missing = self._shares(event, counts, is_arriving=is_arriving)
+        divide = partial(self._shares, event, counts, is_arriving=is_arriving)
+        shares, missing = await trio.to_thread.run_sync(divide)
         with trio.move_on_after(ANNOUNCEMENT_TRIES * ANNOUNCEMENT_PAUSE_S):
             while missing and is_arriving:  # The sender's node may still be announcing its shipment.
                 await trio.sleep(ANNOUNCEMENT_PAUSE_S)
-                shares, missing = self._shares(event, counts, is_arriving=is_arriving)
+                shares, missing = await trio.to_thread.run_sync(divide)
         for (_, lot), count in missing.items():
             detail = f"{count} of these packs of lot {lot} are not in transit"
             detail += ": their shipment may be received or refused already, or they are in a container: name its SSCC"
@@ -186,21 +188,22 @@ class QuantityEventExecutor:
             else [each.destination for each in event.destination_list]
         )
         partners = set(filter(None, map(self._origin.member_of, ends)))
-        fitting: dict[bytes, bool] = {}
-        for shipment in stock_store.shipments():
+
+        def is_cited(shipment: bytes) -> bool | None:
+            """Return None for a shipment between other parties."""
             terms = stock_store.terms_of(shipment)
             assert terms is not None, "the book lists the shipments whose terms it has"
             sender, receiver = self._origin.parties(terms)
             own, other = (receiver, sender) if is_arriving else (sender, receiver)
-            if (
-                own == self._supply_chain.member
-                and (not partners or other in partners)
-                and HOLDINGS.get(state, shipment)
-            ):
-                fitting[shipment] = not documents.isdisjoint(terms.parties.documents)
-        is_named = any(fitting.values())
+            fits = own == self._supply_chain.member and (not partners or other in partners)
+            return not documents.isdisjoint(terms.parties.documents) if fits and HOLDINGS.get(state, shipment) else None
+
+        in_transit = dict(self._supply_chain.arrivals.shipments_in_transit(leaving=not is_arriving))
+        is_named = bool(documents and in_transit) and (
+            any(map(is_cited, in_transit)) or any(map(is_cited, stock_store.shipments()))
+        )
         shares, missing = dict[bytes, PackCounts](), counts.copy()
-        for shipment, entry in self._supply_chain.arrivals.shipments_in_transit(leaving=not is_arriving):
-            if fitting.get(shipment) == is_named and (share := missing & self._directly_in(entry)):
+        for shipment, entry in in_transit.items():
+            if is_cited(shipment) == is_named and (share := missing & self._directly_in(entry)):
                 shares[shipment], missing = share, missing - share
         return shares, missing

@@ -9,7 +9,7 @@ import trio
 
 from caretrace.protocol.barcodes import digital_link
 from caretrace.protocol.product import Level, LotRecalled, lot_id
-from caretrace.protocol.product_state import LOTS, SERIES
+from caretrace.protocol.product_state import LOTS
 from node.hospital.supply_chain.epcis.comparison import DispositionChecker, EventActorResolver
 from node.hospital.supply_chain.epcis.model import (
     Json,
@@ -323,13 +323,8 @@ class RecallPropagator:
         for uri in uris:
             elements = gs1_identifiers(uri) or {}
             if "01" in elements and "10" in elements and "21" not in elements:
-                lot = lot_id(elements["01"], elements["10"])
-                for series in self._supply_chain.serials.series():
-                    entry = SERIES.get(self._ledger.state, series)
-                    if entry is not None and entry.lot == lot:
-                        yield from (
-                            Pack(elements["01"], serial) for serial in self._supply_chain.serials.serials_of(series)
-                        )
+                for series in self._supply_chain.lot_stock.series(elements["01"], elements["10"]):
+                    yield from (Pack(elements["01"], each) for each in self._supply_chain.serials.serials_of(series))
             yield from goods_in_uris([uri]).packs
 
     def _is_recalled(self, pack: Pack, lot: str) -> bool:

@@ -28,7 +28,7 @@ def lose_book(traders: Traders) -> None:
 
 def losses(traders: Traders, member: str = "north", accepted: Container[str] = ()) -> list[DataLoss]:
     north = traders.houses["north"]
-    return LostStockRecovery(member, north.stock_store, north.serials).recover(traders.chain.kept.state, accepted)
+    return LostStockRecovery(member, north.stock_store, north.serials).recover(traders.chain.kept, accepted)
 
 
 def test_packs_that_were_commissioned_after_the_backup_can_be_shipped_again(traders: Traders) -> None:

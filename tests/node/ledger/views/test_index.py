@@ -9,11 +9,12 @@ from pathlib import Path
 import pytest
 
 from caretrace.protocol.access import RequestAccess
+from caretrace.protocol.codec import encode
 from caretrace.protocol.consent import ChangeCareTeam
 from caretrace.protocol.people import ChooseMember, Delegate
 from node.ledger.views.index import LedgerIndex
 from node.ledger.views.trail import network_audit_trail
-from storage.database import Database
+from storage.database import META, Database
 from storage.files import replace_ledger_with_snapshot
 from storage.index_store import IndexUnavailableError
 from storage.ledger import Ledger
@@ -168,5 +169,18 @@ async def test_a_damaged_index_is_reported_and_built_again(
 async def test_an_index_that_cannot_be_opened_is_no_error_of_the_ledger_and_is_tried_again(story: Story) -> None:
     with closing(Database.open(kept(story).index_store.path, create=True)), pytest.raises(IndexUnavailableError):
         await check_lists(story, kept(story))
+
+    await check_lists(story, kept(story))
+
+
+@pytest.mark.parametrize("was_upgraded", [False, True])
+async def test_blocks_that_an_older_release_has_indexed_are_indexed_again(story: Story, was_upgraded: bool) -> None:
+    if was_upgraded:
+        next(LedgerIndex(kept(story)).update())
+    head = restart(story).head
+    with closing(Database.open(kept(story).index_store.path, create=True)) as database:
+        batch = database.batch()
+        batch.put(META + b"position", encode((1, head.height, head.digest, None)))
+        database.write(batch)
 
     await check_lists(story, kept(story))

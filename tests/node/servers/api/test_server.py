@@ -2,9 +2,9 @@ import os
 import random
 import socket
 import stat
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import httpx
 import pytest
@@ -107,9 +107,11 @@ def test_an_address_that_is_not_ours_is_one_clear_error(host: str) -> None:
         listen_tcp(host, 0)
 
 
-@pytest.mark.parametrize(("metrics", "code"), [(None, b"404"), (lambda: b"caretrace_ready 1.0\n", b"200")])
+@pytest.mark.parametrize(
+    ("metrics", "code"), [(None, b"404"), (AsyncMock(return_value=b"caretrace_ready 1.0\n"), b"200")]
+)
 async def test_tcp_answers_health_and_nothing_else_but_figures_where_they_are_wanted(
-    metrics: Callable[[], bytes] | None, code: bytes
+    metrics: AsyncMock | None, code: bytes
 ) -> None:
     reasons: list[str] = []
     listener, stop = listen_tcp("127.0.0.1", 0), trio.Event()

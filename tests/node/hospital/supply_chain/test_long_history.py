@@ -1,0 +1,169 @@
+"""South's lists of goods cost the same after a long history, and are the same with and without the ledger's index."""
+
+import sqlite3
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+import trio
+
+from caretrace.protocol.product import lot_id
+from node.hospital.supply_chain.lost_goods import LostStockRecovery
+from node.hospital.supply_chain.wiring import SupplyChainComponents
+from node.ledger.views.index import LedgerIndex
+from storage.database import DiskFullError
+from storage.index_store import IndexUnavailableError
+from tests.support.product_ledger import GTIN, LOT
+from tests.support.provisions import provision
+from tests.support.small_ledger import Actor
+from tests.support.state_reads import state_reads
+from tests.support.trading_members import SSCC, Traders, packs
+
+PIA, QUINN = Actor("pia"), Actor("quinn")
+LISTS: dict[str, Callable[[SupplyChainComponents], object]] = {
+    "stock": lambda house: house.inventory.held().lots,
+    "arrivals": lambda house: house.arrivals.listed().shipments,
+    "recalls": lambda house: house.recall_work.listed(),
+    "recalled implants": lambda house: house.implants.listed(recalled=True),
+    "a patient's implants": lambda house: house.implants.listed(PIA.key),
+    "a lot's patients": lambda house: house.inventory.of_lot(lot_id(GTIN, LOT)).here.patients,
+    "a lot's series": lambda house: house.lot_stock.series(GTIN, LOT),
+    "quarantines": lambda house: house.quarantines.waiting(),
+}
+
+
+@pytest.fixture
+def traders(tmp_path: Path) -> Iterator[Traders]:
+    """Pia has devices of a recalled lot, and of one whose recalled series south has never had."""
+
+    async def story() -> None:
+        north, south = world.houses["north"], world.houses["south"]
+        await world.commission(["1", "2"])
+        await world.commission(["3"], "PART")
+        await north.dispensing.recall(GTIN, "PART", packs(["3"]), 2)
+        list(LedgerIndex(world.chain.kept).update())
+        await world.commission(["4", "5"], "PART")
+        await world.deliver("north", "south", packs(["1", "2", "4"]), [])
+        await world.ship("north", "south", packs(["5"]), [])
+        await world.settled(south.implants.implant(*packs(["1"]), PIA.key))
+        south.implants.record_by_lot(GTIN, "PART", None, PIA.key)
+        await south.dispensing.quarantine(packs(["4"]), "suspect")
+        await north.dispensing.recall(GTIN, LOT, [], 1)
+
+    with closing(Traders(tmp_path, version=3)) as world:
+        for patient in (PIA, QUINN):
+            world.chain.register(patient)
+            world.chain.grant(patient, provision(members=("south",), actions=("share",), purposes=("PATSFTY",)))
+        world.run(story)
+        yield world
+
+
+def show_lists(traders: Traders) -> dict[str, object]:
+    shown = {name: show(traders.houses["south"]) for name, show in LISTS.items()}
+    assert all(shown.values())
+    return shown
+
+
+def count_work(traders: Traders, new_lots: range) -> dict[str, tuple[int, int]]:
+    """Use up more lots, and restart. Return the lookups in the state and the steps of SQLite for each list."""
+
+    async def use_up() -> None:
+        implants = traders.houses["south"].implants
+        for lot in (f"OLD{number}" for number in new_lots):
+            await traders.commission(serials := [f"{lot}a", f"{lot}b"], lot)
+            await traders.deliver("north", "south", packs(serials), [])
+            await traders.deliver("south", "west", packs(serials[1:]), [])
+            await traders.settled(implants.implant(packs(serials)[0], QUINN.key))
+            implants.record_by_lot(GTIN, lot, None, QUINN.key)
+
+    traders.run(use_up)
+    show_lists(traders)
+    traders.leave("south")
+    traders.come_back("south")
+    south, ledger, steps, work = traders.houses["south"], traders.chain.kept, [], {}
+    south.stock_store._file.set_progress_handler(lambda: steps.append(1), 1)
+    at_start = {
+        "reports": lambda house: trio.run(house.reports.pending_jobs),
+        "missed recalls": lambda house: house.recalls._own_recalls(only_packs=False),
+        "lost goods": lambda house: LostStockRecovery("south", house.stock_store, house.serials).recover(ledger),
+    }
+    for name, show in (LISTS | at_start).items():
+        steps.clear()
+        with state_reads(ledger) as keys:
+            show(south)
+        work[name] = len(keys), len(steps)
+    return work
+
+
+def test_no_list_costs_more_with_ten_times_the_used_lots(traders: Traders) -> None:
+    small, large = count_work(traders, range(2)), count_work(traders, range(2, 20))
+
+    assert [
+        name for name, (reads, steps) in small.items() if large[name][0] > reads or large[name][1] > 1.3 * steps
+    ] == []
+
+
+@pytest.mark.parametrize("error", [IndexUnavailableError(), DiskFullError()])
+def test_the_lists_are_complete_while_the_index_fails(traders: Traders, error: Exception) -> None:
+    shown = show_lists(traders)
+
+    with patch.object(traders.chain.kept.index_store, "read_position", side_effect=error):
+        assert show_lists(traders) == shown
+
+
+def test_an_index_without_old_blocks_finds_the_same_goods_in_the_state(traders: Traders) -> None:
+    def find() -> list[list | None]:
+        of_lot, made = index.find_series_of_lot(GTIN, "PART"), index.find_commissions("north", 0)
+        return [index.find_recalled_lots(), index.find_recalled_series(), index.find_quarantined_series(), of_lot, made]
+
+    ledger, index = traders.chain.kept, LedgerIndex(traders.chain.kept)
+    from_blocks = find()
+    assert [*map(len, from_blocks)] == [2, 3, 1, 2, 3]
+    ledger.index_store.clear()
+
+    with patch.object(ledger, "history_from", ledger.head.height + 1):
+        assert find() == [None] * 5
+        list(index.update())
+        assert find() == from_blocks
+
+
+def test_a_series_that_its_maker_moves_into_a_recalled_lot_is_listed(traders: Traders) -> None:
+    async def story() -> None:
+        await traders.commission(["6"], "WRONG")
+        await traders.deliver("north", "south", packs(["6"]), [])
+        show_lists(traders)
+        await traders.settled(traders.houses["north"].lots.correct(*packs(["6"]), LOT, None))
+
+    traders.run(story)
+
+    assert sorted(serial for each in traders.houses["south"].inventory.recalls() for serial in each.shelf) == ["2", "6"]
+
+
+def test_a_stock_store_of_an_older_release_lists_the_same_goods(traders: Traders) -> None:
+    shown = show_lists(traders)
+    traders.leave("south")
+    with closing(sqlite3.connect(traders.folder / "south/trade/book.db")) as file:
+        file.executescript("DROP TRIGGER holding_recorded; DROP TABLE current_holdings")
+
+    traders.come_back("south")
+
+    assert show_lists(traders) == shown
+
+
+@pytest.mark.parametrize("way", ["shipment", "merger"])
+def test_a_container_that_was_gone_is_in_stock_when_it_comes_back(traders: Traders, way: str) -> None:
+    north = traders.houses["north"]
+    traders.run(lambda: traders.commission(["6"], "BOXED"))
+    box = traders.run(lambda: north.shipping.pack(packs(["6"]), [], SSCC)).holding
+    traders.run(lambda: traders.deliver("north", "west", [], [SSCC]))
+    assert north.inventory.held().containers == []
+
+    if way == "merger":
+        north.stock_store.adopt(traders.folder / "west/trade/book.db")
+    else:
+        traders.run(lambda: traders.deliver("west", "north", [], [SSCC]))
+        north.stock_store.current_holdings(lambda each: each == box)  # As with a ledger that is behind.
+
+    assert [each.sscc for each in north.inventory.held().containers] == [SSCC]
