@@ -42,6 +42,14 @@ class Refiling(Struct, frozen=True, omit_defaults=True):
     by: str = ""
 
 
+class RecordWithdrawal(Struct, frozen=True, omit_defaults=True):
+    """A record that the person ``by`` says was entered in error, possibly for the ``wrong_patient``."""
+
+    record: str
+    wrong_patient: bool = False
+    by: str = ""
+
+
 class MixupRepair(Struct, frozen=True, omit_defaults=True):
     """A patient, and the doubtful records that the person ``by`` wants to ``join`` or to ``split``."""
 
@@ -62,6 +70,7 @@ RETRY_REFUSED = Operation("POST /v1/vault/refused/retry", NoQuestion, answers.Re
 DISCARD_REFUSED = Operation("POST /v1/vault/refused/discard", NoQuestion, answers.RefusedRegistrations, in_url=True)
 MISFILED_RECORDS = Operation("GET /v1/misfiled-records", MisfiledQuestion, answers.MisfiledPage)
 REFILE = Operation("POST /v1/records/{record}/refile", Refiling, answers.FiledRecord, in_url=True)
+WITHDRAW_RECORD = Operation("POST /v1/records/{record}/withdraw", RecordWithdrawal, answers.FiledRecord, in_url=True)
 CONVERT = Operation("POST /v1/records/{record}/convert", Converting, answers.RecordConversion, in_url=True)
 REPAIR_MIXUPS = Operation("POST /v1/mixed-up-records", MixupRepair, answers.MixedUpRecords, in_url=True)
 LIST_RECORDS = Endpoint("GET /v1/records")

@@ -51,3 +51,21 @@ def test_a_provenance_whose_target_is_missing_is_left_out_with_a_note(tmp_path):
     read = read_patient_bundle(tmp_path)
 
     assert ([each.type for each in read.resources], "Provenance" in read.notes[0]) == (["Condition"], True)
+
+
+async def test_withdrawing_a_document_withdraws_its_facts_once_and_amending_it_undoes_that(tmp_path):
+    (summary := tmp_path / "summary.xml").write_bytes(ccd(("48765-2", cda_allergy("Heparin"))))
+    async with hospital(tmp_path, 5) as play:
+        (allergy,) = (await play.type("record", "import", str(summary), "--patient", play.patient({})))["derived"]
+        refused = await play.operator.post(f"/v1/records/{allergy['record']}/withdraw")
+
+        first, again = [await play.type("record", "withdraw", allergy["original"]) for _ in range(2)]
+
+        newest = (await play.type("record", "show", allergy["record"]))["newest"]
+        assert (await play.type("record", "show", newest))["entered_in_error"]
+        assert (again["record"], again["amends"]) == (first["record"], None)
+        assert (refused.status_code, "its original" in refused.text) == (400, True)
+        await play.type("record", "amend", first["record"], str(summary))
+        await play.type("record", "review", "--convert")
+        newest = (await play.type("record", "show", allergy["record"]))["newest"]
+        assert not (await play.type("record", "show", newest)).get("entered_in_error")

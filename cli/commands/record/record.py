@@ -38,8 +38,10 @@ from caretrace.operations.record import (
     RECORD,
     REFILE,
     RELEASE_RECORD,
+    WITHDRAW_RECORD,
     CorrectionsQuestion,
     OneRecord,
+    RecordWithdrawal,
     Refiling,
 )
 from caretrace.protocol.emergency import SealedWords
@@ -77,7 +79,7 @@ if TYPE_CHECKING:
 
 _SECTIONS = {
     "Add and read": ("add", "import", "list", "show", "get", "export"),
-    "Correct": ("amend", "request-correction", "correction", "corrections", "refuse-correction", "review"),
+    "Correct": ("amend", "withdraw", "request-correction", "correction", "corrections", "refuse-correction", "review"),
     "Keep and erase": ("retain", "hold", "release", "erase", "erasure", "erasures", "take-back"),
 }
 
@@ -490,6 +492,35 @@ def amend_record(
 
 def _topic(code: str) -> str:
     return code.lower() if code.lower() == "genetics" else parse_sensitivity(code)
+
+
+@record.command("withdraw", example="caretrace record withdraw r-mfrgg --node north")
+@click.argument("record_id", metavar="RECORD")
+@click.option(
+    "--wrong-patient", is_flag=True, help="It is about another person: none of its versions ever opens again."
+)
+@decided_by_option
+@with_transaction_session
+def withdraw_record(session: Session, record_id: str, wrong_patient: bool, by: str) -> CommandResult:
+    """Mark a record as entered in error, with the facts that were converted from it.
+
+    A fact that another document or message states returns to what that one says. Earlier versions stay readable, and
+    their readers are informed. To undo it, amend the withdrawal with the record's file.
+    """
+    record = resolve_id_prefix(session, IdKind.RECORD, record_id)
+    session.require_same_network()
+    made, _ = call_operation(session, WITHDRAW_RECORD, RecordWithdrawal(record, wrong_patient, by))
+    if made.transaction:
+        result = await_commit_result(
+            session,
+            made.transaction,
+            time.monotonic(),
+            lambda receipt: {"record": new_record_from_receipt(receipt, made).id, "amends": made.amends},
+        )
+    else:
+        result = CommandResult({"record": made.record, "amends": None}, f"{record} was withdrawn before")
+    await_conversions(session, [record])
+    return with_summary_sentence(result, lambda: "The record is withdrawn as entered in error.", keeps_fields=True)
 
 
 @record.command("hold", example="caretrace record hold r-mfrgg --node south")

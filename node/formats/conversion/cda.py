@@ -102,7 +102,7 @@ class _CdaMapper:
         self._document, self._values, self._written = document, CdaValueReader(document), read_time(document)
         custodian = "custodian/assignedCustodian/representedCustodianOrganization"
         sender = f"{read_id(document, f'{custodian}/id')} {document.findtext(f'{custodian}/name', '').strip()}"
-        self._found = Conversion("ccda", sender, self._written.seconds)
+        self._found = Conversion(format="ccda", sender=sender, issued_s=self._written.seconds)
 
     def _find_mapper(self, kind: sections.SectionType) -> _EntryMapper | None:
         # Not an attribute: that cycle would leave the whole document to the garbage collector.

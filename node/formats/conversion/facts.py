@@ -85,7 +85,7 @@ class UnconvertibleError(Exception):
     """An entry cannot be converted without a guess."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Conversion:
     """The facts and gaps of one original. ``issued_s`` and ``sent_s`` only compare with times of the same sender."""
 

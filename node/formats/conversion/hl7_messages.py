@@ -68,7 +68,8 @@ def convert_hl7_message(message: Hl7Message) -> Conversion:
     segments = read_segments(message)
     header, visit = segments[0], find_segment(segments, "PV1").value(19)
     sent_s, sender = header.time(7).seconds, "|".join(header.value(each) or header.value(each, 2) for each in (3, 4))
-    found = Conversion("hl7v2", sender, find_segment(segments, "EVN").time(2).seconds or sent_s, sent_s)
+    issued_s = find_segment(segments, "EVN").time(2).seconds or sent_s
+    found = Conversion(format="hl7v2", sender=sender, issued_s=issued_s, sent_s=sent_s)
     for segment in segments:
         if segment.name in _SEGMENT_MAPPERS:
             kind, mapper = _SEGMENT_MAPPERS[segment.name]

@@ -120,7 +120,7 @@ def convert_cda_or_hl7v2(content: bytes) -> list[Conversion]:
         why = f"the converter has a bug ({type(error).__name__}); please report it"
     else:
         return found
-    return [Conversion("ccda", gaps=[ConversionGap(ANY_TYPE, why)])]
+    return [Conversion(format="ccda", gaps=[ConversionGap(ANY_TYPE, why)])]
 
 
 def _convert(content: bytes) -> list[Conversion]:

@@ -3,7 +3,8 @@
 * Ingestion: ``ingest`` takes an ``ingest_request``, and ``ingest_planner`` decides what happens to each content. It
   finds similar records (``chart_view``, ``fact_store``, ``identity_index``), and asks ``record_identity`` whether the
   record is new, and ``classification`` for categories, dates and labels. ``ingest_executor`` has ``uploads`` encrypt
-  it, and ``registrations`` keeps it until the ledger has decided. ``misfiled`` corrects mistakes later.
+  it, and ``registrations`` keeps it until the ledger has decided. ``misfiled`` corrects mistakes later,
+  and ``withdrawal`` withdraws a wrong record.
 * Storage is in ``node.hospital.vault``. ``held_records`` decrypts records. ``scrubbing`` and ``inspection`` check them.
 * Policy: ``release_policy`` decides whether a record may leave this member, together with ``chart_holds``,
   ``guardian_limits`` and ``delayed_release``.

@@ -8,11 +8,14 @@ import msgspec
 
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from caretrace.protocol.declaring import StateReader
+from node.formats.analysis.identity_keys import RESULTS
 from node.formats.analysis.search_fields import SearchFields
 from node.formats.analysis.unsearchable import ALL_KINDS
 from node.formats.conversion.facts import ANY_TYPE, DERIVED_TYPES
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerRpcMethod
+from node.hospital.records.conversion_planner import read_row_unless_damaged
+from node.hospital.records.derivation_rules import resolve_fact_statements
 from node.hospital.records.derivation_table import (
     ConversionRoleFlags,
     DerivationTable,
@@ -120,8 +123,26 @@ class ConversionStatusReader:
                     one for one in related if RECORDS.get(self._state, one) and self._refusal(one) in SILENT
                 )
             elif row.is_done and len(originals) < ORIGINALS_MAX:
-                originals.append(SourceDocumentStatus(each.record, self._unconverted_types(row), bool(row.outdated)))
+                is_outdated = bool(row.outdated) or self._is_superseded(row)
+                originals.append(SourceDocumentStatus(each.record, self._unconverted_types(row), is_outdated))
         return ConversionStatus(tuple(originals), tuple(sorted(withheld)[:WITHHELD_MAX]))
+
+    def is_superseded(self, record: bytes) -> bool:
+        """Tell whether other messages have replaced or cancelled all letters of a message that has no results."""
+        return (row := self._find(record)) is not None and row.version == record and self._is_superseded(row)
+
+    def _is_superseded(self, row: SourceConversionState) -> bool:
+        if row.disputed or any(resource_type_of_fact(each) in RESULTS for each in row.facts):
+            return False
+        letters = (each for each in row.facts if resource_type_of_fact(each) == "DocumentReference")
+        replaced = list[bool]()
+        for name in letters:
+            if (history := read_row_unless_damaged(self._table.find_history, name)) is None:
+                return False
+            current = resolve_fact_statements(history.statements).current
+            own = (each for each in history.statements if each.original == row.version and each.is_current)
+            replaced += (each.content != current.content for each in own if each.content and current)
+        return bool(replaced) and all(replaced)
 
     def _find(self, record: bytes) -> SourceConversionState | None:
         try:

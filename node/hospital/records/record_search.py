@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import cache, partial
 from itertools import chain as joined
 from itertools import islice
-from typing import Annotated, NamedTuple
+from typing import Annotated, Literal, NamedTuple, TypeVar
 
 import msgspec
 import trio
@@ -48,6 +48,7 @@ from node.hospital.records.held_records import HeldRecords
 from node.hospital.records.release_classes import cached_release_refusal_code
 from node.hospital.records.release_policy import DENIED, MISFILED, SILENT, ReleasePolicyFactory
 from node.hospital.records.search_index import SearchIndex, SearchIndexEntry
+from node.hospital.records.uploads import is_entered_in_error_version
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.hospital.vault.lru_cache import BoundedCache
 from node.ledger.contracts.access import is_listing_logged
@@ -114,7 +115,7 @@ SEARCH_ANSWER: Form[tuple[RecordSearchHit, ...] | None] = Form(tuple[RecordSearc
 
 
 class RecordRelevanceRequest(Value, frozen=True):
-    """Asks for the relevance of some records that a reader may read."""
+    """Asks for the relevance, or the status, of some records that a reader may read."""
 
     patient: Bytes32
     reader: Bytes32
@@ -124,6 +125,9 @@ class RecordRelevanceRequest(Value, frozen=True):
 
 _ReadersRequest = RecordSearchRequest | RecordRelevanceRequest | ConversionStatusRequest
 _Relevances = tuple[tuple[Bytes32, Relevance], ...] | None
+DocumentStatus = Literal["superseded", "entered-in-error"]
+_Statuses = tuple[tuple[Bytes32, DocumentStatus], ...] | None
+_Fact = TypeVar("_Fact")
 
 
 # --- Searches ---------------------------------------------------------------------------------------------------------
@@ -138,6 +142,13 @@ RELEVANCE_SERVICE: PeerRpcMethod[RecordRelevanceRequest, _Relevances] = PeerRpcM
     Form(RecordRelevanceRequest, 64 * 1024),
     Form(_Relevances, FOUND_MAX * 64),
     REQUEST_TIMEOUT_S / 2,  # In an emergency, the medicines wait for the answer.
+    lambda _: None,
+)
+STATUS_SERVICE: PeerRpcMethod[RecordRelevanceRequest, _Statuses] = PeerRpcMethod(
+    "custody.statuses",
+    Form(RecordRelevanceRequest, 64 * 1024),
+    Form(_Statuses, FOUND_MAX * 64),
+    REQUEST_TIMEOUT_S / 2,
     lambda _: None,
 )
 FIRST = -(1 << 50)
@@ -247,7 +258,19 @@ class RecordSearchService:
 
     async def relevances(self, request: RecordRelevanceRequest) -> dict[bytes, Relevance]:
         """Ask the custodians of some records. Those of a custodian that does not answer have no relevance."""
-        state, found = self._context.state, dict[bytes, Relevance]()
+        return await self._ask_custodians(RELEVANCE_SERVICE, self._own_relevances, request)
+
+    async def statuses(self, request: RecordRelevanceRequest) -> dict[bytes, DocumentStatus]:
+        """Ask the custodians which of some files are not current, although the ledger has no later version."""
+        return await self._ask_custodians(STATUS_SERVICE, self._own_statuses, request)
+
+    async def _ask_custodians(
+        self,
+        service: PeerRpcMethod[RecordRelevanceRequest, tuple[tuple[bytes, _Fact], ...] | None],
+        find_own: Callable[[RecordRelevanceRequest], tuple[tuple[bytes, _Fact], ...] | None],
+        request: RecordRelevanceRequest,
+    ) -> dict[bytes, _Fact]:
+        state, found = self._context.state, dict[bytes, _Fact]()
         by_member = defaultdict[str, list[bytes]](list)
         for record in request.records:
             by_member[latest_successor_or_self(self._entry(record).custodian, state)].append(record)
@@ -255,9 +278,9 @@ class RecordSearchService:
         async def ask(member: str) -> None:
             its = msgspec.structs.replace(request, records=tuple(by_member[member]))
             if member == self._context.member:
-                response = await in_thread(self._own_relevances, its, reads_only=True)
+                response = await in_thread(find_own, its, reads_only=True)
             else:
-                response = await RELEVANCE_SERVICE.try_request(self._context.peers, member, its)
+                response = await service.try_request(self._context.peers, member, its)
             # Attack: a custodian keeps the records of another hospital out of the chart.
             told = dict(response or ())
             found.update({record: told[record] for record in its.records if record in told})
@@ -266,6 +289,26 @@ class RecordSearchService:
             for member in by_member:
                 nursery.start_soon(ask, member)
         return found
+
+    @STATUS_SERVICE.handler
+    async def on_status_request(self, peer: str, request: RecordRelevanceRequest) -> _Statuses:
+        """Answer the member whose practitioner lists documents. Answer None if this node cannot tell."""
+        if not await self._is_readers_member(peer, request) or not await self._is_noted(request):
+            return None
+        return await in_thread(self._own_statuses, request, reads_only=True)
+
+    def _own_statuses(self, request: RecordRelevanceRequest) -> _Statuses:
+        state, conversions, found = self._context.state, self._conversions(request), dict[bytes, DocumentStatus]()
+        refusal, known = self._refusals(request), self._held.knowledge().known
+        for record in request.records:
+            if (entry := RECORDS.get(state, record)) is None or entry.patient != request.patient:
+                continue
+            versions = load_versions(state, record)
+            if len(versions) > 1 and is_entered_in_error_version(self._held.data_keys, record, versions[-2]):
+                found[record] = "entered-in-error"
+            elif conversions.is_superseded(record):
+                found[record] = "superseded"
+        return tuple((record, status) for record, status in found.items() if refusal(record, known) in ("", MISFILED))
 
     @RELEVANCE_SERVICE.handler
     async def on_relevance_request(self, peer: str, request: RecordRelevanceRequest) -> _Relevances:

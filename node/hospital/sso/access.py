@@ -38,7 +38,13 @@ from node.hospital.member.threads import in_thread
 from node.hospital.records.fetcher import CustodianUnreachableError
 from node.hospital.records.key_release import NOT_LOGGED
 from node.hospital.records.read_messages import ReleasedKeyWithContent
-from node.hospital.records.record_search import RecordSearchHit, RecordSearchHits, RecordSearchRequest
+from node.hospital.records.record_search import (
+    DocumentStatus,
+    RecordRelevanceRequest,
+    RecordSearchHit,
+    RecordSearchHits,
+    RecordSearchRequest,
+)
 from node.hospital.services import NodeServices, add_custodian_fields
 from node.hospital.sso.disclosures import DisclosedRecord, DisclosureReadOperation, ReadError
 from node.hospital.sso.emergency import BreakGlassService
@@ -1017,7 +1023,8 @@ async def list_search_candidates(services: NodeServices, user: LoggedInPerson, a
     except FhirError as error:
         raise SsoRequestError(FailureKind.INVALID, error.code, str(error), field=error.field) from None
     gaps += await gaps_of_departed_members(state, patient, is_seen)
-    shown = partial(_candidate, services.ledger.state, treatment, with_entry=asked.kind == DOCUMENT)
+    statuses = await _find_statuses(services, request, found[: asked.limit]) if asked.kind == DOCUMENT else {}
+    shown = partial(_candidate, services.ledger.state, treatment, statuses, with_entry=asked.kind == DOCUMENT)
     response = Candidates(
         sorted=tuple(shown(each, is_placed=True) for each in found[: asked.limit]),
         unsorted=tuple(shown(each, is_placed=False) for each in unsorted),
@@ -1027,6 +1034,16 @@ async def list_search_candidates(services: NodeServices, user: LoggedInPerson, a
     )
     await add_custodian_fields(services, [each.entry for each in (*response.sorted, *response.unsorted) if each.entry])
     return response
+
+
+async def _find_statuses(
+    services: NodeServices, search: RecordSearchRequest, hits: Sequence[RecordSearchHit]
+) -> dict[bytes, DocumentStatus]:
+    """Ask only about files that are no FHIR resources: those cannot state their status themselves."""
+    files = tuple(each.record for each in hits if each.kind == "")
+    return await services.catalogue.statuses(
+        RecordRelevanceRequest(search.patient, search.reader, search.height, files)
+    )
 
 
 async def _select_with_gaps(
@@ -1053,7 +1070,13 @@ async def _select_with_gaps(
 
 
 def _candidate(
-    state: StateReader, treatment: PractitionerChartRights, match: RecordSearchHit, *, is_placed: bool, with_entry: bool
+    state: StateReader,
+    treatment: PractitionerChartRights,
+    statuses: dict[bytes, DocumentStatus],
+    match: RecordSearchHit,
+    *,
+    is_placed: bool,
+    with_entry: bool,
 ) -> Candidate:
     entry = RECORDS.get(state, match.record)
     assert entry is not None, "a search finds only registered records"
@@ -1066,4 +1089,5 @@ def _candidate(
         entry=show_record(state, match.record) if with_entry else None,
         custodian=latest_successor_or_self(entry.custodian, state),
         is_counted=treatment.is_counted(match.record),
+        status=statuses.get(match.record, ""),
     )

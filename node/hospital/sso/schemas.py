@@ -370,7 +370,7 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True):
 
     ``kind`` is its FHIR type: empty if it is no resource, None if its custodian has not told. ``entry`` is what
     ``GET /v1/records/{record}`` returns, in a search for DocumentReferences. ``is_counted``: reading it may use up a
-    read of a consent with limits.
+    read of a consent with limits. ``status`` is set if only its custodian knows that a file is not current.
     """
 
     record: str
@@ -381,6 +381,7 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True):
     entry: Record | None
     custodian: str = ""
     is_counted: bool = False
+    status: str = ""
 
 
 class Candidates(msgspec.Struct, frozen=True, kw_only=True):

@@ -104,7 +104,9 @@ from storage.database import DatabaseError, HistoryIncompleteError
 REQUESTS_MAX = 128
 PEOPLES_REQUESTS_MAX = 64
 # Clients verify a receipt after these writes. A recall is urgent, and /v1/transactions checks each transaction itself.
-_PROVEN_WRITES = re.compile(rf"/v1/(records(/[^/]+/refile)?|accesses|mixed-up-records)|{ACTS}/(?!recall$)[^/]+")
+_PROVEN_WRITES = re.compile(
+    rf"/v1/(records(/[^/]+/(refile|withdraw))?|accesses|mixed-up-records)|{ACTS}/(?!recall$)[^/]+"
+)
 _OF_GOODS = (ProductRoutes, DispensingRoutes, GoodsReceivingRoutes, PharmacyNoticeRoutes, ImplantRoutes)
 ROUTE_GROUPS = (
     *(TransactionRoutes, LedgerLookupRoutes, BlockStreamRoutes, VerificationRoutes),

@@ -34,6 +34,7 @@ from node.hospital.records.derivation_table import resource_type_of_fact
 from node.hospital.records.ingest import IngestService
 from node.hospital.records.misfiled import IngestMistake, IngestMistakeReviewer
 from node.hospital.records.patient_check import is_about_other_patient
+from node.hospital.records.withdrawal import withdraw_record
 from node.hospital.services import NodeServices
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.ledger.contracts.entries import RECORDS
@@ -67,6 +68,7 @@ PAGE_S = 2.0
 
 After = Annotated[str, Query(max_length=64, description="`next` from the previous page")]
 Again = Annotated[bool, Query(description="also if it was converted before")]
+WrongPatient = Annotated[bool, Query(description="it is about another person, so none of its versions opens again")]
 Unstated = Annotated[
     tuple[str, ...], Query(max_length=32, description="a category that nobody stated, which is not kept")
 ]
@@ -129,6 +131,18 @@ class ClassificationReviewRoutes:
             raise not_found_error("record", "record.not_found")
         with translate_ingest_errors():
             return ingest_response(await self._ingest_components.reclassify(raw, unstated, not_about, by))
+
+    @route(operations.WITHDRAW_RECORD.name, reveals=DisclosureLevel.RECORDS, status=202, other_statuses=[200])
+    async def withdraw(
+        self, record: RecordId, wrong_patient: WrongPatient = False, by: By = ""
+    ) -> JsonResponse[FiledRecord]:
+        """Mark a record as entered in error, and with it the derived records that no other original states."""
+        raw = parse_id_param(IdKind.RECORD, record, "record")
+        if (entry := RECORDS.get(self._services.ledger.state, raw)) is None:
+            raise not_found_error("record", "record.not_found")
+        with translate_ingest_errors():
+            made = await withdraw_record(self._services.filing, raw, entry, by, is_misfiled=wrong_patient)
+        return ingest_response(made)
 
     @route(operations.CONVERT.name, reveals=DisclosureLevel.RECORDS)
     async def convert(self, record: RecordId, again: Again = False) -> RecordConversion:

@@ -191,12 +191,14 @@ class SearchReadResults:
         problems: why others could not be read.
         unsearched: records that may hold further facts of the requested type, in another format or FHIR version.
         unnamed: prescriptions whose medicine is unknown.
+        charts: the DID of the chart that has each resource.
     """
 
     resources: dict[str, Resource] = field(default_factory=dict)
     problems: dict[str, ProblemError] = field(default_factory=dict)
     unsearched: set[str] = field(default_factory=set)
     unnamed: set[str] = field(default_factory=set)
+    charts: dict[str, str] = field(default_factory=dict)
 
 
 class FhirRecordReader:
@@ -236,27 +238,29 @@ class FhirRecordReader:
         *,
         are_counted: bool,
         kinds: Collection[str],
+        newest: bool = False,
     ) -> SearchReadResults:
         """Read records of one patient for a search. If a consent limits their reads, the first ones get them."""
-        opened, stored = SearchReadResults(), list[tuple[Resource, ReadRecord]]()
+        opened, stored = SearchReadResults(), dict[str, tuple[Resource, ReadRecord]]()
 
         async def take(record: str, content: RecordContent) -> None:
             resource = await _resource_in(request, content)
             if resource.get("resourceType") in kinds:
-                stored.append((resource, content.record))
+                stored[record] = resource, content.record
                 if PARTLY_CONVERTED in values_at(resource, "meta.tag"):
                     opened.unsearched.add(record)
             elif request.kind != DOCUMENT and request.kind in await trio.to_thread.run_sync(_unsearched, content):
                 opened.unsearched.add(record)
 
         opened.problems = await self._open_all(
-            request, patient, records, take, concurrency=1 if are_counted else GROUPS_AT_ONCE
+            request, patient, records, take, newest=newest, concurrency=1 if are_counted else GROUPS_AT_ONCE
         )
-        resources = await self._with_medicines(request, patient, stored)
+        resources = await self._with_medicines(request, patient, [*stored.values()])
         referred = await _kinds_referred_to(request, patient, resources)
-        for resource, (_, record) in zip(resources, stored, strict=True):
-            opened.resources[record.permit.record] = _shown(request, resource, record, patient, referred)
-            opened.unnamed |= {record.permit.record} if has_unresolved_medication(resource) else set()
+        for resource, (name, (_, record)) in zip(resources, stored.items(), strict=True):
+            opened.charts[name] = record.patient
+            opened.resources[name] = _shown(request, resource, record, patient, referred)
+            opened.unnamed |= {name} if has_unresolved_medication(resource) else set()
         return opened
 
     async def _open_all(
@@ -422,6 +426,8 @@ def _shown(
     called = {
         str(each["reference"]): patient.reference for each in objects_in_element(stored, subject) if "reference" in each
     }
+    if stored["resourceType"] == "DiagnosticReport":  # R4 allows no other type, even if the caller cannot read it.
+        kinds = {**dict.fromkeys(untyped_record_references(stored.get("result")), "Observation"), **kinds}
     references = ReferenceRewriter(
         "" if record.custodian == request.configuration.member else record.custodian, kinds, called
     )

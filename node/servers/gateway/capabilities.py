@@ -99,6 +99,8 @@ def _searched(kind: str, says: str) -> ResourceCapability:
     includes = {"_revinclude": "Provenance:target"}
     if kind.startswith("Medication"):
         includes["_include"] = f"{kind}:medication"
+    elif kind == "DiagnosticReport":
+        includes["_include"] = f"{kind}:result"
     return ResourceCapability((*_OF_RECORDS, "search-type"), people | searched, says, orders, includes=includes)
 
 

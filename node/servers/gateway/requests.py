@@ -435,7 +435,8 @@ def _check_form(search: FhirSearch) -> None:
     if order and order not in SUPPORTED[search.kind].orders:
         raise _not_applied(f"_sort: a {search.kind} can be sorted by {', '.join(SUPPORTED[search.kind].orders)}")
     for name, value in SUPPORTED[search.kind].includes.items():
-        if search.get(name, value).removesuffix(":Medication") != value:
+        target = ":Observation" if value.endswith(":result") else ":Medication"
+        if search.get(name, value).removesuffix(target) != value:
             raise _not_applied(f"{name}: a {search.kind} supports only {value}")
     check_format(search.get("_format", "json"))
     if search.get("_total") not in _TOTALS:

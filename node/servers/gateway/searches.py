@@ -8,7 +8,6 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import NamedTuple
 
 import msgspec
 import trio
@@ -34,7 +33,12 @@ from node.servers.gateway.access import (
     require_readable_record,
     versioned_resource_response,
 )
-from node.servers.gateway.includes import add_included_resources
+from node.servers.gateway.includes import (
+    MatchOrigin,
+    add_included_resources,
+    check_result_inclusion,
+    read_report_results,
+)
 from node.servers.gateway.incomplete import SearchGaps, may_omit_refused_record
 from node.servers.gateway.patient_identity import find_matched_charts
 from node.servers.gateway.people import LocalPatient, resolve_patient, resolve_search_patient
@@ -72,6 +76,7 @@ class SearchResult:
     matches: list[tuple[Rank, Resource]] = field(default_factory=list)
     next_rank: Rank | None = None
     custodians: dict[str, str] = field(default_factory=dict)
+    origins: dict[str, MatchOrigin] = field(default_factory=dict)
 
     def add(self, candidate: Candidate, position: int, resource: Resource) -> None:
         """Add a match."""
@@ -79,14 +84,16 @@ class SearchResult:
         self.custodians[resource["id"]] = candidate.custodian
 
 
-class SearchPage(NamedTuple):
-    """One page of matches. ``next_page`` is where the next one begins, and ``custodians`` are by resource id."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SearchPage:
+    """One page of matches. ``next_page`` is where the next one begins, and the mappings are by resource id."""
 
     matches: list[Resource]
     next_page: str
     total: int | None
     gaps: SearchGaps
     custodians: dict[str, str]
+    origins: dict[str, MatchOrigin]
     refusal: ProblemError | None
 
     def raise_if_refused(self) -> None:
@@ -121,6 +128,7 @@ async def find_search_page(
         total=len(result.matches) if is_whole and result.gaps.is_counted else None,
         gaps=result.gaps,
         custodians=result.custodians,
+        origins=result.origins,
         refusal=None if result.matches or result.next_rank else result.gaps.refusal,
     )
 
@@ -134,10 +142,13 @@ class RecordSearchHandlers:
 
     async def search(self, request: FhirRequest) -> Response:
         """Return a page of the records that match, and that the caller may read."""
+        has_results = check_result_inclusion(request)
         page = await find_search_page(request, partial(ChartSearchScan, self._reading))
         page.raise_if_refused()
         bundle = build_searchset(request.base, request.search, page.matches, page.next_page, page.total)
-        add_included_resources(request, bundle, page.custodians)
+        reports = [(each, page.origins[each["id"]]) for each in page.matches if has_results]
+        results = await read_report_results(self._reading, request, reports, page.gaps)
+        add_included_resources(request, bundle, page.custodians, results)
         page.gaps.write_into(bundle)
         return fhir_response(bundle)
 
@@ -238,10 +249,13 @@ class ChartSearchScan:
             if is_list:
                 entry = msgspec.convert(candidate.entry, LedgerRecordEntry, from_attributes=True)
                 listed = build_document_reference(request, entry, self._patient, resource)
+                listed["status"] = candidate.status or listed["status"]
                 is_closed = candidate.record in letters and (problem is not None or candidate.record not in wanted)
                 resource = tag_as_subsetted(listed) if is_closed else listed
             elif resource:
                 resource["id"] = self._named.get(candidate.record, candidate.first)
+                chart = opened.charts[candidate.record]
+                result.origins[resource["id"]] = MatchOrigin(self._patient, chart, candidate.custodian)
                 if candidate.record in opened.unnamed:
                     result.gaps.add_unknown_medication(candidate.custodian, resource["id"])
             if resource and (rank := self._rank(candidate, resource)):

@@ -131,7 +131,7 @@ class _MixedScan(ChartSearchScan):
             each
             for each in candidates
             if entries[each.record].newest == each.record and not entries[each.record].entered_in_error
-            if self._is_wanted(each.kind)
+            if not each.status and self._is_wanted(each.kind)
         ]
         wanted = [each.record for each in current if each.kind is None or each.kind in {*self._kinds, *_DOCUMENT_TYPES}]
         are_counted = any(each.is_counted for each in current)

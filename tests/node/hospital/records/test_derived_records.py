@@ -17,6 +17,8 @@ from node.hospital.records.derivation_table import DerivationTable
 from node.hospital.records.ingest import IngestService
 from node.hospital.records.misfiled import IngestMistakeReviewer, MrnMover, MrnMoveRequest
 from node.hospital.records.release_policy import DERIVED
+from node.hospital.records.withdrawal import withdraw_record
+from node.ledger.contracts.entries import RECORDS
 from tests.support.api_server import operating, services_of
 from tests.support.clinical_files import ccd, cda_allergy, cda_code, cda_medicine, encoded, hl7_message, letter, oru
 from tests.support.converting_town import converting_town
@@ -590,3 +592,91 @@ async def test_a_result_that_only_its_context_shows_to_be_genetic_stays_closed_b
     town.chain.grant(PIA, DEFAULT_CONSENT)
 
     assert (await town.search(RESULT), [await town.can_read(each) for each in records]) == (["Sodium"], [True, False])
+
+
+async def withdraw(town, record, *, is_misfiled=False):
+    entry = RECORDS.get(town.chain.kept.state, record)
+    made = await withdraw_record(town.north.filing, record, entry, "Carla", is_misfiled=is_misfiled)
+    await town.settle()
+    return made.deposited.record
+
+
+async def listed_statuses(town, records):
+    listed = {each["id"]: each["status"] for each in (await town.resources("DocumentReference"))[0]}
+    return [listed[IdKind.RECORD.id(each)] for each in records]
+
+
+@slow
+@pytest.mark.parametrize("is_misfiled", [False, True])
+async def test_a_withdrawn_document_takes_along_the_facts_that_no_other_states(town, is_misfiled):
+    wrong = await town.ingest(ccd(HEPARIN, RAMIPRIL, methotrexate("daily"), ("11450-4", "<text>Gout</text>")))
+    await town.ingest(ccd(HEPARIN, methotrexate("weekly"), own_id="0", day="20260101"))
+    medicine = await town.record_of(MEDICINE, "Ramipril")
+
+    withdrawal = await withdraw(town, wrong, is_misfiled=is_misfiled)
+
+    found = [await town.search(each) for each in (ALLERGY, MEDICINE, "Condition")]
+    assert found == [["Heparin"], ["Methotrexate weekly"], []]
+    assert await listed_statuses(town, [wrong, withdrawal]) == ["superseded", "entered-in-error"]
+    assert [await town.can_read(each) for each in (wrong, medicine)] == [not is_misfiled] * 2
+
+
+@slow
+async def test_a_document_that_was_withdrawn_for_the_wrong_patient_can_be_imported_for_the_right_one(town):
+    town.chain.register(una := Actor("una"))
+    town.town.grant(una)
+    content = ccd(HEPARIN).replace(b'root="2.999.1"', b'root="2.999.55"')
+    await withdraw(town, await town.ingest(content), is_misfiled=True)
+
+    await town.ingest(content, patient=una)
+
+    assert (await town.search(ALLERGY), await town.search(ALLERGY, una.key)) == ([], ["Heparin"])
+
+
+@slow
+async def test_withdrawing_the_message_that_stopped_an_order_makes_it_active_again(town):
+    await town.ingest(order_message(10, "NW|7"))
+    await withdraw(town, await town.ingest(order_message(11, "DC|7")))
+
+    assert await order_statuses(town) == ["active"]
+
+
+def letter_message(hour, event, numbers, text=""):
+    segments = f"TXA|1|DS|TX|20260301||||||||{numbers}", *([f"OBX|1|TX|DS||{text}"] if text else [])
+    return hl7_message(f"MDM^{event}", *segments, sent=f"20260301{hour}0000")
+
+
+@slow
+@pytest.mark.parametrize(
+    ("later", "status"),
+    [
+        (("T08", "D1", "Edited"), "superseded"),
+        (("T10", "D2|D1", "Replaced"), "superseded"),
+        (("T11", "D1"), "superseded"),
+        (("T03", "D1|||||||OB"), "superseded"),
+        (("T06", "D2|D1", "Addendum"), "current"),
+    ],
+)
+async def test_a_message_is_superseded_while_another_one_replaces_or_cancels_its_letter(town, later, status):
+    records = [await town.ingest(letter_message(*each)) for each in ((10, "T02", "D1", "Draft"), (11, *later))]
+    assert await listed_statuses(town, records) == [status, "current"]
+
+    await withdraw(town, records[1])
+
+    assert await listed_statuses(town, records[:1]) == ["current"]
+
+
+@slow
+async def test_a_custodian_tells_a_status_only_to_the_hospital_of_a_permitted_reader(town):
+    withdrawal = await withdraw(town, await town.ingest(ccd(HEPARIN)))
+    catalogue, requests, answer = town.town.south.catalogue, [], town.north.catalogue.on_status_request
+    statuses = catalogue.statuses
+    catalogue.statuses = lambda request: requests.append(request) or statuses(request)
+    await town.resources("DocumentReference")
+    request = encode(requests[0])
+    assert await answer("south", request) == encode(((withdrawal, "entered-in-error"),))
+    assert await answer("west", request) == encode(None)
+
+    town.exclude(categories=("allergy",))
+
+    assert await answer("south", request) == encode(())

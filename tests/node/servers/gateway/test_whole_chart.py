@@ -2,7 +2,11 @@
 
 import pytest
 from fhirclient.models.bundle import Bundle
+from msgspec.structs import replace
 
+from caretrace.keys.did import encode_did
+from caretrace.protocol.ids import IdKind
+from node.formats.analysis.identity_keys import RECORD_URN
 from node.formats.fhir.elements import element_type
 from node.formats.fhir.search import TOKENS
 from node.servers.gateway import whole_chart
@@ -20,6 +24,7 @@ from tests.node.servers.gateway.test_searching_by_fhir import (
     trail,
 )
 from tests.support.fhir_gateways import DID, LABORATORY, PIA, code_of
+from tests.support.small_ledger import Actor
 from tests.support.sso_hospital import FHIR, bearer
 
 # ruff: noqa: F811 - tests name the imported fixture
@@ -83,6 +88,49 @@ async def test_a_search_includes_the_medicine_and_the_hospital_that_holds_the_re
     assert (medicine["code"], "contained" in order) == ({"text": "Warfarin"}, False)
     assert await south.ask("ito", "GET", f"/{order['medicationReference']['reference']}") == medicine
     assert provenance["agent"][0]["who"]["display"] == "north"
+
+
+def report_of(*results):
+    report = {"resourceType": "DiagnosticReport", "subject": PATIENT, "status": "final", "code": {"text": "Panel"}}
+    return report | {"result": [{"reference": f"Observation/{each}"} for each in results]}
+
+
+async def test_a_search_includes_and_traces_the_newest_results_of_its_reports(north, south, consent):
+    corrected, plain, other = await store(north, *(result(day, f"2026-01-0{day}") for day in (1, 2, 3)))
+    await store(north, report_of(corrected, plain))
+    await north.ask(LABORATORY, "PUT", f"/Observation/{corrected}", json=result(4, "2026-01-01", status="corrected"))
+    path = f"/DiagnosticReport?patient.{BY_DID}&_include=DiagnosticReport:result:Observation"
+    narrow = bearer(await south.token("ito", scope="user/DiagnosticReport.rs"))
+
+    bundle = await south.ask("ito", "GET", path)
+
+    report, *results = (each["resource"] for each in bundle["entry"])
+    assert (bundle["total"], [each["search"]["mode"] for each in bundle["entry"]]) == (1, ["match", *["include"] * 2])
+    values = {f"Observation/{each['id']}": each["valueQuantity"]["value"] for each in results}
+    assert [values[each["reference"]] for each in report["result"]] == [4, 2]
+    assert [each in await trail(north) for each in (plain, other)] == [True, False]
+    assert code_of(await south.ask("ito", "GET", path, 403, headers=narrow)) == "token.scope"
+
+
+async def test_a_result_that_the_consent_does_not_cover_is_a_gap_and_is_not_included(north, south, chain):
+    (report,) = await store(north, report_of(*await store(north, result(1, "2026-01-01"))))
+    chain.grant(PIA, replace(OF_SOUTH, records=(IdKind.RECORD.parse(report),)))
+
+    found = await read_pages(south, f"/DiagnosticReport?patient.{BY_DID}&_include=DiagnosticReport:result")
+
+    assert [each["resourceType"] for each in found] == ["DiagnosticReport", "OperationOutcome"]
+
+
+async def test_another_patients_result_is_not_included(north, south, chain, consent):
+    chain.register(una := Actor("una"))
+    chain.grant(una, OF_SOUTH)
+    unas = result(1, "2026-01-01") | {"subject": {"identifier": DID | {"value": encode_did(una.key)}}}
+    (record,) = await store(north, unas)
+    await store(north, report_of() | {"result": [{"reference": RECORD_URN + record, "type": "Observation"}]})
+
+    found = await read_pages(south, f"/DiagnosticReport?patient.{BY_DID}&_include=DiagnosticReport:result")
+
+    assert [each["resourceType"] for each in found] == ["DiagnosticReport"]
 
 
 async def test_only_a_clinician_who_may_read_the_chart_learns_who_the_patient_is(north, south, chain):
