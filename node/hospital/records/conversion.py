@@ -121,13 +121,15 @@ class RecordConverter:
             (chart.type(each), await self._revise(chart, plan, first, each))
             for each in (*plan.withdrawals, *plan.unlabelled)
         ]
-        for kind, transaction in {(kind, each.transaction) for kind, each in made if each and each.transaction}:
+        for transaction in {each.transaction for _, each in made if each and each.transaction}:
             if refusal := await await_acceptance_or_refusal(
                 components.ledger, components.commits, transaction, COMMIT_S
             ):
                 if refusal[0].startswith("tx."):
                     raise IngestError(IngestErrorKind.TIMED_OUT, *refusal)
-                plan.converted.gaps.append(ConversionGap(kind, f"the ledger has refused a record ({refusal[0]})"))
+                kinds = {kind for kind, each in made if each and each.transaction == transaction}
+                why = f"the ledger has refused a record ({refusal[0]})"
+                plan.converted.gaps += (ConversionGap(each, why) for each in kinds)
                 plan.records.clear()
         if not all(map(plan.records.get, plan.stated)):
             chart = await in_thread(IngestRecordLookup, components.fact_store, patient)
