@@ -12,6 +12,7 @@ from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
 from node.formats.conversion import originals
 from node.formats.conversion.originals import PARSED_BYTES_MAX, convert_cda_or_hl7v2, parse_original
 from node.formats.fhir.file_formats import read_file_as_resource
+from node.hospital.records.conversion import RecordConverter
 from node.hospital.records.ingest import IngestService
 from node.hospital.records.ingest_planner import IngestItem
 from node.hospital.records.ingest_request import IMPORT, IngestEntry, IngestOptions, as_chunks
@@ -88,6 +89,20 @@ async def test_an_exclusion_of_imaging_covers_a_summary_that_only_repeats_an_x_r
     town.exclude(categories=("imaging",))
 
     assert [await town.can_read(each) for each in summaries] == [False, False]
+
+
+@pytest.mark.slow
+async def test_converting_again_adds_the_category_that_a_stored_repeat_lacks(town, monkeypatch):
+    await town.ingest(ccd(X_RAY))
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(originals, "coded_categories", lambda _: ())
+        repeat = await town.ingest(ccd(X_RAY, own_id="2", day="20260302"))
+    town.exclude(categories=("imaging",))
+    assert await town.can_read(repeat)
+
+    await RecordConverter(town.north.filing).convert(repeat, again=True)
+
+    assert not await town.can_read(repeat)
 
 
 @pytest.mark.slow
