@@ -5,6 +5,7 @@ import sqlite3
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
@@ -15,7 +16,7 @@ log = logging.getLogger("caretrace.own_log")
 CheckpointRange = tuple[int, int]
 """The first and the last of some consecutive checkpoints."""
 _RangesByFingerprint = dict[str, list[CheckpointRange]]
-_NOTE = "checkpoint ranges"
+_NOTE = "settled months"
 _RANGES = """
 SELECT min(number), max(number) FROM (SELECT number, number - row_number() OVER (ORDER BY number) AS run FROM seals)
     GROUP BY run
@@ -23,24 +24,45 @@ SELECT min(number), max(number) FROM (SELECT number, number - row_number() OVER 
 
 
 def stored_ranges(files: LogDatabases) -> list[CheckpointRange]:
-    """Return the checkpoints of all months. The patient database caches those of past months."""
+    """Return the checkpoints of all months."""
+    return [each for month in _summarise(files) for each in month.ranges]
+
+
+def active_months(files: LogDatabases, sequence: int) -> list[str]:
+    """Return the months with unconfirmed entries, or with checkpoints from ``sequence`` on, oldest first."""
+    return [
+        month.name
+        for month in _summarise(files)
+        if month.has_unsettled or any(last >= sequence for _, last in month.ranges)
+    ]
+
+
+class _MonthSummary(NamedTuple):
+    name: str
+    ranges: list[CheckpointRange]
+    has_unsettled: bool
+
+
+def _summarise(files: LogDatabases) -> list[_MonthSummary]:
+    """The patient database caches the ranges of those past months whose entries are all confirmed."""
     cached, months = _load_cache(files), files.months()
-    ranges, valid = list[CheckpointRange](), _RangesByFingerprint()
+    summaries, valid = list[_MonthSummary](), _RangesByFingerprint()
     for month in months:
-        fingerprint = "" if month == months[-1] else _fingerprint(files.folder / month)
+        fingerprint, has_unsettled = "" if month == months[-1] else _fingerprint(files.folder / month), False
         if (found := cached.get(fingerprint)) is None:
             with files.month(month) as file:
                 found = file.execute(_RANGES).fetchall()
-        if fingerprint:
+                has_unsettled = bool(file.execute("SELECT 1 FROM unsettled LIMIT 1").fetchall())
+        if fingerprint and not has_unsettled:
             valid[fingerprint] = found
-        ranges += found
+        summaries.append(_MonthSummary(month, found, has_unsettled))
     if valid != cached:
         try:
             with files.people as file:
                 file.execute("REPLACE INTO notes VALUES (?, ?)", (_NOTE, msgspec.msgpack.encode(valid)))
         except sqlite3.OperationalError as error:  # A full disk must not hide a lost month.
             log.warning("the next check of the access log reads its months again: %s", error)
-    return ranges
+    return summaries
 
 
 def numbers_outside(ranges: Iterable[CheckpointRange], expected: range) -> Iterator[int]:

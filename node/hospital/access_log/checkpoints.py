@@ -21,7 +21,7 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.own_log import LogSealed, SealLog, seal_id
 from caretrace.protocol.receipt import StateEntry, StateProof
-from node.hospital.access_log.checkpoint_ranges import numbers_outside, stored_ranges
+from node.hospital.access_log.checkpoint_ranges import active_months, numbers_outside, stored_ranges
 from node.hospital.access_log.daily_tree import (
     PART_DEPTH,
     DailyLeaf,
@@ -140,12 +140,12 @@ class AccessLog(LogImportStore):
     def find_checkpoint(self, sequence: int) -> Seal | None:
         """Return a checkpoint that was prepared here."""
         with self._using():
-            found = self._locate_checkpoint(sequence)
+            found = self._locate_checkpoint(sequence, active_months(self._files, sequence))
         return found[1] if found else None
 
-    def _locate_checkpoint(self, sequence: int) -> tuple[str, Seal, int] | None:
-        """Return the month of a checkpoint, the checkpoint, and when it was prepared."""
-        for month in reversed(self._files.months()):
+    def _locate_checkpoint(self, sequence: int, months: Sequence[str] | None = None) -> tuple[str, Seal, int] | None:
+        """Return the month of a checkpoint, the checkpoint, and when it was prepared. Search all months, or some."""
+        for month in reversed(self._files.months() if months is None else months):
             with self._files.month(month) as file:
                 query = "SELECT time_ms, hour_root, newest_root, receipt FROM seals WHERE number = ?"
                 if found := file.execute(query, (sequence,)).fetchone():
@@ -185,7 +185,10 @@ class AccessLog(LogImportStore):
 
     def _build_daily_tree(self, sequence: int, waiting: Collection[int]) -> bytes:
         """Store the leaves and the upper hashes of the tree over all patients, in short turns. Return its root."""
-        self._drop_daily_leaves(sequence, sequence)  # An interrupted attempt has left some.
+        # Remove an interrupted attempt. The upper hashes go first, because they say that all leaves are stored.
+        with self._using(), self._files.people as file:
+            file.execute("DELETE FROM notes WHERE name = ?", (f"tree {sequence}",))
+        self._drop_daily_leaves(sequence, sequence)
         leaves = sort_leaves(self._daily_leaves(sequence, waiting), self._files.folder)
         try:
             parts = hash_parts(self._store_daily_leaves(sequence, leaves))
@@ -236,7 +239,7 @@ class AccessLog(LogImportStore):
     def _take_waiting(self, sequence: int) -> dict[int, list[str]]:
         """Assign all pending entries to a checkpoint. Return their patients, each with the months."""
         months = defaultdict[int, list[str]](list)
-        for month in self._files.months():
+        for month in active_months(self._files, sequence):
             with self._files.month(month) as file:
                 file.execute(_MARK, (sequence,))
                 for (patient,) in file.execute(_MARKED, (sequence,)):
@@ -261,19 +264,34 @@ class AccessLog(LogImportStore):
             with self._files.month(month) as file:
                 file.execute("UPDATE seals SET receipt = ? WHERE number = ?", (receipt, sequence))
                 newest = file.execute("SELECT patient, seal FROM entries WHERE seal = ?", (sequence,)).fetchall()
+        is_daily = checkpoint.newest_root is not None and self._ensure_daily_tree(checkpoint, dict(newest))
+        with self._using():
             with self._files.people as file:
                 file.executemany("INSERT OR REPLACE INTO newest VALUES (?, ?)", newest)
-                if checkpoint.newest_root is not None:
+                if is_daily:
                     file.execute("DELETE FROM notes WHERE name GLOB 'tree *' AND name != ?", (f"tree {sequence}",))
                     self._keep_note("closing", sequence)
                     self._keep_note("closed_day", _day_of(time_ms))
                 self._keep_note("settled", sequence)
             # After a crash before these steps, the next checkpoint does them.
-            for month in self._files.months():
+            for month in active_months(self._files, sequence):
                 with self._files.month(month) as file:
                     file.execute(_SETTLE, (sequence,))
             closing = self._note("closing", 0)
         self._drop_daily_leaves(0, closing - 1)
+
+    def _ensure_daily_tree(self, checkpoint: Seal, waiting: Collection[int]) -> bool:
+        """Build a prepared tree again if it is incomplete: a backup may have copied the patient database before it.
+
+        Return False if the patients have changed since. Then the tree before it stays, until the next checkpoint.
+        """
+        with self._using():
+            if self._load_daily_tree(checkpoint).root == checkpoint.newest_root:
+                return True
+        if self._build_daily_tree(checkpoint.number, waiting) == checkpoint.newest_root:
+            return True
+        log.warning("the daily tree of checkpoint %d is lost, so the next checkpoint gets one", checkpoint.number)
+        return False
 
     def mark_checkpoints_lost(self, last: int) -> None:
         """Record that the checkpoints up to ``last`` are lost here. Unconfirmed entries go into the next one."""

@@ -136,3 +136,58 @@ async def test_a_month_that_was_complete_is_found_when_it_is_an_old_copy_or_miss
         found += [logged.north.own_log.missing_checkpoints() for _ in range(2)]
 
     assert found == [[], [], [1], [1], [0, 1], [0, 1]]
+
+
+async def test_an_hourly_checkpoint_opens_no_more_files_among_ten_times_the_months(logged: Logged) -> None:
+    opened = []
+    for more_months in (2, 18):
+        for _ in range(more_months):
+            logged.look()
+            await logged.seal(31 * 24)
+        for _ in range(2):
+            logged.restart()
+            with patch.object(sqlite3, "connect", wraps=sqlite3.connect) as connect:
+                logged.look()
+                await logged.seal()
+        opened.append(connect.call_count)
+
+    assert opened[1] == opened[0]
+
+
+async def test_an_entry_that_a_wrong_clock_puts_into_a_settled_month_gets_a_checkpoint(logged: Logged) -> None:
+    then_ms = logged.chain.time_ms
+    for hours in (1, 31 * 24, 1):
+        logged.restart()
+        await logged.seal(hours)
+
+    with patch.object(logged.chain, "time_ms", then_ms):
+        logged.look("porter")
+    logged.restart()
+    await logged.seal()
+
+    assert logged.sealed() == {0: ["nurse"], 3: ["porter"]}
+
+
+@pytest.mark.parametrize("has_new_patient", [False, True])
+async def test_a_backup_that_overlaps_the_daily_checkpoint_proves_after_its_restore(
+    logged: Logged, has_new_patient: bool
+) -> None:
+    await add_patients(logged, 3)
+    logged.look("porter")
+    backup = logged.back_up()
+    if has_new_patient:
+        logged.look(patient="urn:north|new")
+    await logged.seal(24)
+    logged.north.own_log.forget(["urn:north|new"])  # The backup's store lacks this patient.
+    logged.restart()
+    for month in (logged.north.folder / "own_log").glob("2*.db"):
+        shutil.copy(month, backup)
+
+    logged.restart(backup)
+    closings = []
+    for hours in (0, 1):
+        await logged.seal(hours)
+        assert logged.sealed() == {0: ["nurse"], 1: ["porter"]}
+        closings.append(logged.pages()[0].closing.seal.number)
+
+    assert closings == ([0, 2] if has_new_patient else [1, 1])
