@@ -9,7 +9,8 @@ asks the other holders whether they still have the record, because the patient h
 """
 
 import logging
-from collections.abc import Awaitable, Callable
+import math
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import NamedTuple, Protocol
@@ -114,6 +115,14 @@ def _remove_ciphertext(vault: Vault, record: bytes, blob: bytes) -> None:
         log.warning("the ciphertext of record %s stays in the vault, but is unreadable: %s", record.hex(), error)
 
 
+class _RetainedRecords:
+    """The records on the ledger's erasure lists that a law keeps. They need no response before ``until_s``."""
+
+    def __init__(self, members: Iterable[str] = ()) -> None:
+        self.by_member = {member: set[bytes]() for member in members}
+        self.until_s = math.inf
+
+
 class RecordErasureWorker(SingleJobWorker):
     """Carries out patients' requests to erase records, and confirms on the ledger that this member has done so."""
 
@@ -147,6 +156,8 @@ class RecordErasureWorker(SingleJobWorker):
         # By record: when our submitted response expires (seconds since 1970).
         self._answered_until_s: dict[bytes, int] = {}
         self._answering = trio.Lock()
+        self._retained = _RetainedRecords()
+        self._followed_height = context.ledger.head.height
         self._reported_as_last: set[bytes] = set()
         self.adopting: set[str] = set()
         """Predecessors whose backups are not imported yet. Their erasures wait, because the keys are still there."""
@@ -156,9 +167,15 @@ class RecordErasureWorker(SingleJobWorker):
     @override
     def jobs_in_block(self, block: CommittedBlock) -> list[None]:
         """Return the job if a block asks to erase a record, or takes a copy back."""
-        for transaction in calls_of(block.transactions, HoldRecord):
+        if block.header.height != self._followed_height + 1:  # A fetched state has skipped blocks.
+            self._retained = _RetainedRecords()
+        self._followed_height = block.header.height
+        for transaction in calls_of(block.transactions, HoldRecord, RetainRecord, DestroyedRecord):
             if transaction.body.payer == self._custodian.member:
-                self._answered_until_s.pop(transaction.arguments.record, None)
+                for records in self._retained.by_member.values():
+                    records.discard(transaction.arguments.record)
+                if isinstance(transaction.arguments, HoldRecord):
+                    self._answered_until_s.pop(transaction.arguments.record, None)
         return [None] if calls_of(block.transactions, RequestErasure, TakeBackCopy) else []
 
     @override
@@ -169,7 +186,13 @@ class RecordErasureWorker(SingleJobWorker):
             record: until_s for record, until_s in self._answered_until_s.items() if now_s <= until_s
         }
         names = member_and_predecessors(self._custodian.member, self._ledger.state)
-        return not any([await self._answer_list(name, silent) for name in names if name not in self.adopting])
+        retained = self._retained
+        if retained.until_s < self._ledger_time_s() or retained.by_member.keys() != {*names}:
+            retained = self._retained = _RetainedRecords(names)
+        return not any([await self._answer_list(name, retained, silent) for name in names if name not in self.adopting])
+
+    def _ledger_time_s(self) -> int:
+        return self._ledger.head.header.time_ms // 1000
 
     async def give_back(self, record: bytes, silent: set[str]) -> bool:
         """Destroy a copy if its patient no longer permits it. Return True if the ledger lacks a response.
@@ -189,9 +212,8 @@ class RecordErasureWorker(SingleJobWorker):
             return False
         known = await in_thread(self._known, record, reads_only=True)
         state, member = self._ledger.state, self._custodian.member
-        time_s = self._ledger.head.header.time_ms // 1000
         return not is_erasure_pending(state, record, member) and must_destroy_copy(
-            state, member, record, entry, time_s, facts=known
+            state, member, record, entry, self._ledger_time_s(), facts=known
         )
 
     def _known(self, record: bytes) -> RecordFacts | None:
@@ -200,25 +222,42 @@ class RecordErasureWorker(SingleJobWorker):
             return replace(OffLedgerRecordFactsReader(self._ledger.state, self._data_keys).kept(record).facts, marks=())
         return None
 
-    async def _answer_list(self, member: str, silent: set[str]) -> bool:
-        is_waiting = False
+    async def _answer_list(self, member: str, retained: _RetainedRecords, silent: set[str]) -> bool:
+        """Respond to a member's list, until only retained records are left. Return True if a response is missing."""
+        count, skipped = ERASURE_COUNTS.get(self._ledger.state, member), retained.by_member[member]
+        open_count, seen, is_waiting = count - len(skipped), set[bytes](), False
         # Go from the last to the first. If one is finished meanwhile, the last one takes its index, and was already
         # seen.
-        for number in reversed(range(ERASURE_COUNTS.get(self._ledger.state, member))):
-            if number < ERASURE_COUNTS.get(self._ledger.state, member):
-                record = load_pending_erasure_at(self._ledger.state, number, member)
-                async with self._answering:
-                    # A copy that was taken back may have been given again while this task waited.
-                    if is_erasure_pending(self._ledger.state, record, member):
-                        is_waiting |= await self._answer(record, silent)
+        for number in reversed(range(count)):
+            if len(seen) == open_count:
+                break
+            async with self._answering:
+                if number >= ERASURE_COUNTS.get(self._ledger.state, member):
+                    continue
+                if (record := load_pending_erasure_at(self._ledger.state, number, member)) in skipped:
+                    continue
+                seen.add(record)
+                if until_s := self._retained_until_s(record):
+                    skipped.add(record)
+                    retained.until_s = min(retained.until_s, until_s)
+                else:
+                    is_waiting |= await self._answer(record, silent)
         return is_waiting
+
+    def _retained_until_s(self, record: bytes) -> int:
+        """Return the end of the retention that this member has declared; 0 if it is over, or a response is due."""
+        entry = RECORDS.get(self._ledger.state, record)
+        assert entry is not None, "a record to erase is registered"
+        mine = self._holder(record, entry)
+        until_s = (mine.until_s or 0) if mine and not self._owes_only_a_second_copy(record, entry) else 0
+        return until_s if self._ledger_time_s() <= until_s else 0
 
     async def _answer(self, record: bytes, silent: set[str]) -> bool:
         if self._context.now_s() <= self._answered_until_s.get(record, -1):
             return True
         entry = RECORDS.get(self._ledger.state, record)
         assert entry is not None, "a record to erase is registered"
-        mine, now_s = self._holder(record, entry), self._ledger.head.header.time_ms // 1000
+        mine, now_s = self._holder(record, entry), self._ledger_time_s()
         if self._owes_only_a_second_copy(record, entry):
             await self._submit_answer(DestroyedRecord(record))
             return True
