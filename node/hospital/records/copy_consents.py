@@ -18,7 +18,6 @@ from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
 from node.hospital.vault.change_feed import ChangeFeed
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.due_queue import DueQueue
-from node.hospital.vault.id_set import StoredIdSet
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, RECORDS, Patient, is_member_or_successor
 from node.ledger.contracts.record_state import holder_entries_of, load_holders
 from node.ledger.views.rendering import walk_linked_list
@@ -29,7 +28,7 @@ _RESTRICTING_EVENTS = (ConsentRevoked, ExclusionSet, RecordAmended, DelegationMa
 
 
 class CopyConsentWorker(RowFollowingWorker):
-    """Checks a patient's copies after a block that may restrict them, and when a period begins or ends."""
+    """Checks a patient's copies after a restricting block, a new label key or link, and at a period's start or end."""
 
     name = "copy_consents"
     stored_as = b"patients with copies to check"
@@ -41,7 +40,8 @@ class CopyConsentWorker(RowFollowingWorker):
         """Read nothing before ``run``."""
         super().__init__(context, data_keys, ChangeFeed(data_keys.copies, self.name))
         self._erasures = erasures
-        self._patients = StoredIdSet(data_keys.store, "copied")
+        self._patients = data_keys.patients_with_copies
+        self._touched = self._patients.change_feed("patients with copies")
         self._due = DueQueue(data_keys, "copydue", self._feed.rewind)
         # Patients whose copies have changed. They wait for the rescan, or each copy would have its whole chart checked.
         self._changed = set[bytes]()
@@ -62,13 +62,16 @@ class CopyConsentWorker(RowFollowingWorker):
 
     @override
     async def pending_jobs(self) -> set[bytes]:
-        """Add the patients whose time has come, and those whose copies have changed."""
+        """Add the patients whose time has come, and those whose copies, label keys or links have changed."""
         await super().pending_jobs()
         time_s, changed = self._ledger_time_s(), {*self._changed}
         await in_thread(self._patients.update, changed)
         await self._store_jobs(changed | await in_thread(self._due.list_due, time_s))
         await in_thread(self._due.remove_due, time_s)
         self._changed -= changed
+        batches = self._touched.batches()
+        while batch := await in_thread(lambda: next(batches, None)):
+            await self._store_jobs(patient for patient, _ in batch)
         return self._stored
 
     @override
@@ -80,7 +83,7 @@ class CopyConsentWorker(RowFollowingWorker):
 
     @override
     async def sweep(self, limit: int) -> bool:
-        """Check the next copies, because label keys and links between records arrive outside of blocks."""
+        """Check the next copies, in case an index has lost their patient."""
         records, has_more = await in_thread(self._data_keys.copies.sweep_names, limit)
         forbidden = [record for record in records if await self._erasures.must_give_back(record)]
         await self._store_jobs(await self.index_rows(forbidden))

@@ -532,7 +532,9 @@ class WholePartLinkService(PersistentPatientWorker):
         def add() -> None:
             known = _read_links(self._data_keys, patient).all
             if not links <= known:
-                self._data_keys.put_value(_links_name(patient), encode(sorted(known | links)))
+                with self._data_keys.store.transaction():
+                    self._data_keys.put_value(_links_name(patient), encode(sorted(known | links)))
+                    self._data_keys.patients_with_copies.touch(patient)
 
         if links:
             async with self._writing:

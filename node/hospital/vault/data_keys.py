@@ -25,6 +25,7 @@ from caretrace.keys.encryption import (
 )
 from caretrace.protocol.codec import UINT_MAX, DecodeError, Form, Uint, Value, encode
 from node.hospital.vault.errors import BlobNotFoundError, DataKeyDamagedError, RowDamagedError, VaultError
+from node.hospital.vault.id_set import StoredIdSet
 from node.hospital.vault.lru_cache import BoundedCache
 from node.hospital.vault.row_encryption import AtRestCipher
 from node.hospital.vault.rows import ERASING, NAMES_KEY, PENDING, RECORD, lookup_tag_range
@@ -104,6 +105,7 @@ class DataKeyStore:
     Attributes:
         store: their store. Use ``store.transaction()`` to make several writes one transaction.
         copies: a row for each record that another holder has sent.
+        patients_with_copies: the patients of those records. Touch one to have their copies checked against consents.
     """
 
     def __init__(
@@ -122,6 +124,7 @@ class DataKeyStore:
         self._public = encryption_key
         self._secrets = encryption_secrets
         self.copies = ErasableRows(store, _COPY)
+        self.patients_with_copies = StoredIdSet(store, "copied")
         self._known_key = b""
         self._pointers = BoundedCache[tuple[bytes, bytes], Location | str](POINTERS_MAX)
         # By the stored bytes, so that a value that was changed or damaged is decrypted again.
@@ -263,7 +266,9 @@ class DataKeyStore:
         Raises:
             VaultFullError: nothing changed.
         """
-        self._write(f"{_LABEL}-{patient.hex()}", key, patient)
+        with self.store.transaction():
+            self._write(f"{_LABEL}-{patient.hex()}", key, patient)
+            self.patients_with_copies.touch(patient)
 
     def destroy_label_key(self, patient: bytes) -> None:
         """Overwrite and remove the label key of a patient."""

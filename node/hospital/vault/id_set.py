@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 
+from node.hospital.vault.change_feed import ChangeFeed
 from node.hospital.vault.errors import RowDamagedError
 from node.hospital.vault.store import CustodyStore, ErasableRows
 
@@ -30,6 +31,15 @@ class StoredIdSet:
             for name in names:
                 if not self._is_intact(name):
                     self._rows.put(name, b"\x01")
+
+    def touch(self, name: bytes) -> None:
+        """Write an id's row again if it has one, so that the change feed reports it."""
+        if name in self:
+            self._rows.put(name, b"\x01")
+
+    def change_feed(self, reader: str) -> ChangeFeed:
+        """Return the feed of added and touched ids."""
+        return ChangeFeed(self._rows, reader)
 
     def discard(self, name: bytes) -> None:
         """Remove an id if it is there."""
