@@ -18,6 +18,7 @@ from node.hospital.member.row_worker import RowFollowingWorker
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock
 from node.hospital.messages.store import MessageStore
+from node.hospital.messages.watermarks import AnnouncementWatermarks
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import PEOPLE, latest_successor_or_self
@@ -26,8 +27,8 @@ from storage.index_store import IndexUnavailableError
 
 log = logging.getLogger("caretrace.custody")
 
-RECENT_S = 7 * 86_400
-"""For so long, an announcement is repeated whenever its receiver connects. The sweep repeats all others."""
+REPEATS_PER_TURN = 500
+"""New announcements are sent between two turns."""
 REPEAT_PAUSE_S = 0.02
 """A member answers 100 requests a second, and consensus needs some of them."""
 
@@ -78,7 +79,11 @@ class AnnouncementWorker(RowFollowingWorker):
         self._messages = store
         self._send_mail = send_mail
         self._changing = trio.Lock()
-        self._announced_at = data_keys.rows("announced")
+        self.watermarks = AnnouncementWatermarks(context, data_keys.store)
+        # The members that have stored an announcement since their watermark was raised.
+        self._told = set[str]()
+        # By member that has lost announcements: the patients that are left to repeat.
+        self._backlogs = dict[str, list[bytes]]()
         self._reconnected = set[str]()
         store.on_change = self.enqueue
 
@@ -90,19 +95,40 @@ class AnnouncementWorker(RowFollowingWorker):
                 yield from filter(None, (getattr(event, name, b"") for name in ("patient", "person", "practitioner")))
 
     def on_connected(self, member: str) -> None:
-        """Tell a member again when it is back: it may have been restored from an older backup."""
+        """Check a member's watermark when it is back: it may have been restored from an older backup."""
         self._reconnected.add(member)
         self.rescan()
 
     @override
     async def pending_jobs(self) -> set[bytes]:
-        """Also repeat the recent announcements to the members that have connected."""
+        """Also repeat all announcements to the members that have lost some."""
         await super().pending_jobs()
-        if self._reconnected:
-            recent = await in_thread(self._list_recent)
-            members, self._reconnected = self._reconnected, set()
-            await self._repeat(recent, members)
+        for member in [*self._reconnected]:
+            if not await self.watermarks.is_complete_at(member):
+                self._backlogs[member] = await self._messages.list_patients()
+            self._reconnected.remove(member)
+        for member in [*self._backlogs]:
+            await self._continue_backlog(member)
+        await self._advance_watermarks()
         return self._stored
+
+    async def _continue_backlog(self, member: str) -> None:
+        patients = self._backlogs[member]
+        await self._repeat(patients[-REPEATS_PER_TURN:], {member})
+        del patients[-REPEATS_PER_TURN:]
+        if patients or member in self._reconnected:
+            self.rescan()
+            return
+        await self._store_jobs(self.pending)  # The failed ones must outlast a kill.
+        await self.watermarks.advance(member, has_repeated_all=True)
+        del self._backlogs[member]
+        self._told.discard(member)
+
+    async def _advance_watermarks(self) -> None:
+        for member in self._told - self._backlogs.keys():
+            if await self.watermarks.advance(member) is False:
+                self.on_connected(member)
+            self._told.remove(member)
 
     @override
     async def index_rows(self, names: Sequence[bytes]) -> Sequence[bytes]:
@@ -115,16 +141,7 @@ class AnnouncementWorker(RowFollowingWorker):
         """Index and announce the next patients' messages again."""
         patients, has_more = await self._messages.sweep(limit)
         await self._repeat(await self.index_rows(patients))
-        if not has_more:
-            await in_thread(self._list_recent)
         return has_more
-
-    def _list_recent(self) -> list[bytes]:
-        """Return the patients with a recent announcement, and remove the rows of all others."""
-        times = {patient: int.from_bytes(row) for patient, row in self._announced_at.items()}
-        if old := {patient for patient, time_s in times.items() if time_s < self._context.now_s() - RECENT_S}:
-            self._announced_at.remove(*old)
-        return [*times.keys() - old]
 
     async def _repeat(self, patients: Iterable[bytes], members: Container[str] | None = None) -> None:
         """Announce again, to all members or to some. A failure becomes a job."""
@@ -139,6 +156,11 @@ class AnnouncementWorker(RowFollowingWorker):
     @override
     async def work_for(self, patients: Sequence[bytes]) -> set[bytes]:
         """Announce the messages of these people. Return those for whom a hospital has not answered."""
+        unfinished = await self._announce_people(patients)
+        await self._advance_watermarks()
+        return unfinished
+
+    async def _announce_people(self, patients: Sequence[bytes]) -> set[bytes]:
         silent = set[str]()
         unfinished = {patient for patient in patients if not await self._announce_news(patient, silent)}
         for place, reader in enumerate(patients):
@@ -161,14 +183,7 @@ class AnnouncementWorker(RowFollowingWorker):
     async def _announce_news(self, patient: bytes, silent: set[str]) -> bool:
         if not await self._messages.of(patient):
             return True
-        readers = [*self._readers_at(patient)]
-        if not await self._announce(patient, readers, silent):
-            return False
-        async with self._changing:
-            # The patient may have been forgotten meanwhile.
-            if any(member != self._context.member for _, member in readers) and await self._messages.of(patient):
-                await in_thread(self._announced_at.put, patient, self._context.now_s().to_bytes(8))
-        return True
+        return await self._announce(patient, [*self._readers_at(patient)], silent)
 
     def _readers_at(self, patient: bytes, members: Container[str] | None = None) -> Iterator[tuple[bytes, str]]:
         """Yield a patient's readers at all members or at some, each with their hospital."""
@@ -198,6 +213,8 @@ class AnnouncementWorker(RowFollowingWorker):
         elif member in silent or not await ANNOUNCEMENT_SERVICE.try_request(context.peers, member, announcement):
             silent.add(member)
             return False
+        else:
+            self._told.add(member)
         return True
 
     # --- At the reader's hospital -------------------------------------------------------------------------------------
@@ -240,4 +257,3 @@ class AnnouncementWorker(RowFollowingWorker):
         """Destroy a reader's announcements."""
         async with self._changing:
             await in_thread(self._rows.erase, reader)
-            await in_thread(self._announced_at.erase, reader)

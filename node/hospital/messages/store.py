@@ -134,6 +134,10 @@ class MessageStore:
         async with self._changing:
             await in_thread(index)
 
+    async def list_patients(self) -> list[bytes]:
+        """Return all patients who have messages. This reads all rows."""
+        return await in_thread(lambda: [patient for patient, _ in self._rows.items()], reads_only=True)
+
     async def sweep(self, limit: int) -> tuple[list[bytes], bool]:
         """Return the next patients of a pass over all who have messages, and whether it has more."""
         return await in_thread(self._rows.sweep_names, limit)

@@ -42,7 +42,13 @@ class MessagingComponents:
         self.verdict_notices = UnjustifiedAccessNoticeWorker(context, self.store)
         self.recall_lookup = PatientRecallNoticeLookup(context, self.store, records)
         self.withdrawn_corrections = WithdrawnCorrectionLookup(context, self.store)
-        self.answering = (self.exchange, self.announcements, self.recall_lookup, self.withdrawn_corrections)
+        self.answering = (
+            self.exchange,
+            self.announcements,
+            self.announcements.watermarks,
+            self.recall_lookup,
+            self.withdrawn_corrections,
+        )
 
     async def notify_of_possible_match(self, patient: bytes, member: str) -> None:
         """Tell a patient that a member has an unclaimed chart that may be theirs."""

@@ -1,19 +1,22 @@
 """Copies and messages are found by blocks, rows and due times. Neither a start nor a day reads all of them."""
 
+import shutil
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
 import node.hospital.records.copies
 from caretrace.protocol.consent import Exclude, Period, Revoke
 from caretrace.protocol.people import ChooseMember, Delegate
-from caretrace.protocol.record import HoldRecord
+from caretrace.protocol.record import HoldRecord, RequestErasure, TakeBackCopy
 from node.hospital.member import row_worker
-from node.hospital.messages.announcements import RECENT_S
+from node.hospital.member.custodian import PeerUnreachableError
+from node.hospital.messages import announcements
 from node.hospital.messages.store import PrivateMessageDetails, StoredMessage
+from node.hospital.records import erasure
 from node.hospital.records.uploads import RecordMetadata
 from node.hospital.vault import store
 from tests.node.hospital.records.test_registrations import first_block_after
@@ -89,7 +92,7 @@ async def test_a_start_and_the_officers_inbox_read_no_more_rows_with_ten_times_t
             network.chain.register(patient := Actor(f"patient {number}"))
             await add(network, patient)
         await network.start()
-        first_block_after(network.chain, RECENT_S + DAY_S)
+        first_block_after(network.chain, DAY_S)
         await network.start()
         with patch.object(store, "decrypt_row", wraps=store.decrypt_row) as decrypt:
             await network.start()
@@ -149,7 +152,7 @@ async def test_the_sweep_finds_what_the_indexes_have_lost(network: Network, monk
     record = await network.copy()
     await network.write(author=PIA.key)
     await network.start()
-    network.east.store.erase(*network.rows("copied", "requesting", "announced"))
+    network.east.store.erase(*network.rows("copied", "requesting"))
     await network.north.messages.announcements.forget(PIA.key)
     network.exclude_east()
 
@@ -161,14 +164,97 @@ async def test_the_sweep_finds_what_the_indexes_have_lost(network: Network, monk
     assert await is_announced(network.north)
 
 
-async def test_a_hospital_that_has_lost_a_recent_announcement_gets_it_when_it_connects(network: Network) -> None:
+async def test_a_link_that_arrives_after_an_exclusion_destroys_the_copy_of_the_part(network: Network) -> None:
+    whole, part = await network.copy(), await network.copy()
+    network.exclude_east(records=(whole,))
+    for _ in range(2):
+        await network.start()
+    assert network.east.data_keys.has(part)
+
+    await network.east.wholes.link(PIA.key, {whole: [part]})
+    await network.start()
+
+    assert not network.east.data_keys.has(part)
+
+
+async def test_a_label_key_that_arrives_later_has_its_patients_copies_checked(network: Network) -> None:
+    network.chain.register(dora := Actor("dora"))
+    record, _ = await network.copy(), await network.copy(dora)
+    for _ in range(2):
+        await network.start()
+
+    await network.east.label_keys.keep(PIA.key, b"k" * 32)
+    with patch.object(erasure, "must_destroy_copy", wraps=erasure.must_destroy_copy) as decide:
+        await network.start()
+
+    assert [call.args[2] for call in decide.call_args_list] == [record]
+
+
+async def test_retained_records_are_read_again_only_when_their_time_ends(network: Network) -> None:
+    worker = erasures_of(network.chain, network.east, retain_years=1)
+    records, reads = [await network.copy() for _ in range(5)], []
+    for record in records:
+        network.chain.do("record.request_erasure", RequestErasure(record), [PIA])
+        with patch.object(erasure, "load_pending_erasure_at", wraps=erasure.load_pending_erasure_at) as load:
+            for _ in range(3):
+                await worker.do()
+        reads.append(load.call_count)
+    assert all(map(network.east.data_keys.has, records))
+
+    first_block_after(network.chain, 3 * 366 * DAY_S)
+    await worker.do()
+
+    assert reads == [2] * 5
+    assert not any(map(network.east.data_keys.has, records))
+
+
+@pytest.mark.parametrize("is_block_skipped", [False, True])
+async def test_a_request_that_takes_the_place_of_a_retained_one_is_answered(
+    network: Network, is_block_skipped: bool
+) -> None:
+    chain, first, second = network.chain, await network.copy(), await network.copy()
+    worker = erasures_of(chain, network.east, retain_years=1)
+    chain.do("record.take_back", TakeBackCopy(first, "east"), [PIA])
+    assert [await worker.do(), await worker.do()] == [False, True]
+
+    with patch.object(chain, "followers", [] if is_block_skipped else chain.followers):
+        assert chain.do("record.hold", HoldRecord(first), [service("east")], "east").code == "ok"
+    chain.do("record.take_back", TakeBackCopy(second, "east"), [PIA])
+
+    assert [await worker.do(), await worker.do()] == [False, True]
+
+
+@pytest.mark.parametrize("how", ["at once", "after a kill midway", "with an older release"])
+async def test_a_hospital_that_goes_back_a_month_gets_all_announcements_when_it_connects(
+    network: Network, how: str, tmp_path: Path
+) -> None:
+    def restart_north(source: Path, target: Path) -> None:
+        network.north.store.close()
+        shutil.rmtree(target, ignore_errors=True)
+        shutil.copytree(source, target)
+        network.north = network.east.peers.nodes["north"] = MemberNode("north", network.north.folder, network.chain)
+
     await network.write()
     await network.start()
-    await network.north.messages.announcements.forget(PIA.key)
+    restart_north(network.north.folder, tmp_path / "snapshot")
+    patients = [Actor(f"patient {number}") for number in range(3)]
+    for patient in patients:
+        network.chain.register(patient)
+        await network.write(patient)
+    await network.start()
+    first_block_after(network.chain, 30 * DAY_S)
+    restart_north(tmp_path / "snapshot", network.north.folder)
+    assert not await is_announced(network.north, patients[0])
 
+    if how == "after a kill midway":
+        with patch.object(announcements, "REPEATS_PER_TURN", 1):
+            await network.start()
+    elif how == "with an older release":
+        network.north.messages.announcements.watermarks.on_update = AsyncMock(side_effect=PeerUnreachableError(""))
     await network.start()
 
-    assert await is_announced(network.north)
+    assert all([await is_announced(network.north, patient) for patient in patients])
+    assert await network.east.messages.announcements.watermarks.is_complete_at("north") == ("older" not in how)
 
 
 @pytest.mark.parametrize("how", ["move", "merger"])
@@ -190,8 +276,8 @@ async def test_a_delegates_new_hospital_learns_of_earlier_messages(network: Netw
 async def test_no_index_of_messages_names_a_forgotten_patient(network: Network) -> None:
     await network.write(author=PIA.key)
     await network.start()
-    assert len(network.rows("requesting", "announced")) == 2
+    assert len(network.rows("requesting")) == 1
 
     await network.east.messages.forget(PIA.key)
 
-    assert network.rows("messages", "requesting", "announced") == []
+    assert network.rows("messages", "requesting") == []
