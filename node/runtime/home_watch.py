@@ -98,6 +98,8 @@ class HomeIntegrityWatch:
             losses = await in_thread(self._find_losses, reads_only=True)
         for loss in (each for each in losses if each not in self.losses):
             log.error("%s; %s", loss.what, loss.do)
+            if loss.line.startswith("row "):
+                self._parts.chart_holds.on_store_damage()
         self.losses = losses
 
     async def verify_due_files(self) -> None:

@@ -63,12 +63,13 @@ class ChartHoldStore:
     """One row for each subject, with the newest hold of each member.
 
     Attributes:
-        damaged: the subjects whose rows could not be read in this run.
+        damage_count: how often this run has learned of damage.
     """
 
     def __init__(self, data_keys: DataKeyStore, is_chart: Callable[[bytes], bool]) -> None:
         """``is_chart`` tells whether a subject may be a chart."""
-        self.damaged: set[bytes] = set()
+        self.damage_count = 0
+        self._damaged: set[bytes] = set()
         self._data_keys, self._rows, self._is_chart = data_keys, data_keys.rows(_KIND), is_chart
         self._lock = RLock()
         self._summary: _HoldSummary | None = None
@@ -83,11 +84,16 @@ class ChartHoldStore:
         try:
             row = self._rows.get(subject)
         except (RowDamagedError, DataKeyDamagedError):
-            if subject not in self.damaged:
-                self.damaged.add(subject)
-                self._summary = None
+            if subject not in self._damaged:
+                self._damaged.add(subject)
+                self.note_damage()
             raise
         return _decode(row) if row else []
+
+    def note_damage(self) -> None:
+        """Have the summary computed again from the intact rows. This does not block."""
+        self.damage_count += 1
+        self._summary = None
 
     def put(self, subject: bytes, holds: list[StoredHold]) -> None:
         """Replace the holds on a subject."""
@@ -95,6 +101,7 @@ class ChartHoldStore:
             before, summary = self._load_intact([subject]), self._summarise()
             self._rows.put(subject, msgspec.msgpack.encode(holds))
             self._update(summary, subject, before, holds)
+            self._damaged.discard(subject)
 
     def list_frozen(self) -> list[StoredHold]:
         """Return all holds on charts that some member has frozen."""
@@ -134,7 +141,7 @@ class ChartHoldStore:
     def _load_summary(self) -> _HoldSummary | None:
         """Return the stored summary if no row was written, lost or found damaged since."""
         store = self._rows.store
-        if self.damaged or not (slot := store.get_metadata(_SUMMARY)) or any(self._rows.names_written_after(slot)):
+        if self.damage_count or not (slot := store.get_metadata(_SUMMARY)) or any(self._rows.names_written_after(slot)):
             return None
         try:
             content = self._data_keys.get_value(_SUMMARY.encode())

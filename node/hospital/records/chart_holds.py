@@ -177,11 +177,16 @@ class ChartHolds(Worker[str]):
         with trio.move_on_after(START_WAIT_S):
             await self._has_asked.wait()
 
+    def on_store_damage(self) -> None:
+        """Compare the intact holds with each member's, because a damaged row of the store may have held some."""
+        self._holds.note_damage()
+        self.rescan()
+
     @override
     async def pending_jobs(self) -> set[str]:
         """Return the members with which no exchange has ended since the start, the newest hold or new damage."""
-        if self._damaged_count != len(self._holds.damaged):
-            self._damaged_count = len(self._holds.damaged)
+        if self._damaged_count != self._holds.damage_count:
+            self._damaged_count = self._holds.damage_count
             self._fetched.clear()
             self._informed.clear()
         await in_thread(self._holds.save_summary)

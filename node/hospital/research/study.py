@@ -9,6 +9,7 @@ restore.
 import dataclasses
 import logging
 from collections.abc import Callable, Iterator
+from functools import cache
 from itertools import chain, islice
 from typing import Annotated, Any, NamedTuple, TypeVar
 
@@ -76,6 +77,7 @@ from node.ledger.contracts.study import (
     is_study_open,
     withdrawn_ms,
 )
+from node.ledger.views.index import LedgerIndex
 
 A = TypeVar("A")
 log = logging.getLogger("caretrace.custody")
@@ -367,8 +369,18 @@ def _sealing_key(state: StateReader, did: bytes) -> bytes:
 COUNT_EVERY_S = 5.0
 
 
+class _Participants(NamedTuple):
+    """This member's patients who take part in a study by encrypted rules, as of a block."""
+
+    height: int
+    patients: set[bytes]
+
+
 class ParticipantCountWorker(SingleJobWorker):
-    """Tells the ledger how many patients have joined each study. It keeps nothing, so it continues after a restart."""
+    """Tells the ledger how many patients have joined each study.
+
+    Participants stay only in memory. So a study's first count in a run reads all rules, and later ones the changes.
+    """
 
     name = "study_counts"
     needs_current_ledger = True  # Counts of old states would tell too much.
@@ -380,6 +392,8 @@ class ParticipantCountWorker(SingleJobWorker):
         self._matching = matching
         self._least = participants_min
         self._counted: object = None
+        self._participants: dict[tuple[bytes, int], _Participants] = {}
+        self._members: set[str] = set()
 
     @override
     async def do(self) -> bool:
@@ -410,9 +424,8 @@ class ParticipantCountWorker(SingleJobWorker):
 
     def _due(self) -> list[CountParticipants]:
         state, head, member = self._context.state, self._context.ledger.head.header, self._context.member
-        rules = {patient: SEALED_RULES.get(state, patient) for patient in self._matching.candidates(state)}
-        heights = {patient: rule.height for patient, rule in rules.items() if rule and rule.ended_ms is None}
-        due = []
+        count_new_rules, studies, limits = cache(self._count_rules_after), {}, {}
+        self._drop_outdated()
         for line in OPEN_STUDIES.get(state):
             study = STUDIES.get(state, line.study)
             if study is None or not is_study_open(study, head.time_ms // 1000):
@@ -423,9 +436,59 @@ class ParticipantCountWorker(SingleJobWorker):
             )
             counts = COUNTS.get(state, line.study)
             last = next((each for each in counts if (each.member, each.version) == (member, study.version)), first)
-            new = sum(height > last.height for height in heights.values())
-            if new >= self._least:
-                count = sum(self._matching.takes_part(state, line.study, study, patient) for patient in heights)
-                most = last.count + (new - 1 if self._least > 1 else new)
-                due.append(CountParticipants(line.study, study.version, head.height, max(last.count, min(count, most))))
-        return due
+            if (new := count_new_rules(last.height)) >= self._least:
+                studies[line.study] = study
+                limits[line.study] = last.count, last.count + (new - 1 if self._least > 1 else new)
+        counted = self._count_participants(studies, head.height)
+        return [
+            CountParticipants(
+                study_id, studies[study_id].version, head.height, max(least, min(counted[study_id], most))
+            )
+            for study_id, (least, most) in limits.items()
+        ]
+
+    def _drop_outdated(self) -> None:
+        """Drop the participants of closed studies. A merger may change those of any study."""
+        state = self._context.state
+        members = {*member_and_predecessors(self._context.member, state)}
+        kept = {line.study for line in OPEN_STUDIES.get(state)} if members == self._members else set()
+        self._participants = {key: each for key, each in self._participants.items() if key[0] in kept}
+        self._members = members
+
+    def _changed_after(self, height: int) -> set[bytes]:
+        """Return at least those of this member's present and former patients whose choices a later block changed."""
+        changed = LedgerIndex(self._context.ledger).find_research_changes(height + 1) if height else None
+        return {*self._matching.candidates(self._context.state)} if changed is None else changed
+
+    def _count_rules_after(self, height: int) -> int:
+        """Count the rules in force that were set after a block. A patient who has moved away hides nobody here."""
+        state = self._context.state
+        return sum(
+            rule.height > height and rule.ended_ms is None and hospital_of(state, patient) == self._context.member
+            for patient in self._changed_after(height)
+            if (rule := SEALED_RULES.get(state, patient))
+        )
+
+    def _count_participants(self, studies: dict[bytes, StudyEntry], height: int) -> dict[bytes, int]:
+        """Bring the participants of some studies up to a block, and count them. Each rule is decrypted once."""
+        state = self._context.state
+        known = {
+            study_id: self._participants.get((study_id, study.version), _Participants(0, set()))
+            for study_id, study in studies.items()
+        }
+        changed = {after: self._changed_after(after) for after in {each.height for each in known.values()}}
+        for patient in set[bytes]().union(*changed.values()):
+            choices = self._matching.choices(state, patient)
+            for study_id, (after, patients) in known.items():
+                if patient in changed[after]:
+                    patients.discard(patient)
+                    study = studies[study_id]
+                    if (
+                        choices
+                        and choices.permit(study_id, study)
+                        and applicable_encrypted_research_rule(state, study_id, study, patient)
+                    ):
+                        patients.add(patient)
+        for study_id, (_, patients) in known.items():
+            self._participants[study_id, studies[study_id].version] = _Participants(height, patients)
+        return {study_id: len(each.patients) for study_id, each in known.items()}

@@ -62,5 +62,7 @@ class LostStockRecovery:
         height = ledger.head.height
         if (new := LedgerIndex(ledger).find_commissions(self._member, self._listed_height + 1)) is None:
             return sorted({*self._serials.series()} - self._settled)
-        self._unchecked, self._listed_height = {*self._unchecked, *new} - self._settled, height
+        known = self._stock_store.known_holdings([*new.values()])
+        lacking = {series for series, holding in new.items() if holding not in known}
+        self._unchecked, self._listed_height = (self._unchecked | lacking) - self._settled, height
         return sorted(filter(self._serials.has, self._unchecked))

@@ -146,8 +146,17 @@ class RecallReportWorker(Worker[bytes | Event]):
         if is_own:
             lots = {entry.lot for each in series if (entry := SERIES.get(state, each)) is not None}
             # Packs that left may have moved on already, so that their shipment does not show them any more.
-            for lot in lots.union(self._stock_store.reported_lots()):
+            for lot in lots.union(filter(self._has_stock_changed, self._stock_store.reported_lots())):
                 yield from self._report(lot, series)
+
+    def _has_stock_changed(self, lot: bytes) -> bool:
+        """Compare the held packs with the last report. Dispensed packs change only by events that name their series."""
+        last = self._stock_store.own_report(lot)
+        return last is not None and any(
+            share.held
+            != (unit_count(self._stock.recalled(share.series, runs)) if (runs := self.held(share.series)) else 0)
+            for share in REPORT.decode(last).shares
+        )
 
     def _report(self, lot: bytes, series: Iterable[bytes], *, again: bool = False) -> Iterator[bytes]:
         """Report how many recalled packs of a lot this member has, if that has changed.

@@ -182,17 +182,17 @@ _DISTINCT_SERIES = """WITH RECURSIVE found (id) AS (
     WHERE id NOT NULL
 ) SELECT id FROM found WHERE id NOT NULL"""
 # This is no migration, so older releases still open the file. The trigger also notes the holdings that they record.
+# Their adoption fails on a table that they lack, so the current holdings are stored as the lineage of the empty id.
 _INDEXES = """BEGIN IMMEDIATE;
 CREATE INDEX IF NOT EXISTS implants_by_patient ON implants (patient, series);
 CREATE INDEX IF NOT EXISTS lot_implants_by_lot ON lot_implants (gtin || lot);
-CREATE TABLE IF NOT EXISTS current_holdings (holding BLOB PRIMARY KEY) WITHOUT ROWID;
-INSERT OR IGNORE INTO current_holdings SELECT holding FROM holdings;
-CREATE TRIGGER IF NOT EXISTS holding_recorded BEFORE INSERT ON holdings BEGIN
-    INSERT INTO current_holdings VALUES (new.holding) ON CONFLICT DO NOTHING;
+INSERT OR IGNORE INTO lineage SELECT x'', holding FROM holdings;
+CREATE TRIGGER IF NOT EXISTS holding_is_current BEFORE INSERT ON holdings BEGIN
+    INSERT INTO lineage VALUES (x'', new.holding) ON CONFLICT DO NOTHING;
 END;
 COMMIT;
 """
-_NOT_ADOPTED = ("own_reports", "outbox", "answered", "current_holdings")
+_NOT_ADOPTED = ("own_reports", "outbox", "answered")
 _KEYS_PER_QUERY = 500
 
 
@@ -267,7 +267,7 @@ class StockStore:
         self._lock = Lock()
         self._adopting = Lock()
         self._custodian = custodian
-        if not self._rows("SELECT 1 FROM sqlite_master WHERE name = 'holding_recorded'"):
+        if not self._rows("SELECT 1 FROM sqlite_master WHERE name = 'holding_is_current'"):
             self._file.executescript(_INDEXES)
 
     def close(self) -> None:
@@ -346,10 +346,10 @@ class StockStore:
     def current_holdings(self, is_gone: Callable[[bytes], bool]) -> list[bytes]:
         """Return the holdings that are not gone. One that is gone is not checked again until it is recorded again."""
         with self._adopting:  # A predecessor's keys bring goods back.
-            listed = [row[0] for row in self._rows("SELECT holding FROM current_holdings")]
+            listed = self.lineage_of(b"")
             gone = {*filter(is_gone, listed)}
             try:
-                self._write("DELETE FROM current_holdings WHERE holding = ?", [(each,) for each in gone])
+                self._write("DELETE FROM lineage WHERE holding = x'' AND shipment = ?", [(each,) for each in gone])
             except sqlite3.OperationalError as error:
                 log.warning("book.db takes no writes, so lists of goods stay slow: %s", error)
         return [each for each in listed if each not in gone]
@@ -357,6 +357,10 @@ class StockStore:
     def knows(self, holding: bytes) -> bool:
         """Return whether a holding was ever recorded."""
         return bool(self._rows("SELECT 1 FROM holdings WHERE holding = ?", holding))
+
+    def known_holdings(self, among: Sequence[bytes]) -> set[bytes]:
+        """Return those of some holdings that were ever recorded."""
+        return {row[0] for row in self._rows_among("SELECT holding FROM holdings WHERE holding", among)}
 
     def holdings_with(self, series: bytes) -> list[bytes]:
         """Return the holdings that had units of a series directly in them when they were recorded."""
@@ -409,6 +413,13 @@ class StockStore:
     def shipments(self) -> list[bytes]:
         """Return all shipments that were recorded."""
         return [row[0] for row in self._rows("SELECT shipment FROM shipments")]
+
+    def shipments_mentioning(self, texts: Iterable[str]) -> Iterator[bytes]:
+        """Yield the shipments whose terms contain one of these strings in any field, without decoding the others."""
+        for text in texts:
+            yield from (
+                row[0] for row in self._rows("SELECT shipment FROM shipments WHERE instr(terms, ?)", encode(text))
+            )
 
     def record_recipient(self, commitment: bytes, given: PackRecipient) -> None:
         """Record who gets a unit. This opens the commitment on the ledger."""

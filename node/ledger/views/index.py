@@ -6,6 +6,7 @@
 | ``g`` | a person, and a patient who has named them: in a consent, in a care team, or as a delegate |
 | ``r`` | a member, and a record that it has held |
 | ``b`` | a member, and the height of a block that may concern it |
+| ``e`` | the height of a block, and a patient whose research choices or hospital it has changed |
 
 ``product_index`` has the keys about products.
 Keys are only added. So the index says where to look, and the state decides what is still valid.
@@ -31,6 +32,13 @@ from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.people import DelegationMade, GuardianAppointed, PatientMoved, PatientRegistered
 from caretrace.protocol.product import LotCorrected, UnitsCommissioned, lot_id
 from caretrace.protocol.record import RecordAddedAgain, RecordAmended, RecordHeld, RecordRegistered
+from caretrace.protocol.study import (
+    ResearchRuleEnded,
+    ResearchRuleSealed,
+    ResearchRuleSet,
+    StudyWithdrawn,
+    WithdrawalSealed,
+)
 from caretrace.protocol.transaction import Body, Envelope
 from node.ledger.contracts.consent import CARE_TEAM_LISTS, CARE_TEAMS
 from node.ledger.contracts.entries import (
@@ -58,7 +66,10 @@ CATCH_UP_S = 2.0
 LOCK_WAIT_S = 0.02
 THREAD_WAIT_S = 0.5
 CATCH_UP_TURNS = 12
-_PATIENTS, _GRANTEES, _RECORDS, _BLOCKS = b"p", b"g", b"r", b"b"
+_PATIENTS, _GRANTEES, _RECORDS, _BLOCKS, _RESEARCH = b"p", b"g", b"r", b"b", b"e"
+_ResearchChange = (
+    ResearchRuleSet | ResearchRuleSealed | ResearchRuleEnded | StudyWithdrawn | WithdrawalSealed | PatientMoved
+)
 
 T = TypeVar("T")
 
@@ -189,11 +200,15 @@ class LedgerIndex:
         """Return the series that have had packs in quarantine."""
         return self._find_keys(product_index.QUARANTINED_SERIES)
 
-    def find_commissions(self, maker: str, from_height: int) -> list[bytes] | None:
-        """Return the series that a member has commissioned from a block on."""
-        start = height_key(from_height)
-        keys = self._find_keys(product_index.maker_prefix(maker), start)
-        return None if keys is None else [key[len(start) :] for key in keys]
+    def find_commissions(self, maker: str, from_height: int) -> dict[bytes, bytes] | None:
+        """Return the series that a member has commissioned from a block on, each with its first holding."""
+        keys = self._find_keys(product_index.maker_prefix(maker), height_key(from_height))
+        return None if keys is None else {key[-64:-32]: key[-32:] for key in keys}
+
+    def find_research_changes(self, from_height: int) -> set[bytes] | None:
+        """Return the patients whose research choices or hospital have changed from a block on."""
+        keys = self._find_keys(_RESEARCH, height_key(from_height), needs_blocks_from=from_height)
+        return None if keys is None else {key[-32:] for key in keys}
 
     def find_series_of_lot(self, gtin: str, lot: str) -> list[bytes] | None:
         """Return the series that have belonged to a lot, in order. It indexes no block, so the loop may call it."""
@@ -240,12 +255,14 @@ class LedgerIndex:
         is_pruned = known.height < ledger.history_from
         return known if is_pruned or ledger.header(known.height).digest() == known.digest else None
 
-    def _find_keys(self, prefix: bytes, start: bytes = b"") -> list[bytes] | None:
+    def _find_keys(
+        self, prefix: bytes, start: bytes = b"", *, needs_blocks_from: int = sys.maxsize
+    ) -> list[bytes] | None:
         height = self._ledger.head.height
 
         def find() -> list[bytes] | None:
             for _ in range(CATCH_UP_TURNS):
-                if (position := self._load_position()).bucket is not None:
+                if (position := self._load_position()).bucket is not None or position.first > needs_blocks_from:
                     break
                 if position.last >= height:
                     return self._store.read_keys(prefix, start, sys.maxsize)
@@ -332,6 +349,8 @@ class LedgerIndex:
             for outcome, envelope in zip(block.outcomes, block.envelopes, strict=True):
                 for event in _decode_outcome(outcome).events:
                     keys.update(_keys_of_event(ledger, event))
+                    if isinstance(event, _ResearchChange):
+                        keys.add(_RESEARCH + height_key(height) + event.patient)
                     _add_parties(ledger.state, event, members, people)
                 members.add(_decode_body(_decode_envelope(envelope).body).payer)
             members.update(person.member for did in people if (person := PEOPLE.get(ledger.state, did)))

@@ -5,7 +5,7 @@
 | ``s`` | a lot, and a series that has belonged to it |
 | ``l`` | a lot that was recalled, whole or in part |
 | ``c`` | a series of such a lot |
-| ``m`` | a maker, the height of a commission, and its series |
+| ``m`` | a maker, the height of a commission, its series, and its holding |
 | ``q`` | a series that has had packs in quarantine |
 """
 
@@ -20,6 +20,7 @@ from caretrace.protocol.block import Event
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.product import LotCorrected, LotRecalled, UnitsCommissioned, UnitsQuarantined, series_id
 from caretrace.protocol.product_state import LOTS, SERIES, SeriesEntry
+from caretrace.protocol.transaction import derived_id
 from storage.blocks import height_key
 from storage.index_store import IndexStore
 
@@ -75,7 +76,7 @@ def _keys_of_series(state: StateReader, entry: SeriesEntry) -> Iterator[bytes]:
     if lot := LOTS.get(state, entry.lot):  # If it has just been removed, a later block moves or removes the series.
         name, series = lot_name(lot.gtin, lot.lot), series_id(lot.gtin, entry.root)
         yield LOT_SERIES + name + series
-        yield maker_prefix(lot.member) + height_key(entry.height) + series
+        yield maker_prefix(lot.member) + height_key(entry.height) + series + derived_id(entry.transaction)
         if entry.recalled:
             yield RECALLED_LOTS + name
         if entry.quarantined:

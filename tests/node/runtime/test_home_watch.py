@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
+from threading import get_ident
 from types import SimpleNamespace
 from unittest.mock import patch
 from warnings import catch_warnings
@@ -341,3 +342,27 @@ async def test_a_full_disk_is_a_duty(home: Path, monkeypatch: pytest.MonkeyPatch
         await status.alert_monitor.home_watch.quick_check()
 
         assert [(each.kind, "is full" in each.what) for each in status.alerts()] == [("files_damaged", True)]
+
+
+async def test_a_damaged_chart_hold_is_fetched_again_before_anybody_reads_that_chart(home: Path) -> None:
+    with parts_of(home) as parts:
+        await parts.chart_holds.mark_misfiled([bytes(32)], 1, None)
+        await parts.chart_holds.pending_jobs()
+        peers_digest = await parts.chart_holds._digest("east")
+    damage_row(parts.store.place, f"closure-{bytes(32).hex()}")
+
+    async with watched(home) as (parts, _):
+        assert await parts.chart_holds._digest("east") != peers_digest
+
+
+async def test_ending_enrolments_are_counted_outside_the_thread_of_consensus(home: Path) -> None:
+    with parts_of(home) as parts, patch("node.runtime.status.count_expiring_enrolments", lambda *_: get_ident()):
+        status = NodeStatusReporter(parts, Home(home))
+        with trio.fail_after(PATIENCE_S):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(status.watch_enrolments)
+                while not status.enrolments_ending():  # noqa: ASYNC110
+                    await trio.sleep(0.01)
+                nursery.cancel_scope.cancel()
+
+        assert status.enrolments_ending() != get_ident()

@@ -200,7 +200,7 @@ class QuantityEventExecutor:
 
         in_transit = dict(self._supply_chain.arrivals.shipments_in_transit(leaving=not is_arriving))
         is_named = bool(documents and in_transit) and (
-            any(map(is_cited, in_transit)) or any(map(is_cited, stock_store.shipments()))
+            any(map(is_cited, in_transit)) or any(map(is_cited, stock_store.shipments_mentioning(documents)))
         )
         shares, missing = dict[bytes, PackCounts](), counts.copy()
         for shipment, entry in in_transit.items():

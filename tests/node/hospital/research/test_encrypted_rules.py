@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -19,8 +20,10 @@ from caretrace.protocol.study import (
     RequestWithTicket,
     ResearchRule,
     SealedChoice,
+    SetResearchRule,
     SetSealedRule,
     Ticket,
+    WithdrawFromStudy,
     WithdrawSealed,
     permits,
     ticket_preimage,
@@ -44,11 +47,13 @@ from node.hospital.services import CommitNotifier
 from node.ledger.contracts.entries import MEMBERS
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.study import COUNTS, SEALED_RULES
+from node.ledger.views.index import LedgerIndex
 from node.ledger.views.rendering import format_time_ms
 from tests.support.governance_ledger import vote_out
 from tests.support.live_node import sealing_secret
 from tests.support.research_ledger import ASTHMA, DIABETES, DS, GRU, Cohorts, rule
 from tests.support.small_ledger import Actor, of_member, service
+from tests.support.state_reads import state_reads
 
 ON_DIABETES = {"permission": DS, "diseases": (DIABETES,)}
 
@@ -317,6 +322,50 @@ async def test_a_count_never_shows_that_one_patient_has_joined_or_left(world: Se
     assert await world.counted(study) == [4]
     for call in (CountParticipants(study, 1, 1, 4), CountParticipants(study, 1, world.ledger.ledger.head.height, 7)):
         assert world.do("study.count", call, [service("north")]).code == "study.count_impossible"
+
+
+async def test_a_start_and_a_further_count_read_no_more_with_ten_times_the_rules(world: Sealing) -> None:
+    study, people, north = world.approved(), iter(world.patients(38)), world.hospitals["north"]
+    running = ParticipantCountWorker(north._context, north, 3)
+
+    async def count_reads(worker: ParticipantCountWorker, new_rules: int) -> int:
+        for _ in range(new_rules):
+            world.seal(rule(), next(people))
+        list(LedgerIndex(world.ledger.ledger).update())
+        with state_reads(world.ledger.ledger) as keys:
+            worker._due()
+        assert await worker.count()
+        return len(keys)
+
+    reads = []
+    for history in (3, 27):
+        await count_reads(running, history)
+        started = ParticipantCountWorker(north._context, north, 3)
+        reads.append((await count_reads(started, 1), await count_reads(running, 3)))
+
+    assert reads[0] == reads[1]
+    assert await world.counted(study) == [34]
+
+
+@pytest.mark.parametrize("has_blocks", [True, False])
+async def test_a_running_count_drops_each_patient_who_has_left(world: Sealing, *, has_blocks: bool) -> None:
+    study, people, north = world.approved(), world.patients(14), world.hospitals["north"]
+    worker, ledger = ParticipantCountWorker(north._context, north, 3), world.ledger.ledger
+    for patient in people[:6]:
+        world.seal(rule(), patient)
+    assert await worker.count()
+
+    world.seal(study, people[0])
+    world.seal(rule(**ON_DIABETES), people[1])
+    world.do("study.withdraw", WithdrawFromStudy(study), [people[2]])
+    world.do("consent.set_research_rule", SetResearchRule(None), [people[3]])
+    world.do("consent.set_research_rule", SetResearchRule(rule()), [people[4]])
+    world.do("identity.choose_member", ChooseMember(None), [people[5], service("south")], "south")
+    for patient in people[6:]:
+        world.seal(rule(), patient)
+    with patch.object(ledger, "history_from", 1 if has_blocks else ledger.head.height + 1):
+        list(LedgerIndex(ledger).update())
+        assert [each.count for each in worker._due()] == [8]
 
 
 def test_sealed_withdrawals_need_a_sealed_rule_and_are_limited(world: Sealing) -> None:

@@ -145,7 +145,7 @@ def test_a_stock_store_of_an_older_release_lists_the_same_goods(traders: Traders
     shown = show_lists(traders)
     traders.leave("south")
     with closing(sqlite3.connect(traders.folder / "south/trade/book.db")) as file:
-        file.executescript("DROP TRIGGER holding_recorded; DROP TABLE current_holdings")
+        file.executescript("DROP TRIGGER holding_is_current; DELETE FROM lineage WHERE holding = x''")
 
     traders.come_back("south")
 
@@ -167,3 +167,27 @@ def test_a_container_that_was_gone_is_in_stock_when_it_comes_back(traders: Trade
         north.stock_store.current_holdings(lambda each: each == box)  # As with a ledger that is behind.
 
     assert [each.sscc for each in north.inventory.held().containers] == [SSCC]
+
+
+def test_a_makers_start_looks_up_no_commission_that_its_stock_store_has(traders: Traders) -> None:
+    north, ledger = traders.houses["north"], traders.chain.kept
+    list(LedgerIndex(ledger).update())
+
+    with state_reads(ledger) as keys:
+        losses = LostStockRecovery("north", north.stock_store, north.serials).recover(ledger)
+
+    assert (losses, keys) == ([], [])
+
+
+def test_a_delivery_does_not_count_the_patients_of_earlier_recalls_again(traders: Traders) -> None:
+    south = traders.houses["south"]
+    traders.run(lambda: traders.commission(["6"], "NEW"))
+    traders.run(lambda: traders.deliver("north", "south", packs(["6"]), []))
+    (arrival,) = traders.chain.kept.outcome(traders.chain.kept.head.height, 0).events
+    assert south.stock_store.knows(arrival.holding)
+    assert lot_id(GTIN, LOT) in south.stock_store.reported_lots()
+
+    with patch.object(south.reports, "patients", wraps=south.reports.patients) as patients:
+        trio.run(south.reports.work, [arrival])
+
+    patients.assert_not_called()
