@@ -7,14 +7,12 @@ import trio
 from msgspec.structs import replace
 from typing_extensions import override
 
-from caretrace.keys.encryption import BlobError, SealError
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import REGISTERED_MAX, AmendRecord, AmendRecordOfKinds, DestroyedRecord, RequestErasure
 from caretrace.protocol.transaction import calls_of, registered_records
 from node.formats.analysis.identity_keys import RESULTS
 from node.formats.conversion.facts import ConversionGap
 from node.formats.conversion.originals import WRAPPING_CATEGORIES
-from node.formats.fhir.elements import FhirError
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.patient_worker import PersistentPatientWorker
@@ -22,10 +20,12 @@ from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
 from node.hospital.records.chart_view import IngestRecordLookup
 from node.hospital.records.conversion_planner import (
+    UNREADABLE,
     ConversionCache,
     ConversionPlan,
     ConversionPlanner,
     read_row_unless_damaged,
+    without_added_elements,
 )
 from node.hospital.records.derivation_table import ConversionRoleFlags, DerivationTable, SourceConversionState
 from node.hospital.records.erasure import destroy_record, has_member_confirmed_destruction
@@ -42,16 +42,13 @@ from node.hospital.records.ingest_request import IngestComponents
 from node.hospital.records.labels import InvalidLabelError, LabelKeyUnavailableError
 from node.hospital.records.search_index import erase_search_index
 from node.hospital.records.uploads import RecordMetadata, UploadedRecord, UploadError
-from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError
 from node.hospital.vault.vault import Vault
 from node.ledger.contracts.entries import RECORDS, is_member_or_successor
 from node.ledger.contracts.record_state import load_versions
 
 log = logging.getLogger("caretrace.custody")
 
-UNREADABLE = (BlobError, SealError, BlobDamagedError, BlobNotFoundError, FhirError)
 CONVERSIONS_AT_ONCE = 4
-_ADDED_ELEMENTS = ("id", "meta", "subject", "patient", "result")
 
 
 class RecordConverter:
@@ -134,7 +131,7 @@ class RecordConverter:
         if not all(map(plan.records.get, plan.stated)):
             chart = await in_thread(IngestRecordLookup, components.fact_store, patient)
         missing = await in_thread(self._store_records, chart, first, plan)
-        await components.part_links.link(patient, {first: plan.converted.records.values()})
+        await components.part_links.link(patient, {first: (*plan.converted.records.values(), *plan.stated_earlier)})
         if missing and await self._executor.register_again(chart, IdKind.RECORD.id(first), missing):
             newest = await self._executor.newest(chart, IdKind.RECORD.id(first))
             return plan.others | (
@@ -143,8 +140,7 @@ class RecordConverter:
         return plan.others
 
     def _classify_fact(self, delivery: IngestItem) -> IngestItem:
-        """Classify what the sender has said. The ids and references that the node has added have no topic."""
-        said = {name: each for name, each in (delivery.resource or {}).items() if name not in _ADDED_ELEMENTS}
+        said = without_added_elements(delivery)
         return replace(self._ingest.classify(replace(delivery, resource=said)), resource=delivery.resource)
 
     async def _deliver(
@@ -188,14 +184,15 @@ class RecordConverter:
         return done[0] if done else None
 
     def _store_records(self, chart: IngestRecordLookup, first: bytes, plan: ConversionPlan) -> RecordMetadata | None:
-        """Store an original's records. Return the categories and labels of new ones, if the original lacks some."""
+        """Store an original's records. Return the categories and labels of its facts, if it lacks some."""
         row, named = plan.converted, {name: plan.records.get(name) or chart.named(name) for name in plan.stated}
         row.records = {name: IdKind.RECORD.parse(record) for name, record in named.items() if record}
         self._table.store_original(first, row)
-        if not (plan.deliveries or plan.categories) or (known := self._components.held.known(row.version)) is None:
+        may_lack_some = plan.deliveries or plan.categories or plan.labels
+        if not may_lack_some or (known := self._components.held.known(row.version)) is None:
             return None
         original = IdKind.RECORD.id(first)
-        labels = {label for each in plan.deliveries for label in each.about.guessed} - chart.topics(original).all
+        labels = plan.labels.union(*(each.about.guessed for each in plan.deliveries)) - chart.topics(original).all
         categories = plan.categories.union(*(each.about.categories for each in plan.deliveries)) - {*known.categories}
         labels, categories = (each - {*chart.denied(original), *WRAPPING_CATEGORIES} for each in (labels, categories))
         about = RecordMetadata(patient=chart.patient, categories=tuple(sorted(categories)))

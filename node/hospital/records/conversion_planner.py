@@ -6,12 +6,13 @@ Planning compares the table with the chart, so it can be repeated after any inte
 import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from itertools import groupby
 from typing import TypeVar
 
 from msgspec.structs import replace
 
 from caretrace.keys.did import encode_did
-from caretrace.protocol.codes import categories_in
+from caretrace.keys.encryption import BlobError, SealError
 from caretrace.protocol.ids import IdKind
 from node.formats.analysis.identity_keys import (
     NOT_STRICT,
@@ -27,18 +28,18 @@ from node.formats.conversion.facts import (
     ClinicalFactStatus,
     Conversion,
     ConversionGap,
+    Json,
     OrderEvent,
 )
 from node.formats.conversion.genetics import find_facts_beside_genetics
 from node.formats.conversion.originals import (
     ParsedOriginal,
     assign_fact_ids,
-    categories_of_facts,
     convert_cda_or_hl7v2,
     encode_resource,
     is_convertible,
 )
-from node.formats.fhir.elements import URI_SYSTEM
+from node.formats.fhir.elements import URI_SYSTEM, FhirError
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, parse_resource, read_file_as_resource
 from node.hospital.records.chart_view import IngestRecordLookup
 from node.hospital.records.classification import classify_with_metadata
@@ -67,7 +68,7 @@ from node.hospital.records.order_status import (
 )
 from node.hospital.records.record_identity import DERIVED_SYSTEM, DeliveryOptions, Pairing
 from node.hospital.records.uploads import RecordMetadata
-from node.hospital.vault.errors import DataKeyDamagedError
+from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError, DataKeyDamagedError
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_state import load_versions
@@ -76,6 +77,8 @@ log = logging.getLogger("caretrace.custody")
 
 T = TypeVar("T")
 Row = TypeVar("Row")
+UNREADABLE = (BlobError, SealError, BlobDamagedError, BlobNotFoundError, FhirError)
+_ADDED_ELEMENTS = ("id", "meta", "subject", "patient", "result")
 _WITH_PATIENT = ("AllergyIntolerance", "Immunization")
 _OTHER_TIME = "a correction fits an earlier result of its order, but not that result's time; both are shown"
 _OTHER_PRODUCT = "an order names another product than before; both are shown, and one may have ended"
@@ -89,7 +92,8 @@ class ConversionPlan:
         stated: the facts that the original states, or has stated until its erasure.
         records: the new record of each delivered fact.
         deliveries: new records and versions.
-        categories: those of all facts of an original's first version, also of facts that it only repeats.
+        categories, labels: what the original takes over from facts that are not delivered, such as repeats.
+        stated_earlier: the records of the facts in its replaced versions.
         withdrawals: records that no original states any more; True if they were another patient's.
         unlabelled: records that have inherited a label which a person has since removed from the original.
         others: originals whose statement now counts, so that they must be converted again.
@@ -100,6 +104,8 @@ class ConversionPlan:
     records: dict[str, str] = field(default_factory=dict)
     deliveries: list[IngestItem] = field(default_factory=list)
     categories: set[str] = field(default_factory=set)
+    labels: set[str] = field(default_factory=set)
+    stated_earlier: set[bytes] = field(default_factory=set)
     withdrawals: dict[str, bool] = field(default_factory=dict)
     unlabelled: list[str] = field(default_factory=list)
     others: set[bytes] = field(default_factory=set)
@@ -114,6 +120,7 @@ class ConversionCache:
         self.resources = {parsed.content: parsed.resource} if parsed else {}
         self.guessed_labels = dict[bytes, set[str]]()
         self.keys_by_content = dict[bytes, DeduplicationKeys]()
+        self.are_facts_classified = False
 
     def convert(self, content: bytes) -> list[Conversion]:
         """Convert a content, unless that is done."""
@@ -129,6 +136,11 @@ def read_row_unless_damaged(find: Callable[[T], Row | None], name: T) -> Row | N
     except DataKeyDamagedError as error:
         log.error("the derivation table is damaged; run caretrace record review --convert: %s", error)
         return None
+
+
+def without_added_elements(delivery: IngestItem) -> Json:
+    """Return what the sender has said of a fact. The ids and references that the node has added have no topic."""
+    return {name: each for name, each in (delivery.resource or {}).items() if name not in _ADDED_ELEMENTS}
 
 
 def _digest_sender(conversion: Conversion, scope: str) -> str:
@@ -178,18 +190,17 @@ class ConversionPlanner:
         Raises:
             BlobError, SealError, VaultError, FhirError: the original cannot be read.
         """
-        row, (content, system) = self._plan.converted, self._read_original()
+        row, (content, system) = self._plan.converted, self._read_original(self._newest)
         if not (content or row.version):
             return None
+        last_done = row.version if row.is_done and row.version != self._newest else b""
         row.version, row.is_done, row.gaps = self._newest, False, []
         row.frees_allergies = self._has_only_inferred_labels(content) if content else row.frees_allergies
         with self._components.fact_store.data_keys.store.cached_reads():
             for name in sorted(row.facts):
                 self._open_history(name, "")
         conversions = self._cache.convert(content) if content else []
-        if len(self._versions) == 1:  # A person may have chosen the categories of a later version.
-            self._plan.categories = categories_of_facts(conversions) & {*categories_in(version_in_force(self._state))}
-        scope = f"{self._chart.patient.hex()} {'' if system == IMPORT else system}"
+        scope = self._scope_of(system)
         for conversion in conversions if system == EHR_SYSTEM else ():
             conversion.mark_active_medications_unknown()
         self._enter_orders(conversions, scope)
@@ -204,6 +215,9 @@ class ConversionPlanner:
             resolution = resolve_fact_statements(history.statements)
             self._mark_originals(history.name, resolution)
             self._reconcile(history, resolution)
+        if content and not self._cache.are_facts_classified:
+            self._classify_undelivered(last_done)
+            self._cache.are_facts_classified = True
         row.facts |= self._histories.keys()
         with self._components.fact_store.data_keys.store.transaction():
             self._table.store_history(*self._histories.values())
@@ -211,14 +225,14 @@ class ConversionPlanner:
                 self._table.store_original(first, each)
         return self._plan
 
-    def _read_original(self) -> tuple[bytes, str]:
-        """Return content and sending system. The content is empty if the newest version states nothing."""
-        entry, known, held = (
-            RECORDS.get(self._state, self._newest),
-            self._components.fact_store.find(self._newest),
-            self._components.held,
-        )
-        if entry is None or known is None or known.facts is None or known.facts.withdrawn or self._is_erased:
+    def _scope_of(self, system: str) -> str:
+        return f"{self._chart.patient.hex()} {'' if system == IMPORT else system}"
+
+    def _read_original(self, version: bytes) -> tuple[bytes, str]:
+        """Return content and sending system. The content is empty if the version states nothing."""
+        store, held = self._components.fact_store, self._components.held
+        entry, known = RECORDS.get(self._state, version), store.find(version)
+        if entry is None or known is None or known.facts is None or known.facts.withdrawn or store.is_erased(version):
             return b"", ""
         role, system = self._table.role_of(entry), known.facts.address.system
         # An attachment without the role may have come from a client without scope.
@@ -228,9 +242,9 @@ class ConversionPlanner:
             and known.facts.type not in ("", "Composition")
         ):
             return b"", ""
-        if held.locate(self._newest, entry).size_bytes > RESOURCE_BYTES_MAX:
+        if held.locate(version, entry).size_bytes > RESOURCE_BYTES_MAX:
             return b"", ""
-        content = b"".join(held.content(self._newest, entry))
+        content = b"".join(held.content(version, entry))
         return content if role or is_convertible(content, read_file_as_resource(content)) else b"", system
 
     def _has_only_inferred_labels(self, content: bytes) -> bool:
@@ -243,11 +257,68 @@ class ConversionPlanner:
         if not self._labels:
             return True
         if content not in (guessed := self._cache.guessed_labels):
-            about, version = RecordMetadata(patient=self._chart.patient, categories=()), version_in_force(self._state)
             resource = self._cache.resources.get(content) or read_file_as_resource(content) or {}
-            _, found = classify_with_metadata(resource, about, self._components.wall_ms(), version)
-            guessed[content] = {*found.guessed_labels}
+            _, guessed[content] = self._classify(resource)
+        facts = (fact for each in self._cache.convert(content) for fact in each.facts if fact.has_content)
+        while not self._labels <= guessed[content] and (fact := next(facts, None)):
+            guessed[content] |= self._classify(parse_resource(encode_resource(fact.resource)))[1]
         return self._labels <= guessed[content]
+
+    # --- What an original takes over from its facts -------------------------------------------------------------------
+
+    def _classify(self, resource: Json, denied: tuple[str, ...] = ()) -> tuple[set[str], set[str]]:
+        """Return the categories and the guessed labels of a resource."""
+        about = RecordMetadata(patient=self._chart.patient, categories=(), not_about=denied)
+        now_ms, version = self._components.wall_ms(), version_in_force(self._state)
+        about, found = classify_with_metadata(resource, about, now_ms, version)
+        return {*about.categories}, {*found.guessed_labels}
+
+    def _classify_undelivered(self, last_done: bytes) -> None:
+        """Classify the facts that get no new record. Versions after ``last_done`` count even if they are replaced."""
+        stored = self._chart.versions(IdKind.RECORD.id(self._versions[0]))
+        digests = {version: each.facts.content for version, each in stored.items() if each.facts}
+        *replaced, current = (next(same) for _, same in groupby(self._versions, digests.get))
+        delivered = {each.content for each in self._plan.deliveries}
+        for_newest = (each for (_, digest), each in self._contents.items() if digest and each.content not in delivered)
+        self._take_over(current, for_newest)
+        done = self._versions[: self._versions.index(last_done) + 1] if last_done in self._versions else ()
+        for version in (each for each in replaced if each not in done):
+            try:
+                content, system = self._read_original(version)
+            except (*UNREADABLE, DataKeyDamagedError) as error:
+                log.error("the replaced version %s is unreadable; see caretrace vault verify: %s", version.hex(), error)
+                continue
+            for conversion in convert_cda_or_hl7v2(content) if content else ():
+                self._take_over(version, self._link_replaced(conversion, system))
+
+    def _link_replaced(self, conversion: Conversion, system: str) -> list[IngestItem]:
+        """Return the facts of a replaced version, and note the records that they have."""
+        if system == EHR_SYSTEM:
+            conversion.mark_active_medications_unknown()
+        scope = self._scope_of(system)
+        names = {fact: f"{fact.type}/{own_id}" for fact, own_id in assign_fact_ids(conversion, scope)}
+        sender, facts = _digest_sender(conversion, scope), list[IngestItem]()
+        for fact in (each for each in conversion.facts if each.has_content):
+            facts.append(self._build_delivery(conversion, fact, names))
+            if conversion.format == "ccda" and not self._chart.named(names[fact]):
+                names[fact] = self._find_repeated(facts[-1].facts, sender, set()) or names[fact]
+            if record := self._chart.named(names[fact]):
+                self._plan.stated_earlier.add(IdKind.RECORD.parse(record))
+        return facts
+
+    def _take_over(self, version: bytes, facts: Iterable[IngestItem]) -> None:
+        """Add the labels and categories of some facts. ``version`` is the first one with their content."""
+        found = set[str]()
+        for each in facts:
+            categories, labels = self._classify(said := without_added_elements(each))
+            record = self._chart.named(each.facts.address.name) if labels else ""
+            if record and (denied := self._chart.denied(record)):
+                categories, labels = self._classify(said, denied)
+            found |= categories
+            self._plan.labels |= labels
+        # A category that this content has had is still there, unless a person has removed it.
+        if found and (known := self._components.held.known(version)):
+            self._plan.categories |= found - {*known.categories}
 
     # --- Statements ---------------------------------------------------------------------------------------------------
 

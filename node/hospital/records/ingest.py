@@ -363,7 +363,7 @@ class IngestService:
         inherited = await self._twins(delivery, len(delivery.content))
         metadata, guesses = await self._filed(delivery, inherited)
         delivery, metadata = await in_thread(self._filling, delivery, metadata, inherited, len(delivery.content))
-        metadata = metadata if metadata.amends else with_categories_of_facts(metadata, delivery.original)
+        metadata = with_categories_of_facts(metadata, delivery.original)
         remember = partial(self._remember, delivery, inherited)
         made = await self._components.uploads.upload(as_chunks(delivery.content), metadata, remember=remember)
         return await self._added(made, metadata, guesses)

@@ -541,8 +541,7 @@ class IngestPlanner:
                     resource, metadata, self._now_ms, version_in_force(self._fact_store.ledger.state)
                 )
             metadata, step.guesses = replace(metadata, withdraws=decision.verdict == "withdrawn"), found.guesses
-        if decision.verdict in ADDING:
-            metadata = with_categories_of_facts(metadata, step.delivery.original)
+        metadata = with_categories_of_facts(metadata, step.delivery.original)
         if decision.verdict == "different" and decision.record:
             metadata = replace(metadata, repeats=self._chart_records.ids(decision.record)[-1])
         metadata = replace(metadata, resource_id=stable_resource_id(step.delivery.facts))
@@ -601,7 +600,9 @@ def _names_of(delivery: IngestItem) -> Iterator[str]:
 
 
 def with_categories_of_facts(metadata: RecordMetadata, original: ParsedOriginal | None) -> RecordMetadata:
-    """Give a new original the categories of its facts. Otherwise its conversion would have to amend it."""
+    """Give an original the categories of its facts. Otherwise its conversion would have to amend it."""
+    if "category" in metadata.overrides:
+        return metadata
     missing = categories_of_facts(original.conversions) - {*metadata.categories} if original else ()
     return replace(metadata, categories=sort_strictest_first((*metadata.categories, *missing))) if missing else metadata
 

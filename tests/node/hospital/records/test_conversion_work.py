@@ -12,6 +12,7 @@ from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
 from node.formats.conversion import originals
 from node.formats.conversion.originals import PARSED_BYTES_MAX, convert_cda_or_hl7v2, parse_original
 from node.formats.fhir.file_formats import read_file_as_resource
+from node.hospital.records import classification
 from node.hospital.records.conversion import RecordConverter
 from node.hospital.records.ingest import IngestService
 from node.hospital.records.ingest_planner import IngestItem
@@ -70,6 +71,15 @@ async def test_a_summary_with_an_x_ray_and_a_sensitive_topic_takes_one_parse_and
     assert await town.search("AllergyIntolerance") == ["Heparin"]
 
 
+async def test_a_new_summary_and_each_of_its_facts_are_classified_once(town, monkeypatch):
+    classified = spy_on(monkeypatch, classification, "classify_resource")
+
+    await town.ingest(ccd(HEPARIN, RAMIPRIL, X_RAY))
+
+    kinds = sorted(each.args[0]["resourceType"] for each in classified.call_args_list)
+    assert kinds == ["AllergyIntolerance", "Composition", "MedicationStatement", "Observation"]
+
+
 async def test_results_by_mllp_take_one_parse_and_two_blocks(town, monkeypatch):
     parses, before = spy_on(monkeypatch, hl7, "parse"), height_of(town)
 
@@ -96,6 +106,7 @@ async def test_converting_again_adds_the_category_that_a_stored_repeat_lacks(tow
     await town.ingest(ccd(X_RAY))
     with monkeypatch.context() as earlier_release:
         earlier_release.setattr(originals, "coded_categories", lambda _: ())
+        earlier_release.setattr("node.hospital.records.conversion.with_labels", lambda *_: None)
         repeat = await town.ingest(ccd(X_RAY, own_id="2", day="20260302"))
     town.exclude(categories=("imaging",))
     assert await town.can_read(repeat)
@@ -116,6 +127,18 @@ async def test_an_original_that_is_no_longer_in_memory_is_converted_from_the_vau
 
 async def test_a_converted_original_does_not_stay_in_memory(town):
     assert town.north.filing.held.just_parsed.get(await town.ingest(ELECTROLYTES)) is None
+
+
+@pytest.mark.slow
+async def test_an_original_that_is_erased_before_its_conversion_leaves_no_facts_and_no_parse(town):
+    town.stop()
+    original, waiting = await town.ingest(ELECTROLYTES), town.north.filing.held.just_parsed
+    await town.erase(original)
+    assert waiting.get(original)
+
+    await RecordConverter(town.north.filing).convert(original)
+
+    assert (await town.search("Observation"), waiting.get(original)) == ([], None)
 
 
 @pytest.mark.slow
