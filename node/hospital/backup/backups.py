@@ -48,6 +48,7 @@ from node.hospital.backup.sets import (
     BackupSetManifest,
     StoreCopyManifest,
     archive_name_to_home_path,
+    backup_set_start_time,
     file_sha256,
     home_path_to_archive_name,
     move_restored_access_log,
@@ -69,7 +70,15 @@ from node.hospital.vault.errors import (
     VaultUnreachableError,
 )
 from node.hospital.vault.folder import BlobFolder, PrivateFolder
-from node.hospital.vault.inventory import LOST_RECORDS, MISSING_RECORDS, FileInventory, kind_of_file, read_record_ids
+from node.hospital.vault.inventory import (
+    LOST_RECORDS,
+    MISSING_RECORDS,
+    RESTORED_SUFFIX,
+    SEARCH_LOG_FILES,
+    FileInventory,
+    kind_of_file,
+    read_record_ids,
+)
 from node.hospital.vault.mounts import MARKER, mount_guards
 from node.hospital.vault.rows import shared_lock
 from node.hospital.vault.small_files import move_restored_files
@@ -209,10 +218,8 @@ def _write_set(
     damaged |= {archive_name_to_home_path(entry): why for entry, why in gaps.items()}
     if missing := read_record_ids(home.path / MISSING_RECORDS) - read_record_ids(home.path / LOST_RECORDS):
         damaged[MISSING_RECORDS] = f"the node has lost the records in this list: {len(missing)}"
-    if (home.path / TOMBSTONES).exists() and (why := find_corruption(home.path / TOMBSTONES)):
-        damaged[TOMBSTONES] = f"it is damaged: {why}"
-    else:
-        TombstoneFile(backups.folder).add_all(TombstoneFile(home.path))
+    has_set_of_today = any(each.startswith(f"{now:%Y%m%d}") for each in backups.names())
+    damaged |= _copy_tombstones(home, backups, only_new=is_frequent and has_set_of_today)
     logs.save()
     backups.save_missing_files(name, gaps)
     backups.save(name, content)
@@ -226,6 +233,17 @@ def _write_set(
         expired=(),
         slot=slot,
     )
+
+
+def _copy_tombstones(home: Home, backups: BackupFolder, *, only_new: bool) -> dict[str, str]:
+    """Copy the tombstones that the backups lack. Return the damage of the home's file, if that was found."""
+    source, target = TombstoneFile(home.path), TombstoneFile(backups.folder)
+    if only_new and target.try_add_new(source):
+        return {}
+    if (home.path / TOMBSTONES).exists() and (why := find_corruption(home.path / TOMBSTONES)):
+        return {TOMBSTONES: f"it is damaged: {why}"}
+    target.add_all(source)
+    return {}
 
 
 def _unusable_files(inventory: FileInventory, now: datetime) -> dict[str, str]:
@@ -565,6 +583,9 @@ def restore_file(
             raise BackupError("backup.not_found", f"{why}: choose another backup with --set")
         with unpacked.open("rb") as file:
             os.fsync(file.fileno())
+        if path.match(SEARCH_LOG_FILES):
+            backup_ms = backup_set_start_time(chosen).timestamp() * 1000
+            write_private(path.with_suffix(RESTORED_SUFFIX), b"%d" % backup_ms, replace=True)
         aside = home.path / "replaced" / f"{path.name}.{token_hex(4)}" if path.exists() else None
         # SQLite would apply the old file's journal to the new one.
         for ending in ("-wal", "-shm", "-journal", ""):

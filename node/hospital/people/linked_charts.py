@@ -180,6 +180,8 @@ _JOINED_SETS = ("told_of", "former", "to_ask", "discovered_at", "too_old", "exte
 _NONE = StoredChartRelations()
 _CHANGING = RLock()
 _PEER_WORK = "peerwork"
+_INDEXES = "chart relation indexes"
+SWEEP_ROWS = 250
 
 
 def _decoded(rows: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, StoredChartRelations]]:
@@ -200,7 +202,7 @@ class ChartRelationStore:
         self._unrelated = data_keys.rows("unrelated")
         # Two indexes. They lag behind, so each query also reads the rows that are not indexed yet.
         self._matched_by, self._peer_work = data_keys.rows("matchedby"), data_keys.rows(_PEER_WORK)
-        self._unindexed = ChangeFeed(self._rows, "chart relation indexes")
+        self._unindexed = ChangeFeed(self._rows, _INDEXES)
 
     def relations(self, patient: bytes) -> StoredChartRelations:
         """Return what is stored about one chart."""
@@ -244,11 +246,28 @@ class ChartRelationStore:
                     self._index(did, known)
             yield True
 
+    def check_indexes(self) -> None:
+        """Index the next rows of an endless pass again. Only the task of ``update_indexes`` may do this."""
+        # The feed does not report a removed row, so the marks need a pass too.
+        charts = {*self._rows.sweep_names(SWEEP_ROWS, _INDEXES)[0], *self._peer_work.sweep_names(SWEEP_ROWS)[0]}
+        with self._rows.store.transaction():
+            for chart in charts:
+                # A damaged row keeps its entries. The store's own check reports it.
+                with suppress(RowDamagedError, DataKeyDamagedError):
+                    self._index(chart, self.relations(chart))
+
+    def _is_mark_correct(self, chart: bytes, known: StoredChartRelations) -> bool:
+        try:
+            return bool(self._peer_work.get(chart)) == _has_peer_work(known)
+        except (RowDamagedError, DataKeyDamagedError):
+            return False
+
     def _index(self, chart: bytes, known: StoredChartRelations) -> None:
-        if _has_peer_work(known):
-            self._peer_work.put(chart, b"\x01")
-        else:
-            self._peer_work.remove(chart)
+        if not self._is_mark_correct(chart, known):
+            if _has_peer_work(known):
+                self._peer_work.put(chart, b"\x01")
+            else:
+                self._peer_work.remove(chart)
         for other in known.namesakes:
             # A damaged entry must stay damaged: written again, it would lack its other charts.
             with suppress(RowDamagedError, DataKeyDamagedError):

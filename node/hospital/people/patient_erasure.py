@@ -34,7 +34,7 @@ from node.hospital.people.tombstone_effects import TombstoneEffects, match_tombs
 from node.hospital.people.tombstone_exchange import MEMBER_BYTES_MAX, TombstoneExchange
 from node.hospital.people.tombstone_replay import TombstoneReplay
 from node.hospital.vault.data_keys import DataKeyStore
-from node.hospital.vault.errors import RowDamagedError, VaultError
+from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultError
 from node.hospital.vault.tombstones import TombstoneFile, tombstone_id
 from node.ledger.contracts.protocol import version_in_force
 
@@ -48,6 +48,8 @@ _FEW_TOMBSTONES = 20
 """If more are missing, the file may be lost. The members are asked first, because duplicates would fill the quota."""
 _NUMBERS_MAX = 5
 _UNDECRYPTABLE = "%d tombstones cannot be decrypted with this home's keys, and are not applied"
+_REDACTION_MS = 3600 * 1000
+"""A backup that follows an erasure by less than this may have a search log that was not redacted yet."""
 _DAY_MS = 24 * 3600 * 1000
 _REPLAY, _CHANGES, _SWEEP = "replay", "changes", "sweep"
 
@@ -105,7 +107,14 @@ class _Eraser:
 
     def unfinished(self, erasures: Mapping[bytes, Tombstone]) -> dict[bytes, Tombstone]:
         """Return, by id, those erasures that are not done here."""
-        return {name: each for name, each in erasures.items() if not ((step := self._load(name)) and step.is_marked)}
+        return {name: each for name, each in erasures.items() if not self._is_done(name)}
+
+    def _is_done(self, name: bytes) -> bool:
+        try:
+            return bool((step := self._load(name)) and step.is_marked)
+        except (RowDamagedError, DataKeyDamagedError):
+            # ``remove`` then fails for this erasure alone.
+            return False
 
     async def remove(self, name: bytes, tombstone: Tombstone) -> int:
         """Remove everything but the search log's entries. Return how many addresses or ids there were."""
@@ -137,6 +146,20 @@ class _Eraser:
             await in_thread(self._data.search_log.rewrite, path, partial(_without, redactions))
         await in_thread(self._finish, tombstones)
 
+    def redact_restored_files(self, load_erasures: Callable[[], Collection[Tombstone]], *, is_final: bool) -> None:
+        """Repeat all erasures in the days of the search log that were restored alone. This blocks."""
+        search_log = self._data.search_log
+        restored = search_log.restored_files()
+        erasures = load_erasures() if restored else ()
+        for path, backup_ms in restored.items():
+            redactions = [
+                (each, None if each.subject == "names" and each.time_ms > backup_ms - _REDACTION_MS else ())
+                for each in erasures
+            ]
+            search_log.rewrite(path, partial(_without, redactions))
+            if is_final:
+                search_log.mark_redacted(path)
+
     def _finish(self, names: Iterable[bytes]) -> None:
         with self._progress.store.transaction():
             for name in names:
@@ -151,15 +174,22 @@ class _Eraser:
         self._progress.put(name, msgspec.msgpack.encode(progress))
 
 
-def _without(redactions: Sequence[tuple[Tombstone, Sequence[Demographics]]], entry: SearchLogEntry) -> SearchLogEntry:
-    """Return a search log entry without the erased data. It still says who has searched, and when."""
+def _without(
+    redactions: Sequence[tuple[Tombstone, Sequence[Demographics] | None]], entry: SearchLogEntry
+) -> SearchLogEntry:
+    """Return a search log entry without the erased data. It still says who has searched, and when.
+
+    Each erasure comes with the patient's names; with None if they are destroyed, and any name may be theirs.
+    """
     for tombstone, people in redactions:
         if entry.time_ms > tombstone.time_ms:
             continue
         ids = tombstone.ids
         is_typed = bool(entry.number) and normalise_mrn(entry.number) in map(normalise_mrn, tombstone.numbers)
         # A search with a wrong birth date has found nobody, and still has the name.
-        is_named = bool(entry.name) and any(name_edit_distance(entry.name, each) is not None for each in people)
+        is_named = bool(entry.name) and (
+            people is None or any(name_edit_distance(entry.name, each) is not None for each in people)
+        )
         if ids & {entry.patient, *entry.found} or ((is_typed or is_named) and not entry.found):
             entry = replace(entry, name="", birth_date="", forgotten=True)
             if tombstone.subject == "log":
@@ -315,6 +345,7 @@ class PatientErasureService(Worker[str]):
         for each in tombstones.items():
             await eraser.remove(*each)
         await eraser.redact_search_log(tombstones)
+        await in_thread(partial(eraser.redact_restored_files, _erasures_among(decrypted).values, is_final=True))
 
     def announce_changes_soon(self) -> None:
         """Have the other members keep the new matches, MRN moves and protections."""
@@ -346,6 +377,7 @@ class PatientErasureService(Worker[str]):
             await self._make_missing(needed)
         if _SWEEP in keys:
             await self._make_missing(await in_thread(self._replay.needed_by_swept_rows))
+            await in_thread(self._relations.check_indexes)
         if _REPLAY in keys and self.replayed.is_set():
             indexing = self._relations.update_indexes()
             while await in_thread(partial(next, indexing, False)):
@@ -392,6 +424,9 @@ class PatientErasureService(Worker[str]):
             if has_asked_all and "names" not in failures:
                 self._names.are_withheld = False
             await self._eraser.redact_search_log(due)
+            await in_thread(
+                partial(self._eraser.redact_restored_files, self._replay.all_erasures, is_final=has_asked_all)
+            )
             if erasures:
                 async with self._removing:
                     await in_thread(partial(self._replay.catch_up, erased=erasures))

@@ -12,6 +12,7 @@ from caretrace.keys.encryption import SealError, open_at_rest, seal_at_rest
 from caretrace.keys.private_file import sync_folder
 from node.hospital.member.custodian import Custodian
 from node.hospital.vault.errors import VaultUnreachableError
+from node.hospital.vault.inventory import RESTORED_SUFFIX
 from node.hospital.vault.line_files import APPENDING, rewrite_lines
 
 _NOTE_SUBJECT = b"search"
@@ -84,6 +85,23 @@ class PatientSearchLog:
     def files(self) -> list[Path]:
         """Return the files of the days, the newest first."""
         return sorted(self._folder.glob(_NOTES_FILE.format("*")), reverse=True)
+
+    def restored_files(self) -> dict[Path, int]:
+        """Return the files that may name forgotten patients again, each with its backup's time in milliseconds."""
+        try:
+            marks = {
+                each.with_suffix(".sealed"): each.read_bytes() for each in self._folder.glob(f"*{RESTORED_SUFFIX}")
+            }
+        except OSError as error:
+            raise SearchLogError(f"the node cannot read {error.filename}: {error.strerror}") from None
+        return {path: int(mark) if mark.isdigit() else 0 for path, mark in marks.items() if path.exists()}
+
+    def mark_redacted(self, path: Path) -> None:
+        """Remove a file from the ``restored_files``."""
+        try:
+            path.with_suffix(RESTORED_SUFFIX).unlink(missing_ok=True)
+        except OSError as error:
+            raise SearchLogError(f"the node cannot remove {error.filename}: {error.strerror}") from None
 
     def rewrite(self, path: Path, change: Callable[[SearchLogEntry], SearchLogEntry]) -> None:
         """Change entries in one of the ``files``.

@@ -27,6 +27,7 @@ from node.hospital.vault.tombstones import (
     bucket_digest_slice,
     bucket_of,
     bucket_start,
+    differing_buckets,
     tombstone_id,
 )
 from node.ledger.contracts.entries import MEMBER_NAMES, is_member_or_successor
@@ -156,8 +157,7 @@ class TombstoneExchange(Worker[str]):
             return () if response.summary == await in_thread(self._tombstone_file.summary, member) else range(BUCKETS)
         if theirs is None:
             return None
-        slices = map(bucket_digest_slice, range(BUCKETS) if theirs.content else ())
-        return [bucket for bucket, at in enumerate(slices) if theirs.content[at] != digests[at]]
+        return differing_buckets(theirs.content, digests) if theirs.content else []
 
     @BUCKETS_SERVICE.handler
     async def on_comparison(self, peer: str, request: _Digests) -> _Digests | None:

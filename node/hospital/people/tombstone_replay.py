@@ -102,6 +102,11 @@ class TombstoneReplay:
         encrypted = self._file.with_keys(self._member, {*map(self._index_key, tombstones)})
         return {*filter(None, map(self._cipher.decrypt, encrypted))}
 
+    def all_erasures(self) -> list[Tombstone]:
+        """Return the erasures, finished or not. This reads all tombstones."""
+        pages = self._file.pages(self._member, 0, self._file.end().row)
+        return [each for page in pages for each in map(self._cipher.decrypt, page.values()) if each and each.is_erasure]
+
     def _index_key(self, tombstone: Tombstone) -> bytes:
         return bytes.fromhex(self._digest(f"tombstones of {tombstone.history_key}"))
 

@@ -88,6 +88,10 @@ def _is_genesis(path: Path) -> bool:
     return True
 
 
+SEARCH_LOG_FILES = "logins/searches-*.sealed"
+RESTORED_SUFFIX = ".restored"
+"""Marks a day of the search log that was restored alone, until the node has repeated its erasures there."""
+
 KINDS = (
     HomeFileKind(
         "trade/book.db", "the keys and the stock of this hospital's goods", growth="SELECT count(*) FROM keys"
@@ -113,7 +117,7 @@ KINDS = (
     HomeFileKind("logins/" + "[0-9a-f]" * 64, "the keys of a member of staff", "fixed"),
     HomeFileKind("staff/*", "a member's list of staff", "plain"),
     HomeFileKind("logins/*.jsonl", "a month of proofs of logins", "lines"),
-    HomeFileKind("logins/searches-*.sealed", "a day's searches for patients", "lines"),
+    HomeFileKind(SEARCH_LOG_FILES, "a day's searches for patients", "lines"),
 )
 """The files that are neither the ledger nor the store nor the vault. Those three have checks of their own."""
 

@@ -712,9 +712,12 @@ class ErasableRows:
         """Yield slot and name of the rows that were written after a slot, in that order."""
         return ((slot, _name_within_kind(name)) for slot, name, _ in self.store.rows_written_after(self._kind, after))
 
-    def sweep_names(self, limit: int) -> tuple[list[bytes], bool]:
-        """Return the next names of a pass over all rows, and whether it has more. A restart continues the pass."""
-        (prefix, end), note = lookup_tag_range(self._kind), f"swept {self._kind}"
+    def sweep_names(self, limit: int, reader: str = "") -> tuple[list[bytes], bool]:
+        """Return the next names of a pass over all rows, and whether it has more. A restart continues the pass.
+
+        A second pass over the same kind needs the name of its ``reader``.
+        """
+        (prefix, end), note = lookup_tag_range(self._kind), f"swept {reader or self._kind}"
         cursor = self.store.get_metadata(note) or 0
         rows = list(islice(self.store.scan(prefix + cursor.to_bytes(_CURSOR_BYTES, "big"), end), limit + 1))
         following = int.from_bytes(rows.pop()[1][len(prefix) :][:_CURSOR_BYTES], "big") if len(rows) > limit else 0

@@ -76,9 +76,23 @@ def bucket_digest_slice(bucket: int) -> slice:
     return slice(bucket * DIGEST_BYTES, (bucket + 1) * DIGEST_BYTES)
 
 
+def differing_buckets(digests: bytes, others: bytes) -> list[int]:
+    """Return the buckets in which two results of ``bucket_digests`` differ."""
+    slices = map(bucket_digest_slice, range(BUCKETS))
+    return [bucket for bucket, at in enumerate(slices) if digests[at] != others[at]]
+
+
 def bucket_of(name: bytes) -> int:
     """Return the bucket of a tombstone's id."""
     return int.from_bytes(name[:2]) >> 4
+
+
+def _with_ids_added(before: bytes, ids: Iterable[bytes]) -> bytes:
+    digests = bytearray(before)
+    for name in ids:
+        at = bucket_digest_slice(bucket_of(name))
+        digests[at] = (int.from_bytes(digests[at]) ^ int.from_bytes(name[-DIGEST_BYTES:])).to_bytes(DIGEST_BYTES)
+    return bytes(digests)
 
 
 def _checkpoint_token(content: bytes) -> int:
@@ -188,12 +202,8 @@ class TombstoneFile:
         query = "SELECT id, length(content) FROM tombstones WHERE member = ? AND +rowid BETWEEN ? AND ?"
         if saved.end.row:
             query = "SELECT id, length(content) FROM tombstones WHERE +member = ? AND rowid BETWEEN ? AND ?"
-        size_bytes, digests = saved.size_bytes, bytearray(saved.digests)
-        for name, length in self._rows(query, [(member, saved.end.row + 1, end.row)]):
-            at = bucket_digest_slice(bucket_of(name))
-            digests[at] = (int.from_bytes(digests[at]) ^ int.from_bytes(name[-DIGEST_BYTES:])).to_bytes(DIGEST_BYTES)
-            size_bytes += length
-        totals = _Totals(end, size_bytes, bytes(digests))
+        lengths = dict(self._rows(query, [(member, saved.end.row + 1, end.row)]))
+        totals = _Totals(end, saved.size_bytes + sum(lengths.values()), _with_ids_added(saved.digests, lengths))
         if end.row - saved.end.row > UNSAVED_ROWS_MAX:
             content = zlib.compress(msgspec.msgpack.encode(totals))
             # On a full or read-only disk, the next call reads these rows again.
@@ -215,6 +225,39 @@ class TombstoneFile:
         """Store all tombstones of another file that are missing here."""
         for member in other._select("SELECT DISTINCT member FROM tombstones"):
             self.add(member, other.of(member))
+
+    def try_add_new(self, other: "TombstoneFile") -> bool:
+        """Do the same, but read only the buckets that differ. Return False if a file may be damaged."""
+        try:
+            return all(self._add_differing_buckets(other, member) for member in other._members())
+        except (VaultUnreachableError, TypeError, UnicodeDecodeError):  # Damage can change a value's type, or a text.
+            return False
+
+    def _members(self) -> Iterator[str]:
+        member, query = "", "SELECT member FROM tombstones WHERE member > ? ORDER BY member LIMIT 1"
+        while found := self._select(query, member):
+            if found[0] <= member:
+                raise VaultUnreachableError(f"the index of {self._path} is damaged")
+            yield (member := found[0])
+
+    def _add_differing_buckets(self, other: "TombstoneFile", member: str) -> bool:
+        wanted = other.bucket_digests(member)
+        buckets = differing_buckets(self.bucket_digests(member), wanted)
+        offered = other._ids_in(member, buckets)
+        # A damaged index may hide a tombstone.
+        if {*buckets}.intersection(differing_buckets(_with_ids_added(_Totals().digests, offered), wanted)):
+            return False
+        missing = offered - self._ids_in(member, buckets)
+        new = other.with_ids(member, missing).values()
+        if {*map(tombstone_id, new)} != missing:
+            return False
+        self.add(member, new)
+        return True
+
+    def _ids_in(self, member: str, buckets: Iterable[int]) -> set[bytes]:
+        query = "SELECT id FROM tombstones WHERE member = ? AND id > ? AND id <= ?"
+        ranges = [(member, bucket_start(each), bucket_start(each + 1)) for each in buckets]
+        return {name for (name,) in self._rows(query, ranges)}
 
     def _select(self, query: str, *values: str | bytes | int) -> list[Any]:
         return [value for (value,) in self._rows(query, [values])]

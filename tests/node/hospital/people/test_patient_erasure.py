@@ -6,15 +6,17 @@ from collections.abc import Iterator
 from contextlib import closing
 from datetime import date
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
 
 from caretrace.keys.did import encode_did
 from node.formats.fhir.patient_matching import Demographics
+from node.home import load_config
 from node.hospital.access_log.entries import Access, Line
 from node.hospital.access_log.store import Complaint
-from node.hospital.backup.backups import restore_home
+from node.hospital.backup.backups import restore_file, restore_home
 from node.hospital.mail.mailer import BlockScanProgress, MailStore, NotificationAddress, QueuedNotification, Subscriber
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.people import demographics_store, patient_erasure, tombstone_exchange
@@ -31,7 +33,7 @@ from node.ledger.network.peers import NO_SUCH_SERVICE
 from tests.node.hospital.backup.test_adoption import Merger, ignored
 from tests.support.hospitals import PIA
 from tests.support.live_node import MemberNode
-from tests.support.store_damage import key_of
+from tests.support.store_damage import damage_row, key_of
 
 DID, NUMBER, OTHER = encode_did(PIA.key), "urn:north|880021", "urn:north|7"
 FRIDA, OTTO = Demographics("Frida", "Vergessen", "1972-08-07"), Demographics("Otto", "Bleibt", "1950-01-01")
@@ -79,6 +81,17 @@ class Town(Merger):
         (self.old.path / "restored").write_text(name)
         self.north = MemberNode("north", self.old.path, self.chain)
         self.connect()
+
+    async def restore_file(self, pattern: str) -> None:
+        """North stops, gets one file from its last backup, and starts."""
+        self.north.own_log.close()
+        self.north.store.close()
+        (path,) = self.old.path.glob(pattern)
+        config, name = load_config(self.old, {}), str(path.relative_to(self.old.path))
+        restore_file(self.backups, self.backups.newest(), [self.identity], self.old, config, name)
+        self.north = MemberNode("north", self.old.path, self.chain)
+        self.connect()
+        await self.start()
 
     async def start(self) -> None:
         for follower in (self.north.forgetting, self.north.tombstones, self.north.forgetting):
@@ -364,3 +377,30 @@ async def test_a_member_can_neither_invent_nor_read_the_tombstones_of_another(to
     assert (town.known(town.north), TombstoneFile(town.old.path).of("north")) == (EVERYTHING, [])
     assert [await town.east.tombstones._ask("south", "north", *each) for each in ([], [[b"x"]])] == [None, None]
     assert not any(each in invented for each in (PIA.key, b"880021"))
+
+
+@pytest.mark.parametrize("pattern", ["mail.db", "own_log/people.db", "own_log/2*.db", "logins/searches-*"])
+async def test_one_restored_file_brings_nothing_back(town: Town, pattern: str) -> None:
+    await town.fill()
+    await backed_up(town)
+    await town.forget()
+    await town.start()
+
+    await town.restore_file(pattern)
+
+    assert (town.known(town.north), town.north.patient_search.search_log.restored_files()) == (set(), {})
+
+
+async def test_a_damaged_row_of_one_erasure_delays_no_other(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
+    await town.fill()
+    await town.north.forgetting.forget("log", b"", ["urn:north|8"])
+    (first,) = TombstoneFile(town.old.path).ids("north")
+    damage_row(town.north.store.place, f"forgot-{first.hex()}")
+    with monkeypatch.context() as patch:
+        patch.setattr(town.north.patient_search.names, "forget", Mock(side_effect=VaultFullError("the disk is full")))
+        with pytest.raises(VaultFullError):
+            await town.north.forgetting.forget("names", PIA.key, [NUMBER])
+
+    await town.start()
+
+    assert "name" not in town.known(town.north)

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from node.hospital.people import tombstone_replay
+from node.hospital.people import linked_charts, tombstone_replay
 from node.hospital.people.linked_charts import ChartRelationStore, StoredChartRelations
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.protections import PatientProtections
@@ -111,6 +111,7 @@ def work(monkeypatch):
     monkeypatch.setattr(store, "ROWS_AT_ONCE", 10)
     monkeypatch.setattr(tombstones, "UNSAVED_ROWS_MAX", 10)
     monkeypatch.setattr(tombstone_replay, "SWEEP_ROWS", 15)
+    monkeypatch.setattr(linked_charts, "SWEEP_ROWS", 15)
     return counts
 
 
@@ -128,7 +129,7 @@ async def test_ten_times_the_history_adds_no_work_to_a_start_an_idle_round_or_a_
         await town.restart()
         await town.restart()
         # Each pass of the background check begins again, so that both rounds are full ones.
-        for kind in ("tombstones", "objection", "protected", "moved", "otherfiles"):
+        for kind in ("tombstones", "objection", "protected", "moved", "otherfiles", "chart relation indexes"):
             town.north.store.set_metadata(f"swept {kind}", None)
         costs.append(cost := Counter())
         for name, act in {
@@ -259,4 +260,28 @@ async def test_indexed_and_newer_charts_are_found_for_a_move_and_for_a_start(tow
     assert sorted(await town.north.namesakes.pending_jobs()) == [chart(0), chart(1)]
     town.relations.record_move(old, new)
 
+    assert [town.relations.relations(chart(each)).namesakes for each in (0, 1)] == [(old, new)] * 2
+
+
+async def test_the_background_check_adds_lost_index_entries_and_removes_outdated_ones(town, monkeypatch):
+    for module in (linked_charts, tombstone_replay):
+        monkeypatch.setattr(module, "SWEEP_ROWS", 1)
+    old, new = chart(9), chart(8)
+    waiting = StoredChartRelations(former=frozenset({(chart(7), "south")}))
+    for each in range(3):
+        town.relations.change(chart(each), lambda _: waiting)
+    for each in range(2):
+        town.relations.add_source(chart(each), old)
+    await town.restart()
+    marks = town.north.data_keys.rows("peerwork")
+    marks.remove(chart(0))
+    damage_row(town.north.store.place, f"peerwork-{chart(1).hex()}")
+    town.north.data_keys.rows("matchedby").remove(old)
+    town.relations.change(chart(2), lambda _: StoredChartRelations())
+
+    for _ in range(4):
+        await town.idle_round()
+    town.relations.record_move(old, new)
+
+    assert sorted(dict(marks.items())) == [chart(0), chart(1)]
     assert [town.relations.relations(chart(each)).namesakes for each in (0, 1)] == [(old, new)] * 2
