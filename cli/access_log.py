@@ -3,9 +3,8 @@
 In JSON and in text for patients, a checkpoint is a "seal", an entry a "line", and an access event a "look".
 """
 
-import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -14,13 +13,12 @@ import msgspec
 from caretrace.answers.access_log import EhrLook, LogCoverage, LogLook, LookPage, RepeatLook, SourceDays
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, convert_response, split_off_raw_list
+from caretrace.client.passes import sign_pass, sign_passes
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339_from_ms
 from caretrace.client.trail import Query
 from caretrace.client.wallet import Key
-from caretrace.keys.did import encode_did
 from caretrace.operations.access_log import LOOKS, PROOF_OF_LOOK, REPEATED_OPENINGS, SEALED_LOOKS
-from caretrace.protocol.signatures import sign
 from caretrace.protocol.study import EXPORT_ACTION, name_export
 from cli.command import CommandResult
 from cli.layout import format_purpose, format_table, format_timestamp, short_id
@@ -52,7 +50,6 @@ from node.hospital.access_log.entries import (
     VerifiedLog,
     group_by_person_and_day,
     is_patient_data_access,
-    log_fetch_grant_signing_bytes,
     to_access_item,
     verify_log_pages,
 )
@@ -217,7 +214,6 @@ def _repeat_findings(found: PermitReuseReport) -> Iterator[str]:
 # --- A patient's accesses, from all trails and logs -------------------------------------------------------------------
 
 
-_PASS_S = 3600
 PAGE_ENTRIES = 1000
 _LIST_FIELDS = (
     *("time", "origin", "actor", "actor_name", "actor_role", "member", "hospital", "action", "what", "record"),
@@ -297,6 +293,7 @@ class PatientAccessReport:
     entries: list[Json] = field(default_factory=list)
     logs: list[_Log] = field(default_factory=list)
     patients: list[str] = field(default_factory=list)
+    unproved_charts: list[str] = field(default_factory=list)
     is_whole: bool = True
     is_withheld: bool = False
     proofs: dict[tuple[str, str], list[LogPage]] = field(default_factory=dict)
@@ -349,19 +346,10 @@ def fetch_access_report(session: Session, path: str, query: Query) -> PatientAcc
         before = page.next
 
 
-def _sign_pass(session: Session, key: Key, patient: str) -> str:
-    """Sign a pass, which shows for an hour that the patient or a delegate asks at this node."""
-    until_s = int(time.time()) + _PASS_S
-    message = log_fetch_grant_signing_bytes(
-        bytes.fromhex(session.status.chain_id), session.status.member, patient, until_s
-    )
-    return f"{patient}.{encode_did(key.did)}.{until_s}.{sign(session.open(key)['signing'], message).hex()}"
-
-
 def build_listing_auth_query(session: Session, key: Key, patient: str) -> dict[str, str]:
     """Return the query that says who lists a patient's records. Their own key, or a delegate's, is not logged."""
     # Over the network, the request's own signature says who asks.
-    return {} if session.caller else {"pass": _sign_pass(session, key, patient)}
+    return {} if session.caller else {"pass": sign_pass(session, key, patient)}
 
 
 class AccessReportFetcher:
@@ -386,34 +374,28 @@ class AccessReportFetcher:
         Raises:
             CareTraceError: the node is not reachable, refused the request, or sent an invalid answer.
         """
-        self._sign()
+        self._whose["pass"] = sign_passes(self._session, self._did, signer=self._signer, may_prompt=self._may_prompt)
         trails = "all" if trail is None else "linked" if with_linked else "none"
         found = fetch_access_report(self._session, LOOKS.path(), query | self._whose | {"trails": trails})
-        named = (name_export(line, self._did) for line in trail or ())
-        own = (
-            line for line in named if parse_trail_entry(line).patient in found.patients and is_patient_data_access(line)
-        )
-        found.entries += [line | {"origin": LEDGER} for line in own]
+        found.entries += _accesses_in(trail or (), self._did, found.patients)
         return found
 
-    def _sign(self) -> None:
-        """Sign a pass for each of the patient's DIDs that another hospital may have log entries for."""
-        session = self._session
-        try:
-            own = session.wallet.keys()
-        except (CareTraceError, OSError, RuntimeError):
-            return  # Without a wallet, the list says which hospitals were not asked.
-        keys = {encode_did(key.did): key for key in own}
-        first = session.node.get(LOOKS.path(), LookPage, patient=self._did, trails="none", before=0)
-        passes = []
-        for did in first.patients:
-            key = keys.get(did) or (self._signer or keys.get(session.caller or "") if did == self._did else None)
-            is_needed = len(first.patients) > 1 or any(
-                (each.patient, each.state) == (did, "not-asked") for each in first.logs
-            )
-            if key and is_needed and (self._may_prompt or session.unlock_without_prompt(key)):
-                passes.append(_sign_pass(session, key, did))
-        self._whose["pass"] = passes
+    def fetch_beside(self, query: Query, verified: Mapping[str, Sequence[Json]]) -> PatientAccessReport:
+        """Take the accesses of some charts from their ``verified`` trails, and mark those of the others as unverified.
+
+        Raises:
+            CareTraceError: as for ``fetch``.
+        """
+        found = self.fetch(query, ())
+        found.unproved_charts = [each for each in found.patients if each not in verified]
+        found.entries = [
+            each | {"verified": False} if each["origin"] == LEDGER else each
+            for each in found.entries
+            if each["origin"] != LEDGER or parse_trail_entry(each).patient not in verified
+        ]
+        for chart, trail in verified.items():
+            found.entries += _accesses_in(trail, chart, [chart])
+        return found
 
     def check(self, found: PatientAccessReport, query: Query) -> None:
         """Verify each log against its checkpoints, and replace the entries that the node listed by verified ones.
@@ -475,6 +457,13 @@ class AccessReportFetcher:
         """Fetch the inclusion proof of one log entry. The caller checks it."""
         asked: Json = self._whose | {"member": member, "line": entry_id}
         return self._session.node.get_bytes(PROOF_OF_LOOK.path(), **asked)
+
+
+def _accesses_in(trail: Sequence[Json], owner: str, charts: Sequence[str]) -> Iterator[Json]:
+    """Yield the accesses to some charts. A trail also has what its owner has read for somebody else."""
+    for line in (name_export(each, owner) for each in trail):
+        if parse_trail_entry(line).patient in charts and is_patient_data_access(line):
+            yield line | {"origin": LEDGER}
 
 
 def _sealed(looks: Sequence[tuple[LogLook, Json]]) -> Counter[tuple[int, str]]:
@@ -551,11 +540,9 @@ def _describe_action(access_event: _AccessEvent, entry: Json) -> str:
         return f"listed by MISTAKE, as the hospital has said on {mark['day']}: {mark['reason']}"
     if isinstance(access_event, RepeatLook):
         return "opened a record again"
-    return (
-        _describe_ehr_action(access_event)
-        if isinstance(access_event, EhrLook)
-        else _describe_ledger_action(access_event)
-    )
+    if isinstance(access_event, EhrLook):
+        return _describe_ehr_action(access_event)
+    return _describe_ledger_action(access_event) + " (not verified)" * (entry.get("verified") is False)
 
 
 def _describe_ehr_action(access_event: EhrLook) -> str:
@@ -593,6 +580,8 @@ def _coverage(session: Session, found: PatientAccessReport) -> Iterator[str]:
         yield f"Covered: accesses through CareTrace for {', '.join(map(session.wallet.shown, found.patients))}."
     else:
         yield "This number has no key, so nobody can read its records through CareTrace."
+    if charts := ", ".join(map(session.wallet.shown, found.unproved_charts)):
+        yield f"Not verified: those for {charts}. They are listed as the node reports them."
     if found.is_withheld:
         yield "Some accesses may be hidden from you."
     if not found.is_whole:

@@ -343,6 +343,8 @@ def check_looks(network: Network, folder: Path, trail: list[Line], patient: byte
         all(exports[line["transaction"]] for line in pulls),
         "looks.json lacks an export for a study that trail.json has",
     )
+    for chart in sorted({str(each.get("patient") or did) for each in (*entries, *listed["logs"])} - {did}):
+        yield f"Not verified: the accesses to the patient's other chart {chart!a} through CareTrace."
     for about in listed["logs"]:
         if not about["checked"]:
             yield f"The own log of {about['member']!a} is not checked. Its state in looks.json: {about['state']!a}."

@@ -11,6 +11,11 @@ def seal_id(member: str, number: int) -> bytes:
     return sha256(f"log/{member}/{number}".encode()).digest()
 
 
+def log_fetch_grant_signing_bytes(chain_id: bytes, member: str, patient: str, until_s: int) -> bytes:
+    """Return what a patient or a delegate signs to let a member fetch the patient's entries from other members."""
+    return f"CARETRACE/log-pass/1 {chain_id.hex()} {member} {patient} {until_s}".encode()
+
+
 @method("log.seal", signers="the member's service key", action="seal-log", by_member=True, since=3)
 class SealLog(Value, frozen=True):
     """Commit a checkpoint: the Merkle root of the member's access log entries since the previous checkpoint."""

@@ -5,6 +5,7 @@ import io
 import json
 from collections.abc import Iterator
 from datetime import datetime, timedelta
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -14,6 +15,7 @@ from caretrace.protocol.codec import parse_typed_id
 from caretrace.protocol.consent import Grant
 from caretrace.protocol.record import HoldRecord
 from caretrace.protocol.transaction import derived_id
+from tests.caretrace.protocol.test_erasure_certificate import Erased
 from tests.cli.conftest import enrol
 from tests.support.audit_trail_ledger import holder, tell
 from tests.support.fhir_profiles import faults
@@ -114,6 +116,19 @@ def test_an_auditor_finds_what_was_never_confirmed_never_reviewed_and_signed_twi
 
     assert {line["finding"] for line in lines} == {"not-served", "not-received", "overdue", "equivocation"}
     assert lines[-1]["equivocator"] == "south"
+
+
+def test_a_disclosure_needs_no_confirmation(tmp_path: Path) -> None:
+    with operated(tmp_path, version=6) as network:
+        Erased(network.chain, is_disclosed=True)
+        network.chain.time_ms += 24 * HOUR_MS
+        enrol(network)
+
+        answer = network.ask("audit", "network", "--all", "--node", "north")
+
+    (read,) = (line for line in answer["entries"] if line.get("served_transaction") == line["transaction"])
+    assert read["until"] < answer["time"]
+    assert (read["finding"], read["received"]) == (None, False)
 
 
 def test_every_line_of_every_view_leads_to_a_receipt(told: Operated, ids: dict[str, str]) -> None:

@@ -18,10 +18,10 @@ from msgspec.structs import replace
 from caretrace.client.http import NodeClient
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import encode
-from caretrace.protocol.own_log import SealLog
+from caretrace.protocol.own_log import SealLog, log_fetch_grant_signing_bytes
 from caretrace.protocol.signatures import sign
 from cli import access_log as own_log_module
-from node.hospital.access_log.entries import ENTRY_PROOF, LIST, PROGRAM, Access, Line, log_fetch_grant_signing_bytes
+from node.hospital.access_log.entries import ENTRY_PROOF, LIST, PROGRAM, Access, Line
 from node.hospital.access_log.patient_queries import StaffNameDisclosurePolicy
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.servers.api import access_log as own_log_routes

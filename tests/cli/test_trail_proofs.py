@@ -401,7 +401,8 @@ def test_linked_dids_are_complete_only_if_each_is_proved(proving: Operated, monk
 
     def without_links(node, method, path, *more, **options):
         answer = real(node, method, path, *more, **options)
-        return json.dumps(json.loads(answer) | {"links": []}).encode() if path == "/v1/links" else answer
+        forged = {"/v1/links": {"links": []}, "/v1/looks": {"patients": both["patients"][:1]}}.get(path)
+        return json.dumps(json.loads(answer) | forged).encode() if forged else answer
 
     monkeypatch.setattr(NodeClient, "_read", without_links)
     hidden = proving.ask(*prove, exit_code=6)

@@ -24,6 +24,7 @@ from caretrace.client.session import Session
 from caretrace.client.times import format_rfc3339, rfc3339_from_ms
 from caretrace.client.trail import (
     Query,
+    Trail,
     TrailPage,
     VerifiedTrail,
     fetch_whole_trail,
@@ -159,7 +160,8 @@ def show_patient_trail(
 
     Without --prove, you rely on the node. With it, the exit code is 6 if an entry differs from the ledger or from its
     checkpoint, or if the trail cannot be proved complete. That proof needs protocol version 3, and
-    covers the time since then.
+    covers the time since then. Accesses to a matched chart whose proof you may not fetch are marked as not verified,
+    and do not change the exit code.
     """
     if repeats and (prove or looks):
         other = "--prove" if prove else "--looks"
@@ -174,15 +176,16 @@ def show_patient_trail(
     history = AccessReportFetcher(session, did, may_prompt=looks)
     if looks and not prove:
         return build_access_report_output(session, history.fetch(query), form, is_unfolded=unfold)
-    if prove:
-        shown = _proved_trail(session, did, query, form, without)
+    proved = verify_linked_trails(session, did, query, may_prompt=looks) if prove else None
+    if proved:
+        shown = _proved_trail(session, proved, form, without)
     else:
         shown = _trail_output(session, PATIENT_TRAIL.path(did=did), query, form, without, OF_PATIENT)
     if form in ("table", "json") and session.status.protocol.version >= 3:
         shown = _with_successions(session, shown, did)
     if not looks and (form not in ("table", "json") or _KINDS["reads"] <= without):
         return shown
-    return _with_access_history(session, shown, history, query, form, looks=looks, unfold=unfold, prove=prove)
+    return _with_access_history(session, shown, history, query, form, looks=looks, unfold=unfold, trail=proved)
 
 
 def _with_successions(session: Session, shown: CommandResult, did: str) -> CommandResult:
@@ -212,17 +215,20 @@ def _with_access_history(
     *,
     looks: bool,
     unfold: bool,
-    prove: bool,
+    trail: Trail | None,
 ) -> CommandResult:
-    """Add the access history to a trail's output. With ``--looks`` it replaces the trail's entries."""
+    """Add the access history to the output of a trail, or of a proved ``trail``. ``--looks`` shows only the history."""
     try:
-        found = history.fetch(query, shown.fields["entries"], with_linked=not prove)
+        if trail:
+            found = history.fetch_beside(query, {did: part.lines for did, part in trail.parts.items()})
+        else:
+            found = history.fetch(query, shown.fields["entries"])
     except CareTraceError as error:
         # An earlier release lacks the route.
         if looks or error.code != "http.no_such_path":
             raise
         return replace(shown, note=f"{shown.note}\nThis node does not support the access history: {error}".strip())
-    if prove:
+    if trail:
         history.check(found, query)
     if not looks:
         text = f"{shown.text}\n\n{format_access_report(session, found, is_unfolded=unfold)}"
@@ -427,7 +433,8 @@ def _irregularity(entry: AnnotatedTrailEntry, now: str) -> str | None:
     if entry.outcome != "ok":
         return None
     if entry.action == "read" and entry.until and entry.until < now:
-        return "not-served" if not entry.served else None if entry.received else "not-received"
+        is_disclosure = entry.served_transaction == entry.transaction  # Nobody confirms a disclosure.
+        return "not-served" if not entry.served else None if entry.received or is_disclosure else "not-received"
     if entry.action == "emergency" and entry.review_by and entry.review_by < (entry.reviewed or now):
         return "overdue"
     if entry.verdict == "unjustified":
@@ -740,13 +747,12 @@ def _disclosures_table(listed: list[_Disclosure], zone: Zone, *, is_whole: bool)
 _SINGLY = "Each {}entry has a valid receipt, but entries may be missing."
 
 
-def _proved_trail(session: Session, did: str, query: Query, form: str, without: frozenset[str]) -> CommandResult:
-    """Verify the trail of a DID and of the DIDs that are linked to it.
+def _proved_trail(session: Session, trail: Trail, form: str, without: frozenset[str]) -> CommandResult:
+    """Show a verified trail, and say what is proved.
 
-    The exit code is 0 only if the node has proved all that a node of this network can prove, from version 3 on.
+    The exit code is 0 only if the node has proved all that a node can prove to this caller, from version 3 on.
     """
-    trail = verify_linked_trails(session, did, query)
-    trails, gaps, lines, is_proved = trail.parts, trail.gaps, trail.entries, trail.is_proved
+    trails, gaps, lines, is_proved = trail.parts, trail.gaps, trail.entries, trail.is_proved_where_permitted
     fields: Json = {
         "entries": [line for line in lines if parse_trail_entry(line).action not in without],
         "height": trail.height,
@@ -755,6 +761,7 @@ def _proved_trail(session: Session, did: str, query: Query, form: str, without: 
         "complete_since": trail.complete_since and format_rfc3339(trail.complete_since),
         "patients": trail.patients,
         "not_proved": gaps,
+        "unproved_charts": trail.unproved_charts,
         "unchecked": trail.unchecked,
     }
     said = [_statement(session.wallet.shown(each), part) for each, part in trails.items()] + gaps

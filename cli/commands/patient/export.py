@@ -60,6 +60,7 @@ from node.hospital.access_log.entries import LogMismatchError
 _OWN_REQUEST = "PATRQT"
 _GAPS_FILE = "INCOMPLETE.txt"
 _WITHHELD_FILE = "WITHHELD.txt"
+_UNPROVED_MESSAGE = "the proof does not cover the patient's other charts; looks.txt lists their accesses, not verified"
 _WITHHELD_MESSAGE = (
     "Some records may be hidden from the person who made this export. It lacks these records, their lines of the "
     "trail, some consents, and research. The trail has no proof."
@@ -77,6 +78,7 @@ class ChartExporter:
         self._folder = folder
         self._verified = set[str]()
         self.is_withheld = False
+        self.unproved_charts: list[str] = []
         for name in ("records", "receipts"):
             (folder / name).mkdir(mode=0o700, exist_ok=True)
         session.keep_receipt = self._keep_receipt
@@ -136,7 +138,8 @@ class ChartExporter:
             CareTraceError: the node cannot show the list.
         """
         looks, failure = AccessReportFetcher(self._session, self._patient, signer=self._key, may_prompt=True), None
-        found = looks.fetch({}, trail_entries)
+        found = looks.fetch_beside({}, {self._patient: trail_entries})
+        self.unproved_charts = found.unproved_charts
         try:
             looks.check(found, {})
         except CareTraceError as error:
@@ -336,10 +339,10 @@ def export_chart(session: Session, who: str | None, patient: str | None, out: Pa
     notes = _notes_on_missing(len(missing), erased, is_later=is_later)
     failures = {"this hospital's repeated openings are missing": failure, "a hospital's log is not checked": unchecked}
     notes += [f"{what}: {error}" for what, error in failures.items() if error and error.code != WITHHELD]
-    notes += [_WITHHELD_MESSAGE] * exporter.is_withheld + [*map(printable, format_gap_warnings(gaps))]
-    is_forged = any(error and error.code == LogMismatchError.code for error in failures.values())
-    code = Exit.UNVERIFIED if is_forged else Exit.UNREACHABLE if is_later else Exit.OK
+    notes += [*_notes_on_scope(exporter), *map(printable, format_gap_warnings(gaps))]
+    code = _exit_code([failure, unchecked], is_later=is_later)
     shown = fields | {"trail_complete": "proved" if trail.is_complete else "not proved; verify_export.py says why"}
+    fields["unproved_charts"] = exporter.unproved_charts
     fields |= gap_json_fields(gaps, [], is_withheld=exporter.is_withheld)
     return CommandResult(fields, format_fields(shown.items()), "\n".join(notes), exit_code=code).with_sentence(
         f"Wrote the patient's file to {out}.",
@@ -349,6 +352,15 @@ def export_chart(session: Session, who: str | None, patient: str | None, out: Pa
         _format_trail_status(trail),
         mark=StatusMark.WARNING if notes else StatusMark.GOOD,
     )
+
+
+def _exit_code(failures: list[CareTraceError | None], *, is_later: bool) -> Exit:
+    is_forged = any(error and error.code == LogMismatchError.code for error in failures)
+    return Exit.UNVERIFIED if is_forged else Exit.UNREACHABLE if is_later else Exit.OK
+
+
+def _notes_on_scope(exporter: ChartExporter) -> list[str]:
+    return [_WITHHELD_MESSAGE] * exporter.is_withheld + [_UNPROVED_MESSAGE] * bool(exporter.unproved_charts)
 
 
 def _notes_on_missing(missing: int, erased: int, *, is_later: bool) -> list[str]:

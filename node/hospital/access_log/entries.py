@@ -520,11 +520,6 @@ class PersonDayAccesses(NamedTuple):
     entries: list[AccessItem]
 
 
-def log_fetch_grant_signing_bytes(chain_id: bytes, member: str, patient: str, until_s: int) -> bytes:
-    """Return what a patient or a delegate signs to let a member fetch the patient's entries from other members."""
-    return f"CARETRACE/log-pass/1 {chain_id.hex()} {member} {patient} {until_s}".encode()
-
-
 def to_access_item(line: Line, checkpoint: int | None, name: str | None, role: str) -> AccessItem:
     """Return the list item for a masked entry, without the fields that say whose log has it."""
     time = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=min(line.time_ms, TIME_MS_MAX))

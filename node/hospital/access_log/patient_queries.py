@@ -14,6 +14,7 @@ import msgspec
 from caretrace.answers.access_log import SourceDays
 from caretrace.keys.did import DidError, encode_did, is_did, parse_did
 from caretrace.protocol.codec import Bytes32, DecodeError, Uint, encode
+from caretrace.protocol.own_log import log_fetch_grant_signing_bytes
 from caretrace.protocol.signatures import SignatureError, verify_signature
 from node.hospital.access_log.checkpoints import (
     AccessLog,
@@ -24,7 +25,6 @@ from node.hospital.access_log.entries import (
     Line,
     LogEntryMasker,
     LogPage,
-    log_fetch_grant_signing_bytes,
 )
 from node.hospital.access_log.store import END_MS, StoredLogEntry
 from node.hospital.member.context import MemberContext

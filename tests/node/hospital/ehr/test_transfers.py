@@ -6,9 +6,9 @@ from itertools import permutations
 import pytest
 
 from caretrace.keys.did import encode_did
+from caretrace.protocol.own_log import log_fetch_grant_signing_bytes
 from caretrace.protocol.people import Delegate
 from caretrace.protocol.signatures import sign
-from node.hospital.access_log.entries import log_fetch_grant_signing_bytes
 from node.hospital.ehr.discovery_messages import MATCHES_SERVICE, ChartIdentityRequest
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.people.mrn_index import ChangeAttribution
