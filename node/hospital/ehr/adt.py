@@ -174,6 +174,11 @@ class AdtHandler:
         is_staying = notice.patient_class in _REASONS and notice.event not in (*ADMISSIONS, *DISCHARGES, *_PLANS)
         if is_staying and not await in_thread(self._index.store.is_held, chart):
             await self._index.treatments.renew(chart)
+        # After a merge, messages name only the survivor, although entries may stay with the duplicate.
+        for each in (chart, *(await in_thread(self._index.relations.relations, chart)).matched):
+            await self._sync_announced_types(notice, each)
+
+    async def _sync_announced_types(self, notice: Hl7Event, chart: bytes) -> None:
         if await self._synchroniser.due_types(chart) is not None:
             async with self._progress.change(chart) as progress:
                 kinds = (each for each in self._synchroniser.kinds if each in _NEWS.get(notice.kind, (each,)))

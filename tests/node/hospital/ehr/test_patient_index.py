@@ -103,6 +103,22 @@ async def test_the_stay_of_a_trauma_patient_follows_the_merge(north, event, move
 
 
 @in_region
+async def test_a_message_about_the_survivor_of_a_merge_refreshes_the_duplicates_chart(north):
+    await north.admit("131", "Uwe Kern", allergy="Heparin")
+    await north.admit("132", "Alpha Trauma", "1900-01-01", allergy="Latex")
+    await north.merge("132", "131")
+    assert await north.see("131") == ["Heparin", "Latex"]
+
+    north.put_patient("133", "Ida Alt", "1991-02-01")
+    north.put_fact("133", "Latex")
+    north.put_fact("132", "Iodine")
+    await north.report("A08", "131")
+
+    seen = await north.see("131")
+    assert ("Latex" in seen, "Iodine" in seen) == (False, True), seen
+
+
+@in_region
 async def test_an_unmerge_ends_the_access_to_the_other_persons_chart(north):
     await north.register_with_key("131", "Uwe Kern", allergy="Heparin")
     await north.admit("132", "Alpha Trauma", "1900-01-01", allergy="Latex")
