@@ -28,6 +28,12 @@ class OneQuarantine(Struct, frozen=True):
     quarantine: str
 
 
+class ShipmentsQuestion(Struct, frozen=True, omit_defaults=True):
+    """With ``in_transit``, only the shipments with goods on their way."""
+
+    in_transit: bool = False
+
+
 class QuarantinesQuestion(Struct, frozen=True, omit_defaults=True):
     """With ``overdue``, only the quarantines whose decision is late."""
 
@@ -75,7 +81,7 @@ class ProductTable(Struct, forbid_unknown_fields=True, frozen=True):
 
 TRACE = Operation("GET /v1/products/trace", OnePack, answers.PackHistory)
 STOCK = Operation("GET /v1/products/stock", NoQuestion, answers.StockList)
-SHIPMENTS = Operation("GET /v1/products/shipments", NoQuestion, answers.Shipments)
+SHIPMENTS = Operation("GET /v1/products/shipments", ShipmentsQuestion, answers.Shipments)
 LOT = Operation("GET /v1/products/lots/{gtin}/{lot:path}", OneLot, answers.LotStatus)
 QUARANTINES = Operation("GET /v1/products/quarantines", QuarantinesQuestion, answers.QuarantineList)
 QUARANTINE = Operation("GET /v1/products/quarantines/{quarantine}", OneQuarantine, answers.QuarantinedPacks)

@@ -1,10 +1,12 @@
 """Detects missing and damaged data in a home. ``node.hospital.records.scrubbing`` does this for records.
 
 It compares the files with their inventory every 15 seconds. At each start and once a day, it reads those that
-``file_check_schedule`` chooses. ``store_watch`` checks the rows of the store.
+``file_check_schedule`` chooses. ``store_watch`` checks the rows of the store. The keys of goods are checked at a
+fixed pace, which continues after a restart.
 """
 
 import logging
+import re
 import shutil
 import sqlite3
 from collections import Counter
@@ -39,6 +41,9 @@ POLL_EVERY_S = 15.0
 PAUSE_S = 0.2
 """The pause after each 500 rows, so that readers and the ledger get the processor."""
 ROOM_BYTES_MIN = 1 << 20
+KEYS_PER_TURN, KEYS_EVERY_S = 500, 60.0
+_KEYS_CURSOR = "keys of goods checked"
+_KEY_LINE = re.compile(r"key of goods ((?:[0-9a-f]{2})+)")
 _STOCK = "trade/book.db"
 _MEND = "caretrace vault verify --backup FOLDER/vault"
 
@@ -63,7 +68,9 @@ class HomeIntegrityWatch:
         )
         self._damaged_files: dict[str, DataLoss] = {}
         self._incomplete: list[DataLoss] = []
-        self._damaged_goods_keys: list[bytes] = []
+        key_lines = filter(None, map(_KEY_LINE.fullmatch, self._inventory.published()))
+        self._suspect_keys = frozenset(bytes.fromhex(line[1]) for line in key_lines)
+        self._keys_checked = 0
         self._looking = trio.Lock()
         self.losses = list(self._update_inventory().values())
         """What is lost or damaged, except what the operator has accepted."""
@@ -74,6 +81,7 @@ class HomeIntegrityWatch:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self.store_watch.run, self.quick_check)
                 nursery.start_soon(self._read_daily)
+                nursery.start_soon(self._check_keys)
                 nursery.start_soon(self._check_after_catching_up)
                 while True:
                     await self.quick_check()
@@ -91,6 +99,26 @@ class HomeIntegrityWatch:
         while True:
             await self.verify_due_files()
             await trio.sleep(CHECK_EVERY_S)
+
+    async def _check_keys(self) -> None:
+        while True:
+            has_more = True
+            with suppress(sqlite3.Error):  # The daily check names the file.
+                has_more = await in_thread(self.check_next_keys)
+            await trio.sleep(KEYS_EVERY_S if has_more else CHECK_EVERY_S)
+
+    def check_next_keys(self) -> bool:
+        """Check some keys of goods, for ``quick_check`` to report. Return whether this pass has more. This blocks."""
+        store, start = self._parts.store, self._keys_checked
+        with suppress(VaultError):  # Readiness names a store that cannot be used.
+            start = start or store.get_metadata(_KEYS_CURSOR) or 0
+        damaged, has_more = self._parts.trade.stock_store.check_keys(start, KEYS_PER_TURN)
+        self._suspect_keys |= {*damaged}
+        self._keys_checked = start + KEYS_PER_TURN if has_more else 0
+        if self._keys_checked != start:
+            with suppress(VaultError):
+                store.set_metadata(_KEYS_CURSOR, self._keys_checked)
+        return has_more
 
     async def quick_check(self) -> None:
         """Do the quick checks, and repeat those that have failed."""
@@ -112,7 +140,7 @@ class HomeIntegrityWatch:
         due = await in_thread(schedule.choose_files, reads_only=True) | (paths.keys() & self._damaged_files.keys())
         await self.read_databases_and_keys(due)
         self._damaged_lines = Counter(await _slowly(self._check_lines(due)))
-        damaged = {*self._damaged_files, *self._damaged_lines, *([_STOCK] if self._damaged_goods_keys else [])}
+        damaged = {*self._damaged_files, *self._damaged_lines}
         await in_thread(schedule.record_results, due, damaged)
         await self.quick_check()
 
@@ -123,9 +151,6 @@ class HomeIntegrityWatch:
             if self._boxes.path.name in self._damaged_files:
                 await in_thread(self._boxes.drop_index)
             await _slowly(self._boxes.complete_index())
-        if names is None or _STOCK in names or self._damaged_goods_keys:
-            with suppress(sqlite3.Error):  # The file is named already.
-                self._damaged_goods_keys = await in_thread(self._parts.trade.stock_store.damaged_keys, reads_only=True)
         self._incomplete = await in_thread(self._find_incomplete, reads_only=True)
         await self.quick_check()
 
@@ -159,6 +184,7 @@ class HomeIntegrityWatch:
             self._damaged_files = self._inventory.damaged(self._damaged_files)
         files = self._update_inventory() | self._damaged_files
         losses = [*files.values(), *self._incomplete, *self._in_lines(), *self._in_store(), *self._full_disks()]
+        losses += self._in_keys_of_goods()
         accepted = self._inventory.accepted()
         if not self._parts.trade_problem and not any(name.startswith("trade/") for name in self._damaged_files):
             with suppress(sqlite3.Error):  # The daily check names the file.
@@ -192,10 +218,14 @@ class HomeIntegrityWatch:
         own = f"staff/{self._parts.config.name}"
         if self._inventory.path_of(own).exists() and not self._parts.staff.of(self._parts.config.name).time_ms:
             losses.append(DataLoss("", f"{own} is damaged; it held this hospital's list of staff", restore_advice(own)))
-        for key in self._damaged_goods_keys:
-            what = f"a key of goods in {_STOCK} is damaged, so these goods cannot be shipped or dispensed"
-            losses.append(DataLoss(f"key of goods {key.hex()}", what, restore_advice(_STOCK)))
         return losses
+
+    def _in_keys_of_goods(self) -> list[DataLoss]:
+        keys = sorted(self._suspect_keys)
+        with suppress(sqlite3.Error):  # Then none is known to be mended.
+            keys = self._parts.trade.stock_store.damaged_keys(keys)
+        what = f"a key of goods in {_STOCK} is damaged, so these goods cannot be shipped or dispensed"
+        return [DataLoss(f"key of goods {key.hex()}", what, restore_advice(_STOCK)) for key in keys]
 
     def _full_disks(self) -> list[DataLoss]:
         losses = {}

@@ -235,8 +235,10 @@ def test_a_terminal_says_that_a_whole_commission_has_changed(network: Operated) 
 def test_a_cancelled_shipment_is_not_blamed_on_its_receiver(network: Operated) -> None:
     shipment = product(network, "north", "ship", *SCREWS, "--quantity", "2", "--to", "south")["shipment"]
     assert "on its way" in on_screen(network, "product shipments --node north")
+    assert shipment in str(product(network, "north", "shipments", "--in-transit"))
 
     product(network, "north", "cancel", shipment)
 
+    assert shipment not in str(product(network, "north", "shipments", "--in-transit"))
     assert "refused or cancelled" in on_screen(network, "product shipments --node north")
     assert "cancelled" not in network.run("product", "shipments", "--node", "north").stdout

@@ -119,10 +119,14 @@ def list_stock(session: Session) -> CommandResult:
 
 
 @click.command("shipments", cls=CliCommand, example="caretrace product shipments --node wholesaler")
+@click.option("--in-transit", is_flag=True, help="Only shipments with goods on their way.")
 @with_read_only_session
-def list_shipments(session: Session) -> CommandResult:
+def list_shipments(session: Session, in_transit: bool) -> CommandResult:
     """List shipments to and from this member, the newest first."""
-    found, fields = call_operation(session, operations.SHIPMENTS, NoQuestion())
+    found, fields = call_operation(session, operations.SHIPMENTS, operations.ShipmentsQuestion(in_transit))
+    if in_transit:  # A node of an older release lists all.
+        found.shipments = [each for each in found.shipments if each.until]
+        fields = {**fields, "shipments": [each for each in fields["shipments"] if each["until"]]}
     rows = [
         [
             *(each.shipment, _format_shipment_status(each.status), each.from_, each.to, each.time),

@@ -9,7 +9,17 @@ import msgspec
 from caretrace.answers import product as answers
 from caretrace.keys.did import encode_did
 from caretrace.protocol.product import Run, UnitsQuarantined, UnusableDispensed, lot_id
-from caretrace.protocol.product_state import HOLDINGS, LOTS, QUARANTINES, SERIES, SeriesEntry, holds, unit_count
+from caretrace.protocol.product_state import (
+    HOLDINGS,
+    LOTS,
+    QUARANTINES,
+    SERIES,
+    LotEntry,
+    Runs,
+    SeriesEntry,
+    holds,
+    unit_count,
+)
 from node.hospital.supply_chain.deliveries import REPORT
 from node.hospital.supply_chain.implants import ImplantRegistry
 from node.hospital.supply_chain.recalls import RecallReportWorker
@@ -29,6 +39,16 @@ class LotDistribution(msgspec.Struct):
 
     holders: list[answers.RecallReport]
     here: answers.LotHere
+
+
+class RecalledLot(msgspec.Struct, frozen=True):
+    """A lot that is recalled whole or in part, with this member's series, their held packs, and recalled implants."""
+
+    entry: LotEntry
+    reasons: list[str]
+    series: dict[bytes, SeriesEntry]
+    held: list[Runs]
+    implants: list[answers.ImplantedDevice]
 
 
 class InventoryQueries:
@@ -84,9 +104,14 @@ class InventoryQueries:
             recalled_packs=recalled_packs,
         )
 
-    def shipments(self) -> list[answers.Shipment]:
-        """Return the shipments from and to this member, the newest first."""
-        found = [(shipment, self._stock_store.terms_of(shipment)) for shipment in self._stock_store.shipments()]
+    def shipments(self, *, in_transit: bool = False) -> list[answers.Shipment]:
+        """Return the shipments from and to this member, the newest first: all, or those with goods on their way."""
+        if in_transit:
+            time_ms = self._ledger.head.header.time_ms
+            listed = [holding for holding, entry in self._stock.current_holdings() if entry.on_its_way(time_ms)]
+        else:
+            listed = self._stock_store.shipments()
+        found = [(shipment, self._stock_store.terms_of(shipment)) for shipment in listed]
         shown = (self._shipment(shipment, terms) for shipment, terms in found if terms is not None)
         return sorted(filter(None, shown), key=lambda each: each.time, reverse=True)
 
@@ -191,9 +216,9 @@ class InventoryQueries:
             if isinstance(event, UnusableDispensed)
         ]
 
-    def recalls(self) -> list[answers.RecallNotice]:
-        """Return the recalls of packs that this member has or has dispensed, the most serious class first."""
-        state, found = self._ledger.state, list[answers.RecallNotice]()
+    def recalled_lots(self) -> dict[bytes, RecalledLot]:
+        """Return the recalled lots that this member has had packs of, by their ids."""
+        state, found = self._ledger.state, {}
         series = self._series_by_lot(LedgerIndex(self._ledger).find_recalled_series())
         implants = self._recalled_implants_by_lot()
         for name in dict.fromkeys((*series, *implants)):
@@ -201,22 +226,26 @@ class InventoryQueries:
             is_in_part = implants[name] or any(each.recalled for each in series[name].values())
             if lot is None or (lot.level is None and not is_in_part):
                 continue
-            here = self._find_here(series[name], implants[name])
-            if here.recalled or here.recalled_packs or here.patients or here.wards:
-                found.append(
-                    answers.RecallNotice(
-                        gtin=lot.gtin,
-                        lot=lot.lot,
-                        level=lot.level,
-                        shelf=here.recalled,
-                        recalled_packs=here.recalled_packs,
-                        patients=here.patients,
-                        possibly=here.possibly,
-                        wards=here.wards,
-                        reasons=show_recall_reasons(state, name) or msgspec.UNSET,
-                    )
-                )
-        return sorted(found, key=lambda each: each.level or 0)  # The state has no class for single packs.
+            held = [*map(self._reports.held, series[name])]
+            found[name] = RecalledLot(lot, show_recall_reasons(state, name), series[name], held, implants[name])
+        return found
+
+    def recall_notice(self, lot: RecalledLot) -> answers.RecallNotice | None:
+        """Return where a lot's recalled packs are; None if this member neither has nor has dispensed any."""
+        here = self._find_here(lot.series, lot.implants)
+        if not (here.recalled or here.recalled_packs or here.patients or here.wards):
+            return None
+        return answers.RecallNotice(
+            gtin=lot.entry.gtin,
+            lot=lot.entry.lot,
+            level=lot.entry.level,
+            shelf=here.recalled,
+            recalled_packs=here.recalled_packs,
+            patients=here.patients,
+            possibly=here.possibly,
+            wards=here.wards,
+            reasons=lot.reasons or msgspec.UNSET,
+        )
 
     def _recipients(self, series: bytes) -> Iterator[tuple[int, bytes]]:
         """Yield who got packs of a series, or parts of them, here, after the pack's number.

@@ -9,7 +9,7 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import encode, tagged_digest
 from caretrace.protocol.product import Run, lot_id
 from caretrace.protocol.product_state import SERIES, unit_count
-from node.hospital.supply_chain.inventory import InventoryQueries
+from node.hospital.supply_chain.inventory import InventoryQueries, RecalledLot
 from node.hospital.supply_chain.lot_stock import LotStockLocator
 from node.hospital.supply_chain.serials import LedgerUnitId, is_placeholder_serial
 from node.hospital.supply_chain.stock import PharmacistDispensingAction, StockLocator, StockStore
@@ -22,6 +22,9 @@ class RecallTaskList:
 
     A task's id is a digest of what it is about. So it opens again if its recall gets more serious or names more
     packs, and the shelf's task also if the number of packs in stock changes.
+
+    A finished recall stays in memory until one of its inputs changes. No pack is dispensed or returned without a
+    change of the held packs, or of its series' entry or trail.
     """
 
     def __init__(
@@ -38,15 +41,32 @@ class RecallTaskList:
         self._stock = stock
         self._lots = lots
         self._inventory = inventory
+        self._finished: dict[bytes, tuple[object, RecallNotice | None]] = {}
 
     def listed(self) -> list[RecallNotice]:
         """Return the recalls, the most serious class first."""
-        recalls, gone = self._inventory.recalls(), self._stock_store.unreported()
-        for recall in recalls:
-            for handover in gone:
+        recalls = (self._load(*each) for each in self._inventory.recalled_lots().items())
+        # The state has no class for single packs.
+        return sorted(filter(None, recalls), key=lambda each: each.level or 0)
+
+    def _load(self, name: bytes, lot: RecalledLot) -> RecallNotice | None:
+        store, with_lists = self._stock_store, self._lots.series(lot.entry.gtin, lot.entry.lot)
+        trails = [list(self._ledger.trail(series)) for series in lot.series]
+        product = store.product(lot.entry.gtin)
+        inputs = (lot, with_lists, trails, product, store.revision(lot.series | with_lists))
+        earlier_inputs, recall = self._finished.get(name, (None, None))
+        if inputs == earlier_inputs:
+            return recall
+        self._finished.pop(name, None)
+        if recall := self._inventory.recall_notice(lot):
+            for handover in store.unreported():
                 self._move(handover, recall)
-            recall.product, recall.tasks = self._stock_store.product(recall.gtin), self._tasks(recall)
-        return recalls
+            recall.product, recall.tasks = product, self._tasks(recall)
+        is_finished = recall is None or all(task.done for task in recall.tasks)
+        # A patient with an implant is named only during a consent, which may begin or end at any time.
+        if is_finished and not any(map(store.implants, lot.series)):
+            self._finished[name] = inputs, recall
+        return recall
 
     def _move(self, handover: PharmacistDispensingAction, recall: RecallNotice) -> None:
         """Move an unreported pack from a recall's shelf to its recipient. The ledger still has it in stock."""

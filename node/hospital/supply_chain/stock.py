@@ -7,7 +7,7 @@ of shipments. ``StockLocator`` uses these keys to find packs and containers on t
 import hmac
 import logging
 import sqlite3
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from operator import methodcaller
 from pathlib import Path
@@ -192,6 +192,13 @@ CREATE TRIGGER IF NOT EXISTS holding_is_current BEFORE INSERT ON holdings BEGIN
 END;
 COMMIT;
 """
+# These triggers belong to one connection, and are not stored.
+_COUNT_WRITES = "".join(
+    f"CREATE TEMP TRIGGER {table}_{write} AFTER {write} ON main.{table} BEGIN SELECT count_write({row}.series); END;"
+    for table in ("places", "patients", "parts", "implants", "handovers")
+    for write, row in (("INSERT", "new"), ("UPDATE", "new"), ("DELETE", "old"))
+)
+_SEALED_KEYS = "SELECT CAST(public AS BLOB) AS id, CAST(coalesce(sealed, '') AS BLOB) FROM keys"
 _NOT_ADOPTED = ("own_reports", "outbox", "answered")
 _KEYS_PER_QUERY = 500
 
@@ -269,6 +276,10 @@ class StockStore:
         self._custodian = custodian
         if not self._rows("SELECT 1 FROM sqlite_master WHERE name = 'holding_is_current'"):
             self._file.executescript(_INDEXES)
+        self._reopened_tasks = 0
+        self._writes_by_series = writes = Counter[object]()
+        self._file.create_function("count_write", 1, lambda series: writes.update([series]))
+        self._file.executescript(_COUNT_WRITES)
 
     def close(self) -> None:
         """Close the file."""
@@ -317,10 +328,21 @@ class StockStore:
         ((sealed,),) = self._rows("SELECT sealed FROM keys WHERE public = ?", public)
         return open_at_rest(self._custodian.encryption_secrets, sealed, public)
 
-    def damaged_keys(self) -> list[bytes]:
-        """Return the keys whose seeds cannot be unwrapped."""
+    def check_keys(self, start: int, count: int) -> tuple[list[bytes], bool]:
+        """Return the damaged ones among some keys, and whether more may follow.
+
+        ``start`` is a position, because a damaged key is out of order. No key is ever removed, so none is skipped.
+        """
+        rows = self._rows(f"{_SEALED_KEYS} LIMIT ? OFFSET ?", count, start)
+        return self._find_damaged(rows), len(rows) == count
+
+    def damaged_keys(self, among: Sequence[bytes]) -> list[bytes]:
+        """Return those of some keys whose seeds cannot be unwrapped."""
+        return self._find_damaged(self._rows_among(f"{_SEALED_KEYS} WHERE id", among))
+
+    def _find_damaged(self, rows: Iterable[tuple[bytes, bytes]]) -> list[bytes]:
         damaged = []
-        for public, sealed in self._rows("SELECT CAST(public AS BLOB), CAST(coalesce(sealed, '') AS BLOB) FROM keys"):
+        for public, sealed in rows:
             try:
                 open_at_rest(self._custodian.encryption_secrets, sealed, public)
             except SealError:
@@ -566,6 +588,13 @@ class StockStore:
     def reopen_task(self, task: bytes) -> None:
         """Record that a task of a recall is not done after all."""
         self._write("DELETE FROM recall_tasks WHERE task = ?", [(task,)])
+        with self._lock:
+            self._reopened_tasks += 1
+
+    def revision(self, series: Iterable[bytes]) -> int:
+        """Return a number that rises when places or recipients of these series change, or any task is reopened."""
+        with self._lock:
+            return self._reopened_tasks + sum(self._writes_by_series[each] for each in series)
 
     def task_done(self, task: bytes) -> tuple[bytes, int] | None:
         """Return who has done a task of a recall, and when; None if it is open."""

@@ -292,9 +292,13 @@ class ProductRoutes:
         return await translate_supply_chain_errors(trio.to_thread.run_sync(store))
 
     @route(operations.SHIPMENTS.name, reveals=DisclosureLevel.GOODS)
-    async def shipments(self) -> Shipments:
-        """Shipments from and to this member, with their terms, the newest first."""
-        return Shipments(shipments=await trio.to_thread.run_sync(self._trade.inventory.shipments))
+    async def shipments(self, in_transit: bool = False) -> Shipments:
+        """Shipments from and to this member, with their terms, the newest first.
+
+        With ``in_transit``, only those with goods on their way.
+        """
+        found = await trio.to_thread.run_sync(partial(self._trade.inventory.shipments, in_transit=in_transit))
+        return Shipments(shipments=found)
 
     @route(
         operations.RIGHTS.name,

@@ -28,6 +28,7 @@ from node.hospital.ehr import smart
 from node.hospital.mail.mailer import BlockScanProgress, MailStore, NotificationAddress, QueuedNotification, Subscriber
 from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.hospital.people.search_log import PatientSearchLog, SearchLogEntry
+from node.hospital.supply_chain import stock
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.inventory import ACCEPTED, KINDS, MISSING, FileInventory, kind_of_file
 from node.hospital.vault.tombstones import TombstoneFile
@@ -147,6 +148,8 @@ async def watched(folder: Path) -> AsyncIterator[tuple[NodeComponents, HomeInteg
         watch = HomeIntegrityWatch(parts, Home(folder))
         with suppress(VaultError):
             assert not watch.store_watch.check_next_rows()
+        with suppress(sqlite3.Error):
+            watch.check_next_keys()
         await watch.verify_due_files()
         yield parts, watch
 
@@ -281,6 +284,26 @@ async def test_a_changed_key_of_goods_is_named(home: Path) -> None:
     flip(book, book.read_bytes().index(sealed) + 40)
 
     assert "a key of goods in trade/book.db is damaged" in await complaints(home)
+
+
+@pytest.mark.parametrize("count", [5, 50])
+async def test_keys_of_goods_are_checked_at_a_fixed_pace_across_restarts(home: Path, count: int) -> None:
+    with parts_of(home) as parts, patch.object(home_watch, "KEYS_PER_TURN", 4):
+        goods = parts.trade.stock_store
+        keys = [goods.new_key() for _ in range(count)]
+        intact = goods._rows("SELECT * FROM keys")
+        goods._write("UPDATE keys SET sealed = x'00' WHERE public = ?", [(key,) for key in keys])
+        for left in range(len(intact), 0, -4):
+            watch = HomeIntegrityWatch(parts, Home(home))
+            with patch.object(stock, "open_at_rest", wraps=stock.open_at_rest) as decrypt:
+                assert watch.check_next_keys() == (left >= 4)
+            assert decrypt.call_count == min(left, 4)
+            await watch.quick_check()
+        assert {each.line for each in watch.losses} == {f"key of goods {key.hex()}" for key in keys}
+
+        goods._write("REPLACE INTO keys VALUES (?, ?)", intact)
+        await watch.quick_check()
+        assert watch.losses == []
 
 
 async def test_a_damaged_row_is_named_until_it_is_mended(home: Path, homes: Path) -> None:

@@ -1,14 +1,16 @@
 """South's lists of goods cost the same after a long history, and are the same with and without the ledger's index."""
 
 import sqlite3
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 from unittest.mock import patch
 
 import pytest
 import trio
+from msgspec.structs import replace
 
+from caretrace.answers.product import Product
 from caretrace.protocol.product import lot_id
 from node.hospital.supply_chain.lost_goods import LostStockRecovery
 from node.hospital.supply_chain.wiring import SupplyChainComponents
@@ -25,6 +27,7 @@ PIA, QUINN = Actor("pia"), Actor("quinn")
 LISTS: dict[str, Callable[[SupplyChainComponents], object]] = {
     "stock": lambda house: house.inventory.held().lots,
     "arrivals": lambda house: house.arrivals.listed().shipments,
+    "shipments in transit": lambda house: house.inventory.shipments(in_transit=True),
     "recalls": lambda house: house.recall_work.listed(),
     "recalled implants": lambda house: house.implants.listed(recalled=True),
     "a patient's implants": lambda house: house.implants.listed(PIA.key),
@@ -138,7 +141,10 @@ def test_a_series_that_its_maker_moves_into_a_recalled_lot_is_listed(traders: Tr
 
     traders.run(story)
 
-    assert sorted(serial for each in traders.houses["south"].inventory.recalls() for serial in each.shelf) == ["2", "6"]
+    assert sorted(serial for each in traders.houses["south"].recall_work.listed() for serial in each.shelf) == [
+        "2",
+        "6",
+    ]
 
 
 def test_a_stock_store_of_an_older_release_lists_the_same_goods(traders: Traders) -> None:
@@ -191,3 +197,77 @@ def test_a_delivery_does_not_count_the_patients_of_earlier_recalls_again(traders
         trio.run(south.reports.work, [arrival])
 
     patients.assert_not_called()
+
+
+@pytest.mark.parametrize("member", ["north", "south"])
+def test_shipments_in_transit_are_shown_as_in_the_whole_list(traders: Traders, member: str) -> None:
+    inventory = traders.houses[member].inventory
+    (on_its_way,) = (each for each in inventory.shipments() if each.status == "on-its-way")
+
+    assert inventory.shipments(in_transit=True) == [on_its_way]
+
+
+def finish_recall(traders: Traders, lot: str, dispensed: int) -> None:
+    """South dispenses all packs of a new lot but number 0, and does all tasks of its recall."""
+    south, serials = traders.houses["south"], [f"{lot}{number}" for number in range(dispensed + 1)]
+
+    async def story() -> None:
+        await traders.commission(serials, lot)
+        await traders.deliver("north", "south", packs(serials), [])
+        for pack in packs(serials[1:]):
+            await south.handovers.give(pack, b"", PIA.key, 1, later=False)
+        await traders.houses["north"].dispensing.recall(GTIN, lot, [], 2)
+
+    traders.run(story)
+    for task in (task for recall in south.recall_work.listed() for task in recall.tasks):
+        south.stock_store.mark_task_done(bytes.fromhex(task.task), b"", 1)
+
+
+def test_a_finished_recall_costs_no_more_with_ten_times_the_packs(traders: Traders) -> None:
+    south = traders.houses["south"]
+
+    def count_reads(other_lot: str) -> int:
+        shown = south.recall_work.listed()
+        traders.run(lambda: traders.commission([other_lot], other_lot))
+        traders.run(lambda: traders.deliver("north", "south", packs([other_lot]), []))
+        list(LedgerIndex(traders.chain.kept).update())
+        with (
+            state_reads(traders.chain.kept) as keys,
+            patch.object(south.stock_store, "_rows", wraps=south.stock_store._rows) as queries,
+        ):
+            assert south.recall_work.listed() == shown
+        return len(keys) + queries.call_count
+
+    reads = []
+    for lot, dispensed in (("A", 1), ("B", 2), ("C", 20)):
+        finish_recall(traders, lot, dispensed)
+        reads.append(count_reads(f"AFTER{lot}"))
+
+    assert reads[2] - reads[1] == reads[1] - reads[0]
+
+
+@pytest.mark.parametrize("change", ["class", "return", "undo", "destroyed", "part", "offline", "reopened", "name"])
+def test_a_finished_recall_shows_each_change(traders: Traders, change: str) -> None:
+    finish_recall(traders, "A", 2)
+    south, (held, given) = traders.houses["south"], packs(["A0", "A1"])
+    store, before, unit = south.stock_store, south.recall_work.listed(), south.stock.unit(held)
+    (handover,) = store.handovers(south.stock.unit(given))
+    offline = replace(handover, serial="A0", number=unit.number, recipient=QUINN.key, tx_id=None)
+    in_store: dict[str, Callable[[], None]] = {
+        "part": lambda: store.record_partial_dispensing(*unit, QUINN.key),
+        "offline": lambda: store.record_handover(offline),
+        "reopened": lambda: store.reopen_task(bytes.fromhex(before[-1].tasks[0].task)),
+        "name": lambda: store.change_products(put=[Product(gtin=GTIN, name="Aspirin", strength=None)], remove=[]),
+    }
+    on_ledger: dict[str, Callable[[], Awaitable[object]]] = {
+        "class": lambda: traders.houses["north"].dispensing.recall(GTIN, "A", [], 1),
+        "return": lambda: south.dispensing.take_back(given),
+        "undo": lambda: south.handovers.undo(given, b"", 2),
+        "destroyed": lambda: south.dispensing.decommission([held], "destroyed"),
+    }
+
+    in_store[change]() if change in in_store else traders.run(on_ledger[change])
+
+    after = south.recall_work.listed()
+    south.recall_work._finished.clear()
+    assert before != after == south.recall_work.listed()
