@@ -38,6 +38,8 @@ class OrderEvent(NamedTuple):
     placer: str
     filler: str
     status: str = ""
+    placer_namespace: str = ""
+    filler_namespace: str = ""
 
 
 @dataclass(slots=True, eq=False)

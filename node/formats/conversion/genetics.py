@@ -22,6 +22,7 @@ _NEVER_RESULTS = ("AllergyIntolerance", "Immunization", "MedicationRequest", "Me
 _PASSAGES = ("tr", "item", "paragraph")
 _ROW_DEPTH = 3
 _TEST_CODES = ("organizer/code", "observation/code", ".//component/*/code")
+_NAMING_CODES = (*_TEST_CODES, "procedure/code", "observation/value", "act/entryRelationship/observation/value")
 
 
 def find_facts_beside_genetics(content: bytes, conversions: Sequence[Conversion]) -> set[ClinicalFact]:
@@ -63,9 +64,31 @@ def _remove_genetic_entries(document: Element) -> None:
         names = {render_text(each).casefold() for passage in own for each in passage.iter()} - {""}
         entries = part.findall("entry")
         genetic = {each for each in entries if _refers_to(each, ids, names) or _tells_of_genetics([each])}
-        # A narrative that no entry accounts for may be about any of them.
-        removed = genetic or ({*entries} if own else set())
+        removed = genetic | _find_doubtful_entries(entries, genetic, narrative, own)
         part[:] = [each for each in part if each not in removed]
+
+
+def _find_doubtful_entries(
+    entries: list[Element], genetic: set[Element], narrative: set[Element], passages: set[Element]
+) -> set[Element]:
+    """Return the entries that a section's genetic passages may be about, if no genetic entry accounts for one."""
+    if not genetic:
+        return {*entries} if passages else set()
+    claimed = {key for each in genetic for key in _entry_keys(each)}
+    keys = [_narrative_keys(each.iter()) for each in passages]
+    if not any(map(claimed.isdisjoint, keys)):
+        return set()
+    ordinary = _narrative_keys(narrative).difference(*keys)
+    return {each for each in entries if ordinary.isdisjoint(_entry_keys(each))}
+
+
+def _narrative_keys(elements: Iterable[Element]) -> set[str]:
+    """Return the ids and texts by which an entry can refer to some elements."""
+    return {key for each in elements for key in (each.get("ID", ""), (each.text or "").strip().casefold()) if key}
+
+
+def _entry_keys(entry: Element) -> set[str]:
+    return _links_of(entry) | _names_of(entry, _NAMING_CODES)
 
 
 def _find_genetic_passages(narrative: Element, depth: int = 0) -> Iterator[Element]:
@@ -79,9 +102,15 @@ def _find_genetic_passages(narrative: Element, depth: int = 0) -> Iterator[Eleme
 
 def _refers_to(entry: Element, ids: set[str], names: set[str]) -> bool:
     """Tell whether an entry links to a passage, or its test is named in one."""
-    links = (each.get("value", "").strip().removeprefix("#") for each in entry.iter("reference"))
-    tests = (each.get("displayName", "").strip().casefold() for path in _TEST_CODES for each in entry.iterfind(path))
-    return not (ids.isdisjoint(links) and names.isdisjoint(tests))
+    return not (ids.isdisjoint(_links_of(entry)) and names.isdisjoint(_names_of(entry, _TEST_CODES)))
+
+
+def _links_of(entry: Element) -> set[str]:
+    return {each.get("value", "").strip().removeprefix("#") for each in entry.iter("reference")}
+
+
+def _names_of(entry: Element, paths: Iterable[str]) -> set[str]:
+    return {each.get("displayName", "").strip().casefold() for path in paths for each in entry.iterfind(path)}
 
 
 def _tells_of_genetics(elements: Iterable[Element]) -> bool:

@@ -76,8 +76,9 @@ def convert_hl7_message(message: Hl7Message) -> Conversion:
             with found.gap_on_failure(kind):
                 found.facts.append(mapper(segment, visit))
     _MESSAGE_MAPPERS.get(header.code(9), _report_unmapped)(segments, found)
-    if found.facts and len({each.text(3) for each in segments if each.name == "PID"}) > 1:
+    if (found.facts or found.status_changes) and len({each.text(3) for each in segments if each.name == "PID"}) > 1:
         found.facts.clear()
+        found.status_changes.clear()
         found.add_gap("the message is about several patients", ANY_TYPE)
     return found
 
@@ -239,7 +240,14 @@ def _read_status_change(control: Hl7Segment) -> OrderEvent | None:
     if stated in ("", "active") and code != "SC":
         stated = "active" if code in _RELEASES else ""
     status = _ORDER_CONTROLS.get(code, stated)
-    return OrderEvent(control.value(2), control.value(3), status) if status else None
+    # A child order, such as one dose, may have its parent's placer number. Its end must not end the parent.
+    parent = control.value(8).partition("&")[0]
+    may_name_parent = parent == control.value(2) if parent else code == "CH"
+    return _read_order_event(control, status) if status and not may_name_parent else None
+
+
+def _read_order_event(control: Hl7Segment, status: str = "") -> OrderEvent:
+    return OrderEvent(control.value(2), control.value(3), status, control.value(2, 2), control.value(3, 2))
 
 
 def _map_prescription(group: Sequence[Hl7Segment], control: Hl7Segment) -> ClinicalFact:
@@ -264,7 +272,7 @@ def _map_prescription(group: Sequence[Hl7Segment], control: Hl7Segment) -> Clini
     }
     # The placer's number comes first here: a new order has no filler's number yet, but its discontinuation has.
     fact = _fact(resource, (control.value(2) or control.value(3), concept_key(drug)))
-    fact.order = OrderEvent(control.value(2), control.value(3))
+    fact.order = _read_order_event(control)
     return fact
 
 

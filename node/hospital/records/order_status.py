@@ -44,7 +44,12 @@ def decode_order_event(statement: SourceFactStatement) -> OrderEvent:
 
 
 def _is_same_order(one: OrderEvent, other: OrderEvent) -> bool:
-    pairs = (one.placer, other.placer), (one.filler, other.filler)
+    pairs = (
+        (one.placer, other.placer),
+        (one.filler, other.filler),
+        (one.placer_namespace, other.placer_namespace),
+        (one.filler_namespace, other.filler_namespace),
+    )
     return all(own == its for own, its in pairs if own and its)
 
 

@@ -472,3 +472,10 @@ def test_a_part_of_a_written_report_is_named_after_its_examination(written, name
     part, _ = convert(hl7_message("ORU^R01", "OBR|1||R1|71020^Chest X-ray", f"OBX|1|TX|{written}||Normal"))
 
     assert part["code"]["text"] == name
+
+
+def test_a_message_about_two_patients_stops_no_order():
+    (found,) = convert_cda_or_hl7v2(hl7_message("RDE^O11", "PID|2||9^^^NORTH||Holm^Ida", "ORC|DC|7"))
+
+    assert found.status_changes == []
+    assert "several patients" in found.gaps[-1].why

@@ -61,3 +61,13 @@ def test_nothing_is_open_if_only_a_person_can_have_known_that_the_document_is_ge
 
 def test_no_result_of_a_genetic_message_is_open():
     assert open_facts(oru(("BRCA1", 1, "F"), ("Finding", 1, "F")) + b"DG1|1||M10^Gout\r") == ["Gout"]
+
+
+def test_a_problem_that_only_the_narrative_names_stays_closed_beside_another_genetic_one():
+    narrative = "<text><list><item>Gout</item><item>BRCA1 carrier</item><item>BRCA2 carrier</item></list></text>"
+    unnamed = '<value code="412734009" codeSystem="2.16.840.1.113883.6.96"/>'
+    values = cda_code("Gout", "value"), unnamed, cda_code("BRCA2 carrier", "value")
+
+    assert open_facts(ccd(("11450-4", narrative, *(f"<observation>{each}</observation>" for each in values)))) == [
+        "Gout"
+    ]

@@ -558,6 +558,10 @@ async def order_statuses(town):
         (["NW|7", "SC|7|||HD"], ["on-hold"]),
         (["NW|7", "HD|7", "RL|7"], ["active"]),
         (["DC|7", "NW|7"], ["active"]),
+        (["NW|7^WARD", "DC|7", "DC|7^WARD"], ["stopped"]),
+        (["NW|7^WARD", "DC|7^CLINIC"], ["active", "gap"]),
+        (["NW|7", "SC|7|DOSE1||CM|||7&WARD"], ["active", "gap"]),
+        (["NW|8", "DC|8||||||7"], ["stopped"]),
         (["NW|7|F", "DC|8|F", "DC||7"], ["active", "gap"]),
     ],
 )
