@@ -159,7 +159,8 @@ async def _import_original(s: Scene, kind: str, write: Callable[[Fact], str]) ->
     did = await file_at(s.town, s.person, s.at)
     with s.importing(kind) as fact:
         fact.is_converted = True
-        await s.desk(f"record import {s.town.file_with(write(fact))} --patient {did}")
+        imported = await s.desk(f"record import {s.town.file_with(write(fact))} --patient {did}")
+        fact.original = imported["records"][0]["record"]
 
 
 @event(when=_is_in_bed, weight=10)
@@ -172,3 +173,10 @@ async def import_hl7_result(s: Scene) -> None:
 async def import_ccda(s: Scene) -> None:
     """An allergy of {s.person} reaches {s.at} in a C-CDA document"""
     await _import_original(s, "AllergyIntolerance", s.ehr.allergy_document)
+
+
+@event(when=lambda s: s.converted, weight=6)
+async def withdraw_original(s: Scene) -> None:
+    """{s.at} withdraws the original of {s.person}'s {s.converted}"""
+    await s.desk(f"record withdraw {s.converted.original}")
+    s.converted.change(s.now_s, is_deleted=True)

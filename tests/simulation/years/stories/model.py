@@ -63,6 +63,8 @@ class Fact:
     awaits_review: bool = False
     """The node may ask staff about it: the EHR has moved it, or it resembles a record that is erased and lost."""
     record: str = ""
+    original: str = ""
+    """The id of the imported document or message that states it."""
 
     @property
     def now(self) -> Version:

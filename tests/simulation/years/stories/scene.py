@@ -87,6 +87,11 @@ class Scene:
         """One of the person's results that this hospital has got by MLLP."""
         return self._some(lambda fact: fact.is_from_feed)
 
+    @cached_property
+    def converted(self) -> Fact | None:
+        """One of the person's facts whose original this hospital has imported, and cannot have lost."""
+        return self._some(lambda fact: fact.original and not fact.was_restored)
+
     def _some(self, fits: Callable[[Fact], object]) -> Fact | None:
         here = (each for each in self.world.facts_of(self.person) if each.hospital == self.at and not each.is_erased)
         return self.chance.choice([*filter(fits, here)] or [None])
