@@ -69,3 +69,20 @@ async def test_withdrawing_a_document_withdraws_its_facts_once_and_amending_it_u
         await play.type("record", "review", "--convert")
         newest = (await play.type("record", "show", allergy["record"]))["newest"]
         assert not (await play.type("record", "show", newest)).get("entered_in_error")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("content", [ccd(("48765-2", cda_allergy("Heparin"))), oru(("K", 4, "F"))], ids=["cda", "hl7"])
+async def test_a_file_that_was_withdrawn_for_the_wrong_patient_moves_if_the_import_names_it(tmp_path, content):
+    (file := tmp_path / "original").write_bytes(content)
+    async with hospital(tmp_path, 5) as play:
+        command = ("record", "import", str(file), "--patient")
+        wrong = (await play.type(*command, play.patient({})))["records"][0]["record"]
+        await play.type("record", "withdraw", wrong, "--wrong-patient")
+        una = play.patient({"patient": "una"})
+        await play.type("patient", "move-number", "urn:oid:2.999.1|4711", "--to", una, "--reason", "typo")
+
+        moved = await play.type(*command, una, "--answer", f"1={wrong}")
+
+        assert moved["records"][0]["moved_from"] == wrong
+        assert moved["derived"]

@@ -23,6 +23,7 @@ from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.records.chart_view import PLANNED, IngestRecordLookup
 from node.hospital.records.classification import UNRECOGNISED
+from node.hospital.records.conversion_planner import read_row_unless_damaged
 from node.hospital.records.derivation_table import ConversionRoleFlags
 from node.hospital.records.fact_store import record_reference
 from node.hospital.records.identity_index import VersionDeduplicationFacts
@@ -358,10 +359,28 @@ class IngestExecutor:
         if document is None:
             return None
         versions, is_current = chart_records.ids(record), not document.newest.withdrawn
-        await self._components.holds.mark_misfiled(versions, len(versions) + is_current, right_patient)
+        await self.block_misfiled(chart_records, versions, len(versions) + is_current, right_patient)
         metadata = RecordMetadata(patient=chart_records.patient, categories=(), withdraws=True)
         done = await self.register_again(chart_records, record, metadata) if is_current else None
         return done[0] if done else None
+
+    async def block_misfiled(
+        self, chart_records: IngestRecordLookup, versions: Sequence[bytes], count: int, right_patient: bytes | None
+    ) -> None:
+        """Block ``count`` versions of a record. Tell the right patient who has read it, or its derived records."""
+        derived = await in_thread(self._first_stated_by, chart_records, versions) if right_patient else []
+        await self._components.holds.mark_misfiled([*versions, *derived], count, right_patient)
+
+    def _first_stated_by(self, chart_records: IngestRecordLookup, versions: Sequence[bytes]) -> list[bytes]:
+        """Return an original's derived versions, but not those that the chart had before: they are its patient's."""
+        table = self._components.held.derivations
+        row = read_row_unless_damaged(table.find_original, versions[0])
+        names, found = sorted(row.facts) if row else [], []
+        for derived in (each for name in names for each in chart_records.ids(chart_records.named(name))):
+            _, originals = read_row_unless_damaged(table.originals_of, derived) or ("", [])
+            if originals and originals[-1] in versions:
+                found.append(derived)
+        return found
 
     async def _require_registered(self, made: UploadedRecord) -> None:
         """Wait until the ledger has a version.

@@ -649,7 +649,8 @@ class MrnMover:
     async def _close(self, record: bytes, target: bytes) -> None:
         """Block a record that stays in the wrong chart. A backup or another holder may still have a lost one."""
         versions = load_versions(self._components.ledger.state, record)
-        await self._components.holds.mark_misfiled(versions, len(versions), target)
+        chart_records = await in_thread(IngestRecordLookup, self._components.fact_store, self._entry(record).patient)
+        await IngestExecutor(self._components).block_misfiled(chart_records, versions, len(versions), target)
 
     def _mrns_in(self, version: bytes) -> list[str]:
         """Return the MRNs in a record. Earlier releases did not store under which MRN a record arrived."""

@@ -11,6 +11,7 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import HoldRecord
 from caretrace.protocol.transaction import encode_body
 from node.formats.fhir.elements import URI_SYSTEM
+from node.hospital.access_log.entries import MISFILED_READ
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.conversion import RecordConverter
 from node.hospital.records.derivation_table import DerivationTable
@@ -684,3 +685,25 @@ async def test_a_custodian_tells_a_status_only_to_the_hospital_of_a_permitted_re
     town.exclude(categories=("allergy",))
 
     assert await answer("south", request) == encode(())
+
+
+@slow
+@pytest.mark.parametrize("is_withdrawn", [False, True])
+@pytest.mark.parametrize("way", ["mrn", "import"])
+async def test_the_right_patient_learns_who_has_read_the_facts_of_a_misfiled_document(town, way, is_withdrawn):
+    town.chain.register(una := Actor("una"))
+    content = ccd(HEPARIN) if way == "mrn" else ccd(HEPARIN).replace(b'root="2.999.1"', b'root="2.999.55"')
+    wrong = await town.ingest(content)
+    assert await town.search(ALLERGY) == ["Heparin"]
+    notices = []
+    town.north.notices._add = lambda patient, entries: notices.extend((patient, line.act) for line, _ in entries)
+    if is_withdrawn:
+        await withdraw(town, wrong, is_misfiled=way == "import")
+
+    if way == "mrn":
+        request = MrnMoveRequest(numbers=(f"{SYSTEM}|4711",), only=False, records=(), all=True, dry_run=False)
+        await MrnMover(town.north.filing).move(request, una.key, ChangeAttribution(0, "Carla", "mixed up"))
+    else:
+        await IngestService(town.north.filing).move(wrong, una.key, content)
+
+    assert notices == [(una.key, MISFILED_READ)]

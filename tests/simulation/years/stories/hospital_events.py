@@ -147,7 +147,8 @@ async def correct_wrong_claim(s: Scene) -> None:
         s.remarks.append("the command names records that it cannot move")
         person.undecided.add(s.at)
     for fact in s.world.facts_of(person):
-        fact.record = "" if fact.hospital == s.at else fact.record
+        if fact.hospital == s.at:
+            fact.record = fact.original = ""
     s.judge.note_misfiled(person, s.at, s.now_s)
     s.person.take_key(s.at, Key(s.town.dids[own], own, s.at))
     person.asked_by.add(Asker.IMPOSTOR)

@@ -86,6 +86,8 @@ MEETINGS = {
     "a search's chart outlasts a restore": "declare_treatment correct_number restore",
     "a retired MRN gets no chart": "change_phone correct_number admit declare_treatment change_phone",
     "choices outlast a lost key": "get_key grant keep_private recover_at_desk revoke",
+    "a withdrawal outlasts a restore": "admit import_ccda back_up withdraw_original restore",
+    "a successor withdraws an original": "admit import_hl7_result merge_hospital withdraw_original",
     "a lookalike hides no loss": "import_record roll_back import_record bring_to_emergency_ward",
 }
 MEETINGS_WITH_READS = {
