@@ -506,6 +506,8 @@ def withdraw_record(session: Session, record_id: str, wrong_patient: bool, by: s
 
     A fact that another document or message states returns to what that one says. Earlier versions stay readable, and
     their readers are informed. To undo it, amend the withdrawal with the record's file.
+
+    The right patient sees who has read a misfiled record once you import it for them with --answer 1=RECORD.
     """
     record = resolve_id_prefix(session, IdKind.RECORD, record_id)
     session.require_same_network()

@@ -16,6 +16,7 @@ from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.conversion import RecordConverter
 from node.hospital.records.derivation_table import DerivationTable
 from node.hospital.records.ingest import IngestService
+from node.hospital.records.ingest_planner import IngestError
 from node.hospital.records.misfiled import IngestMistakeReviewer, MrnMover, MrnMoveRequest
 from node.hospital.records.release_policy import DERIVED
 from node.hospital.records.withdrawal import withdraw_record
@@ -707,3 +708,14 @@ async def test_the_right_patient_learns_who_has_read_the_facts_of_a_misfiled_doc
         await IngestService(town.north.filing).move(wrong, una.key, content)
 
     assert notices == [(una.key, MISFILED_READ)]
+
+
+@slow
+async def test_only_its_custodian_withdraws_a_document(town):
+    record = await town.ingest(ccd(HEPARIN))
+    entry = RECORDS.get(town.chain.kept.state, record)
+
+    with pytest.raises(IngestError, match="another hospital's"):
+        await withdraw_record(town.town.south.filing, record, entry, "Sam", is_misfiled=True)
+
+    assert await town.can_read(record)
