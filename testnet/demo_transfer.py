@@ -60,7 +60,7 @@ def vote_for_treatment_based_access(runner: DemoRunner, cluster: Cluster) -> Non
     runner.tick("The hospitals vote that an admission lets a hospital's clinicians read.")
 
 
-def connect_adt_feed(runner: DemoRunner, node: ClusterNode, partner: ClusterNode, **source: str) -> int:
+def connect_adt_feed(runner: DemoRunner, node: ClusterNode, partner: ClusterNode, **source: str | list[str]) -> int:
     """Restart a node with an MLLP listener on loopback, and return its port."""
     port, path = choose_ports(1, None)[0], Home(node.home).config_file
     settings = tomlkit.parse(path.read_text())

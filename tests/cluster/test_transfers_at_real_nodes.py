@@ -35,6 +35,12 @@ def ports(town):
     return {"north": connect(north, south), "south": connect(south, north)}
 
 
+def simulated_messages():
+    # They are marked as training messages (MSH-11), which a node refuses.
+    data = SIMULATED.read_bytes().replace(b"|T|2.3|", b"|P|2.3|")
+    return [each.strip() for each in re.split(rb"(?=MSH\|)", data)[1:]]
+
+
 def other_charts(town, mrn, at):
     until(lambda: not town.ask("patient", "other-files", mrn, "--node", at)["unanswered"])
     return town.ask("patient", "other-files", mrn, "--node", at)
@@ -67,9 +73,7 @@ def test_the_desk_confirms_a_transfer_and_the_physician_sees_both_hospitals_alle
 
 @pytest.mark.skipif(not SIMULATED.exists(), reason="the messages of Simulated Hospital are absent")
 def test_400_admissions_and_40_transfers_need_no_manual_work(town, ports):
-    # They are marked as training messages (MSH-11), which a node refuses.
-    messages = re.split(rb"(?=MSH\|)", SIMULATED.read_bytes().replace(b"|T|2.3|", b"|P|2.3|"))
-    feed = [each.strip() for each in messages if b"|ADT^" in each]
+    feed = [each for each in simulated_messages() if b"|ADT^" in each]
 
     for at, sent in (("north", feed), ("south", feed[-40:])):
         with ThreadPoolExecutor(4) as pool:
