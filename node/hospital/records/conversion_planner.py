@@ -329,9 +329,11 @@ class ConversionPlanner:
                 self._stored[name] = read_row_unless_damaged(self._table.find_history, name)
             history = self._stored[name] or ClinicalFactHistory(name, sender)
             self._histories[name], self._before[name] = history, resolve_fact_statements(history.statements)
+            is_order = name.startswith("MedicationRequest/")
             for place, each in enumerate(history.statements):
-                # Erasing a correction must not bring the wrong value back.
-                if each.original in self._versions and not (self._is_erased and each.stage >= ClinicalFactStatus.FINAL):
+                # An erasure must bring back neither a corrected value nor a stopped prescription.
+                stays = self._is_erased and (is_order or each.stage >= ClinicalFactStatus.FINAL)
+                if each.original in self._versions and not stays:
                     history.statements[place] = replace(each, is_current=False)
         return self._histories[name]
 

@@ -647,6 +647,17 @@ async def test_withdrawing_the_message_that_stopped_an_order_makes_it_active_aga
     assert await order_statuses(town) == ["active"]
 
 
+@slow
+@pytest.mark.parametrize(
+    ("stop", "statuses"), [("DC|7", ["stopped"]), ("DC|7\rRXE||^Warfarin|5||mg", ["gap"])], ids=["ORC", "ORC and RXE"]
+)
+async def test_erasing_the_message_that_stopped_an_order_does_not_make_it_active_again(town, stop, statuses):
+    await town.ingest(order_message(10, "NW|7"))
+    await town.erase(await town.ingest(order_message(11, stop)))
+
+    assert await order_statuses(town) == statuses
+
+
 def letter_message(hour, event, numbers, text=""):
     segments = f"TXA|1|DS|TX|20260301||||||||{numbers}", *([f"OBX|1|TX|DS||{text}"] if text else [])
     return hl7_message(f"MDM^{event}", *segments, sent=f"20260301{hour}0000")
