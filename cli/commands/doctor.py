@@ -503,7 +503,7 @@ def _running(home: Home, pid: int, ask_status: Callable[[], Json]) -> Iterator[D
     for reason in reasons:
         advice = next((advice for part, advice in _ADVICE.items() if part in reason), _RECOVERS_ITSELF)
         # The others may have dropped the node before it got the block with its new keys.
-        if "members rekey" in advice and _uses_old_keys(home, status):
+        if (advice == _RECOVERS_ITSELF or "members rekey" in advice) and _uses_old_keys(home, status):
             advice = "restart it: its keys were replaced since it started"
         elif advice == _RESTART and home.next_key_file.exists():
             advice = "put the pending keys in place, then restart it: caretrace members rekey {home}"

@@ -255,13 +255,19 @@ def test_a_node_that_still_uses_its_replaced_keys_is_to_be_restarted(
     assert found[-1].try_this.startswith("restart it; ")
 
 
+@pytest.mark.parametrize(
+    "why",
+    [
+        "validator, but 3 of 3 members refuse its key: it may have been removed, or replaced",
+        "connected, but non-voting: north",
+    ],
+)
 def test_a_node_that_has_missed_the_block_with_its_new_keys_is_to_be_restarted(
-    folder: Path, monkeypatch: pytest.MonkeyPatch
+    folder: Path, monkeypatch: pytest.MonkeyPatch, why: str
 ) -> None:
     monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
-    refused = "validator, but 3 of 3 members refuse its key: it may have been removed, or replaced"
 
-    found = findings_if(folder, {"name": "north", "why_not": [refused], "service_key": "01" * 32})
+    found = findings_if(folder, {"name": "north", "why_not": [why], "service_key": "01" * 32})
 
     assert found[-1].try_this == "restart it: its keys were replaced since it started"
 
