@@ -13,6 +13,7 @@ from msgspec import Struct
 from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json
+from caretrace.operations.study import STUDIES
 from caretrace.protocol.transaction import decode_transaction
 from testnet.cluster import READY_TIMEOUT_S, ClusterError, ClusterNode, kill_node, wait_for_nodes, why_not_ready
 from testnet.population import BenchSigner, forged_grant
@@ -101,8 +102,17 @@ def tampering(actors: TourActors) -> Iterator[TourEvent]:
 
 
 def restart(actors: TourActors) -> Iterator[TourEvent]:
-    """Start the nodes that do not run."""
+    """Start the nodes that do not run, and wait until they serve people."""
+
+    def why_out_of_service(node: ClusterNode) -> str:
+        try:
+            actors.node(node).get(STUDIES.path(), Json, limit=1)  # While it catches up, it answers only operators.
+        except CareTraceError as error:
+            return str(error)
+        return ""
+
     actors.start(*actors.cluster.places)
+    wait_for_nodes(actors.cluster.places, why_out_of_service, READY_TIMEOUT_S)
     yield TourEvent("started")
 
 
