@@ -28,7 +28,8 @@ def connected_hospitals(network: RunningNetwork, name: str) -> set[str]:
 
 
 def test_who_is_no_member_is_refused_and_the_listeners_live(bad: HostileValidator) -> None:
-    before = {name: connected_hospitals(bad.network, name) for name in HONEST}
+    before = {name: {*NAMES} - {name} for name in HONEST}
+    until(lambda: {name: connected_hospitals(bad.network, name) for name in HONEST} == before)
 
     with running(HostileMember(bad.genesis, "stranger", seed_of("stranger"), HONEST)) as stranger:
         until(lambda: stranger.network.traffic.failed_dials >= 3 * len(HONEST))
