@@ -13,7 +13,6 @@ from msgspec import Struct
 from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json
-from caretrace.operations.study import STUDIES
 from caretrace.protocol.transaction import decode_transaction
 from testnet.cluster import READY_TIMEOUT_S, ClusterError, ClusterNode, kill_node, wait_for_nodes, why_not_ready
 from testnet.population import BenchSigner, forged_grant
@@ -102,17 +101,10 @@ def tampering(actors: TourActors) -> Iterator[TourEvent]:
 
 
 def restart(actors: TourActors) -> Iterator[TourEvent]:
-    """Start the nodes that do not run, and wait until they serve people."""
-
-    def why_out_of_service(node: ClusterNode) -> str:
-        try:
-            actors.node(node).get(STUDIES.path(), Json, limit=1)  # While it catches up, it answers only operators.
-        except CareTraceError as error:
-            return str(error)
-        return ""
-
+    """Start the nodes that do not run, and wait until all have the newest block."""
     actors.start(*actors.cluster.places)
-    wait_for_nodes(actors.cluster.places, why_out_of_service, READY_TIMEOUT_S)
+    for node in actors.cluster.places:
+        actors.catch_up(node)
     yield TourEvent("started")
 
 
