@@ -23,7 +23,7 @@ from caretrace.protocol import block
 from caretrace.protocol.access import RequestReads
 from caretrace.protocol.block import OUTCOME
 from caretrace.protocol.codec import encode, parse_typed_id
-from caretrace.protocol.consent import Revoke
+from caretrace.protocol.consent import Grant, Revoke
 from caretrace.protocol.members import Propose, Upgrade, VoteOn
 from caretrace.protocol.own_log import SealLog
 from caretrace.protocol.trail import TRAIL_PROOF
@@ -39,6 +39,7 @@ from tests.support.contract_tables import VERIFIER, with_rows
 from tests.support.governance_ledger import organisation
 from tests.support.operated_nodes import Operated, operated
 from tests.support.program import PATIENCE_S
+from tests.support.provisions import provision
 from tests.support.small_ledger import service
 from tests.support.source_tree import ROOT
 from tests.support.vectors import vector_bytes, vectors
@@ -210,6 +211,21 @@ def test_any_node_proves_the_lines_that_it_shows(proving: Operated, monkeypatch:
     assert (later["complete"], later["entries"]) == (False, shown[-2:])
     assert later["complete_since"] < shown[-2]["time"]
     assert "is complete until" in proving.run(*PROVE).stdout
+
+
+def test_a_kind_that_is_left_out_of_a_proved_trail_is_also_left_out_of_who_looked(tmp_path: Path) -> None:
+    with operated(tmp_path, version=3) as network:
+        enrol(network)
+        (path := tmp_path / "note.txt").write_text("A note")
+        added = network.ask("record", "add", str(path), "--patient", "pia", "--category", "note", "--node", "north")
+        sharing = provision(members=("south",), actions=("share",), purposes=("TREAT",))
+        network.chain.do("consent.grant", Grant(sharing, None), [holder(network, "pia")])
+        network.ask("record", "hold", added["record"], "--node", "south")
+
+        whole, filtered = network.run(*PROVE).stdout, network.run(*PROVE, "--without", "records").stdout
+
+    assert "got a copy of a record" in whole
+    assert ("Who looked" in filtered, "got a copy of a record" in filtered) == (True, False)
 
 
 @pytest.mark.parametrize(

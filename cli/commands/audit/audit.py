@@ -220,7 +220,11 @@ def _with_access_history(
     """Add the access history to the output of a trail, or of a proved ``trail``. ``--looks`` shows only the history."""
     try:
         if trail:
-            found = history.fetch_beside(query, {did: part.lines for did, part in trail.parts.items()})
+            actions = {line["action"] for line in shown.fields["entries"]}  # What --without has left.
+            kept = {
+                did: [each for each in part.lines if each["action"] in actions] for did, part in trail.parts.items()
+            }
+            found = history.fetch_beside(query, kept)
         else:
             found = history.fetch(query, shown.fields["entries"])
     except CareTraceError as error:
