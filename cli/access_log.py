@@ -78,10 +78,8 @@ class PermitReuseReport(NamedTuple):
     @property
     def fields(self) -> Json:
         """The whole result as JSON."""
-        first, closed = (
-            self.pages[0],
-            None if self.checked.closed_ms is None else rfc3339_from_ms(self.checked.closed_ms),
-        )
+        first = self.pages[0]
+        closed = None if self.checked.closed_ms is None else rfc3339_from_ms(self.checked.closed_ms)
         return {"member": first.member, "entries": self.entries, "closed": closed, "lost_seals": first.lost}
 
 
@@ -95,7 +93,9 @@ def show_permit_reuse(session: Session, did: str, query: Query, output_format: s
         raise usage_error("--repeats has no FHIR form", "--format table, json, csv or excel")
     select_output_format(output_format)
     found = fetch_permit_reuse_report(session, did, query)
-    fields, entries, zone = found.fields, found.entries, hospital_zone(session)
+    fields = found.fields
+    entries = found.entries
+    zone = hospital_zone(session)
     if output_format == "csv":
         return CommandResult(fields, as_csv(with_local_times(entries, zone), _REPEAT_FIELDS))
     if output_format == "excel":
@@ -182,7 +182,8 @@ def _repeat_rows(session: Session, found: PermitReuseReport) -> Iterator[list[ob
         permits.setdefault((line.who, line.what, line.purpose), []).append((line.time_ms, checkpoint))
     people = {who: about for page in found.pages for who, about in page.people.items()}
     for (reader, what, purpose), same in permits.items():
-        about, sealed = people.get(reader, {}), sum(checkpoint is not None for _, checkpoint in same)
+        about = people.get(reader, {})
+        sealed = sum(checkpoint is not None for _, checkpoint in same)
         times = [
             format_time_cell(rfc3339_from_ms(time_ms), hospital_zone(session)) for time_ms, _ in (same[0], same[-1])
         ]
@@ -196,7 +197,8 @@ def _repeat_rows(session: Session, found: PermitReuseReport) -> Iterator[list[ob
 def _repeat_findings(found: PermitReuseReport) -> Iterator[str]:
     """Say what was checked, and what was not."""
     (page, *_), checked, openings = found
-    member, waiting = page.member, sum(checkpoint is None for _, checkpoint in openings)
+    member = page.member
+    waiting = sum(checkpoint is None for _, checkpoint in openings)
     if sealed := len(openings) - waiting:
         yield f"Checked against the seals of {member} on the ledger: {sealed} of {len(openings)}."
     if waiting:
@@ -323,7 +325,9 @@ def fetch_access_report(session: Session, path: str, query: Query) -> PatientAcc
     Raises:
         CareTraceError: the node is not reachable, refused the request, or sent an invalid response.
     """
-    entries, logs, before = list[Json](), dict[object, _Log](), None
+    entries = list[Json]()
+    logs = dict[object, _Log]()
+    before = None
     while True:
         page, looks = split_off_raw_list(
             session.node.get(path, Json, **query, limit=PAGE_ENTRIES, before=before), LookPage, "looks"
@@ -480,7 +484,8 @@ def build_access_report_output(
     if output_format == "table":
         text = format_access_report(session, report, is_unfolded=is_unfolded) + format_hospital_contacts(entries)
         return CommandResult(report.fields, text).with_summary(lambda: Summary(report.sentence, body=text, mark=None))
-    note, entries = "\n".join(_coverage(session, report)), with_local_times(entries, report.zone)
+    note = "\n".join(_coverage(session, report))
+    entries = with_local_times(entries, report.zone)
     if output_format == "excel":
         return CommandResult(report.fields, note=note, data=as_excel_tsv(entries, _LIST_FIELDS))
     return CommandResult(report.fields, as_csv(entries, _LIST_FIELDS), note)
@@ -488,7 +493,8 @@ def build_access_report_output(
 
 def format_access_report(session: Session, report: PatientAccessReport, *, is_unfolded: bool = False) -> str:
     """Write the list for people: one row for each person and day, and then what it covers."""
-    rows, parts = report.rows, ["Who looked, the newest first"]
+    rows = report.rows
+    parts = ["Who looked, the newest first"]
     for folded, title in _FOLDED.items():
         some = [row for row in rows if row.folded == folded]
         if folded and some and not is_unfolded:
@@ -557,7 +563,8 @@ def _describe_ehr_action(access_event: EhrLook) -> str:
 
 
 def _describe_ledger_action(entry: AnnotatedTrailEntry) -> str:
-    action, is_done = entry.action, entry.outcome == "ok"
+    action = entry.action
+    is_done = entry.outcome == "ok"
     if action == "emergency":
         return "opened your records in an emergency" if is_done else "was refused an emergency"
     if not is_done:

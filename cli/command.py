@@ -59,10 +59,12 @@ class CommandError(Exception):
     def show(self) -> None:
         """Print the error on standard error, and with ``--json`` also as an object on standard output."""
         error = self.error
-        message, transaction = error.message, error.transaction
+        message = error.message
+        transaction = error.transaction
         # A node resolves a short id only after the commit, so the id of a pending transaction stays whole.
         if self._is_brief and error.exit_code not in _MAY_BE_PENDING:
-            message, transaction = with_short_ids(message), transaction and short_id(transaction)
+            message = with_short_ids(message)
+            transaction = transaction and short_id(transaction)
         more = {"at": error.field, "try": error.hint, "transaction": transaction}
         lines = [
             f"caretrace: {error.code}: {message}",
@@ -70,7 +72,8 @@ class CommandError(Exception):
         ]
         # If this cannot be written, there is nowhere else to report it.
         with suppress(OSError):
-            priority, text = _priority(), format_for_stderr("\n".join(lines), "  ")
+            priority = _priority()
+            text = format_for_stderr("\n".join(lines), "  ")
             click.echo("\n".join(f"{priority}{line}" for line in text.split("\n")), err=True)
         if self.as_json:
             click.echo(json.dumps(self.fields()))
@@ -327,7 +330,8 @@ class CommandGroup(click.Group):
         summaries = {
             name: each.get_short_help_str(sys.maxsize) for name, each in found.items() if each and not each.hidden
         }
-        width, listed = max(map(len, summaries)), {name for names in self.sections.values() for name in names}
+        width = max(map(len, summaries))
+        listed = {name for names in self.sections.values() for name in names}
         rest = {"Other commands" if listed else "Commands": [name for name in summaries if name not in listed]}
         for heading, names in {**self.sections, **rest}.items():
             if names:

@@ -82,7 +82,8 @@ def format_consent_sentence(wallet: Wallet, consent: Consent) -> str:
 
 
 def _format_rule(wallet: Wallet, consent: Consent, root: Provision, some: str = "") -> str:
-    people, is_grant = [_format_grantee(wallet, each) for each in grantees(root)], consent.kind == "consent"
+    people = [_format_grantee(wallet, each) for each in grantees(root)]
+    is_grant = consent.kind == "consent"
     if people:
         who = f"{format_list(people)} {'may' if is_grant else 'may not'}"
     else:
@@ -134,7 +135,8 @@ def _as_permit(root: Provision, clauses: list[_Clause]) -> tuple[Provision, list
     if len(permits) != 1 or len(permits[0].path) != 1:
         return root, clauses
     (inner,) = permits[0].path
-    outer, stated = _stated(root), _stated(inner)
+    outer = _stated(root)
+    stated = _stated(inner)
     both = {name for name in stated.keys() & outer.keys() - {"effect"} if outer[name] != stated[name]}
     is_within = all(name in _CODES and {*getattr(inner, name)} <= {*getattr(root, name)} for name in both)
     if not is_within or (grantees(root) and grantees(inner)):
@@ -219,7 +221,8 @@ def _label_names(provision: Provision) -> str:
     """Name the labels of a provision, without those that another one in it includes."""
     effect: Effect = "deny" if provision.effect == "deny" else "permit"
     # The label that the user named comes first. Labels for the same thing include each other.
-    named, included = list[str](), set[str]()
+    named = list[str]()
+    included = set[str]()
     for label in provision.labels:
         if label not in included:
             named.append(label)
@@ -249,7 +252,8 @@ def format_provision_outline(wallet: Wallet, kind: str, provision: Provision, pa
     """Show the provisions of a consent or an exclusion in words, under the numbers that a check names."""
     verb, effect = ("permit", "permit") if kind == "consent" else ("forbid", "deny")
     subject = f"Within that, provision {'.'.join(map(str, path))}" if path else f"The {kind}"
-    period, days = provision.period, provision.days
+    period = provision.period
+    days = provision.days
     conditions = {
         "who": [_format_grantee(wallet, each) for each in grantees(provision)],
         "to": provision.actions,

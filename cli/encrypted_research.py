@@ -106,7 +106,8 @@ def fetch_choices_and_study(
     session: Session, patient: bytes, text: str
 ) -> tuple["PatientResearchProfile", "StudyParticipation"]:
     """Fetch a patient's research choices, and find a study by id prefix. The node does not learn which open one."""
-    profile, typed = _fetch_choices(session, patient), text.strip().lower()
+    profile = _fetch_choices(session, patient)
+    typed = text.strip().lower()
     found = [each for each in profile.studies if len(typed) > 2 and IdKind.STUDY.id(each.study).startswith(typed)]
     if len(found) != 1:
         typed = resolve_id_prefix(session, IdKind.STUDY, text)
@@ -126,7 +127,8 @@ def fetch_research_status(session: Session, patient: bytes) -> Json:
     view = decrypt_research_choices(session, profile, may_ask=not is_opened or sys.stdin.isatty())
     shown = fields
     if view.is_opened or not is_opened:
-        results, own = {each.study: each.results for each in found.studies}, view.show()
+        results = {each.study: each.results for each in found.studies}
+        own = view.show()
         own.studies = [msgspec.structs.replace(each, results=results.get(each.study)) for each in own.studies]
         shown = msgspec.to_builtins(own)
     return shown | {"sealed": response_field(shown, "sealed", Json) | {"checked": view.is_opened}}
@@ -153,7 +155,8 @@ def _decrypt_choices(
     session: Session, key: Key, profile: "PatientResearchProfile"
 ) -> "DecryptedResearchChoices | None":
     """Decrypt a patient's choices. A delegate, or a patient with a new key, gets their secrets from the hospital."""
-    keys, chain_id = [session.open(key)["sealing"]], session.genesis.chain_id
+    keys = [session.open(key)["sealing"]]
+    chain_id = session.genesis.chain_id
     choices = profile.decrypt_choices(keys, chain_id)
     if profile.rule is None or (choices is not None and choices.is_complete):
         return choices
@@ -172,7 +175,8 @@ def encrypt_research_rule(session: Session, key: Key, rule: ResearchRule) -> Sea
     from caretrace.protocol.study import permits
 
     # This response is newer than the proof, so it lacks only studies that are closed now.
-    proven, profile = _prove(session, key), _fetch_choices(session, key.did)
+    proven = _prove(session, key)
+    profile = _fetch_choices(session, key.did)
     earlier = _decrypt_choices(session, key, profile)
     permitted = {each.study for each in profile.studies if permits(rule, each.study, each)}
     return _encrypt(session, key, proven, rule, permitted - set(earlier.withdrawn if earlier else ()), earlier)

@@ -54,7 +54,9 @@ def read_file_or_sheets(file: Path, read: Callable[[TableInput], None]) -> list[
     Raises:
         UnreadableInputError: the file cannot be read to its end, or no sheet has the header.
     """
-    skipped, hidden, count = list[tuple[str, UnreadableInputError]](), list[str](), 0
+    skipped = list[tuple[str, UnreadableInputError]]()
+    hidden = list[str]()
+    count = 0
     with file.open("rb") as opened, _form_errors():
         for part in _parts(opened, hidden.append):
             count += 1

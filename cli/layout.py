@@ -194,7 +194,8 @@ def format_table(
     body = [[_shown(value) for value in row] for row in rows]
     if not body:
         return empty
-    room, cells = terminal_width(), list(zip(columns, *body, strict=True))
+    room = terminal_width()
+    cells = list(zip(columns, *body, strict=True))
     if is_brief():
         cells = _brief(cells, minor, room)
     above = list(range(len(cells)))

@@ -50,7 +50,8 @@ def await_node(home: Home, service: SystemdService | None, patience_s: float, *,
     Raises:
         CareTraceError: it has ended, or has never answered.
     """
-    deadline, status = time.monotonic() + patience_s, None
+    deadline = time.monotonic() + patience_s
+    status = None
     while time.monotonic() < deadline and (service or running_pid(home)):
         with suppress(CareTraceError):
             status = fetch_local_status(home)

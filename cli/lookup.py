@@ -170,10 +170,14 @@ def with_remaining_delegations(session: Session, result: CommandResult, key: Key
     Raises:
         CareTraceError: the node is not reachable, or its response is invalid.
     """
-    person, signer = fetch_person(session, encode_did(did)), f"--as {shlex.quote(key.name)}"
+    person = fetch_person(session, encode_did(did))
+    signer = f"--as {shlex.quote(key.name)}"
     if person.kind != "patient":
         return result.with_fields(still_acting=None)
-    chosen, delegates, recovery, rows = person.recovery, list[Json](), None, list[_Right]()
+    chosen = person.recovery
+    delegates = list[Json]()
+    recovery = None
+    rows = list[_Right]()
     # After a lost key, the new wallet knows nobody.
     people = [*(each.delegate for each in person.delegates or ()), *(chosen.parties if chosen else ())]
     shown = wallet_with_display_names(session, people).shown

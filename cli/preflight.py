@@ -131,7 +131,8 @@ def find_quorum_risks(status: Status, member: str) -> Iterator[Risk]:
 def find_rekey_risks(status: Status, member: str, *, is_home_running: bool) -> Iterator[Risk]:
     """Yield what new keys in a member's home would break. ``status`` may come from another member's node."""
     if status.name == member:
-        is_connected, phrases = True, list[str]((StatusPhrase.DUPLICATE_NODE, StatusPhrase.DUPLICATE_REPORTED))
+        is_connected = True
+        phrases = list[str]((StatusPhrase.DUPLICATE_NODE, StatusPhrase.DUPLICATE_REPORTED))
     else:
         is_connected = any(each.name == member and each.connected for each in status.peers)
         phrases = [f"{StatusPhrase.DUPLICATE_PEER} {member}:"]

@@ -89,7 +89,8 @@ def require_startable(home: Home, service: "SystemdService | None", passphrase_f
     Raises:
         CareTraceError, ConfigError, KeyFileError: it would not start.
     """
-    config, keys = load_config(home, os.environ), load_key_file(home.key_file)
+    config = load_config(home, os.environ)
+    keys = load_key_file(home.key_file)
     load_http_certificate(home, config)
     check_membership(home, config, keys)
     if service and service.has_encrypted_passphrase:

@@ -18,7 +18,8 @@ from cli.passphrases import CliPassphraseSource
 from cli.session import resolve_home
 from node.home import Home
 
-NODE, GATEWAY = "caretrace", "caretrace-gateway"
+NODE = "caretrace"
+GATEWAY = "caretrace-gateway"
 _STOP_S = 30.0
 
 
@@ -125,7 +126,8 @@ def find_installed_service(name: str) -> SystemdService | None:
 
 def home_and_service(option: Path | None) -> tuple[Home, SystemdService | None]:
     """Return the home that a command sets up, and the service that runs it. For root, that one is the default."""
-    home, service = Home(resolve_home(option).path.absolute()), find_installed_service(NODE)
+    home = Home(resolve_home(option).path.absolute())
+    service = find_installed_service(NODE)
     if service is None or not (stated := service.setting("Environment=CARETRACE_HOME=")):
         return home, None
     if os.geteuid() == 0 and not (option or path_from_environment("CARETRACE_HOME")):

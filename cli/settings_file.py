@@ -22,7 +22,8 @@ def with_settings(text: str, values: Mapping[SettingPath, object]) -> str:
     # Imported late: few of the commands that load this module change a setting.
     import tomlkit
 
-    document, wanted = tomlkit.parse(text if text.endswith("\n") else f"{text}\n"), tomllib.loads(text)
+    document = tomlkit.parse(text if text.endswith("\n") else f"{text}\n")
+    wanted = tomllib.loads(text)
     for path, value in values.items():
         written = plain = msgspec.json.decode(msgspec.json.encode(value))
         if isinstance(plain, dict):

@@ -47,7 +47,8 @@ class Summary:
 
 def format_with_mark(mark: StatusMark | None, sentence: str) -> str:
     """Write a sentence after a mark, wrapped to the terminal."""
-    width, words = _width(), printable(sentence)
+    width = _width()
+    words = printable(sentence)
     if mark is None:
         return "\n".join(wrap(words, width, break_long_words=False, break_on_hyphens=False))
     sign, plain, colour = mark.value
@@ -56,7 +57,8 @@ def format_with_mark(mark: StatusMark | None, sentence: str) -> str:
 
 
 def _joined(details: Sequence[str]) -> list[str]:
-    lines, dot = list[str](), " · " if _is_unicode() else "; "
+    lines = list[str]()
+    dot = " · " if _is_unicode() else "; "
     for each in details:
         if lines and len(lines[-1] + dot + each) <= _width():
             lines[-1] += dot + each

@@ -140,7 +140,8 @@ def build_trail_output(
     session: Session, fields: Json, output_format: str, columns: Sequence[str], *, empty: str = "the trail is empty"
 ) -> CommandResult:
     """Return the ``entries`` of ``fields`` as a command's result in the chosen format."""
-    lines, zone = response_field(fields, "entries", list[Json]), hospital_zone(session)
+    lines = response_field(fields, "entries", list[Json])
+    zone = hospital_zone(session)
     select_output_format(output_format)
     if output_format == "csv":
         return CommandResult(fields, as_csv(with_local_times(lines, zone), FIELDS))

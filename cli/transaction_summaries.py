@@ -109,7 +109,8 @@ def summarise_transaction(session: Session, receipt: Receipt, things: Json) -> S
     if method.startswith("consent.") and (rule := ids.get("consent") or ids.get("exclusion")):
         is_ended = method in ("consent.revoke", "consent.end_exclusion")
         words = fetch_consent_sentence(session, rule)
-        sentence, said = f"{sentence} It said: {words}" if is_ended else words, {"until"}
+        sentence = f"{sentence} It said: {words}" if is_ended else words
+        said = {"until"}
     hospitals = len(session.epochs.of(receipt.proven.header.epoch).validators)
     details = [
         *(short_id(value) if len(ids) == 1 else f"{name} {short_id(value)}" for name, value in ids.items()),

@@ -81,7 +81,8 @@ def await_commit_result(
             mark=None,
         )
     committed = await_commit(session, transaction, started)
-    outcome, header = committed.proven.outcome, committed.proven.header
+    outcome = committed.proven.outcome
+    header = committed.proven.header
     things = result_fields(committed)
     place = {
         "transaction": transaction,

@@ -297,7 +297,8 @@ class ReplicaState(Generic[SlotT]):
 
     def wait_ends_ms(self, since_ms: int) -> int:
         """Return when a wait for a commit ends: after the primary was silent for the timeout, or patience is over."""
-        timeout_ms, block = self.timeout.current_ms(), self.slot.block
+        timeout_ms = self.timeout.current_ms()
+        block = self.slot.block
         if not self.entered or (block is not None and block.refused):
             return since_ms + timeout_ms
         heard_ms = self.now_ms if self.is_primary else max(since_ms, self.primary_heard_ms)
@@ -402,7 +403,8 @@ def find_header_error(state: ReplicaState[SlotT], header: Header, leaf_count: in
 
     The host checks the header's protocol version, which depends on the state.
     """
-    members, head = state.members, state.head
+    members = state.members
+    head = state.head
     if (header.chain_id, header.epoch) != (members.chain_id, members.epoch):
         return "a proposal of another chain or epoch"
     if (header.parent, header.parent_result) != (head.digest, head.result):
@@ -569,7 +571,8 @@ class Replica(ABC, Generic[StateT]):
     def start(self, now_ms: int, on_disk: PersistedState, hello_nonce: bytes) -> tuple[Effect, ...]:
         """Continue from what was found on disk."""
         assert self._state is None, "a replica starts once"
-        header, certificate = on_disk.header, on_disk.certificate
+        header = on_disk.header
+        certificate = on_disk.certificate
         is_own = certificate is not None and certificate.epoch == self._members.epoch
         head = CommittedBlock(header.height, header.digest(), on_disk.result, certificate if is_own else None)
         self._state = state = self._restore(head, now_ms, on_disk)

@@ -499,7 +499,8 @@ def _check_mail(mail: MailSettings, file_name: str) -> None:
 
 
 def _check_ehr(config: Config, file_name: str) -> None:
-    ehr, place = config.source, parse_host_port(config.source.mllp)
+    ehr = config.source
+    place = parse_host_port(config.source.mllp)
     is_public = {
         name: url and not is_https_or_loopback(url) for name, url in (("fhir", ehr.fhir), ("token_url", ehr.token_url))
     }

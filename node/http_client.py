@@ -96,7 +96,8 @@ def iter_body(response: BaseHTTPResponse) -> Iterator[bytes]:
 
 def read_body(response: BaseHTTPResponse, bytes_max: int, within_s: float) -> bytes:
     """Return the whole body. Raise ``ResponseTooLargeError``, or ``OSError`` if it is cut short or comes too slowly."""
-    content, deadline = bytearray(), time.monotonic() + within_s
+    content = bytearray()
+    deadline = time.monotonic() + within_s
     for piece in iter_body(response):
         content += piece
         if len(content) > bytes_max:

@@ -12,7 +12,8 @@ class Metrics:
     def __init__(self) -> None:
         """Create a separate registry, so that several nodes in one test do not share counters."""
         self.registry = CollectorRegistry()
-        counter, gauge = self._counter, self._gauge
+        counter = self._counter
+        gauge = self._gauge
         self.signatures_verified = counter("signatures_verified", "Transaction signatures checked by this node.")
         self.transactions_committed = counter("transactions_committed", "Transactions in committed blocks.")
         self.transactions_refused = counter(

@@ -52,7 +52,8 @@ def load_running_settings(home: Home) -> RunningSettings | None:
 def find_changed_settings(before: msgspec.Struct, after: msgspec.Struct) -> Iterator[str]:
     """Yield the names of the settings that differ, such as ``retain_years`` and ``gateway.url``."""
     for name in before.__struct_fields__:
-        old, new = getattr(before, name), getattr(after, name)
+        old = getattr(before, name)
+        new = getattr(after, name)
         if isinstance(old, msgspec.Struct) and isinstance(new, msgspec.Struct):
             yield from (f"{name}.{each}" for each in find_changed_settings(old, new))
         # The order of a table counts: a person gets the first of their roles in gateway.roles.

@@ -22,7 +22,8 @@ Json = dict[str, Any]
 def main(folder: Path) -> None:
     """Write one line for each type, and one for each set of codes that an element requires."""
     published = {each["url"]: each for each in _published(folder / "valuesets.json")}
-    types, codes = dict[str, dict[str, str]](), dict[str, list[str]]()
+    types = dict[str, dict[str, str]]()
+    codes = dict[str, list[str]]()
     for name in ("profiles-types.json", "profiles-resources.json"):
         for definition in filter(_is_type, _published(folder / name)):
             for element in definition["snapshot"]["element"][1:]:

@@ -32,7 +32,8 @@ from testnet.machine import describe_machine
 
 ROOT = Path(__file__).resolve().parent.parent
 RUNS_FILE = ROOT / "build" / "measurements.json"
-BEGIN, END = "<!-- figures -->", "<!-- end of figures -->"
+BEGIN = "<!-- figures -->"
+END = "<!-- end of figures -->"
 GATEWAY_CASES = ("bulk", "read", "distant", "unpaged", "screen")
 LEDGER_CASES = {
     "transactions": ("--seconds", "10", "--signers", "300"),
@@ -131,7 +132,8 @@ def measure_ledger(program: Program) -> Iterator[tuple[str, Json]]:
 
 def measure_programs(programs: Sequence[Program], runs: int, limit_s: float) -> bool:
     """Measure by turns, and save each result at once. Return whether all runs have succeeded in time."""
-    began_s, is_complete = time.monotonic(), True
+    began_s = time.monotonic()
+    is_complete = True
     took_s = dict.fromkeys((measure_gateways, measure_ledger), 0.0)
     for run, measure in [(run, measure) for run in range(runs) for measure in took_s]:
         if (step_began_s := time.monotonic()) + took_s[measure] > began_s + limit_s:
@@ -220,7 +222,8 @@ def main() -> None:
     options = parser.parse_args()
     if options.beside and not (options.beside / ".venv/bin/caretrace").exists():
         parser.error(f"{options.beside} is not installed; run its scripts/setup first")
-    own, hardware = Program(ROOT, options.case or CASES), describe_hardware()
+    own = Program(ROOT, options.case or CASES)
+    hardware = describe_hardware()
     other = options.beside and Program(options.beside.resolve(), [each for each in own.cases if each in COMPARED_CASES])
     limit_s = 60 * (options.minutes or (14 if other else 10))
     RUNS_FILE.parent.mkdir(exist_ok=True)

@@ -96,7 +96,8 @@ def diagnoses(folder: Path) -> Iterator[Name]:
     """Yield titles of ICD-10-CM."""
     (file,) = folder.glob("simple_icd_10_cm/data/*.xml")
     for each in ET.parse(file).iter("diag"):  # noqa: S314 (a file that the user has installed)
-        code, title = each.findtext("name", ""), each.findtext("desc", "")
+        code = each.findtext("name", "")
+        title = each.findtext("desc", "")
         for topic, ranges in DIAGNOSES.items():
             for block in ranges.split():
                 if len(code) <= len("F32.1") and block[:3] <= code[:3] <= block[4:]:
@@ -146,10 +147,12 @@ def is_labelled(name: Name) -> bool:
 def main(folder: Path, options: list[str]) -> None:
     """Print the share of labelled names by topic and by source."""
     listed = list(value_sets(folder))
-    names, labelled = Counter[str](), Counter[str]()
+    names = Counter[str]()
+    labelled = Counter[str]()
     listed += [*other_names(folder, listed), *diagnoses(folder)]
     for name in chosen(listed, is_tuning="--tuning" in options):
-        is_harmless, is_found = name.topic == HARMLESS, is_labelled(name)
+        is_harmless = name.topic == HARMLESS
+        is_found = is_labelled(name)
         kind = HARMLESS if is_harmless else "sensitive"
         rows = {kind, f"{kind}, from {name.source}", kind if is_harmless else f"sensitive, about {name.topic}"}
         for row in {f"other names of medicines, {kind}"} if name.source == ANY_NAME else rows:

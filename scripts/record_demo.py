@@ -15,8 +15,11 @@ from html import escape
 from pathlib import Path
 
 PICTURE = Path(__file__).parents[1] / "docs" / "pictures" / "demo.svg"
-COLUMNS, ROWS = 100, 20
-WIDTH, LINE_HEIGHT, MARGIN = 880, 20, 16
+COLUMNS = 100
+ROWS = 20
+WIDTH = 880
+LINE_HEIGHT = 20
+MARGIN = 16
 LINE_S = 0.9
 LAST_PAUSE_LINES = 8
 STYLE_SEQUENCE = re.compile(r"\x1b\[(\d+)m")
@@ -57,7 +60,8 @@ def draw_line(line: str, row: int) -> str:
     if not plain.isprintable() or len(plain) > COLUMNS:
         raise ValueError(f"this line is too long, or moves the cursor: {line!r}")
     first, *parts = STYLE_SEQUENCE.split(line)
-    spans, style = escape(first), ""
+    spans = escape(first)
+    style = ""
     for code, text in zip(parts[::2], parts[1::2], strict=True):
         style = "" if code == "0" else f"{style}{STYLES[code]};"
         spans += f'<tspan style="{style}">{escape(text)}</tspan>' if style else escape(text)
@@ -75,7 +79,8 @@ def format_movement(name: str, rows: Sequence[int]) -> str:
 
 def draw_recording(lines: Sequence[str]) -> str:
     """Return an SVG in which a curtain uncovers the lines. Without animation, it shows the first screen."""
-    shown, height = range(1, len(lines) + 1), ROWS * LINE_HEIGHT
+    shown = range(1, len(lines) + 1)
+    height = ROWS * LINE_HEIGHT
     texts = "\n".join(draw_line(line, row) for row, line in enumerate(lines) if line)
     return f"""\
 <svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" viewBox="0 0 {WIDTH} {height + 2 * MARGIN}" role="img">

@@ -153,7 +153,8 @@ def verify(folder: Path, genesis: Path | None = None, epochs: Path | None = None
 def verify_records_only(folder: Path, genesis: Path | None, epochs: Path | None) -> list[str]:
     """Verify the export of a delegate from whom something is hidden. Its trail has no proof."""
     _, receipts = receipts_in(folder, genesis, epochs)
-    patient, records = registered_by(receipts), [each for each in load(folder / "records.json") if each["file"]]
+    patient = registered_by(receipts)
+    records = [each for each in load(folder / "records.json") if each["file"]]
     for record in records:
         check_content(folder, record, receipts[record["registered"]], patient)
     return [
@@ -303,7 +304,9 @@ def cell_of(value: Any) -> str:
 
 def check_repeats(network: Network, path: Path, trail: list[Line]) -> str:
     """Compare a hospital's repeated openings with its seals and with the trail (docs/spec/access-log.md)."""
-    name, listed, pages = f"repeats/{path.name}", load(path), load(path.with_suffix(".proof"))
+    name = f"repeats/{path.name}"
+    listed = load(path)
+    pages = load(path.with_suffix(".proof"))
     member = pages[0]["member"]
     need(member == listed["member"] == path.stem, f"{name!a} is the list of another hospital")
     logged, _ = check_log(network, name, pages)
@@ -327,7 +330,8 @@ def check_repeats(network: Network, path: Path, trail: list[Line]) -> str:
 
 def check_looks(network: Network, folder: Path, trail: list[Line], patient: bytes) -> Iterator[str]:
     """Compare the list of who looked with the trail, and with the seals of the hospitals' own logs."""
-    listed, did = load(folder / "looks.json"), trail_lines.did_of(patient)
+    listed = load(folder / "looks.json")
+    did = trail_lines.did_of(patient)
     entries = [entry for row in listed["looks"] for entry in row["entries"]]
     own = (each for each in entries if each["origin"] == "ledger" and each["patient"] == did)
     accesses = (line for line in trail if line["action"] in ACCESSES and line["patient"] == did)
@@ -377,9 +381,13 @@ def check_listed(network: Network, name: str, member: str, pages: list[Any], ent
 
 def check_log(network: Network, name: str, pages: list[Any]) -> tuple[list[tuple[Any, int | None]], str | None]:
     """Check a patient's part of a log. Return its lines with their seals, and for which time none is missing."""
-    first, parts = pages[0], [part for page in pages for part in page["sealed"]]
-    member, secret, kept = first["member"], b64decode(first["secret"] or ""), first.get("kept_from")
-    numbers, closed = [part["seal"]["number"] for part in parts], None
+    first = pages[0]
+    parts = [part for page in pages for part in page["sealed"]]
+    member = first["member"]
+    secret = b64decode(first["secret"] or "")
+    kept = first.get("kept_from")
+    numbers = [part["seal"]["number"] for part in parts]
+    closed = None
 
     def listed(seal: int | None) -> int | None:
         return None if seal is not None and kept and seal < kept["number"] else seal
@@ -397,7 +405,8 @@ def check_log(network: Network, name: str, pages: list[Any]) -> tuple[list[tuple
             need(listed(part["previous"]) == following, "the lines of a seal are missing")
         if closing := first["closing"]:
             seal, newest = closing["seal"], closing["newest"]
-            key, value = mac(secret, b"newest" + struct.pack(">Q", seal["number"])), pack(newest)
+            key = mac(secret, b"newest" + struct.pack(">Q", seal["number"]))
+            value = pack(newest)
             check_entry(
                 key, None if newest is None else value, b64decode(closing["proof"]), b64decode(seal["newest_root"])
             )

@@ -103,7 +103,8 @@ class PendingTransactionLog:
                 self._is_synced = sync
 
     def _rewrite(self) -> None:
-        frames, begun = _encode(self.envelopes), self._path.with_name(self._path.name + ".new")
+        frames = _encode(self.envelopes)
+        begun = self._path.with_name(self._path.name + ".new")
         with self._opened(begun, os.O_CREAT | os.O_TRUNC) as file:
             _write_all(file, frames)
             os.fdatasync(file)

@@ -48,7 +48,8 @@ T = TypeVar("T")
 _LIST: Form[tuple[bytes, ...]] = Form(tuple[bytes, ...], 1 << 30)
 # The lowest stored block, if the ledger began with a snapshot.
 FROM = META + b"from"
-_ARRAY_OF_FOUR, _ARRAY_OF_FIVE = b"\x94", b"\x95"
+_ARRAY_OF_FOUR = b"\x94"
+_ARRAY_OF_FIVE = b"\x95"
 # No MessagePack value begins with this byte. Only blocks of protocol version 6 have it, which older releases refuse.
 _DEFLATED = b"\xc1"
 _DISCLOSED = encode(RecordsDisclosed.__struct_config__.tag)
@@ -105,7 +106,8 @@ class BlockReader:
     def _unpack_outcomes(self, height: int, stored: bytes) -> tuple[bytes, ...]:
         if not stored.startswith(_DEFLATED):
             return _LIST.decode(stored)
-        outcomes, envelopes = _LIST.decode(stored[1:]), self.envelopes(height)
+        outcomes = _LIST.decode(stored[1:])
+        envelopes = self.envelopes(height)
         try:
             return tuple(
                 zlib.decompressobj(zdict=envelope).decompress(each[1:]) if each.startswith(_DEFLATED) else each
@@ -268,7 +270,8 @@ class _Expiries:
         self._minutes = memoryview(mmap(-1, 4 * _SLOTS, MAP_PRIVATE)).cast("I")
 
     def add(self, ids: Iterable[bytes], minute: int) -> None:
-        minutes, minute = self._minutes, min(minute, 0xFFFF_FFFF)
+        minutes = self._minutes
+        minute = min(minute, 0xFFFF_FFFF)
         for tx_id in ids:
             slot = hash(tx_id) % _SLOTS
             if minutes[slot] < minute:
@@ -427,7 +430,8 @@ def trail_key(subject: bytes, place: OutcomePosition) -> bytes:
 
 
 def _range(digits: str, alphabet: str) -> tuple[int, int]:
-    width, value = len(alphabet).bit_length() - 1, 0
+    width = len(alphabet).bit_length() - 1
+    value = 0
     for digit in digits:
         position = alphabet.find(digit)
         if position < 0:

@@ -40,8 +40,18 @@ from caretrace.merkle import list_tree
 if list_tree.IS_COMPILED:
     from caretrace.merkle import compiled
 
-HEADER, CERTIFICATE, RESULT, BODY, OUTCOMES = b"h", b"c", b"r", b"e", b"o"
-TX_INDEX, STATE, SEEN, TRAIL, EPOCH, HISTORY, META = b"t", b"s", b"n", b"a", b"v", b"f", b"m"
+HEADER = b"h"
+CERTIFICATE = b"c"
+RESULT = b"r"
+BODY = b"e"
+OUTCOMES = b"o"
+TX_INDEX = b"t"
+STATE = b"s"
+SEEN = b"n"
+TRAIL = b"a"
+EPOCH = b"v"
+HISTORY = b"f"
+META = b"m"
 AREAS = {
     HEADER: "header",
     CERTIFICATE: "certificate",
@@ -220,7 +230,8 @@ class DatabaseReader:
         Raises:
             DatabaseCorruptError: stored data fails its checksum.
         """
-        begin, end = area + start, bytes([area[0] + 1]) if stop is None else area + stop
+        begin = area + start
+        end = bytes([area[0] + 1]) if stop is None else area + stop
         return self._entries(begin, end, AREAS[area], reverse=reverse)
 
     def read_range(self, area: bytes, start: bytes, stop: bytes | None) -> list[tuple[bytes, bytes]]:
@@ -229,7 +240,8 @@ class DatabaseReader:
         Raises:
             DatabaseCorruptError: stored data fails its checksum.
         """
-        begin, end = area + start, bytes([area[0] + 1]) if stop is None else area + stop
+        begin = area + start
+        end = bytes([area[0] + 1]) if stop is None else area + stop
         try:
             with (
                 self._reads,
@@ -321,7 +333,8 @@ class Database(DatabaseReader):
             DatabaseError: as ``open``.
         """
         self.close()
-        self._source, self._reads = _open(self.path, create=False), ReadsInProgress()
+        self._source = _open(self.path, create=False)
+        self._reads = ReadsInProgress()
 
     def batch(self, *, sync: bool = True) -> Any:
         """Begin a batch (``put``, ``delete``). ``write`` applies all of it or nothing."""
@@ -450,14 +463,16 @@ def _masked(crc: int) -> bytes:
 
 def _crc32c(data: bytes) -> bytes:
     """Return the checksum (Castagnoli) of data in the masked form that LevelDB stores."""
-    crc, table = 0xFFFFFFFF, _CRC
+    crc = 0xFFFFFFFF
+    table = _CRC
     for byte in data:
         crc = table[(crc ^ byte) & 0xFF] ^ (crc >> 8)
     return _masked(crc)
 
 
 def _passes_at_some_length(stored: bytes, data: bytes) -> bool:
-    crc, table = 0xFFFFFFFF, _CRC
+    crc = 0xFFFFFFFF
+    table = _CRC
     for byte in data:
         crc = table[(crc ^ byte) & 0xFF] ^ (crc >> 8)
         if _masked(crc) == stored:
@@ -541,7 +556,8 @@ def check_sstables(folder: Path, names: Iterable[str]) -> None:
 
 def _check_log(name: str, data: bytes) -> None:
     for start in range(0, len(data), _LOG_BLOCK_BYTES):
-        block, at = data[start : start + _LOG_BLOCK_BYTES], 0
+        block = data[start : start + _LOG_BLOCK_BYTES]
+        at = 0
         while at + _LOG_HEADER_BYTES <= len(block):
             end = at + _LOG_HEADER_BYTES + int.from_bytes(block[at + 4 : at + 6], "little")
             if end > len(block) and start + len(block) == len(data):
@@ -583,7 +599,8 @@ def _handle(data: bytes, at: int) -> tuple[tuple[int, int], int]:
         while True:
             byte = data[at] if at < len(data) and shift < 64 else 0
             value |= (byte & 0x7F) << shift
-            at, shift = at + 1, shift + 7
+            at = at + 1
+            shift = shift + 7
             if byte < 0x80:
                 break
         numbers.append(value)

@@ -26,7 +26,8 @@ QUARANTINES_MAX = 4
 The node then stops, and its operator must check the disk.
 """
 
-_WHY, _VOTES = "why", "votes"
+_WHY = "why"
+_VOTES = "votes"
 
 
 class LedgerQuarantineFullError(Exception):

@@ -124,6 +124,7 @@ class IndexStore:
                 raise IndexUnavailableError(f"{self.path} cannot be used: {error}") from None
 
     def _close_database(self) -> None:
-        database, self._database = self._database, None
+        database = self._database
+        self._database = None
         if database is not None:
             database.close()

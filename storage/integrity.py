@@ -357,11 +357,13 @@ def _compare(checked: DatabaseReader, replayed: DatabaseReader, head_height: int
                 continue
             if area == TRAIL and due and found == (due[0], b""):
                 continue  # A block that was fetched below a snapshot gets its marks only when they are needed.
-            entry, why = due, "an entry was changed"
+            entry = due
+            why = "an entry was changed"
             if found is None or (due is not None and due[0] < found[0]):
                 why = "an entry is missing"
             elif due is None or due[0] > found[0]:
-                entry, why = found, "an entry was added"
+                entry = found
+                why = "an entry was added"
             assert entry is not None, "if two entries differ, at least one exists"
             raise DatabaseCorruptError(name, why, _height_of(area, entry, head_height))
 
@@ -371,7 +373,8 @@ def _are_one_link(stored: bytes, replayed: bytes) -> bool:
 
     A node that fetches a state may get a link from one member, and later its block from another.
     """
-    first, second = LINK.decode(stored), LINK.decode(replayed)
+    first = LINK.decode(stored)
+    second = LINK.decode(replayed)
     return structs.replace(first, certificate=second.certificate) == second
 
 
@@ -464,7 +467,8 @@ class SnapshotLedgerVerifier:
         listed: set[bytes] = set()
         list_count = 0
         for key, stored in self._reader.scan(SEEN):
-            minute, block = int.from_bytes(key[1:9], "big"), int.from_bytes(key[9:], "big")
+            minute = int.from_bytes(key[1:9], "big")
+            block = int.from_bytes(key[9:], "big")
             ids = [stored[at : at + ID_BYTES] for at in range(0, len(stored), ID_BYTES)]
             if state.get(seen_key(minute, block)) != seen_digest(ids):
                 raise DatabaseCorruptError(AREAS[SEEN], "a list does not match its digest in the state", block)
@@ -488,7 +492,8 @@ class SnapshotLedgerVerifier:
             raise DatabaseCorruptError(AREAS[TX_INDEX], "an entry was added or is missing", height)
         if sum(1 for _ in self._reader.scan(TRAIL)) != self._trail_count:
             raise DatabaseCorruptError(AREAS[TRAIL], "an entry was added", height)
-        blocks, alone = height + 1 - self._from_height, int(self._is_base_alone())
+        blocks = height + 1 - self._from_height
+        alone = int(self._is_base_alone())
         due = {
             HEADER: 1 + blocks + alone,
             RESULT: 1 + blocks + alone,

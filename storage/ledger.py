@@ -160,7 +160,8 @@ class Ledger:
         try:
             _check_beginning(database, genesis, genesis_state)
             head, epochs = _load_head(database, genesis)
-            history, state = load_history_tree(database, head), resume_or_rebuild_state(database, genesis, head)
+            history = load_history_tree(database, head)
+            state = resume_or_rebuild_state(database, genesis, head)
             return cls(database, head, epochs, history, state)
         except BaseException:
             database.close()
@@ -184,7 +185,8 @@ class Ledger:
             DiskFullError: nothing was written, and the node must stop.
             DatabaseError: the same, for another reason.
         """
-        block, header = commit.block, commit.block.header
+        block = commit.block
+        header = commit.block.header
         head = make_head(header, block.result, block.certificate)
         self._check(commit, head)
         batch = self.database.batch(sync=sync)
@@ -207,7 +209,8 @@ class Ledger:
                 self.epochs.append(link)
 
     def _check(self, commit: BlockCommit, head: ChainHead) -> None:
-        header, certificate = head.header, commit.block.certificate
+        header = head.header
+        certificate = commit.block.certificate
         assert header.height == self.head.height + 1, "blocks are committed one by one"
         assert header.parent == self.head.digest, "a block is built on the head"
         assert header.parent_result == self.head.result_digest, "a block is built on the head's result"
@@ -260,7 +263,8 @@ class Ledger:
     @property
     def link_below(self) -> tuple[bytes, bytes]:
         """The digests of header and result of the block below the lowest stored one."""
-        head, lowest = self.head, self.history_from
+        head = self.head
+        lowest = self.history_from
         above = self.header(lowest) if lowest <= head.height else None
         return (above.parent, above.parent_result) if above else (head.digest, head.result_digest)
 
@@ -555,7 +559,9 @@ def _load_head(reader: DatabaseReader, genesis: Genesis) -> tuple[ChainHead, Epo
     Raises:
         DatabaseCorruptError: names the area and the height of the damage.
     """
-    blocks, height, epochs = BlockReader(reader), head_height(reader), load_epochs(reader, genesis)
+    blocks = BlockReader(reader)
+    height = head_height(reader)
+    epochs = load_epochs(reader, genesis)
     head = load_certified_header(blocks, epochs, height)
     if epochs.named_by(height).digest() != head.result.next_validators_hash:
         raise DatabaseCorruptError(AREAS[EPOCH], "the newest validator set differs from the one in the head")
@@ -564,7 +570,8 @@ def _load_head(reader: DatabaseReader, genesis: Genesis) -> tuple[ChainHead, Epo
     if lowest > height + 1:
         raise DatabaseCorruptError(AREAS[META], "the height of the lowest block is invalid")
     for below in range(height - 1, max(lowest if lowest > 1 else 0, height - CHAIN_CHECKED_BLOCKS) - 1, -1):
-        header, result = blocks.header(below), blocks.result(below)
+        header = blocks.header(below)
+        result = blocks.result(below)
         check_parent_link(header, result, above)
         above = header
     return head, epochs
@@ -576,7 +583,8 @@ def load_certified_header(blocks: BlockReader, epochs: Epochs, height: int) -> C
     Raises:
         DatabaseCorruptError: names the damaged area.
     """
-    header, result = blocks.header(height), blocks.result(height)
+    header = blocks.header(height)
+    result = blocks.result(height)
     if height == 0:
         return make_head(header, result, None)
     certificate = blocks.certificate(height)
@@ -725,9 +733,13 @@ class TrailProofBuilder:
     def _page(
         self, before: OutcomePosition, end: TrailHead, limit: int, head: bytes | None, bytes_max: int | None = None
     ) -> TrailProof:
-        first, start, newest_first, size_bytes = before, end, list[TrailEntry](), 0
+        first = before
+        start = end
+        newest_first = list[TrailEntry]()
+        size_bytes = 0
         for place, mark in islice(self._marked(before, end), limit):
-            first, start = place, mark
+            first = place
+            start = mark
             newest_first.append(self._entry(place))
             size_bytes += len(encode(newest_first[-1]))
             if bytes_max is not None and size_bytes > bytes_max:
@@ -765,7 +777,8 @@ class TrailProofBuilder:
         places = list(islice((place for place, _ in below if self._is_counted(place)), end.count))
         if len(places) < end.count and lowest > 1:
             return []
-        marked, head = [], NO_TRAIL
+        marked = []
+        head = NO_TRAIL
         for height, index in reversed(places):
             marked.append(((height, index), head))
             head = head.after(height, self._header(height).time_ms, leaf_hash(self._outcomes(height)[index]))
@@ -785,7 +798,8 @@ class TrailProofBuilder:
 
     def _entry(self, place: OutcomePosition) -> TrailEntry:
         height, index = place
-        outcome, body = self._outcomes(height)[index], None
+        outcome = self._outcomes(height)[index]
+        body = None
         if needs_body(OUTCOME.decode(outcome)):
             body = decode_transaction(self._block(height).envelopes[index]).body_bytes
         return TrailEntry(height, self._header(height).time_ms, outcome, body)

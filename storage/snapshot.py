@@ -131,7 +131,9 @@ def verify_manifest(manifest: SnapshotManifest, genesis: Genesis) -> Epochs:
     Raises:
         SnapshotVerificationError: names the wrong part.
     """
-    header, result, certificate = manifest.header, manifest.result, manifest.certificate
+    header = manifest.header
+    result = manifest.result
+    certificate = manifest.certificate
     try:
         epochs = load_epochs(manifest.epochs, genesis)
         verify_certificate(certificate, VoteType.COMMIT, genesis.chain_id, epochs.of(certificate.epoch))
@@ -160,7 +162,8 @@ class OutgoingSnapshot:
 
     def __init__(self, ledger: Ledger, depth: int) -> None:
         """Take the snapshot now, in the thread that commits. The head must be above height 0."""
-        head, self._reader = ledger.head, ledger.database.snapshot()
+        head = ledger.head
+        self._reader = ledger.database.snapshot()
         assert head.certificate is not None, "a snapshot needs a certified block"
         peaks = self._reader.get(HISTORY) or b""
         self.height = head.height
@@ -288,7 +291,8 @@ class IncomingSnapshot:
         Raises:
             SnapshotVerificationError: a chunk does not match the manifest. Nothing was written.
         """
-        foundation, batch = self._foundation(), self._database.batch()
+        foundation = self._foundation()
+        batch = self._database.batch()
         for part, entries in parts.items():
             _check_part(part, entries, foundation, self._depth)
             for key_hash, value in entries:
@@ -320,7 +324,8 @@ class IncomingSnapshot:
         Raises:
             SnapshotVerificationError: a list does not match the state, or lists are out of order. Nothing was written.
         """
-        batch, last = self._database.batch(), self.last_seen
+        batch = self._database.batch()
+        last = self.last_seen
         for each in lists:
             ids = [each.ids[at : at + ID_BYTES] for at in range(0, len(each.ids), ID_BYTES)]
             stated = self._database.get(STATE + sha256(seen_key(each.minute, each.height)).digest())
@@ -350,7 +355,8 @@ class IncomingSnapshot:
         """
         assert not self.missing, "a part is missing"
         assert self.is_every_list_here, "a list of seen ids is missing"
-        foundation, batch = self._foundation(), self._database.batch()
+        foundation = self._foundation()
+        batch = self._database.batch()
         height = foundation.header.height
         stage_genesis(batch, genesis, genesis_root(genesis, genesis_state))
         for area, value in ((HEADER, foundation.header), (RESULT, foundation.result)):
@@ -393,7 +399,8 @@ def _part_key(part: int) -> bytes:
 
 
 def _check_part(part: int, entries: Iterable[tuple[bytes, bytes]], manifest: SnapshotManifest, depth: int) -> None:
-    shift, last = 24 - 4 * part_digits(depth), b""
+    shift = 24 - 4 * part_digits(depth)
+    last = b""
     leaves: dict[bytes, bytes] = {}
     for key_hash, value in entries:
         if key_hash <= last or int.from_bytes(key_hash[:3], "big") >> shift != part:
@@ -456,7 +463,9 @@ def verify_backfill_block(data: bytes, link: tuple[bytes, bytes] | None, epochs:
     """
     try:
         past = PAST_BLOCK.decode(data)
-        header, result, certificate = past.header, past.result, past.certificate
+        header = past.header
+        result = past.result
+        certificate = past.certificate
         if link is not None and (header.digest(), result.digest()) != link:
             raise HistoryMismatchError("its header or result is not what the block above was built on")
         if not certified(header, result, certificate):

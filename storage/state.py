@@ -94,7 +94,8 @@ class State:
             DatabaseCorruptError: an entry fails its checksum.
         """
         state = cls(database, depth, version)
-        tree, hashes = state._tree, {}
+        tree = state._tree
+        hashes = {}
         for index, bucket in state._subtrees.buckets(0, tree.bucket_count):
             path = tree.bucket_count + index
             subtrees = compute_subtrees(path, bucket, splits=tree.splits)
@@ -243,7 +244,8 @@ class State:
         Another thread may have written a block that the tree does not have yet. Its hashes count too.
         """
         while True:
-            applied_count, tree = self._applied_count, self._tree
+            applied_count = self._applied_count
+            tree = self._tree
             try:
                 try:
                     return read(tree.splits, tree.bucket_count + index, tree.bucket_hash(index))
@@ -310,7 +312,8 @@ class State:
             self._subtrees.keep(prepared.tree.subtrees)
         if prepared.base is not self._tree:
             with self._splitting:
-                self._tree, self._ahead = prepared.base, None
+                self._tree = prepared.base
+                self._ahead = None
         if self._kept is not None and self._kept.is_long:
             self.keep_hashes(self._kept)
         with self._lock:
@@ -324,9 +327,12 @@ class State:
         Raises:
             DatabaseCorruptError: the stored entries do not match the root.
         """
-        tree, key_hash = self._tree, digest(key)
+        tree = self._tree
+        key_hash = digest(key)
         index = bucket_index(key_hash, tree.depth)
-        path, expected, families = tree.bucket_count + index, tree.bucket_hash(index), tree.families_of(index)
+        path = tree.bucket_count + index
+        expected = tree.bucket_hash(index)
+        families = tree.families_of(index)
         content = self._subtrees.load(path, expected) if tree.splits else b""
         while len(content) == NODE_BYTES:
             families = (content[1:], *families)
@@ -387,5 +393,6 @@ class _Values:
     def _count(self, size_bytes: int) -> None:
         self._put_bytes += size_bytes
         if self._put_bytes + len(self.young) * _VALUE_OVERHEAD_BYTES > self._bytes_max:
-            self.old, self._put_bytes = dict(self.young), 0
+            self.old = dict(self.young)
+            self._put_bytes = 0
             self.young.clear()

@@ -30,7 +30,8 @@ CACHE_BYTES_MAX = 1 << 30
 _SLOT_BYTES = 1024
 _BUCKET_BYTES_MAX = BUCKET_ENTRIES_MAX * 2 * HASH_BYTES
 _HASHES_PER_COMPARISON = 64
-_SAMPLES, _ENTRIES_PER_SAMPLE = 4, 64
+_SAMPLES = 4
+_ENTRIES_PER_SAMPLE = 64
 
 
 class SubtreeStore:
@@ -114,18 +115,23 @@ class SubtreeStore:
         return file.write({path: node for path, node in nodes if not file.read(path, subtrees[path][0])})
 
     def _cache_all(self, subtrees: Mapping[int, Subtree]) -> None:
-        cache, slot_count, bytes_max = self._cache, self._slot_count, self._content_bytes_max
+        cache = self._cache
+        slot_count = self._slot_count
+        bytes_max = self._content_bytes_max
         for path, (value, content) in subtrees.items():
             if len(content) <= bytes_max:
                 cache[path % slot_count] = value + content
 
     def close(self) -> None:
         """Free the memory of the cache at once. Another thread may still use it."""
-        self._cache, self._staged = {}, {}
+        self._cache = {}
+        self._staged = {}
 
     def estimate_entry_count(self) -> int:
         """Estimate the number of entries from how close their key hashes are, in a few places."""
-        width, count, spanned = 256 // _SAMPLES, 0, 0.0
+        width = 256 // _SAMPLES
+        count = 0
+        spanned = 0.0
         for first in range(0, 256, width):
             stop = bytes([first + width]) if first + width < 256 else None
             some = list(islice(self._database.scan(STATE, bytes([first]), stop), _ENTRIES_PER_SAMPLE + 1))
@@ -136,7 +142,8 @@ class SubtreeStore:
 
     def bucket(self, path: int) -> Bucket:
         """Return all stored entries of a subtree as one bucket. The caller checks its hash."""
-        key_hashes, leaves = [], []
+        key_hashes = []
+        leaves = []
         for stored, value in self._database.read_range(STATE, *path_bounds(path, path)):
             key_hashes.append(key_hash := stored[1:])
             leaves.append(digest(b"\x00" + key_hash + digest(value)))
@@ -144,15 +151,19 @@ class SubtreeStore:
 
     def buckets(self, first: int, after: int) -> Iterator[tuple[int, Bucket]]:
         """Yield those of some buckets at the depth of genesis that have entries, in order and not split."""
-        count, shift = FANOUT**self._depth, 24 - 4 * self._depth
-        current, key_hashes, leaves = 0, list[bytes](), list[bytes]()
+        count = FANOUT**self._depth
+        shift = 24 - 4 * self._depth
+        current = 0
+        key_hashes = list[bytes]()
+        leaves = list[bytes]()
         for stored, value in self._database.scan(STATE, *path_bounds(count + first, count + after - 1)):
             # The same as bucket_index, entry_leaf and make_bucket, without the cost of calls. LevelDB has sorted them.
             key_hash = stored[1:]
             index = int.from_bytes(key_hash[:3], "big") >> shift
             if index != current and leaves:
                 yield current, b"".join(key_hashes + leaves)
-                key_hashes, leaves = [], []
+                key_hashes = []
+                leaves = []
             current = index
             key_hashes.append(key_hash)
             leaves.append(digest(b"\x00" + key_hash + digest(value)))
@@ -208,7 +219,8 @@ class TreeUpgradeHashCache:
 
     def outdated(self) -> Iterator[int]:
         """Yield the indexes of the buckets whose hash in the tree is another one."""
-        tree, whole = self._tree, self._whole
+        tree = self._tree
+        whole = self._whole
         for first in range(0, tree.bucket_count, _HASHES_PER_COMPARISON):
             after = min(first + _HASHES_PER_COMPARISON, tree.bucket_count)
             if tree.bucket_hashes(first, after) != whole[first * HASH_BYTES : after * HASH_BYTES]:

@@ -28,7 +28,8 @@ from storage.files import sync_folder
 # or replacing it is one system call, and the file needs no index and no compaction.
 
 
-NODES_FILE, JOURNAL_FILE = "state.nodes", "state.journal"
+NODES_FILE = "state.nodes"
+JOURNAL_FILE = "state.journal"
 _CHILDREN_BYTES = NODE_BYTES - len(NODE_PREFIX)
 # A level is stored once its subtrees have so many entries on average. Before, it has few nodes, which have hardly more
 # entries than a bucket. So keys that were chosen for their hashes cannot make the file large.
@@ -107,7 +108,8 @@ class InnerNodeFile:
         self._nodes_until_estimate -= 1
         if self._nodes_until_estimate < 0:
             self._nodes_until_estimate = _NODES_BETWEEN_ESTIMATES
-            end_path, entry_count = self._first_path, self._estimate_entry_count()
+            end_path = self._first_path
+            entry_count = self._estimate_entry_count()
             while end_path * _ENTRIES_PER_PLACE_MIN <= entry_count:
                 end_path *= FANOUT
             self._end_path = max(self._end_path, end_path)
@@ -168,7 +170,8 @@ class BucketHashFile:
 
     def write(self, hashes: Mapping[int, bytes], *, sync: bool) -> None:
         """Replace the file by the hashes of all buckets with entries."""
-        new, data = self._path.with_suffix(".new"), _encode_change(hashes)
+        new = self._path.with_suffix(".new")
+        data = _encode_change(hashes)
         try:
             _write_file(new, "wb", data, sync=sync)
             new.replace(self._path)
@@ -177,7 +180,8 @@ class BucketHashFile:
         except OSError:
             self._appended_bytes = _MUST_BE_REPLACED
         else:
-            self._first_bytes, self._appended_bytes = len(data), 0
+            self._first_bytes = len(data)
+            self._appended_bytes = 0
 
     def append(self, changed: Mapping[int, bytes], *, sync: bool) -> None:
         """Append the hashes that the next block changes."""

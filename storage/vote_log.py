@@ -158,9 +158,15 @@ class VoteLog:
             OSError: the disk fails. Nothing more can be appended, because the content of the file is unknown.
         """
         assert not self._has_failed, "after a failed write the node stops"
-        generation, sequence, at, written = self._generation, self._next_sequence, self._next_at, records
+        generation = self._generation
+        sequence = self._next_sequence
+        at = self._next_at
+        written = records
         if self._is_truncated:
-            generation, sequence, at, written = generation + 1, 0, 0, [*self._records, *records]
+            generation = generation + 1
+            sequence = 0
+            at = 0
+            written = [*self._records, *records]
         frame = _encode_frame(self._salt, sequence, generation, self._spent_height, written)
         self._has_failed = True
         if at + len(frame) > self._half_bytes:
@@ -169,7 +175,9 @@ class VoteLog:
             _write(self._file, self._offset(generation) + at, frame)
             os.fdatasync(self._file)
         self._has_failed = False
-        self._generation, self._next_sequence, self._next_at = generation, sequence + 1, at + _whole_pages(len(frame))
+        self._generation = generation
+        self._next_sequence = sequence + 1
+        self._next_at = at + _whole_pages(len(frame))
         self._is_truncated = False
         self._records += records
         self.synced_append_count += 1
@@ -204,7 +212,9 @@ class VoteLog:
                     raise VoteLogDamagedError(f"{self._path.name} is damaged before its end")
         if not frames:
             return
-        self._generation, self._next_sequence, self._next_at = generation, len(frames), at
+        self._generation = generation
+        self._next_sequence = len(frames)
+        self._next_at = at
         self._records = [record for frame in frames for record in frame.records]
         self._is_truncated = False
         # New frames state the ledger's height, which may be above that of the last frame. If the ledger is lost later,
@@ -239,7 +249,8 @@ class VoteLog:
         _replace_file(self._path, self._owner, salt, half_bytes, frame)
         os.close(self._file)
         self._file = os.open(self._path, os.O_RDWR | os.O_CLOEXEC)
-        self._salt, self._half_bytes = salt, half_bytes
+        self._salt = salt
+        self._half_bytes = half_bytes
         return 1, 0, 0, frame
 
 
@@ -298,4 +309,5 @@ def _write(file: int, offset: int, data: bytes) -> None:
     view = memoryview(data)
     while view:
         written = os.pwrite(file, view, offset)
-        view, offset = view[written:], offset + written
+        view = view[written:]
+        offset = offset + written

@@ -69,7 +69,8 @@ def fill_state_with_expired_permits(cluster: Cluster, entry_count: int) -> None:
 
 def add_expired_permits(ledger: Ledger, tree_depth: int, count: int) -> None:
     """Write permits into a ledger's state and its index of trails. The next block covers them."""
-    database, permit = ledger.database, encode(_EXPIRED_PERMIT)
+    database = ledger.database
+    permit = encode(_EXPIRED_PERMIT)
     for ids in _sorted_random_ids(count):
         _put_all(database, [STATE + each for each in ids], permit)
     for ids in _sorted_random_ids(count):
@@ -82,7 +83,8 @@ def add_expired_permits(ledger: Ledger, tree_depth: int, count: int) -> None:
 def _sorted_random_ids(count: int) -> Iterator[list[bytes]]:
     """Yield ids in ascending groups, so that LevelDB need not merge its files."""
     for first in range(256):
-        prefix, random = bytes([first]), os.urandom(31 * ((count + first) // 256))
+        prefix = bytes([first])
+        random = os.urandom(31 * ((count + first) // 256))
         yield sorted([prefix + random[at : at + 31] for at in range(0, len(random), 31)])
 
 
@@ -94,7 +96,8 @@ def _put_all(database: Database, keys: list[bytes], value: bytes) -> None:
 
 
 def _commit_empty_block(cluster: Cluster, chain: Blockchain) -> None:
-    validators, last = chain.ledger.validators, chain.head
+    validators = chain.ledger.validators
+    last = chain.head
     time_ms = max(round(time.time() * 1000), last.header.time_ms + 1)
     view = last.certificate.view if last.certificate else 0
     header = chain.next_header(validators.validators[0].name, view, time_ms, ())
@@ -103,7 +106,9 @@ def _commit_empty_block(cluster: Cluster, chain: Blockchain) -> None:
 
 
 def _certify(cluster: Cluster, validators: ValidatorSet, header: Header, result: Result) -> Certificate:
-    view, digest, result_digest = header.first_view, header.digest(), result.digest()
+    view = header.first_view
+    digest = header.digest()
+    result_digest = result.digest()
     vote = vote_preimage(header.chain_id, header.epoch, VoteType.COMMIT, view, header.height, digest, result_digest)
     homes = [Home(cluster.place(each.name).home) for each in validators.validators[: validators.quorum]]
     return Certificate(

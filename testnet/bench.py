@@ -253,7 +253,8 @@ def _read_after_a_block(node: NodeClient, place: ClusterNode) -> NodeUsage:
 
 
 _SETTLE_S = 30.0
-RECORDS, TRANSACTIONS = "records", "transactions"
+RECORDS = "records"
+TRANSACTIONS = "transactions"
 _OF_TRANSACTIONS = ("seconds", "warm_up_s", "rate", "signers")
 
 
@@ -429,7 +430,8 @@ def _measure(cluster: Cluster, machine: MachineProfile, plan: LoadPlan) -> dict[
     load = LoadState(people=_populate(nodes, genesis, plan.signers), genesis=genesis, nodes=nodes)
     speed = f" at {plan.rate:g} a second" if plan.rate else ", as fast as possible"
     _tell(f"warming up for {plan.warm_up_s:g} s, then measuring for {plan.seconds:g} s{speed}")
-    before, disk_before = list(map(_read_usage, nodes, cluster.places)), mean_ledger_size_bytes(cluster)
+    before = list(map(_read_usage, nodes, cluster.places))
+    disk_before = mean_ledger_size_bytes(cluster)
     rate_before = measure_signature_rate()
     run = partial(run_paced_load, load, plan.rate) if plan.rate else partial(run_saturating_load, load)
     window, latencies_ms = measure_under_load(load, cluster.places, run, plan.warm_up_s, plan.seconds)

@@ -87,13 +87,15 @@ def vote_twice(home: Path, epoch: int, view: int, height: int) -> None:
 
 async def _vote_twice(home: Home, epoch: int, view: int, height: int) -> None:
     quiet_library_logs()
-    config, genesis = load_config(home, {}), load_file(home.genesis_file.read_bytes())
+    config = load_config(home, {})
+    genesis = load_file(home.genesis_file.read_bytes())
     seed = load_key_file(home.key_file).open_secrets(None)["node"]
     position = genesis.validators.position(config.name)
     assert position is not None, "the founders of a test network are its validators"
     votes = []
     for _ in range(2):
-        digest, result = secrets.token_bytes(32), secrets.token_bytes(32)
+        digest = secrets.token_bytes(32)
+        result = secrets.token_bytes(32)
         preimage = vote_preimage(genesis.chain_id, epoch, VoteType.COMMIT, view, height, digest, result)
         votes.append(
             Vote(

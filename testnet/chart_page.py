@@ -24,12 +24,14 @@ class ChartPageClient:
 
     def __init__(self, address: str) -> None:
         """Log in at the gateway with this address."""
-        self._address, self._person = address, ""
+        self._address = address
+        self._person = ""
         self._opener = build_opener(ProxyHandler({}), HTTPCookieProcessor())
         provider, _ = self._send(f"{address}/login")
         self._send(f"{provider}&login_hint={_PHYSICIAN}")
         session = self._request("/session")
-        self._person, self._did = session["person"], session["did"]
+        self._person = session["person"]
+        self._did = session["did"]
 
     def load_first_screen(self, patient: str) -> int:
         """Choose a patient, and at once open the summary. Return how many records its safety sections have."""
@@ -54,7 +56,8 @@ class ChartPageClient:
     def _read_records(self, listed: list[Json]) -> int:
         read = self._request("/readings", {"records": [each["record"] for each in listed], "is_search": True})["read"]
         for each in read:
-            key, commitment = bytes.fromhex(each["key"]), bytes.fromhex(each["permit"]["commitment"])
+            key = bytes.fromhex(each["key"])
+            commitment = bytes.fromhex(each["permit"]["commitment"])
             json.loads(b"".join(decrypt_stream(key, [b64decode(each["content"])], commitment)))
         return len(read)
 

@@ -50,7 +50,8 @@ _LASTING = (
     "removed from the network",
 )
 # These may hold for a moment: after a node has got new keys, and until it has reached enough upgraded peers.
-_SOON_LASTING, _MOMENT_S = ("refuse its key", "which these members do not support"), 10.0
+_SOON_LASTING = ("refuse its key", "which these members do not support")
+_MOMENT_S = 10.0
 
 testnet_folder = click.option(
     "--dir",
@@ -476,7 +477,8 @@ def _gateway_commands(cluster: Cluster) -> dict[str, list[str]]:
         found["provider"] = [*python, "testnet.openid_provider", cluster.provider.rpartition(":")[2]]
     for node in cluster.places:
         if node.gateway:
-            socket, data = node.home / "run" / "gateway.sock", _gateways_folder(cluster) / node.name
+            socket = node.home / "run" / "gateway.sock"
+            data = _gateways_folder(cluster) / node.name
             options = ["--socket", str(socket), "--data", str(data), "--listen", node.gateway]
             found[node.name] = [*python, "cli.main", "gateway", *options]
     return found
@@ -495,7 +497,8 @@ def gateway_urls_and_tokens(cluster: Cluster, node: ClusterNode) -> dict[str, An
     """
     if not node.gateway:
         return {}
-    fhir, programs = f"http://{node.gateway}/fhir", f"http://{node.gateway}/services/fhir"
+    fhir = f"http://{node.gateway}/fhir"
+    programs = f"http://{node.gateway}/services/fhir"
     described: dict[str, Any] = {"fhir": fhir, "token": None, "programs_fhir": programs, "program_token": None}
     described["staff_pages"] = f"http://{node.gateway}/"
     with suppress(OSError, ValueError, KeyError):

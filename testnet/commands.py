@@ -201,7 +201,9 @@ def _create_network(
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     folder = folder.resolve()
     names = [_NAMES[n] if n < len(_NAMES) else f"node-{n + 1}" for n in range(count)]
-    places, cards, colds = [], [], []
+    places = []
+    cards = []
+    colds = []
     own = {name: (format_multiaddr(HOST, next(ports)), f"{HOST}:{next(ports)}") for name in names}
     for name, (address, http) in own.items():
         cold = folder / "cold" / f"{name}-organisation.key"
@@ -307,7 +309,8 @@ def up(
     is_new = not (folder / TESTNET_FILE).exists()
     if not is_new:
         is_asked = {name: ctx.get_parameter_source(name) is not ParameterSource.DEFAULT for name in ("count", "engine")}
-        asked_count, asked_engine = count if is_asked["count"] else None, engine if is_asked["engine"] else None
+        asked_count = count if is_asked["count"] else None
+        asked_engine = engine if is_asked["engine"] else None
         _refuse_changes(load_cluster(folder), asked_count, asked_engine, base_port)
         if has_gateways and not load_cluster(folder).provider:
             raise CareTraceError(
@@ -394,7 +397,8 @@ def start(name: str, folder: Path) -> CommandResult:
     with _stopped_on_failure(started):
         with deferring_signals():
             started.append(start_node(node))
-        running, needed = sum(each.pid is not None for each in cluster.places), cluster.genesis().validators.quorum
+        running = sum(each.pid is not None for each in cluster.places)
+        needed = cluster.genesis().validators.quorum
         is_alone = running < needed
         wait_for_nodes((node,), why_not_responding if is_alone else why_not_started, READY_TIMEOUT_S)
     if not is_alone and needs_new_node_key(node):
@@ -690,7 +694,8 @@ def tamper_with_ledger(name: str, folder: Path) -> CommandResult:
     the node fetches the true ledger from the other members.
     """
     cluster = load_cluster(folder)
-    node, _ = cluster.place(name), _witness(cluster, name)
+    node = cluster.place(name)
+    _ = _witness(cluster, name)
     try:
         tampered, found = tamper_and_verify_ledger(cluster, node)
     finally:
@@ -719,7 +724,8 @@ def simulate_double_vote(name: str, folder: Path) -> CommandResult:
     this network can lose no further node.
     """
     cluster = load_cluster(folder)
-    node, witness = cluster.place(name), _witness(cluster, name)
+    node = cluster.place(name)
+    witness = _witness(cluster, name)
     voting = witness.get("/v1/status", Status).quorum
     if voting.have <= voting.need:
         hint = "make a new network: caretrace testnet clean, then caretrace testnet up"

@@ -67,7 +67,8 @@ def demo(count: int, keep: bool, bundles_folder: Path, base_port: int | None) ->
     folder = Path(tempfile.mkdtemp(prefix="caretrace-demo-"))
     runner = DemoRunner(folder, is_verbose=click.get_current_context().meta[VERBOSE])
     started = time.monotonic()
-    kept, tour = False, ""
+    kept = False
+    tour = ""
     try:
         runner.chapter("A network of hospitals")
         cluster = create_or_start_network(
@@ -183,9 +184,11 @@ def deduplicate_names(names: Sequence[str]) -> list[str]:
     taken = {PHYSICIAN}
     result = []
     for name in names:
-        candidate, number = name, 2
+        candidate = name
+        number = 2
         while candidate in taken:
-            candidate, number = f"{name}-{number}", number + 1
+            candidate = f"{name}-{number}"
+            number = number + 1
         taken.add(candidate)
         result.append(candidate)
     return result
@@ -208,8 +211,10 @@ class DemoStory:
         home_physician = bundles[0].physician or _HOME_PHYSICIAN
         *self.names, self.home_physician = deduplicate_names([*(bundle.petname for bundle in bundles), home_physician])
         self.patient = self.names[0]
-        self.patient_name, self.physician_name = self.patient.title(), PHYSICIAN.title()
-        self.first, self.second = cluster.places[0].name, cluster.places[1].name
+        self.patient_name = self.patient.title()
+        self.physician_name = PHYSICIAN.title()
+        self.first = cluster.places[0].name
+        self.second = cluster.places[1].name
         self.genesis = cluster.genesis()
         self.nodes = [NodeClient(place.name, place.socket, 20.0) for place in cluster.places]
         self.records: dict[str, ClassifiedResource] = {}
@@ -259,13 +264,15 @@ class DemoStory:
                 self.records = dict(zip(ids, bundle.resources, strict=True))
         imported = sum(len(bundle.resources) for bundle in self.bundles)
         self.runner.tick(f"{self.first.title()} encrypts {imported} FHIR records. Their content stays off the ledger.")
-        ids, cast = list(self.records), self.cast
+        ids = list(self.records)
+        cast = self.cast
         self.readable = ids[cast.readable]
         self.other = None if cast.other is None else ids[cast.other]
         self.labelled = self._add_labelled() if cast.labelled is None else ids[cast.labelled]
 
     def _add_labelled(self) -> str:
-        label, path = self.cast.label, self.runner.folder / "labelled.json"
+        label = self.cast.label
+        path = self.runner.folder / "labelled.json"
         path.write_bytes(self.records[self.readable].content)
         arguments = ("--patient", self.patient, "--category", self.cast.category, "--sensitivity", label)
         record: str = self.runner.run("record", "add", str(path), *arguments, "--node", self.first)["record"]

@@ -26,7 +26,8 @@ def run_patient_transfer_demo(runner: DemoRunner, cluster: Cluster) -> None:
 
     _admit(ports[0], first, "4711", "Lind")
     (known,) = runner.run("patient", "find", "4711", "--node", first.name)["patients"]
-    path, subject = runner.folder / "allergy.json", {"identifier": {"system": f"urn:{first.name}", "value": "4711"}}
+    path = runner.folder / "allergy.json"
+    subject = {"identifier": {"system": f"urn:{first.name}", "value": "4711"}}
     allergy = {"resourceType": "AllergyIntolerance", "patient": subject, "code": {"text": "Penicillin"}}
     path.write_text(json.dumps(allergy))
     adding = ("--patient", known["patient"], "--category", "allergy", "--node", first.name)
@@ -62,7 +63,8 @@ def vote_for_treatment_based_access(runner: DemoRunner, cluster: Cluster) -> Non
 
 def connect_adt_feed(runner: DemoRunner, node: ClusterNode, partner: ClusterNode, **source: str | list[str]) -> int:
     """Restart a node with an MLLP listener on loopback, and return its port."""
-    port, path = choose_ports(1, None)[0], Home(node.home).config_file
+    port = choose_ports(1, None)[0]
+    path = Home(node.home).config_file
     settings = tomlkit.parse(path.read_text())
     settings.update(
         patient_number_system=f"urn:{node.name}",

@@ -52,10 +52,14 @@ DISTANT: frozenset[Case] = frozenset({"distant", "unpaged", "screen"})
 PATIENTS = 16
 RESULTS_EACH = 100
 TRANSACTION_ENTRIES = 50
-READS, READERS, READS_OF_MANY = 100, 32, 640
-SENDERS, POSTS = 16, 320
+READS = 100
+READERS = 32
+READS_OF_MANY = 640
+SENDERS = 16
+POSTS = 320
 CHART = {"AllergyIntolerance": 10, "MedicationRequest": 80, "Condition": 60, "Observation": 600}
-PAGE_LENGTH, LONGEST_PAGE = 200, 1000
+PAGE_LENGTH = 200
+LONGEST_PAGE = 1000
 LARGE_MB = 200
 ROUND_TRIP_MS = 80
 INDEX_SAVED_S = 4.0
@@ -168,7 +172,8 @@ def _laboratory(cluster: Cluster) -> FhirClient:
 def register_bench_patients(cluster: Cluster, count: int) -> list[BenchPatient]:
     """Register patients at the first hospital, who let the second one read."""
     custodian, reading = cluster.places[:2]
-    chain_id, node = cluster.genesis().chain_id, NodeClient(custodian.name, custodian.socket, _TIMEOUT_S)
+    chain_id = cluster.genesis().chain_id
+    node = NodeClient(custodian.name, custodian.socket, _TIMEOUT_S)
     service_key = bytes.fromhex(node.get("/v1/status", Json)["service_key"])
     patients, _ = register_member_population(chain_id, node, service_key, custodian.name, count)
     grant = Grant(Provision(effect="permit", members=(reading.name,), actions=("read",), purposes=("TREAT",)), None)
@@ -189,7 +194,8 @@ def _is_finished(read: Json) -> bool:
 
 def _drive(clients: Sequence[FhirClient], count: int, send: Callable[[FhirClient, int], object]) -> Figures:
     """Let each client send one request after the other, until ``count`` are answered. Return their times."""
-    numbers, times_ms = iter(range(count)), list[float]()
+    numbers = iter(range(count))
+    times_ms = list[float]()
 
     def work(client: FhirClient) -> None:
         with closing(client):
@@ -230,7 +236,8 @@ class GatewayBenchmark:
 
     def run(self, cases: Sequence[Case], report_progress: Callable[[str], None]) -> dict[str, Figures]:
         """Return the metrics of these cases. ``bulk`` runs with all but ``DISTANT``: it ingests their data."""
-        figures, wanted = dict[str, Figures](), {*cases, "bulk"} if {*cases} - DISTANT else {*cases}
+        figures = dict[str, Figures]()
+        wanted = {*cases, "bulk"} if {*cases} - DISTANT else {*cases}
         for case in (each for each in CASES if each in wanted):
             report_progress(f"measuring the case {case}")
             figures[case] = getattr(self, case)()
@@ -325,7 +332,8 @@ class GatewayBenchmark:
         return figures | {name: size - before[name] for name, size in self._read_sizes().items()}
 
     def _search_chart(self, login: FhirClient, chart: BenchPatient, *, is_paged: bool) -> Figures:
-        length, kinds = PAGE_LENGTH if is_paged else LONGEST_PAGE, [*CHART]
+        length = PAGE_LENGTH if is_paged else LONGEST_PAGE
+        kinds = [*CHART]
 
         def search(kind: str) -> None:
             with closing(FhirClient(login.base, login.token)) as client:
@@ -407,7 +415,8 @@ class GatewayBenchmark:
             about = {"patient": self._charts[0].did, "category": "imaging"}
             made = self._node.upload("/v1/records", file, size_bytes, Json, **about)
         self._node.get_bytes(f"/v1/transactions/{made['transaction']}/receipt", wait_s=30)
-        client, pid = self._physician(0), gateway_pid(self._cluster, self._reading)
+        client = self._physician(0)
+        pid = gateway_pid(self._cluster, self._reading)
         before_mib = memory_mib(pid, "VmRSS")
 
         def fetch() -> Figures:
@@ -429,16 +438,19 @@ class GatewayBenchmark:
         used_s: Callable[[], dict[str, float]] | None = None,
     ) -> Figures:
         """Run a load, and divide its costs by ``count``. After reads, blocks go on until all are confirmed."""
-        check_s, height = signature_check_seconds(), self._node.get("/v1/status", Json)["height"]
+        check_s = signature_check_seconds()
+        height = self._node.get("/v1/status", Json)["height"]
         used_s = used_s or self._cpu_seconds
-        before, began = used_s(), time.time()
+        before = used_s()
+        began = time.time()
         figures = load()
         ended = time.time()
         status = self._last_block() if is_read else None
         time.sleep(0 if is_read else 0.05)  # The other nodes commit the last block a moment later.
         used = {name: seconds - before[name] for name, seconds in used_s().items()}
         blocks = (status or self._node.get("/v1/status", Json))["height"] - height
-        check_s, each_s = (check_s + signature_check_seconds()) / 2, sum(used.values()) / count
+        check_s = (check_s + signature_check_seconds()) / 2
+        each_s = sum(used.values()) / count
         return figures | {
             "count": count,
             "seconds": round(ended - began, 2),
@@ -467,7 +479,8 @@ class GatewayBenchmark:
 
     def _physician(self, number: int) -> FhirClient:
         """Return a new login of a physician who is enrolled, and has read something before."""
-        base, token = f"http://{self._reading.gateway}/fhir", partial(physician_token, self._cluster, self._reading)
+        base = f"http://{self._reading.gateway}/fhir"
+        token = partial(physician_token, self._cluster, self._reading)
         with closing(FhirClient(base, token(number))) as earlier:
             earlier.count(f"/AllergyIntolerance?patient.identifier={self._charts[0].did}")
         return FhirClient(base, token(number))

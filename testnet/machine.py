@@ -43,12 +43,14 @@ def describe_machine(folder: Path) -> MachineProfile:
 
 def filesystem_of(folder: Path) -> str:
     """Return the type of a folder's filesystem, as the kernel names it."""
-    best, kind = "", "unknown"
+    best = ""
+    kind = "unknown"
     for line in Path("/proc/mounts").read_text().splitlines():
         _, mount, mounted_kind, *_ = line.split(" ")
         is_under = f"{folder.resolve()}/".startswith(mount.rstrip("/") + "/")
         if is_under and len(mount) >= len(best):
-            best, kind = mount, mounted_kind
+            best = mount
+            kind = mounted_kind
     return kind
 
 
@@ -69,8 +71,10 @@ def _verify_rate_on(core: int) -> int:
 
 def signature_check_seconds(count: int = 3000) -> float:
     """Return the processor time that this thread needs to verify one signature."""
-    seed, message = bytes(range(32)), bytes(46)
-    key, signature = public_key_of(seed), sign(seed, message)
+    seed = bytes(range(32))
+    message = bytes(46)
+    key = public_key_of(seed)
+    signature = sign(seed, message)
     start = time.thread_time()
     for _ in range(count):
         verify_signature(key, message, signature)

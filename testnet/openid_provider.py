@@ -102,7 +102,8 @@ class OpenIdProvider:
         self, user: str, audience: str, *, key: Key | None = None, header: dict[str, Any] | None = None, **claims: Any
     ) -> str:
         """Return an access token for a person, with additional or changed claims. None omits a claim."""
-        person, now_s = STAFF[user], int(self.now_s())
+        person = STAFF[user]
+        now_s = int(self.now_s())
         said = {
             "iss": self.issuer,
             "aud": audience,
@@ -149,9 +150,12 @@ class OpenIdProvider:
         proof = urlsafe_b64encode(sha256(form.get("code_verifier", "").encode()).digest()).rstrip(b"=").decode()
         if asked is None or asked.get("code_challenge", proof) != proof:
             return {"error": "invalid_grant"}
-        user, client, logged_in_s = asked["user"], asked.get("client_id", "ehr"), int(asked["auth_time"])
+        user = asked["user"]
+        client = asked.get("client_id", "ehr")
+        logged_in_s = int(asked["auth_time"])
         stated_s = logged_in_s - int(asked.get("age", 0))
-        token, audience = secrets.token_urlsafe(32), form.get("resource") or asked.get("aud", "")
+        token = secrets.token_urlsafe(32)
+        audience = form.get("resource") or asked.get("aud", "")
         if self.access_claims is not None:
             usual: dict[str, Any] = {"scope": asked["scope"], "client_id": client, "auth_time": stated_s}
             token = self.token(user, audience, **usual | self.access_claims)
@@ -168,7 +172,8 @@ class OpenIdProvider:
 
 class _Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
-        path, query = urlsplit(self.path).path, dict(parse_qsl(urlsplit(self.path).query, keep_blank_values=True))
+        path = urlsplit(self.path).path
+        query = dict(parse_qsl(urlsplit(self.path).query, keep_blank_values=True))
         provider = self._provider()
         provider.asked.append(path)
         if self.path in provider.answers or path in provider.answers:
@@ -231,7 +236,8 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 def _any_token(provider: OpenIdProvider, query: dict[str, str]) -> str:
-    user, audience = query.pop("user"), query.pop("aud")
+    user = query.pop("user")
+    audience = query.pop("aud")
     claims: dict[str, Any] = {
         name: (int(value) if name in _NUMBERS else value) if value else None for name, value in query.items()
     }

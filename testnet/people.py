@@ -17,7 +17,8 @@ from caretrace.keys.keyfile import KEY_NAMES, Kind, create_key_file, load_key_fi
 from testnet.cluster import Cluster, ClusterNode
 from testnet.demo_runner import DemoRunner
 
-MRN_SYSTEM, PATIENT_MRN = "urn:caretrace:test-patient", "1001"
+MRN_SYSTEM = "urn:caretrace:test-patient"
+PATIENT_MRN = "1001"
 PHYSICIAN_NAME = "Dr Ben Osei"
 TEST_PATIENT_BUNDLE = Path(__file__).parents[1] / "cli" / "patients" / "type2_diabetes-7-0000.json"
 _KINDS: tuple[Kind, ...] = ("patient", "practitioner")
@@ -45,7 +46,8 @@ def _secrets_of(chain_id: bytes, kind: Kind) -> dict[str, bytes]:
 
 def create_test_people_files(cluster: Cluster) -> None:
     """Create the people's key files, and the file with their records, which is removed after their registration."""
-    folder, chain_id = people_wallet_folder(cluster), cluster.genesis().chain_id
+    folder = people_wallet_folder(cluster)
+    chain_id = cluster.genesis().chain_id
     folder.mkdir(mode=0o700)
     for kind in _KINDS:
         create_key_file(folder / f"{kind}.key", kind, _secrets_of(chain_id, kind), None)
@@ -64,8 +66,10 @@ def register_test_people(cluster: Cluster) -> None:
     Raises:
         CareTraceError: a command was refused. People who are already registered are not changed.
     """
-    home, other = cluster.places[0], cluster.places[1 % len(cluster.places)]
-    runner, wallet = DemoRunner(cluster.folder), ("--wallet", str(people_wallet_folder(cluster)))
+    home = cluster.places[0]
+    other = cluster.places[1 % len(cluster.places)]
+    runner = DemoRunner(cluster.folder)
+    wallet = ("--wallet", str(people_wallet_folder(cluster)))
     for node in cluster.places:
         about = {
             "hospital": f"{node.name.title()} Hospital",

@@ -35,7 +35,8 @@ def create_app(database: sqlite3.Connection) -> FastAPI:
 
 
 async def _serve(database: sqlite3.Connection) -> None:
-    listener, stop = listen_tcp("127.0.0.1", 0), trio.Event()
+    listener = listen_tcp("127.0.0.1", 0)
+    stop = trio.Event()
     sys.stdout.write(f"{listener.getsockname()[1]}\n")
     sys.stdout.flush()
 

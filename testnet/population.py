@@ -113,7 +113,8 @@ def register_member_population(
 
 def add_records(node: NodeClient, patients: list[BenchSigner]) -> list[bytes]:
     """Add one small laboratory record for each patient; returns the records' ids after the commit."""
-    records, last = [], ""
+    records = []
+    last = ""
     for patient in patients:
         response = node.post(
             f"/v1/records?patient={encode_did(patient.key)}&category=laboratory",
@@ -146,7 +147,8 @@ def generate_signed_workload(people: BenchPopulation, offset: int, step: int) ->
 
     Workers with the same ``step`` and different ``offset`` divide the patients between them.
     """
-    patients, staff = people.patients, people.practitioners
+    patients = people.patients
+    staff = people.practitioners
     for number in count():
         turn = offset + number * step
         index = turn % len(patients)

@@ -181,8 +181,10 @@ class DelayedStream:
 
     def __init__(self, sender: str, receiver: str, source: socket.socket, sink: socket.socket) -> None:
         """Carry data from ``source`` to ``sink``."""
-        self.sender, self.receiver = sender, receiver
-        self.source, self.sink = source, sink
+        self.sender = sender
+        self.receiver = receiver
+        self.source = source
+        self.sink = sink
         self.is_ended = False
         self.is_deaf = False
         self.is_blocked = False
@@ -247,7 +249,8 @@ class RelayedConnection:
 
     def __init__(self, caller: str, called: str, arrived: socket.socket) -> None:
         """Take the connection that ``caller`` has opened."""
-        self.caller, self.called = caller, called
+        self.caller = caller
+        self.called = called
         self.sockets = (arrived, socket.socket())
         for each in self.sockets:
             each.setblocking(False)
@@ -344,7 +347,8 @@ class FaultInjectingRelay:
             self._drop(cable)
             return
         for index, each in enumerate(cable.sockets):
-            outgoing, incoming = cable.flows[index], cable.flows[1 - index]
+            outgoing = cable.flows[index]
+            incoming = cable.flows[1 - index]
             wanted = selectors.EVENT_READ if outgoing in opened and outgoing.wants_more else 0
             if incoming in opened and incoming.is_blocked:
                 wanted |= selectors.EVENT_WRITE

@@ -21,7 +21,8 @@ def tamper_and_verify_ledger(cluster: Cluster, node: ClusterNode) -> "tuple[Tamp
     from testnet.byzantine import forge_newest_outcome
 
     stop_node(node)
-    data, genesis = node.home / "data", cluster.folder / "genesis.json"
+    data = node.home / "data"
+    genesis = cluster.folder / "genesis.json"
     tampered = forge_newest_outcome(data, genesis.read_bytes())
     if tampered is None:
         raise ClusterError(f"the ledger of {node.name} has no transaction to tamper with; register a patient first")

@@ -61,7 +61,8 @@ def prepare_grant(
         error = usage_error("a grant requires --to and --purpose", "--to WHO --purpose TREAT")
         raise error.with_library_message("a grant requires to= and purposes=", 'to="ben", purposes="TREAT"')
     key, did, named = find_signer_and_patient(session, patient, signer)
-    provision, note = build_provision(session, did, "permit", options, key), ""
+    provision = build_provision(session, did, "permit", options, key)
+    note = ""
     if provision.studies:
         provision, note = _agree_to_names(session, provision, with_names=with_names)
     elif with_names:

@@ -41,7 +41,8 @@ def find_open_emergency(
     """
     query = {"practitioner": encode_did(practitioner), "open": "true"}
     # The ledger's time does not advance while nobody writes to it.
-    wanted, now = set(categories or EMERGENCY_CATEGORIES), rfc3339_from_ms(int(time.time() * 1000))
+    wanted = set(categories or EMERGENCY_CATEGORIES)
+    now = rfc3339_from_ms(int(time.time() * 1000))
     for emergency in session.node.get(EMERGENCIES.path(), EmergencyPage, **query).cases:
         is_live = now < min(emergency.until, emergency.review_by)
         if is_live and emergency.patient == encode_did(patient) and wanted <= set(emergency.categories):

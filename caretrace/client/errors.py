@@ -124,7 +124,8 @@ class CareTraceError(Exception):
     def use_library_message(self) -> None:
         """Replace the message and the hint by those of ``with_library_message``."""
         message, hint = self._in_library
-        self.message, self.hint = message or self.message, hint or self.hint
+        self.message = message or self.message
+        self.hint = hint or self.hint
         self.args = (self.message,)
 
     @override

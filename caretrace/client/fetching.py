@@ -92,7 +92,8 @@ def ask_node_to_copy_record(
     Raises:
         CareTraceError: as for ``fetch_ciphertext``.
     """
-    path, response = COPY_RECORD.path(record=record), Json()
+    path = COPY_RECORD.path(record=record)
+    response = Json()
     fetched = 0
 
     def go_on(progress: ProgressMeter) -> bool:
@@ -118,7 +119,8 @@ def _until_whole(
     came_at = -inf
     with node.feedback.progress("fetched", unit) as progress:
         while True:
-            before, broken = count(), None
+            before = count()
+            broken = None
             try:
                 if go_on(progress):
                     return

@@ -200,7 +200,8 @@ def fetch_all_pages(session: Session, path: str, name: str, cursor: str = "befor
         CareTraceError: the node is not reachable, refused the request, or sent an invalid response.
     """
     fields = session.node.get(path, Json, **query)
-    entries, following = response_field(fields, name, list[Json]), fields.pop("next", None)
+    entries = response_field(fields, name, list[Json])
+    following = fields.pop("next", None)
     with session.feedback.progress("fetched", "entries") as progress:
         while following is not None:
             progress.tell(len(entries))

@@ -120,7 +120,8 @@ class BatchRecordReader:
 
     def _refused(self, batch: Sequence[RecordToRead]) -> dict[str, Result]:
         """Return the results of the records that the ledger would refuse. Many refusals would block permitted reads."""
-        records, reader = [each.record for each in batch], encode_did(self._key.did)
+        records = [each.record for each in batch]
+        reader = encode_did(self._key.did)
         request = {"requester": reader, "records": records, "purpose": self._purpose, "case": self._emergency_id or ""}
         try:
             checked = self._session.node.post(CHECK_READ.path(), request, ReadsCheck)
@@ -139,13 +140,16 @@ class BatchRecordReader:
 
     def _read_together(self, batch: Sequence[RecordToRead], threads: ThreadPoolExecutor) -> dict[str, Result]:
         """Read records of one custodian together. Leave out those that must be read one by one."""
-        session, secrets = self._session, self._session.open(self._key)
+        session = self._session
+        secrets = self._session.open(self._key)
         require_own_hospital_node(session, self._key)
-        started, newest = time.monotonic(), {each.record: each.newest for each in batch}
+        started = time.monotonic()
+        newest = {each.record: each.newest for each in batch}
         try:
             asked, response = self._ask(batch, secrets["signing"])
             permits = {IdKind.ACCESS.id(event.access): event for event in asked.events_of(AccessPermitted)}
-            answered, served = time.monotonic(), dict[bytes, Receipt]()
+            answered = time.monotonic()
+            served = dict[bytes, Receipt]()
             for transaction in {read.served for read in response.reads}:
                 committed = await_commit(session, transaction, answered)
                 served |= {event.access: committed for event in committed.events_of(AccessServed)}
@@ -190,7 +194,8 @@ class BatchRecordReader:
         payer = session.member_of(encode_did(self._key.did))
         arguments = RequestReads(records, self._purpose, emergency_id)
         body = encode_transaction_body(session, payer, [self._key.signing_key], "access.request/2", arguments)
-        envelope, transaction = [body, [sign_body(body, seed)]], transaction_id(body).hex()
+        envelope = [body, [sign_body(body, seed)]]
+        transaction = transaction_id(body).hex()
         started = time.monotonic()
         try:
             # Sending the same envelope again returns the same permit.
@@ -210,7 +215,8 @@ class BatchRecordReader:
         """Check and write a record. Return what was written, and the key of its commitment."""
         from caretrace.keys.encryption import commitment_key
 
-        session, out = self._session, self._place(read.record)
+        session = self._session
+        out = self._place(read.record)
         commitment = fetch_record_commitment(
             session, require_creating_transaction_id(read.registered, read.record), read.record
         )

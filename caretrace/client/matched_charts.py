@@ -22,7 +22,8 @@ def list_matched_charts(
     Raises:
         CareTraceError: all are refused, or a request fails.
     """
-    listings, refusals = dict[str, RecordListing](), dict[str, CareTraceError]()
+    listings = dict[str, RecordListing]()
+    refusals = dict[str, CareTraceError]()
 
     def list_with_matches(chart: str) -> LinkedFiles:
         try:

@@ -199,7 +199,8 @@ def _is_same_signer(earlier: OutboxEntry, new: OutboxEntry) -> bool:
 
 def _is_same(earlier: OutboxEntry, new: OutboxEntry) -> bool:
     """Return whether two transactions come from the same command, although a relative ``--until`` has moved."""
-    first, second = earlier.call, new.call
+    first = earlier.call
+    second = new.call
     if not isinstance(first, Grant | Exclude) or not isinstance(second, Grant | Exclude):
         return type(first) is type(second) and first == second
 
@@ -212,7 +213,8 @@ def _is_same(earlier: OutboxEntry, new: OutboxEntry) -> bool:
         provision = msgspec.structs.replace(call.provision, period=Period(None, None))
         return msgspec.structs.replace(call, provision=provision)
 
-    was, now = first.provision.period, second.provision.period
+    was = first.provision.period
+    now = second.provision.period
     is_renewal = was.end and now.end and now.end - was.end > max(0, was.end - earlier.asked_s) * _RENEWED_AFTER
     if is_renewal and earlier.state != "failed":
         return False

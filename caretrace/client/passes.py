@@ -34,7 +34,8 @@ def sign_passes(
     except (CareTraceError, OSError, RuntimeError):
         return []  # Without a wallet, the access history says which hospitals were not asked.
     keys = {encode_did(key.did): key for key in own}
-    first, passes = fetch_coverage(session, patient, []), []
+    first = fetch_coverage(session, patient, [])
+    passes = []
     for did in (each for each in first.patients if only is None or each in only):
         key = keys.get(did) or (signer or keys.get(session.caller or "") if did == patient else None)
         is_needed = len(first.patients) > 1 or any(

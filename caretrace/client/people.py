@@ -22,7 +22,8 @@ def linked_dids(session: Session, did: str) -> dict[str, str | None]:
 
     If the wallet has the key that asks, or else the patient's, that key must find the same DID in the link.
     """
-    name_or_did, keys = session.caller or did, session.wallet.keys()
+    name_or_did = session.caller or did
+    keys = session.wallet.keys()
     if any(encode_did(key.did) == name_or_did for key in keys):
         return {
             each.link: other if other == each.other else None
@@ -37,7 +38,8 @@ def decrypt_patient_links(session: Session, did: str, name_or_did: str) -> list[
 
     standing = call_operation(session, LINKS, OfPatient(did))[0].links
     secrets = [session.open(session.key(name_or_did))["sealing"]] if standing else []
-    chain_id, opened = session.genesis.chain_id, []
+    chain_id = session.genesis.chain_id
+    opened = []
     for each in standing:
         found = read_link(secrets, [from_hex(encrypted) for encrypted in each.sealed], chain_id, parse_did(did))
         opened.append((each, encode_did(found[0]) if found else None))

@@ -160,7 +160,8 @@ def resolve_actor_name(session: Session, name: str) -> str:
     Raises:
         CareTraceError: the name is unknown, or has two meanings.
     """
-    given, is_person = name, session.wallet.knows(name, session.status.member)
+    given = name
+    is_person = session.wallet.knows(name, session.status.member)
     if not is_person and not is_did(name):
         name = name.lower()
     member, slash, role = name.partition("/")
@@ -277,7 +278,8 @@ def _ask_keeper(
     # Imported late: it loads `cryptography`, which only encryption needs.
     from caretrace.keys import encryption
 
-    keeper, chain_id = session.node.get(LABEL_KEEPER.path(), LabelKeeper, patient=patient), session.genesis.chain_id
+    keeper = session.node.get(LABEL_KEEPER.path(), LabelKeeper, patient=patient)
+    chain_id = session.genesis.chain_id
     request = encryption.RuleQuestion(parse_did(patient), draft, is_exclusion, token_bytes(32))
     if keeper.member != session.status.member:
         key = signer()

@@ -32,7 +32,9 @@ class RecordList(list[Record]):
     ) -> None:
         """Keep the records, and what the node has said about them."""
         super().__init__(records)
-        self.incomplete, self.ehr_copies, self.withheld = incomplete, ehr_copies, withheld
+        self.incomplete = incomplete
+        self.ehr_copies = ehr_copies
+        self.withheld = withheld
 
 
 class RecordListing(NamedTuple):
@@ -77,7 +79,8 @@ def wait_for_ehr_sync(session: Session, patient: str, **query: object) -> list[R
     The waiting ends if no further type arrives within the session's timeout.
     """
     asked = {"patient": patient, "limit": 1, **query}
-    gaps, seen = _gaps(session, export="true", **asked), set[bytes]()
+    gaps = _gaps(session, export="true", **asked)
+    seen = set[bytes]()
     deadline = time.monotonic()
     while arriving := [(each.member, each.types) for each in gaps if each.cause in _ARRIVING]:
         if (state := msgspec.json.encode(arriving)) not in seen:

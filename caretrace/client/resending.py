@@ -148,7 +148,8 @@ class OutboxSender:
         An idle network makes no blocks. With ``makes_block``, the signer revokes a consent that does not exist: the
         ledger refuses that in a new block.
         """
-        head, not_after_s = fetch_current_status(self._session), entry.transaction.body.not_after_s
+        head = fetch_current_status(self._session)
+        not_after_s = entry.transaction.body.not_after_s
         if head.time_ms // 1000 <= not_after_s and head.ready and makes_block and (key := self._opened_key(entry)):
             envelope = sign(self._session, key, Revoke(bytes(32)), sponsored=False, lifetime_s=LIFETIME_S)
             nothing = decode_transaction(envelope)
@@ -265,7 +266,8 @@ _REMEMBERED_S = 7 * 86_400
 
 def resend_leftover_transactions(session: Session) -> None:
     """Send the transactions that earlier commands have left, and tell the user what became of them."""
-    outbox, now_s = Outbox(session.wallet.outbox), time.time()
+    outbox = Outbox(session.wallet.outbox)
+    now_s = time.time()
     entries = outbox.entries()
     due = [entry for entry in entries if entry.state == "waiting" and entry.awaited_until_s < now_s]
     chosen = sorted(due, key=lambda entry: not is_lasting(entry.call))[:_CALLS_BEFORE_A_COMMAND]
@@ -321,7 +323,8 @@ def send_outbox_entries(
                 return resending.advance(entry, insisted=entry.call if insists else None)
             while entry.state == "waiting" and not entry.reason and (may_prompt or resending.is_ready()):
                 left_s = wait_until - time.monotonic()
-                awaited, entry = entry.id, resending.wait(entry, min(left_s, _WAIT_STEP_S))
+                awaited = entry.id
+                entry = resending.wait(entry, min(left_s, _WAIT_STEP_S))
                 if left_s <= _WAIT_STEP_S and entry.id == awaited:
                     break
         except CareTraceError as error:
@@ -343,7 +346,8 @@ def send_outbox_entries(
 
 def _status_sentence(session: Session, entry: OutboxEntry) -> str:
     """Say whether a transaction is in force, and what the user can do if it is not."""
-    what, reason = describe_outbox_entry(session.wallet, entry), f"; {entry.reason}" if entry.reason else ""
+    what = describe_outbox_entry(session.wallet, entry)
+    reason = f"; {entry.reason}" if entry.reason else ""
     if entry.state == "done":
         return f"now in force: {what}{reason}"
     if entry.state == "failed":

@@ -150,7 +150,9 @@ class ProtocolSupport:
 
     def __init__(self, status: Status) -> None:
         """Read a node's status. Without a ``release`` it runs 0.1.0, which does not know upgrades."""
-        self.name, self.peers, self.release = status.name, status.peers, status.release or None
+        self.name = status.name
+        self.peers = status.peers
+        self.release = status.release or None
         self.protocol = status.protocol or ProtocolVersions(version=0, newest=0)
         self.older_programs = status.older_programs or 0
 
@@ -164,11 +166,13 @@ class ProtocolSupport:
         Raises:
             CareTraceError: the network follows an earlier version; the message says when the required one begins.
         """
-        in_force, accepted = self.protocol.version, self.protocol.upgrade
+        in_force = self.protocol.version
+        accepted = self.protocol.upgrade
         if in_force >= version:
             return
         if accepted and accepted.version == version:
-            begins, hint = f"begins at {accepted.at}", "try again then"
+            begins = f"begins at {accepted.at}"
+            hint = "try again then"
         else:
             begins = "the members have not scheduled yet"
             hint = f"the members vote for it: caretrace members propose upgrade {in_force + 1} (docs/upgrading.md)"
@@ -264,7 +268,8 @@ def read_partly_signed(
         CareTraceError: it contains another transaction or one for another network, or the first signature is invalid.
     """
     found = _load_draft(file)
-    body, first = bytes.fromhex(found.body), bytes.fromhex(found.signature)
+    body = bytes.fromhex(found.body)
+    first = bytes.fromhex(found.signature)
     try:
         call = decode_transaction(encode_envelope(body, [bytes(64)] * (signer_index + 2)))
         verify_signature(call.body.signers[signer_index], signing_preimage(body), first)

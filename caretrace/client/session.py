@@ -156,7 +156,8 @@ class Session:
 
     def asking_as(self, did: str) -> "Session":
         """Return a session that asks the same node as another DID, if the wallet has its key. The node sees both."""
-        keys, other = self.wallet.keys(), copy(self)
+        keys = self.wallet.keys()
+        other = copy(self)
         if key := next((key for key in keys if encode_did(key.did) == did), None):
             other.view = MemberFilterState(self.view.viewer and f"member {did}")
             vars(other).pop("node", None)

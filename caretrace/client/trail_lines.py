@@ -60,7 +60,8 @@ def with_receipts(proved: Sequence[Entry], receipts: Iterable[bytes], patient: b
     Raises:
         MismatchError: a receipt has an outcome that the proof must contain, and does not.
     """
-    known, found = {entry.outcome[1] for entry in proved}, []
+    known = {entry.outcome[1] for entry in proved}
+    found = []
     keys = {patient, *(event["signing_key"] for event in _all_events(proved) if event["kind"] == "recovery.started")}
     for _, envelope, _, _, outcome, index, _, _, header, _ in map(msgpack.unpackb, receipts):
         if outcome[1] not in known:
@@ -106,8 +107,10 @@ def _event(raw: list[Any]) -> Event:
 
 def _singles(outcome: list[Any]) -> tuple[list[tuple[str, list[Event]]], bool]:
     """Return the code and the events for each record of a call, and whether the call is one for several records."""
-    code, events = outcome[2], [_event(raw) for raw in outcome[3]]
-    first, events = events[0], [event for event in events if event["kind"] in EVENTS]
+    code = outcome[2]
+    events = [_event(raw) for raw in outcome[3]]
+    first = events[0]
+    events = [event for event in events if event["kind"] in EVENTS]
     if first["kind"] not in EVENTS:
         return [], False
     if first["kind"] in _REGISTRATIONS and len(events) > 1:
@@ -116,9 +119,13 @@ def _singles(outcome: list[Any]) -> tuple[list[tuple[str, list[Event]]], bool]:
         return [(code, [read]) for read in _disclosed_reads(outcome[1], first)], True
     names: tuple[str, ...]
     if first["kind"] == "access.decided":
-        names, kind, done = ("access", "record", "consent", "until_ms"), "access.permitted", first["permitted"]
+        names = ("access", "record", "consent", "until_ms")
+        kind = "access.permitted"
+        done = first["permitted"]
     elif first["kind"] in ("access.served/2", "access.received/2"):
-        names, kind, done = ("access", "record"), first["kind"].removesuffix("/2"), first["reads"]
+        names = ("access", "record")
+        kind = first["kind"].removesuffix("/2")
+        done = first["reads"]
     else:
         return [(code, events)], False
     singles = [("ok", [first | {"kind": kind} | dict(zip(names, each, strict=True))]) for each in done]
@@ -132,7 +139,8 @@ def _disclosed_reads(transaction: bytes, event: Event) -> Iterator[Event]:
     """Yield a permit for each record of a disclosure. Its own transaction has served it."""
     grounds = {place: (consent, until_ms) for consent, until_ms, places in event["grounds"] for place in places}
     for place, record in enumerate(event["records"]):
-        (consent, until_ms), access = grounds[place], bytes([place]) + transaction[:-1]
+        consent, until_ms = grounds[place]
+        access = bytes([place]) + transaction[:-1]
         permit = {"access": access, "record": record, "consent": consent, "until_ms": until_ms}
         yield event | permit | {"kind": "access.permitted", "is_served": True}
 
@@ -157,7 +165,8 @@ class _Trail:
                 self._learn(entry, event)
 
     def _learn(self, entry: Entry, event: Event) -> None:
-        kind, actors = event["kind"], _actors(event)
+        kind = event["kind"]
+        actors = _actors(event)
         # Other people can change hospital without a line in this trail.
         if kind == "patient.moved" and event["patient"] == self.patient:
             self.members[self.patient] = UNKNOWN
@@ -202,7 +211,8 @@ class _Trail:
         }
 
     def _done(self, event: Event) -> Line:
-        (actor, *others), action = _actors(event), EVENTS[event["kind"]][0]
+        actor, *others = _actors(event)
+        action = EVENTS[event["kind"]][0]
         if isinstance(actor, str):
             return {"actor": actor, "member": actor, "action": action}
         shown = {"actor": _did(actor), "member": event.get("member") or self.members.get(actor, UNKNOWN)}
@@ -221,7 +231,8 @@ class _Trail:
         return {"actor": payer if signer == "member" else _did(person or signers[0]), "member": payer, "action": action}
 
     def _emergency(self, event: Event) -> Line:
-        kind, case = event["kind"], event.get("case")
+        kind = event["kind"]
+        case = event.get("case")
         if case is None:
             return (
                 {"emergency": True, "reason": event["reason"]} if kind == "emergency.denied" else {"emergency": False}
@@ -295,7 +306,8 @@ def derive(entries: Sequence[Entry], patient: bytes) -> list[Line]:
 
     If an outcome has events or a call that are newer than this module, its last line names them in ``newer``.
     """
-    trail, lines = _Trail(entries, patient), []
+    trail = _Trail(entries, patient)
+    lines = []
     for entry, singles, is_joint in trail.calls:
         counts = [raw[2] for raw in entry.outcome[3] if raw[0] == "access.denied_often"]
         for number, (code, events) in enumerate(singles, 1):
@@ -416,7 +428,8 @@ def _id(letter: str, raw: bytes | None) -> str | None:
 @cache
 def did_of(key: bytes) -> str:
     """Write the ``did:key`` of an Ed25519 key."""
-    number, digits = int.from_bytes(b"\xed\x01" + key, "big"), ""
+    number = int.from_bytes(b"\xed\x01" + key, "big")
+    digits = ""
     while number:
         number, digit = divmod(number, 58)
         digits = _BASE58[digit] + digits

@@ -136,7 +136,8 @@ def _finished(kept: OutboxEntry) -> OutboxEntry | None:
 
 
 def _sign(session: Session, key: Key | None, payload: Value, *, sponsored: bool) -> OutboxEntry:
-    envelope, signer = sign(session, key, payload, sponsored=sponsored), encode_did(key.did) if key else ""
+    envelope = sign(session, key, payload, sponsored=sponsored)
+    signer = encode_did(key.did) if key else ""
     awaited_until_s = math.ceil(time.time() + session.timeout_s)
     return OutboxEntry(
         name=new_sortable_entry_name(),
@@ -191,7 +192,8 @@ def _leave_in_outbox(
     session: Session, outbox: Outbox, stored: list[OutboxEntry], error: CareTraceError, *, was_accepted: bool
 ) -> None:
     """Leave transactions to later commands, and say so in the error. A transaction that was refused is removed."""
-    names, left = {kept.name for kept in stored}, []
+    names = {kept.name for kept in stored}
+    left = []
     for kept in (kept for kept in outbox.entries() if kept.name in names):
         # A grant that a full node has refused must not be sent later. A restriction waits for room.
         is_rejected = is_permanent_refusal(error) or (error.code == "mempool.full" and not is_lasting(kept.call))

@@ -35,13 +35,15 @@ def check_certificate(
 def _objection(served: ServerCertificate, host: str | None, trusted: str | None) -> str:
     """Connect in memory, and return why the client refuses. Without ``trusted``, it trusts what this machine does."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.hostname_checks_common_name = host is not None, False
+    context.check_hostname = host is not None
+    context.hostname_checks_common_name = False
     if trusted:
         context.load_verify_locations(cadata=trusted)
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     else:
         context.load_default_certs()
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
     client = context.wrap_bio(to_client, to_server, server_hostname=host)
     server = served.context().wrap_bio(to_server, to_client, server_side=True)
     try:

@@ -43,7 +43,8 @@ def read_with_key(path: Path, key_file: Callable[[], Path], password: Callable[[
     from cryptography.hazmat.primitives import serialization
     from cryptography.hazmat.primitives.serialization import pkcs12
 
-    data, pem = _content(path), serialization.Encoding.PEM
+    data = _content(path)
+    pem = serialization.Encoding.PEM
     try:
         if path.suffix.lower() in (".pfx", ".p12"):
             try:

@@ -134,7 +134,8 @@ class BlobSealer:
         self._commitment.update(plaintext)
         self.size_bytes += len(plaintext)
         self._waiting += plaintext
-        parts, start = [self._ready], 0
+        parts = [self._ready]
+        start = 0
         # Keep a full chunk until another byte follows, because the last chunk must be marked.
         while len(self._waiting) - start > self._chunk_bytes:
             parts.append(self._push(bytes(self._waiting[start : start + self._chunk_bytes]), _MESSAGE))
@@ -179,7 +180,8 @@ class BlobOpener:
         self._waiting += blob
         if not self._prefix and not self._begin():
             return b""
-        parts, start = [], 0
+        parts = []
+        start = 0
         while len(self._waiting) - start >= self._sealed_bytes:
             plaintext, _ = self._pull(bytes(self._waiting[start : start + self._sealed_bytes]))
             parts.append(plaintext)
@@ -214,7 +216,8 @@ class BlobOpener:
         header = bytes(self._waiting[_PREFIX.size : _HEADER_BYTES])
         stream.crypto_secretstream_xchacha20poly1305_init_pull(self._state, header, self._key)
         del self._waiting[:_HEADER_BYTES]
-        self._prefix, self._sealed_bytes = prefix, chunk_bytes + TAG_BYTES
+        self._prefix = prefix
+        self._sealed_bytes = chunk_bytes + TAG_BYTES
         return True
 
     def _pull(self, sealed: bytes) -> tuple[bytes, bool]:
@@ -706,7 +709,9 @@ def signer_of_link(said: bytes, chain_id: bytes, patient: bytes) -> tuple[bytes,
     Raises:
         SignatureError: that key did not sign it.
     """
-    other, key, signature = said[:32], said[32:64], said[64:]
+    other = said[:32]
+    key = said[32:64]
+    signature = said[64:]
     verify_signature(key, _link_preimage(Same(chain_id, patient, other)), signature)
     return other, key
 

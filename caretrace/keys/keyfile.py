@@ -253,7 +253,8 @@ def load_key_file(path: Path) -> KeyFile:
 
 def _seal(secrets: Mapping[str, bytes], passphrase: bytes) -> dict[str, Any]:
     salt = random(argon2id.SALTBYTES)
-    operations, memory_bytes = argon2id.OPSLIMIT_INTERACTIVE, argon2id.MEMLIMIT_INTERACTIVE
+    operations = argon2id.OPSLIMIT_INTERACTIVE
+    memory_bytes = argon2id.MEMLIMIT_INTERACTIVE
     box = SecretBox(_derive(passphrase, salt, operations, memory_bytes))
     return {
         "kdf": "argon2id",

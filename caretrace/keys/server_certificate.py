@@ -22,7 +22,9 @@ class ServerCertificate:
         Raises:
             CertificateError: they cannot be used.
         """
-        self.path, self._key, self._clients = certificate, key or certificate, clients
+        self.path = certificate
+        self._key = key or certificate
+        self._clients = clients
         self._versions = self._find_versions()
         self._context, self._ends_s = self._load()
 

@@ -106,7 +106,9 @@ def root_from_path(leaf: bytes, index: int, size: int, path: Sequence[bytes]) ->
     """
     if not 0 <= index < size:
         raise ProofError(f"leaf {index} is not in a tree of {size}")
-    last, current, remaining = size - 1, leaf, list(path)
+    last = size - 1
+    current = leaf
+    remaining = list(path)
     while last > 0:
         if index % 2 or index < last:
             if not remaining:
@@ -137,7 +139,8 @@ class Frontier:
         self.peaks.append(leaf)
         carry = self.size
         while carry & 1:
-            right, left = self.peaks.pop(), self.peaks.pop()
+            right = self.peaks.pop()
+            left = self.peaks.pop()
             self.peaks.append(node_hash(left, right))
             carry >>= 1
         self.size += 1

@@ -81,9 +81,11 @@ def split(path: int, bucket: Bucket, below: dict[int, Subtree]) -> Subtree:
     """Return the subtree at a path with these entries, where buckets split. Add its descendants to ``below``."""
     if len(bucket) <= _BUCKET_BYTES_MAX:
         return bucket_root(bucket), bucket
-    half, digits = len(bucket) // 2, digit_count(path)
+    half = len(bucket) // 2
+    digits = digit_count(path)
     next_digits = bucket[digits // 2 : half : HASH_BYTES].translate(_LOW_DIGIT if digits % 2 else _HIGH_DIGIT)
-    node, start = NODE_PREFIX, 0
+    node = NODE_PREFIX
+    start = 0
     for digit in range(FANOUT):
         stop = start + next_digits.count(digit) * HASH_BYTES
         if stop == start:
@@ -104,8 +106,10 @@ def digit_count(path: int) -> int:
 def path_bounds(first: int, last: int) -> tuple[bytes, bytes | None]:
     """Return the lowest key hash of one subtree, and the lowest after another one of the same level, if any."""
     bits = first.bit_length() - 1
-    level, shift = 1 << bits, 8 * HASH_BYTES - bits
-    start, stop = (first - level) << shift, (last + 1 - level) << shift
+    level = 1 << bits
+    shift = 8 * HASH_BYTES - bits
+    start = (first - level) << shift
+    stop = (last + 1 - level) << shift
     return start.to_bytes(HASH_BYTES, "big"), None if stop >> 8 * HASH_BYTES else stop.to_bytes(HASH_BYTES, "big")
 
 
@@ -218,7 +222,8 @@ class StateTree:
 
     def _changed_subtrees(self, leaves: Mapping[bytes, bytes | None], subtrees: dict[int, Subtree]) -> dict[int, bytes]:
         """Add the changed subtrees to ``subtrees``. Return their hashes at the depth of genesis, by ascending index."""
-        first, load = self.bucket_count, self._load
+        first = self.bucket_count
+        load = self._load
         changed: dict[int, bytes] = {}
         shrunk: set[int] = set()
         for key_hash, leaf in leaves.items():
@@ -238,7 +243,8 @@ class StateTree:
             else:
                 subtrees[path] = split(path, content, subtrees) if self.splits else (bucket_root(content), content)
             if path >= 2 * first:
-                parent, at = changed[path >> 4], 1 + (path & 15) * HASH_BYTES
+                parent = changed[path >> 4]
+                at = 1 + (path & 15) * HASH_BYTES
                 changed[path >> 4] = parent[:at] + subtrees[path][0] + parent[at + HASH_BYTES :]
         return {path - first: subtrees[path][0] for path in sorted(changed) if path < 2 * first}
 
@@ -255,7 +261,8 @@ class StateTree:
 
     def hashes(self) -> dict[int, bytes]:
         """Return the hashes of all buckets that have entries, by index."""
-        buckets, empty = self._levels[0], list_tree.EMPTY_ROOT * FANOUT
+        buckets = self._levels[0]
+        empty = list_tree.EMPTY_ROOT * FANOUT
         used = (at for at in range(0, len(buckets), _FAMILY_BYTES) if not buckets.startswith(empty, at))
         return {
             index: value
@@ -282,7 +289,8 @@ class StateTree:
 
 
 def _changed(bucket: Bucket, key_hash: bytes, leaf: bytes | None) -> Bucket:
-    half, at = len(bucket) // 2, 0
+    half = len(bucket) // 2
+    at = 0
     while at < half and bucket[at : at + HASH_BYTES] < key_hash:
         at += HASH_BYTES
     after = at + HASH_BYTES if at < half and bucket[at : at + HASH_BYTES] == key_hash else at
@@ -295,7 +303,8 @@ def _merged(path: int, node: bytes, below: Mapping[int, Subtree], load: LoadSubt
     """Return a node's entries as one bucket if they fit into one. Otherwise return the node."""
     key_hashes = leaves = b""
     for digit in range(FANOUT):
-        child, at = path * FANOUT + digit, 1 + digit * HASH_BYTES
+        child = path * FANOUT + digit
+        at = 1 + digit * HASH_BYTES
         content = below[child][1] if child in below else load(child, node[at : at + HASH_BYTES])
         if len(content) == NODE_BYTES or 2 * len(leaves) + len(content) > _BUCKET_BYTES_MAX:
             return node

@@ -266,7 +266,8 @@ JointRead = ReadsDecided | ReadsServed | ReadsReceived
 
 
 DISCLOSURES_SINCE = 6
-DISCLOSED_MAX, GROUNDS_MAX = 200, 8
+DISCLOSED_MAX = 200
+GROUNDS_MAX = 8
 """With more records or grounds, an outcome could exceed the 8 KiB that all verifiers accept."""
 _Page = Annotated[tuple[Bytes32, ...], msgspec.Meta(min_length=1, max_length=DISCLOSED_MAX)]
 

@@ -153,7 +153,8 @@ def _scanned(text: str) -> list[tuple[str, str]]:
         if length is None:
             value, _, text = text[len(ai) :].partition(GROUP_SEPARATOR)
         else:
-            value, text = text[len(ai) : len(ai) + length], text[len(ai) + length :].removeprefix(GROUP_SEPARATOR)
+            value = text[len(ai) : len(ai) + length]
+            text = text[len(ai) + length :].removeprefix(GROUP_SEPARATOR)
         found.append((ai, value))
     return found
 
@@ -244,8 +245,10 @@ def write_epc(elements: Elements, prefix_length: int) -> str:
     """
     if not gs1.PREFIX_LENGTH_MIN <= prefix_length <= gs1.PREFIX_LENGTH_MAX:
         raise Gs1Error("company prefix", f"takes {gs1.PREFIX_LENGTH_MIN} to {gs1.PREFIX_LENGTH_MAX} digits")
-    gtin, container = elements.get("01"), elements.get("00")
-    place, party = elements.get("414"), elements.get("417")
+    gtin = elements.get("01")
+    container = elements.get("00")
+    place = elements.get("414")
+    party = elements.get("417")
     if gtin:
         item = _split(gtin[1:13], prefix_length, gtin[0])
         if "21" in elements:

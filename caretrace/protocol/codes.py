@@ -427,7 +427,8 @@ KEYS_MAX = 16
 """The number of hospital keys that are derived from a patient's label key."""
 FAMILY_BYTES = 8
 _TAG_BYTES = 16
-_RECORD, _RULE = b"CT/own", b"CT/for"
+_RECORD = b"CT/own"
+_RULE = b"CT/for"
 
 HIDDEN_LABEL = "hidden"
 HIDDEN_MARK = _RECORD.ljust(_TAG_BYTES, b"\0")
@@ -466,7 +467,8 @@ def is_rule_mark(tag: bytes) -> bool:
 
 def covers(tags: Iterable[bytes], mark: bytes) -> bool:
     """Tell whether a provision with these tags names its labels under the key with this mark."""
-    bits, family = int.from_bytes(mark[-2:]), _RULE + mark[len(_RECORD) : -2]
+    bits = int.from_bytes(mark[-2:])
+    family = _RULE + mark[len(_RECORD) : -2]
     return any(tag.startswith(family) and int.from_bytes(tag[-2:]) & bits for tag in tags)
 
 

@@ -166,7 +166,8 @@ class Key(Generic[*Parts]):
 
     def _by(self, part: str) -> "Key[*tuple[Any, ...]]":
         longer: Key[*tuple[Any, ...]] = Key("")
-        longer.text, longer.word = self.text + part, self.word
+        longer.text = self.text + part
+        longer.word = self.word
         return longer
 
     def __call__(self, *parts: *Parts) -> bytes:

@@ -127,7 +127,8 @@ def _check_keys(reopening: Reopening, ended: ValidatorSet) -> None:
         raise ReopeningError("a network recovery's keys are not of distinct members in order")
     before = {validator.name: validator for validator in ended.validators}
     for validator in reopening.validators.validators:
-        keys, was = new.pop(validator.name, None), before.get(validator.name)
+        keys = new.pop(validator.name, None)
+        was = before.get(validator.name)
         if keys is not None and keys.node_key != validator.node_key:
             raise ReopeningError(f"a network recovery states two node keys of {validator.name}")
         if was is not None and was.organisation_key != validator.organisation_key:
@@ -283,7 +284,8 @@ class Epochs:
         Raises:
             EpochError: names what does not follow from the newest set.
         """
-        newest, header = self.newest, link.header
+        newest = self.newest
+        header = link.header
         try:
             _check_reopening(link, self.chain_id, newest, self._validators_min)
         except ReopeningError as error:
@@ -299,7 +301,8 @@ class Epochs:
         self._verify(link.certificate, self.of(header.epoch))
 
     def _check_voted(self, link: EpochLink) -> None:
-        newest, header = self.newest, link.header
+        newest = self.newest
+        header = link.header
         if (header.chain_id, header.epoch, header.validators_hash) != (self.chain_id, newest.epoch, newest.digest()):
             raise EpochError(f"an epoch link is not of this network's epoch {newest.epoch}")
         if not certified(header, link.result, link.certificate):
@@ -353,7 +356,8 @@ def load_draft(data: bytes, genesis: Genesis) -> tuple[Epochs, ReopenedLink]:
     links = _links_of(data, genesis)
     if not links or not isinstance(links[-1], ReopenedLink):
         raise EpochError("not the file of a network recovery")
-    epochs, last = Epochs(genesis), links[-1]
+    epochs = Epochs(genesis)
+    last = links[-1]
     for link in links[:-1]:
         epochs.extend(link)
     epochs.check_draft(last)

@@ -34,7 +34,8 @@ class Gs1Error(ValueError):
 def check_digit(digits: str) -> str:
     """Compute the last digit of a GTIN, SSCC, GLN or GSRN from the digits before it (General Specifications, 7.9)."""
     values = digits.encode()
-    threefold, single = values[::-2], values[-2::-2]
+    threefold = values[::-2]
+    single = values[-2::-2]
     total = 3 * sum(threefold) + sum(single) - ord("0") * (3 * len(threefold) + len(single))
     return str(-total % 10)
 
@@ -137,7 +138,9 @@ def calendar_date(text: str, this_year: int, field: str = "expiry") -> date:
     """
     if not (text.isascii() and text.isdigit()) or len(text) != 6:
         raise Gs1Error(field, "takes six digits, YYMMDD")
-    year, month, day = this_year - this_year % 100 + int(text[:2]), int(text[2:4]), int(text[4:])
+    year = this_year - this_year % 100 + int(text[:2])
+    month = int(text[2:4])
+    day = int(text[4:])
     if year - this_year > _CENTURY_BORDER_YEARS:
         year -= 100
     elif this_year - year >= _CENTURY_BORDER_YEARS:
@@ -200,7 +203,9 @@ def _in_any_order(parts: list[str]) -> set[date]:
     days = set()
     for order in _ORDERS.get(len(parts), ()):
         named = {"d": 0} | {letter: int(part) for letter, part in zip(order, parts, strict=True)}
-        year, month, day = named["y"] + (2000 if named["y"] < 100 else 0), named["m"], named["d"]
+        year = named["y"] + (2000 if named["y"] < 100 else 0)
+        month = named["m"]
+        day = named["d"]
         if 1 <= year <= date.max.year and 1 <= month <= 12 and day <= monthrange(year, month)[1]:
             days.add(date(year, month, day or monthrange(year, month)[1]))
     return days

@@ -113,7 +113,8 @@ def load_invite(data: bytes) -> Invitation:
 
 
 def _check_block(invite: Invite, genesis: Genesis, epochs: Epochs) -> None:
-    header, validators = invite.header, epochs.of(invite.header.epoch)
+    header = invite.header
+    validators = epochs.of(invite.header.epoch)
     if (header.chain_id, header.validators_hash) != (genesis.chain_id, validators.digest()):
         raise InviteError("its block is of another network or of other validators")
     if not certified(header, invite.result, invite.certificate):

@@ -288,7 +288,8 @@ def without(runs: Runs, others: Runs) -> Runs:
     left: list[Run] = []
     place = 0
     for run in runs:
-        first, end = run.first, run.first + run.count
+        first = run.first
+        end = run.first + run.count
         while place < len(others) and others[place].first + others[place].count <= first:
             place += 1
         reached = place
@@ -379,7 +380,8 @@ def verify_product_proof(data: bytes, genesis: Genesis, epochs: Epochs | None = 
     if proof.version != PRODUCT_PROOF_VERSION:
         raise ReceiptError("the version of the proof is not known here")
     receipts = {name: verify_state_receipt(getattr(proof, name), genesis, epochs) for name in ("lot", "series", "unit")}
-    lot, series = _entry(receipts["lot"].value, LOTS), _entry(receipts["series"].value, SERIES)
+    lot = _entry(receipts["lot"].value, LOTS)
+    series = _entry(receipts["series"].value, SERIES)
     if lot is None or series is None:
         raise ReceiptError("the ledger knows no such lot, or no such series")
     _check_place(proof, series)

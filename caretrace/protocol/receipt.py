@@ -128,7 +128,8 @@ def _check_transaction(receipt: Receipt, transaction: Transaction, genesis: Gene
 
 
 def _check_outcome(receipt: Receipt, transaction: Transaction) -> None:
-    outcome, result = receipt.outcome, receipt.result
+    outcome = receipt.outcome
+    result = receipt.result
     if outcome.source != "transaction" or outcome.id != transaction.id:
         raise ReceiptError("the outcome is another transaction's")
     leaf = leaf_hash(encode(outcome))
@@ -262,7 +263,9 @@ def verify_state_receipt(data: bytes, genesis: Genesis, epochs: Epochs | None = 
     """
     try:
         receipt = STATE_RECEIPT.decode(data)
-        header, result, certificate = receipt.header, receipt.result, receipt.certificate
+        header = receipt.header
+        result = receipt.result
+        certificate = receipt.certificate
         if receipt.version != STATE_RECEIPT_VERSION:
             raise ReceiptError(f"receipt version {receipt.version} is not known here")
         check_version(header)

@@ -192,7 +192,8 @@ def _create(
         raise usage_error("--keep is in the future, which would remove every older backup", "--keep 28d")
     known = [parse_recipient(each) for each in recipients]
     with Progress("checked", "records") as progress, drop_root_to_write_backups(place.path, folder):
-        told, backups = progress.tell, BackupFolder(folder)
+        told = progress.tell
+        backups = BackupFolder(folder)
         try:
             return create_set(
                 place, config, genesis.chain_id, backups, known, now, oldest, told, makes_room=make_room, thins=thin
@@ -297,7 +298,8 @@ def _configured_folder(home: Home) -> Path:
 def _describe_set(backups: BackupFolder, name: str, later: Sequence[str]) -> dict[str, Any]:
     fields = {"backup": name, "time": f"{backup_set_start_time(name):%Y-%m-%dT%H:%M:%SZ}"}
     try:
-        content, missing = backups.load(name), backups.missing_files(name)
+        content = backups.load(name)
+        missing = backups.missing_files(name)
     except BackupError as error:
         return {**fields, "member": None, "ciphertexts": None, "damaged": True, "notes": [str(error)]}
     notes = [f"it lacks {archive_name_to_home_path(entry)}" for entry in missing]
@@ -327,7 +329,8 @@ def verify_backup_folder(
     with Progress("verified", "records") as progress:
         found = verify_sets(backups, progress.tell)
     fields: dict[str, Any] = {"newest": newest, "backups": found.sets, "ciphertexts": found.blobs}
-    bad, words = found.bad, None
+    bad = found.bad
+    words = None
     if key_file:
         node_passphrases = CliPassphraseSource(node_passphrase_file, "--node-passphrase-file")
 

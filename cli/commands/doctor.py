@@ -400,7 +400,8 @@ def _peers(ask_status: Callable[[], Json]) -> list[Peer] | None:
 
 
 def _connection(peer: Peer) -> DiagnosticFinding:
-    name, why = peer.name, peer.why or "not connected"
+    name = peer.name
+    why = peer.why or "not connected"
     if not peer.connected:
         return DiagnosticFinding(name, "doubtful", f"no record can be exchanged with it: {why}", _advice(why))
     if peer.via:
@@ -417,7 +418,8 @@ def _advice(why: str) -> str:
 def _dial_peers(home: Home, config: Config) -> Iterator[DiagnosticFinding]:
     """Connect to the other members, for a node that cannot report its own connections."""
     places = {name: config.reach.get(name) or known for name, known in load_peer_addresses(home, config.name).items()}
-    proxy, addresses = configured_proxy(home, config), [address for each in places.values() for address in each]
+    proxy = configured_proxy(home, config)
+    addresses = [address for each in places.values() for address in each]
     try:
         # One trial first: a wrong password that is sent once for each member could lock the account.
         if proxy is not None and addresses:
@@ -495,7 +497,8 @@ def _running(home: Home, pid: int, ask_status: Callable[[], Json]) -> Iterator[D
     except CareTraceError as error:
         yield DiagnosticFinding("node", "bad", f"process {pid} runs, and {error}", "see its log")
         return
-    release, installed = status.release or FIRST_PROGRAMS[0], version_of("caretrace")
+    release = status.release or FIRST_PROGRAMS[0]
+    installed = version_of("caretrace")
     if release != installed:
         found = f"the node still runs CareTrace {release}, and {installed} is installed"
         yield DiagnosticFinding("program", "doubtful", found, "restart the node")
@@ -546,7 +549,8 @@ def _has_ipv6() -> bool:
 # --- The sources of the access log ------------------------------------------------------------------------------------
 
 
-SILENT_HOURS, SILENT_HOURS_OF_TABLES = 3, 27
+SILENT_HOURS = 3
+SILENT_HOURS_OF_TABLES = 27
 _HOUR_MS = 3_600_000
 _GAPS_SHOWN = 3
 
@@ -569,9 +573,11 @@ def diagnose_log_sources(session: Session) -> Iterator[CheckResult]:
 
 def check_log_source_states(config: Config, states: Sequence[SourceState], now_ms: int) -> Iterator[CheckResult]:
     """Check each configured log source, and each service client that has sent events."""
-    known, page = {each.name: each for each in states}, "docs/operating/access-log.md"
+    known = {each.name: each for each in states}
+    page = "docs/operating/access-log.md"
     for name in sorted(config.log_sources.keys() | (config.gateway.programs.keys() & known.keys())):
-        settings, state = config.log_sources.get(name, LogSourceSettings()), known.get(name)
+        settings = config.log_sources.get(name, LogSourceSettings())
+        state = known.get(name)
         usual = SILENT_HOURS_OF_TABLES if settings.columns else SILENT_HOURS
         hours = usual if settings.silent_hours is None else settings.silent_hours
         if state and state.refused_ms and now_ms - state.refused_ms < 24 * _HOUR_MS:

@@ -182,7 +182,8 @@ def sign_genesis(
 
 def _compare_with_card(founder: Member, card: Path | None, key_file: Path) -> bool:
     """Refuse a draft whose entry for a founder differs from their card. Return False if there is no card."""
-    of_home, beside = resolve_home(None).card_file, card_path_beside_key(key_file)
+    of_home = resolve_home(None).card_file
+    beside = card_path_beside_key(key_file)
     if card is None and of_home.exists() and load_card(of_home).name == founder.name:
         card = of_home
     if card is None and not beside.exists():

@@ -161,7 +161,8 @@ def export_validator_set_proofs(session: Session, epochs: bool, out: Path) -> Co
     """
     assert epochs, "there is nothing else to export yet"
     known = session.epochs
-    data, newest = known.render(), known.newest
+    data = known.render()
+    newest = known.newest
     write_private(out, data, replace=True)
     fields = {
         "file": str(out),
@@ -251,7 +252,8 @@ def stream_new_blocks(session: Session, from_height: int | None, count: int | No
 
     With --json, each line is one block. To continue later, use --from with the height after the last block.
     """
-    height, after = None, None if from_height is None else from_height - 1
+    height = None
+    after = None if from_height is None else from_height - 1
     for number, block in enumerate(stream_blocks_until_node_stops(session.node, after, _Block), start=1):
         fields = msgspec.to_builtins(block)
         answer = CommandResult(fields, _block_text(convert_response(fields, BlockEvents)))

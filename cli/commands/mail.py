@@ -94,7 +94,8 @@ def _as_addressee(session: Session, who: str | None) -> tuple[Session, str]:
 
 
 def _shown(found: MailAddresses) -> CommandResult:
-    now, pending = found.confirmed, found.pending
+    now = found.confirmed
+    pending = found.pending
     rows: list[tuple[str, Any]] = [("messages go to", printable(now.address) if now else "nobody")]
     rows += [("language", now.language), ("names", now.names)] if now else []
     rows += [("waits for its code", printable(pending.address))] if pending else []

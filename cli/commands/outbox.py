@@ -84,7 +84,9 @@ def drop_transaction(wallet: Wallet, call_id: str) -> CommandResult:
     """
     kept = _find_transaction(wallet, call_id)
     Outbox(wallet.outbox).remove(kept)
-    call, text, not_after_s = describe_outbox_entry(wallet, kept), "", kept.transaction.body.not_after_s
+    call = describe_outbox_entry(wallet, kept)
+    text = ""
+    not_after_s = kept.transaction.body.not_after_s
     if kept.state == "waiting":
         until = f", or until {rfc3339_from_ms(not_after_s * 1000)}" if not_after_s >= time.time() else ""
         text += f"\nIf a node has received it, it may have come into force already{until}."

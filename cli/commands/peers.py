@@ -14,7 +14,8 @@ from cli.summary import StatusMark, Summary, format_count
 def list_peers(session: Session) -> CommandResult:
     """List the other members' nodes and their connections."""
     found, fields = fetch_node_status(session)
-    count, text = sum(each.connected for each in found.peers), format_peer_table(found.peers)
+    count = sum(each.connected for each in found.peers)
+    text = format_peer_table(found.peers)
     sentence = f"{found.name} is connected to {count} of {format_count(len(found.peers), 'other node')}."
     mark = StatusMark.GOOD if count == len(found.peers) else StatusMark.WARNING
     return CommandResult({"peers": fields["peers"]}, text).with_summary(lambda: Summary(sentence, body=text, mark=mark))

@@ -100,7 +100,8 @@ def list_patients(session: Session, who: str) -> CommandResult:
     """
     did = find_did(session, who)
     page, fields = call_operation(session, PATIENTS, OfPerson(did))
-    recent, named = page.recent or [], page.patients
+    recent = page.recent or []
+    named = page.patients
     known = {each.patient for each in recent}
     rows = [
         [session.wallet.shown(each.patient), each.member, _reading_right(each), each.last]

@@ -52,7 +52,8 @@ from node.hospital.access_log.entries import (
     verify_entry_proof,
 )
 
-_PERSON, _NAME = "PERSON", "NAME"
+_PERSON = "PERSON"
+_NAME = "NAME"
 _ID_BYTES = 32
 # The state entries that have a receipt by name, and the parts of their keys (docs/reference/state.md).
 STATE_KEYS: dict[str, tuple[IdKind | str, ...]] = {

@@ -141,7 +141,8 @@ def check_ehr_connection(session: Session, number: str) -> CommandResult:
 
 def check_ehr_searches(home: Home, config: Config, mrn: str) -> CommandResult:
     """Try each search of the EHR for one patient."""
-    ehr, system = _ehr(home, config), config.patient_number_system
+    ehr = _ehr(home, config)
+    system = config.patient_number_system
     with _ehr_errors():
         person = find_person_by_mrns(ehr, [f"{system}|{mrn.strip().removeprefix(f'{system}|')}"])
         checks = [*check_chart_searches(ehr, person)]
@@ -156,7 +157,8 @@ def check_ehr_searches(home: Home, config: Config, mrn: str) -> CommandResult:
         what = "1 search fails or is incomplete. Permit it" if failed == 1 and is_brief() else what
         notes.append(f"{what} at the EHR, or {setting}; {_PAGE}")
     shown = [[each.search, each.found, each.problem or "ok"] for each in checks]
-    text, fields = format_table(["SEARCH", "FOUND", "RESULT"], shown, ""), {"searches": rows, "left_out": left_out}
+    text = format_table(["SEARCH", "FOUND", "RESULT"], shown, "")
+    fields = {"searches": rows, "left_out": left_out}
     return CommandResult(
         {"fhir": ehr.base, **fields}, text, "\n".join(notes), Exit.ERROR if failed else Exit.OK
     ).with_heading(
@@ -425,7 +427,10 @@ def _import_patients(
             {"missing": missing, "kinds": index.extent.kinds, "names": index.names(name)} if missing else {}
         )
 
-    standings, results, refused, patients = Counter[str](), Counter[str](), 0, index.patients()
+    standings = Counter[str]()
+    results = Counter[str]()
+    refused = 0
+    patients = index.patients()
     with Progress("imported", "patients") as progress:
         for place, (name, count) in enumerate(patients):
             progress.tell(place, len(patients))
@@ -447,7 +452,9 @@ def _import_patients(
 
 def _survivor(index: BulkExportFileIndex, name: str) -> bytes:
     """Return the Patient of an export that replaces one after all merges; empty if there is none."""
-    seen, content, found = {name}, index.content(name), b""
+    seen = {name}
+    content = index.content(name)
+    found = b""
     with suppress(ValueError, RecursionError):  # The node names a Patient that cannot be read.
         while content and (name := merge_survivor_of(json.loads(content))) and name not in seen:
             seen.add(name)

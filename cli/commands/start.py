@@ -65,7 +65,8 @@ def _start_in_background(home: Home, passphrase_file: Path | None, *, heals: boo
             raise usage_error("--no-heal cannot be passed to a service", hint)
         require_startable(home, service, passphrase_file)
         restart_node(home, service, node_arguments(home, passphrase_file) + ["--no-heal"] * (not heals))
-    name, gateway = await_node(home, service, START_S, ready=False).name, find_gateway(home, service)
+    name = await_node(home, service, START_S, ready=False).name
+    gateway = find_gateway(home, service)
     if gateway and not gateway.is_listening():
         restart_gateway(gateway)
     fields = {"name": name, "home": str(home.path), "pid": running_pid(home), "gateway": gateway is not None}

@@ -124,7 +124,8 @@ def _last_backup(session: Session) -> str:
 
 
 def _votes(found: Status) -> str:
-    have, need = found.quorum.have, found.quorum.need
+    have = found.quorum.have
+    need = found.quorum.need
     voting = f"{have} of {format_count(len(found.validators), 'hospital')} {'votes' if have == 1 else 'vote'}"
     if have < need:
         return f"{voting}, and a block needs {need}."
@@ -148,7 +149,9 @@ def _unconnected(found: Status) -> list[str]:
 # --- Watching ---------------------------------------------------------------------------------------------------------
 
 
-_HOME, _ERASE_LINE, _ERASE_BELOW = "\x1b[H", "\x1b[K", "\x1b[J"
+_HOME = "\x1b[H"
+_ERASE_LINE = "\x1b[K"
+_ERASE_BELOW = "\x1b[J"
 
 
 def _watch(session: Session) -> NoReturn:

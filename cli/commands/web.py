@@ -271,7 +271,8 @@ class WebProxyHandler(BaseHTTPRequestHandler):
         body = self._body(_BODY_BYTES_MAX)
         if body is None:
             return
-        headers, has_begun = self.headers_for_node(), False
+        headers = self.headers_for_node()
+        has_begun = False
         try:
             with self.server.exchange(self.command, self.path, body or None, headers, _IDLE_S) as (
                 connection,

@@ -27,7 +27,8 @@ from cli.home import MemberCard
 from cli.prompts import print_status
 from node.proxy import Proxy
 
-_HOSPITAL, _MEMBER = "hospital", "member"
+_HOSPITAL = "hospital"
+_MEMBER = "member"
 
 
 def await_invite(me: JoiningMember, *, yes: bool) -> bytes:

@@ -46,7 +46,8 @@ def host_founding(
     Raises:
         CareTraceError: a founder has left or declined, so there is no network.
     """
-    invitation, name = Invitation("founding", me.card.addresses[0], me.card.member().node_key), me.card.name
+    invitation = Invitation("founding", me.card.addresses[0], me.card.member().node_key)
+    name = me.card.name
     nonce = secrets.token_bytes(NONCE_BYTES)
     with open_founding_session(me.node_seed, invitation.secret) as meeting:
         meeting.transport.listen(me.config.listen)
@@ -74,7 +75,8 @@ def join_founding(me: JoiningMember, invitation: Invitation, *, yes: bool) -> Si
     Raises:
         CareTraceError: the draft is wrong about this hospital, or the founding was stopped.
     """
-    name, nonce = me.card.name, secrets.token_bytes(NONCE_BYTES)
+    name = me.card.name
+    nonce = secrets.token_bytes(NONCE_BYTES)
     with open_founding_session(me.node_seed, invitation.secret) as meeting:
         connection_id = meeting.transport.dial(
             invitation.address, invitation.node_key, configured_proxy(me.home, me.config)
@@ -126,7 +128,8 @@ def _gather(meeting: FoundingSession, own: Hello, count: int) -> list[Hello]:
             meeting.refuse(connection_id, objection)
             continue
         else:
-            hellos[message.card.name], meeting.names[connection_id] = message, message.card.name
+            hellos[message.card.name] = message
+            meeting.names[connection_id] = message.card.name
             print_status(f"{message.card.name} has come ({len(hellos)} of {count}).")
         meeting.broadcast(AttendanceUpdate(tuple(hellos), count))
     return list(hellos.values())
@@ -190,7 +193,8 @@ def _store(me: JoiningMember, founded: SignedGenesis) -> None:
 
 def _hand_out(meeting: FoundingSession, founded: SignedGenesis, cards: Sequence[MemberCard]) -> None:
     """Send the genesis to all founders, also to those whose connection broke and who reconnect."""
-    lacking, meeting.deadline = set(meeting.names.values()), time.monotonic() + _FETCH_S
+    lacking = set(meeting.names.values())
+    meeting.deadline = time.monotonic() + _FETCH_S
     meeting.broadcast(founded)
     try:
         while lacking:

@@ -246,7 +246,8 @@ def describe_fault_tolerance(count: int, engine: EngineName = "pbft") -> str:
         needed = majority(count)
         words = f"{count} validators: {needed} must agree, {count - needed} may be offline"
         return f"{words}, and NONE MAY LIE: with raft one organisation runs them all, and one hostile node can fork it"
-    needed, faults = quorum(count), faults_tolerated(count)
+    needed = quorum(count)
+    faults = faults_tolerated(count)
     words = f"{count} validators: {needed} must agree, {count - needed} may be offline"
     if faults:
         return f"{words}, {faults} may lie"

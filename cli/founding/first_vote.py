@@ -29,14 +29,18 @@ from cli.home import load_genesis
 from cli.prompts import print_status
 from cli.summary import StatusMark, Summary, format_count
 
-_VOTING_S, _POLL_S, _MINUTE_S = 45, 0.25, 60
+_VOTING_S = 45
+_POLL_S = 0.25
+_MINUTE_S = 60
 _PATIENCE_S = 180.0
 
 
 def start_founder(me: JoiningMember, founded: SignedGenesis, *, starts: bool) -> CommandResult:
     """Start a founder's node, take part in the first votes, and return the result of its command."""
-    genesis, reasons = load_genesis(me.home), list[str]()
-    body, in_force = genesis.body, genesis.body.version
+    genesis = load_genesis(me.home)
+    reasons = list[str]()
+    body = genesis.body
+    in_force = genesis.body.version
     # Founders who have chosen another version than the usual one keep it.
     versions = range(FOUNDING + 1, RELEASED + 1) if body.version == FOUNDING else range(0)
     if starts:
@@ -78,9 +82,11 @@ def _vote(me: JoiningMember, voters: Sequence[str], versions: Sequence[int]) -> 
 
     All are proposed for the same minute, so the founders wait once. They then begin in consecutive blocks.
     """
-    session, name = session_for_home(me.home), me.card.name
+    session = session_for_home(me.home)
+    name = me.card.name
     votes = name in voters and me.organisation_seed is not None
-    proposes, in_force = votes and name == voters[0], versions[0] - 1
+    proposes = votes and name == voters[0]
+    in_force = versions[0] - 1
     at_s = -(-(int(time.time()) + _VOTING_S) // _MINUTE_S) * _MINUTE_S
     accepted: dict[int, Proposal] = {}
     with _reporting_failure():
@@ -137,7 +143,8 @@ def _await_version(
 
 
 def _await_decision(session: Session, me: JoiningMember, version: int, *, votes: bool) -> Proposal:
-    deadline, refusal = time.monotonic() + _PATIENCE_S, "too few founders have voted"
+    deadline = time.monotonic() + _PATIENCE_S
+    refusal = "too few founders have voted"
     while time.monotonic() < deadline:
         proposals = call_operation(session, PROPOSALS, NoQuestion())[0].proposals
         proposal = next((each for each in proposals if _is_upgrade(each, version)), None)

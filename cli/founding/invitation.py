@@ -11,7 +11,10 @@ from node.config import format_multiaddr, is_multiaddr, parse_multiaddr
 
 Purpose = Literal["founding", "admission"]
 _PREFIXES: dict[Purpose, str] = {"founding": "ct1-", "admission": "ct2-"}
-_KEY_BYTES, _SECRET_BYTES, _PORT_BYTES, _CHECK_BYTES = 32, 10, 2, 3
+_KEY_BYTES = 32
+_SECRET_BYTES = 10
+_PORT_BYTES = 2
+_CHECK_BYTES = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,8 +55,10 @@ def read_invitation(text: str, purpose: Purpose) -> Invitation:
         whole = base64.b32decode(digits + "=" * (-len(digits) % 8))
     except ValueError:
         whole = b""
-    data, port_at = whole[:-_CHECK_BYTES], _KEY_BYTES + _SECRET_BYTES
-    host, port = data[port_at + _PORT_BYTES :].decode("ascii", "replace"), data[port_at : port_at + _PORT_BYTES]
+    data = whole[:-_CHECK_BYTES]
+    port_at = _KEY_BYTES + _SECRET_BYTES
+    host = data[port_at + _PORT_BYTES :].decode("ascii", "replace")
+    port = data[port_at : port_at + _PORT_BYTES]
     address = format_multiaddr(host, int.from_bytes(port))
     if whole[-_CHECK_BYTES:] != _check(purpose, data) or not is_multiaddr(address):
         raise usage_error(

@@ -38,7 +38,9 @@ from cli.session import CliNodeLocator
 from node.config import Config, format_multiaddr, is_multiaddr, parse_multiaddr
 from node.home import Home, load_config
 
-_READY_S, _POLL_S, _ANSWER_S = 180.0, 0.25, 30.0
+_READY_S = 180.0
+_POLL_S = 0.25
+_ANSWER_S = 30.0
 _ORGANISATION_OPTION = "--organisation-passphrase-file"
 _OPTIONS = (
     click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node; it is created if necessary."),
@@ -145,7 +147,8 @@ def session_for_home(home: Home) -> Session:
 
 def await_readiness(home: Home, patience_s: float = _READY_S) -> list[str]:
     """Wait until a node that was just started is ready. Return the reasons if it is not by then."""
-    deadline, session = time.monotonic() + patience_s, session_for_home(home)
+    deadline = time.monotonic() + patience_s
+    session = session_for_home(home)
     while True:
         try:
             reasons = session.node.why_not_ready()
@@ -173,7 +176,9 @@ def prepare_member_home(options: NewHospitalOptions, *, signs: bool) -> JoiningM
         )
     passphrase_file = (options.passphrase_file or passphrase_file_of(home, service)).absolute()
     created = None if home.config_file.exists() else _create(home, options, passphrase_file)
-    config, card, node_keys = load_config(home, os.environ), load_card(home.card_file), load_key_file(home.key_file)
+    config = load_config(home, os.environ)
+    card = load_card(home.card_file)
+    node_keys = load_key_file(home.key_file)
     _require_same(options, card, home)
     if node_keys.is_sealed and not passphrase_file.exists():
         # The home is from init. The node will start without a terminal.
@@ -196,13 +201,17 @@ def prepare_member_home(options: NewHospitalOptions, *, signs: bool) -> JoiningM
 def _create(home: Home, options: NewHospitalOptions, passphrase_file: Path) -> NewHomeSettings:
     name = options.name or ask_until_valid("Short name of this hospital, such as north", "--name", _member_name)
     host = options.host or ask_until_valid("Name or IP address by which the others find this machine", "--host", _host)
-    name, host, port, years = _member_name(name), _host(host), options.port or USUAL_PORT, options.retain_years
+    name = _member_name(name)
+    host = _host(host)
+    port = options.port or USUAL_PORT
+    years = options.retain_years
     if years is None:
         print_status(ABOUT_RETENTION)
         years = ask_until_valid("Years to keep records", "--retain-years", YEARS)
     key_file = options.organisation_key or Path(f"{name}-organisation.key")
     source = CliPassphraseSource(options.organisation_passphrase_file, _ORGANISATION_OPTION)
-    of_organisation, of_node = source.choose(str(key_file), unprotected=options.no_passphrase), None
+    of_organisation = source.choose(str(key_file), unprotected=options.no_passphrase)
+    of_node = None
     if not options.no_passphrase:
         if not passphrase_file.exists():
             _store_passphrase(passphrase_file, secrets.token_urlsafe().encode())

@@ -160,7 +160,8 @@ class PbftReplica(Replica[PbftState]):
         except DecodeError as error:
             self.state.effects.append(PeerFault(peer, f"a message that does not decode: {error.code}"))
             return
-        epoch, (view, height) = epoch_of(message), view_and_height_of(message)
+        epoch = epoch_of(message)
+        view, height = view_and_height_of(message)
         ahead = max((epoch or 0) - self._members.epoch, view - self.state.view, height - self.state.height)
         if ahead > AHEAD_MAX:
             self.state.effects.append(
@@ -215,7 +216,8 @@ class PbftReplica(Replica[PbftState]):
         request_retransmission_if_peer_ahead(self.state, vote.signer, vote.view, vote.height)
 
     def _on_proposal(self, validator: int, proposal: Proposal) -> None:
-        state, header = self.state, proposal.header
+        state = self.state
+        header = proposal.header
         if validator != self._members.primary(proposal.view, header.height):
             state.fault(validator, "a PROPOSAL from a member that is not its primary")
             return
@@ -287,7 +289,9 @@ def _block_from_changes(state: PbftState, digest: bytes) -> ProposedBlock | None
 
 def accept_proposal(state: PbftState, proposal: Proposal, digest: bytes) -> None:
     """As a backup: accept a proposal that this view allows. An invalid proposal makes us leave the view."""
-    primary, required, header = state.primary, state.required, proposal.header
+    primary = state.primary
+    required = state.required
+    header = proposal.header
     if required == ZERO_DIGEST and header.first_view != proposal.view:
         # A block of an earlier view is allowed only by a NEW-VIEW that requires it. That may still arrive.
         return
@@ -311,7 +315,8 @@ def accept_proposal(state: PbftState, proposal: Proposal, digest: bytes) -> None
 
 def request_block_check(state: PbftState) -> None:
     """Ask the host to check another member's block before we vote for it. Our own draft needs no check."""
-    slot, block = state.slot, state.slot.block
+    slot = state.slot
+    block = state.slot.block
     if block is None or block.checked or block.refused:
         return
     if slot.checking is None or slot.checking.digest != block.digest:
@@ -370,7 +375,8 @@ def prepare(state: PbftState) -> None:
 
 def record_prepared(state: PbftState) -> None:
     """Keep the prepared certificate once a quorum has voted for the block in this view."""
-    slot, block = state.slot, state.slot.block
+    slot = state.slot
+    block = state.slot.block
     if block is None or not block.checked:
         return
     if slot.prepared is None or slot.prepared.certificate.view < state.view:
@@ -432,7 +438,9 @@ def start_view_change(state: PbftState, view: int, reason: str) -> None:
     """Leave the current view and ask for a later one. The VIEW-CHANGE carries the prepared certificate."""
     assert state.may_vote, "a VIEW-CHANGE is a promise"
     assert view > state.view, "views only grow"
-    state.view, state.entered, state.new_view = view, False, None
+    state.view = view
+    state.entered = False
+    state.new_view = None
     state.effects.append(ViewLeft(view, reason))
     state.complaints.clear()
     state.timeout.failed_views += 1
@@ -455,7 +463,9 @@ def own_view_change(state: PbftState) -> ViewChange:
     """Return our VIEW-CHANGE into the view that we wait for. It is rebuilt if a block was committed since."""
     assert state.may_vote, "a VIEW-CHANGE is a promise"
     assert not state.entered, "no VIEW-CHANGE for a view that was entered"
-    members, head, prepared = state.members, state.head, state.slot.prepared
+    members = state.members
+    head = state.head
+    prepared = state.slot.prepared
     assert members.position is not None, "an observer changes no view"
     change = ViewChangeBody(members.epoch, members.position, state.view, head.height, head.certificate, prepared)
     held = state.changes.get(members.position)
@@ -470,8 +480,11 @@ def own_view_change(state: PbftState) -> ViewChange:
 
 def enter_view(state: PbftState, view: int, base: int, selected: bytes, new_view: NewView | None) -> None:
     """Enter a view that a NEW-VIEW, or a commit certificate of this view, has opened."""
-    state.view, state.entered, state.new_view = view, True, new_view
-    state.base, state.selected = base, selected
+    state.view = view
+    state.entered = True
+    state.new_view = new_view
+    state.base = base
+    state.selected = selected
     state.stays_until_ms = state.now_ms + VIEW_MS_MIN
     state.complaints.clear()
     state.slot.forget_proposals()
@@ -694,7 +707,8 @@ def find_view_change_error(members: Membership, signed: SignedViewChange) -> str
 
 
 def _prepared_objection(members: Membership, signed: SignedViewChange, prepared: PreparedBlock) -> str | None:
-    certificate, header = prepared.certificate, prepared.header
+    certificate = prepared.certificate
+    header = prepared.header
     change = signed.change
     if certificate.height != change.height + 1 or certificate.view >= change.view:
         return "a VIEW-CHANGE with a prepared certificate of another height or of no earlier view"
@@ -795,7 +809,8 @@ def update_timers(state: PbftState) -> None:
 
 def start_block_timer(state: PbftState) -> None:
     """Begin to wait for a commit."""
-    state.waiting_since_ms, state.asked_if_alive = state.now_ms, False
+    state.waiting_since_ms = state.now_ms
+    state.asked_if_alive = False
     state.timers.set(BLOCK, state.now_ms + state.timeout.current_ms() // 2)
 
 
@@ -935,8 +950,11 @@ def _restore_record(state: PbftState, record: Record) -> None:
             state.halt(LOG_AHEAD)
         return
     if isinstance(record, ViewRecord):
-        state.view, state.entered = record.view, record.entered
-        state.base, state.selected, state.new_view = record.base, record.selected, record.new_view
+        state.view = record.view
+        state.entered = record.entered
+        state.base = record.base
+        state.selected = record.selected
+        state.new_view = record.new_view
         return
     if isinstance(record, HaltRecord):
         state.halt(VOTE_MISSING)
@@ -998,7 +1016,8 @@ def on_hello_response(state: PbftState, validator: int, message: HelloResponse) 
 
 
 def _is_forgotten(state: PbftState, message: HelloResponse) -> bool:
-    members, vote = state.members, message.vote
+    members = state.members
+    vote = message.vote
     if vote is not None and vote.signer == members.position and vote.height > state.head.height:
         own = state.votes.get((vote.kind is VoteType.COMMIT, vote.view, vote.height))
         if own != vote and members.has_signed(vote.signer, vote):

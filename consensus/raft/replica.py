@@ -214,7 +214,8 @@ class RaftReplica(Replica[RaftState]):
             request_retransmission(state, vote.signer)
 
     def _on_proposal(self, validator: int, proposal: Proposal) -> None:
-        state, header = self.state, proposal.header
+        state = self.state
+        header = proposal.header
         if validator != self._members.primary(proposal.view, header.height):
             state.fault(validator, "a PROPOSAL from a member that does not lead its term")
             return
@@ -271,7 +272,8 @@ def choose_block(state: RaftState) -> None:
 
 def accept_proposal(state: RaftState, proposal: Proposal, digest: bytes) -> None:
     """As a follower: accept the proposal of this term's leader."""
-    leader, header = state.primary, proposal.header
+    leader = state.primary
+    header = proposal.header
     ballot = state.ballots.ballot(leader, VoteType.PROPOSAL)
     objection = find_header_error(state, header, len(proposal.leaves))
     if header.first_view > proposal.view:
@@ -288,7 +290,8 @@ def accept_proposal(state: RaftState, proposal: Proposal, digest: bytes) -> None
 
 def request_block_check(state: RaftState) -> None:
     """Ask the host to check the block before we vote for it."""
-    slot, block = state.slot, state.slot.block
+    slot = state.slot
+    block = state.slot.block
     if block is None or block.checked or block.refused:
         return
     if slot.checking is None or slot.checking.digest != block.digest:
@@ -335,7 +338,8 @@ def propose(state: RaftState) -> None:
 
 def send_commit_vote(state: RaftState) -> None:
     """Accept the block of this term once it is executed. It is logged with its bodies before the COMMIT is sent."""
-    block, executed = state.slot.block, state.slot.executed
+    block = state.slot.block
+    executed = state.slot.executed
     if block is None or executed is None or executed[0] != block.digest or not state.may_vote or not state.entered:
         return
     if state.own_vote(VoteType.COMMIT) is not None or (state.is_primary and state.own_vote(VoteType.PROPOSAL) is None):
@@ -380,7 +384,8 @@ def transfer_leadership(state: RaftState) -> None:
     """As a leader whose host is about to stop: let another member take over once no block is in flight."""
     if not state.leaving or not state.is_leader or state.slot.block is not None:
         return
-    count, validator = len(state.members.names), state.primary
+    count = len(state.members.names)
+    validator = state.primary
     others = [(validator + step) % count for step in range(1, count)]
     level = [other for other in others if state.heights.get(other, 0) >= state.head.height]
     for successor in (level or others)[:1]:
@@ -740,7 +745,8 @@ def _restore_record(state: RaftState, record: Record) -> None:
         return
     if isinstance(record, TermRecord):
         if record.view >= state.view:
-            state.view, state.entered = record.view, record.entered
+            state.view = record.view
+            state.entered = record.entered
         return
     vote = record.vote
     if vote.height > state.height:

@@ -242,7 +242,8 @@ class RaftState(ReplicaState[Slot]):
         assert view >= self.view, "terms only grow"
         if view > self.view:
             self.supporters.clear()
-        self.view, self.entered = view, entered
+        self.view = view
+        self.entered = entered
         self.highest_term = max(self.highest_term, view)
         self.restart_wait()
         accepted = self.accepted
@@ -305,7 +306,8 @@ def votes_in_flight(state: RaftState, proposal_held: bytes = ZERO_DIGEST) -> lis
     The proposal is left out if the receiver already has the block, whose digest is then ``proposal_held``.
     """
     messages: list[Message] = []
-    proposal, commit = state.own_vote(VoteType.PROPOSAL), state.own_vote(VoteType.COMMIT)
+    proposal = state.own_vote(VoteType.PROPOSAL)
+    commit = state.own_vote(VoteType.COMMIT)
     if proposal is not None and proposal.digest != proposal_held:
         block = state.slot.blocks[proposal.digest]
         messages.append(Proposal(proposal.view, block.header, block.leaves, block.bodies, proposal.signature))

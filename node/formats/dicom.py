@@ -30,7 +30,10 @@ _TEXTS = frozenset({"LO", "LT", "SH", "ST", "UC", "UT"})
 _NOT_SAID = ("Institution", "Manufacturer", "Station", "Software", "Issuer", "PatientID", "PatientAddress")
 _DATES = ("StudyDate", "SeriesDate", "AcquisitionDate", "ContentDate", "AcquisitionDateTime")
 _SYSTEMS = {"LN": "http://loinc.org", "SCT": "http://snomed.info/sct", "I10": "http://hl7.org/fhir/sid/icd-10"}
-_MARKS, _ITEM, _PIXELS, _UNDEFINED = 0xFFFE, 0xE000, 0x7FE0, 0xFFFFFFFF
+_MARKS = 0xFFFE
+_ITEM = 0xE000
+_PIXELS = 0x7FE0
+_UNDEFINED = 0xFFFFFFFF
 _LONG_KINDS = frozenset(b"OB OD OF OL OV OW SQ SV UC UN UR UT UV".split())
 _PREGNANT = 3
 """The value of Pregnancy Status for "definitely pregnant"."""
@@ -73,8 +76,12 @@ def _parse(content: bytes) -> Dataset:
 
 def _has_too_many(elements: memoryview, order: str) -> bool:
     """Count elements and items by their headers alone (PS3.5, 7.1 and 7.5). The library takes 30 times as long."""
-    header, long = Struct(f"{order}HH2sH").unpack_from, Struct(f"{order}I").unpack_from
-    item, at, count, items = Struct(f"{order}HH").pack(_MARKS, _ITEM), 0, 0, 0
+    header = Struct(f"{order}HH2sH").unpack_from
+    long = Struct(f"{order}I").unpack_from
+    item = Struct(f"{order}HH").pack(_MARKS, _ITEM)
+    at = 0
+    count = 0
+    items = 0
     while at + 12 <= len(elements) and count <= ELEMENTS_MAX and items <= ELEMENTS_MAX:
         group, number, kind, length = header(elements, at)
         at += 8
@@ -82,7 +89,8 @@ def _has_too_many(elements: memoryview, order: str) -> bool:
             items += number == _ITEM
             continue
         if kind in _LONG_KINDS:
-            (length,), at = long(elements, at), at + 4
+            (length,) = long(elements, at)
+            at = at + 4
         elif not (kind.isalpha() and kind.isupper()):  # The file uses implicit VR.
             (length,) = long(elements, at - 4)
         if group == _PIXELS and length == _UNDEFINED:

@@ -17,7 +17,8 @@ def main() -> None:
     with suppress(OSError, ValueError):
         resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
     logging.disable()
-    document, is_whole = PdfReader(BytesIO(sys.stdin.buffer.read())), True
+    document = PdfReader(BytesIO(sys.stdin.buffer.read()))
+    is_whole = True
     for page in document.pages:
         text = page.extract_text()
         is_whole &= bool(text.strip())

@@ -42,11 +42,14 @@ def extract_rtf_text(content: bytes) -> tuple[str, bool]:
 
 class _RtfParser:
     def __init__(self, content: bytes) -> None:
-        self._content, self._position = content, 0
+        self._content = content
+        self._position = 0
         # The body, and each part outside its flow. So a bookmark within a word does not split the word.
         self._outputs: list[list[str]] = [[]]
         self._groups = [_Group(self._outputs[0])]
-        self._encoding, self._to_skip, self._is_complete = "cp1252", 0, True
+        self._encoding = "cp1252"
+        self._to_skip = 0
+        self._is_complete = True
 
     def parse(self) -> tuple[str, bool]:
         while len(self._groups) <= DEPTH_MAX and (token := _TOKEN.search(self._content, self._position)):
@@ -73,7 +76,8 @@ class _RtfParser:
             self._groups.pop()
 
     def _apply_control_word(self, word: bytes, argument: int) -> None:
-        self._to_skip, group = 0, self._groups[-1]
+        self._to_skip = 0
+        group = self._groups[-1]
         if word in _BREAK_WORDS:
             self._write("\n")
         elif word in _ASIDE_WORDS:

@@ -14,7 +14,10 @@ TEXT_BYTES_MAX = 32 << 20
 """No more of one file's text is looked at."""
 PDF_SECONDS_MAX = 60
 
-PDF, ZIP, OLD_WORD, _RTF = b"%PDF-", b"PK\x03\x04", b"\xd0\xcf\x11\xe0", b"{\\rtf"
+PDF = b"%PDF-"
+ZIP = b"PK\x03\x04"
+OLD_WORD = b"\xd0\xcf\x11\xe0"
+_RTF = b"{\\rtf"
 # No text has these; HL7 version 2 may be framed by 0B and 1C.
 _CONTROLS = re.compile(rb"[\x00-\x08\x0e-\x1a\x1d-\x1f\x7f]")
 # UTF-16 and UTF-32, with a byte order mark or without.
@@ -49,7 +52,8 @@ def extract_text(content: bytes) -> ExtractedText:
     """Return the text of a file."""
     if PDF in content[:1024]:
         return _text_of_pdf(content)
-    beginning, is_whole = content[:TEXT_BYTES_MAX], len(content) <= TEXT_BYTES_MAX
+    beginning = content[:TEXT_BYTES_MAX]
+    is_whole = len(content) <= TEXT_BYTES_MAX
     if content.startswith(OLD_WORD):
         runs = _RUNS.findall(beginning)
         words = "\n".join(run.decode("utf-16-le" if run[1:2] == b"\0" else "cp1252", "replace") for run in runs)
@@ -102,8 +106,10 @@ def _text_of_pdf(content: bytes) -> ExtractedText:
     command = [sys.executable, "-P", "-m", "node.formats.pdf_text"]
     try:
         done = subprocess.run(command, input=content, capture_output=True, check=False, timeout=PDF_SECONDS_MAX)
-        output, is_whole = done.stdout, done.returncode == 0
+        output = done.stdout
+        is_whole = done.returncode == 0
     except subprocess.TimeoutExpired as late:
-        output, is_whole = late.stdout or b"", False
+        output = late.stdout or b""
+        is_whole = False
     words = output.decode(errors="replace")
     return ExtractedText(words, is_whole and bool(words.strip()))

@@ -17,7 +17,8 @@ UNPACKED_BYTES_MAX = 1 << 30
 _TEXTS_BYTES_MAX = 128 << 20
 """The limit for each part that is not a sheet, because those are loaded whole."""
 _DIGITS_KEPT = 1e15
-ROWS_MAX, COLUMNS_MAX = 1 << 20, 1000
+ROWS_MAX = 1 << 20
+COLUMNS_MAX = 1000
 _HEAD_ROWS = 50
 _FORMAT_PART = re.compile(r'"[^"]*"|[\\_*].|\[[^\]]*\]|[0#/() -]')
 _ID_FORMAT = re.compile(rf"((?:{_FORMAT_PART.pattern})+)(?:;.*)?")
@@ -136,7 +137,9 @@ def read_single_sheet(file: IO[bytes], chars_max: int, warn: Callable[[str], Non
 
 def _hidden_rows(sheet: Any) -> list[int]:
     """Return the numbers of the rows with cells that a filter or a person has hidden."""
-    hidden, number, rest = set[int](), 0, b""
+    hidden = set[int]()
+    number = 0
+    rest = b""
     # The library drops the attributes of rows when it streams a sheet.
     with _reading(), sheet._get_source() as part:
         while piece := part.read(1 << 20):
@@ -216,5 +219,6 @@ def _as_shown(digits: str, number_format: str) -> str:
     for at in reversed(places):
         # The first place takes all digits that are left.
         taken = digits if at == places[0] else digits[-1:]
-        shown[at], digits = taken or shown[at], digits[:-1]
+        shown[at] = taken or shown[at]
+        digits = digits[:-1]
     return "".join(shown).strip() if places else digits

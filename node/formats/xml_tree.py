@@ -32,7 +32,8 @@ def parse_xml(content: bytes) -> Element:
     builder = TreeBuilder()
     parser = expat.ParserCreate("utf-8", namespace_separator="}")
     parser.buffer_text = True
-    parser.StartElementHandler, parser.EndElementHandler = builder.start, builder.end
+    parser.StartElementHandler = builder.start
+    parser.EndElementHandler = builder.end
     parser.CharacterDataHandler = builder.data
     # Attack: entities that hold each other grow without bound.
     parser.EntityDeclHandler = _refuse_entities

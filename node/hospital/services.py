@@ -337,7 +337,8 @@ def decrypt_justification(
     It says why a practitioner opens an emergency, or asks for a consent. Both are None if the transaction's block was
     pruned: the ledger's state does not contain them.
     """
-    ledger, custodian = services.ledger, services.custodian
+    ledger = services.ledger
+    custodian = services.custodian
     if height < ledger.history_from:
         return None, None
     place = ledger.locate(transaction)

@@ -86,7 +86,8 @@ class Mempool:
         if transaction.id in self._by_id:
             return False
         self._dropped.pop(transaction.id, None)
-        queues, payer = self._queues_for(transaction, is_permitted), transaction.body.payer
+        queues = self._queues_for(transaction, is_permitted)
+        payer = transaction.body.payer
         if len(queues.get(payer, ())) >= self._transactions_max // RESERVED_PARTS:
             self._check_limits(transaction)
         self._by_id[transaction.id] = transaction
@@ -98,7 +99,9 @@ class Mempool:
         return True
 
     def _check_limits(self, transaction: Transaction) -> None:
-        count, payer, share = len(self._by_id), transaction.body.payer, self._transactions_max // 2
+        count = len(self._by_id)
+        payer = transaction.body.payer
+        share = self._transactions_max // 2
         if count >= self._transactions_max or self._bytes + len(transaction.envelope) > self._bytes_max:
             raise MempoolFullError(f"{count} transactions are already pending")
         if count >= share and (held := sum(len(queues.get(payer, ())) for queues in self._all)) >= share:

@@ -127,7 +127,8 @@ class PredecessorBackupImporter(Worker[str]):
 
     async def import_backups(self) -> bool:
         """Import the newest backup of each predecessor. Return whether there was one."""
-        waiting, is_changed = self._waiting(), False
+        waiting = self._waiting()
+        is_changed = False
         self._parts.erasures.adopting = set(waiting)
         self.warnings = {member: self.warnings[member] for member in waiting if member in self.warnings}
         for member, (*older, newest) in waiting.items():
@@ -149,7 +150,8 @@ class PredecessorBackupImporter(Worker[str]):
         return is_changed
 
     def _why_not(self, member: str, folder: Path) -> str:
-        key, custodian = (folder / OLD_KEY_FILE).read_bytes(), self._parts.custodian
+        key = (folder / OLD_KEY_FILE).read_bytes()
+        custodian = self._parts.custodian
         owner = MEMBER_KEYS.get(self._parts.opened.ledger.state, key)
         # Attack: somebody encrypts a forged backup to this member's public key.
         if owner is None or (owner.member, owner.kind) != (member, "encryption"):
@@ -254,7 +256,8 @@ class _Adoption:
 
     def _take_moves(self, patients: list[bytes]) -> None:
         """Import where each record went when its MRN was moved to another chart."""
-        state, own = self._ledger.state, self._parts.mrn_index
+        state = self._ledger.state
+        own = self._parts.mrn_index
         for source in {source for patient in patients for _, source in self._numbers.former_charts(patient)}:
             person = PEOPLE.get(state, source)
             newest = person.newest_record if isinstance(person, Patient) else None
@@ -264,7 +267,8 @@ class _Adoption:
 
     def _take_record(self, keys: DataKeyStore, record: bytes, is_pending: bool) -> None:
         """Import a record that this member holds now, or must register. Otherwise remove its ciphertext."""
-        own, state = self._parts.data_keys, self._ledger.state
+        own = self._parts.data_keys
+        state = self._ledger.state
         entry = RECORDS.get(state, record)
         holders = holder_entries_of(state, load_holders(state, record, entry), self._parts.config.name) if entry else ()
         try:
@@ -312,7 +316,8 @@ class _Adoption:
 
     def _take_logins(self) -> None:
         """Import the keys held for staff, the proofs of logins, and the search log."""
-        custodian, notes = self._parts.custodian, self._notes.files()
+        custodian = self._parts.custodian
+        notes = self._notes.files()
         encrypt_journals(self._old.logins_folder, custodian.encryption_key)
         for path in sorted(self._old.logins_folder.glob("*")):
             self._home.logins_folder.mkdir(mode=0o700, exist_ok=True)
@@ -322,7 +327,8 @@ class _Adoption:
                 identity: Callable[[bytes], object] = partial(
                     decrypt_journal_entry, encryption_secrets=custodian.encryption_secrets
                 )
-                identity, own = self._notes.identity if path in notes else identity, folder.path / path.name
+                identity = self._notes.identity if path in notes else identity
+                own = folder.path / path.name
                 known = {*map(identity, own.read_bytes().splitlines() if own.exists() else ())}
                 new = [line for line in path.read_bytes().splitlines() if identity(line) not in known]
                 with APPENDING:
@@ -332,7 +338,9 @@ class _Adoption:
 
     def _take_log(self) -> None:
         """Verify the old access log against its checkpoints. Add its entries to this member's log, for new ones."""
-        parts, member, old = self._parts, self._member, self._log
+        parts = self._parts
+        member = self._member
+        old = self._log
         if not self._old.access_log_folder.exists():
             return
 
@@ -353,7 +361,8 @@ class _Adoption:
         parts.own_log.adopt_findings(old, member, renamed)
 
     def _take_goods(self) -> None:
-        parts, folder = self._parts, self._old.path / TRADE
+        parts = self._parts
+        folder = self._old.path / TRADE
         if folder.exists() and parts.trade_problem:
             raise VaultError(parts.trade_problem)
         for store, name in ((parts.trade.stock_store, "book.db"), (parts.capture.store, "events.db")):

@@ -49,7 +49,8 @@ def pending_proposal_alerts(state: StateReader, member: str, now_ms: int) -> Ite
     for proposal, entry, until_ms in _open_proposals(state, now_ms):
         if any(ballot.member == member for ballot in entry.ballots):
             continue
-        name, until = IdKind.PROPOSAL.id(proposal), format_time_ms(until_ms)
+        name = IdKind.PROPOSAL.id(proposal)
+        until = format_time_ms(until_ms)
         if entry.change.kind in _LOSSES and getattr(entry.change, "name", "") == member:
             what = f"{entry.member} proposes to {_LOSSES[entry.change.kind]}; the vote is open until {until}"
             yield Duty("proposal_about_us", what, "if you did not ask for it, call the other members now")
@@ -149,7 +150,8 @@ class OperatorAlertMonitor:
         self.older_programs = OutdatedClientCounter(home.path / "older_programs.json")
         self._home = home
         self._member = components.config.name
-        self._label_keys, self._lost_mrns = components.label_keys, components.ehr.lost_mrns
+        self._label_keys = components.label_keys
+        self._lost_mrns = components.ehr.lost_mrns
         self.sampling = components.sampling
         self.registrations = components.uploads.registrations
         self.home_watch = HomeIntegrityWatch(components, home)
@@ -213,7 +215,8 @@ class OperatorAlertMonitor:
 
     def _read_notes(self) -> None:
         self._note = read_backup_status(self._home)
-        self._begun_ms, self._keys_ms = _changed_ms(self._home.genesis_file), _changed_ms(self._home.key_file)
+        self._begun_ms = _changed_ms(self._home.genesis_file)
+        self._keys_ms = _changed_ms(self._home.key_file)
 
 
 def _is_in_service(components: NodeComponents) -> bool:

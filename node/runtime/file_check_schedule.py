@@ -25,7 +25,8 @@ class IntegrityCheckSchedule:
 
         Of the last, it returns those that have changed since, and of the others the one that has waited longest.
         """
-        skipped, waiting = set[str](), list[tuple[int, str]]()
+        skipped = set[str]()
+        waiting = list[tuple[int, str]]()
         for name, path in self._paths.items():
             with suppress(OSError, VaultError):  # Then it is read.
                 found = path.stat()

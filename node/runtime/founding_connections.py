@@ -32,7 +32,9 @@ if TYPE_CHECKING:
 
 MESSAGE_BYTES_MAX = 8 << 20
 _GREETING_S = 15.0
-_KEEP_ALIVE_S, _SILENCE_S, _FAREWELL_S = 20.0, 120.0, 5.0
+_KEEP_ALIVE_S = 20.0
+_SILENCE_S = 120.0
+_FAREWELL_S = 5.0
 _CALLER_MESSAGES_MAX = 8
 _STRANGERS_PER_ADDRESS_MAX = 8
 _CONFIRMED = b"\1"
@@ -117,7 +119,8 @@ class FoundingConnections:
 
     async def _run(self) -> None:
         async with trio.open_nursery() as self._nursery:
-            self._token, self._is_over = trio.lowlevel.current_trio_token(), trio.Event()
+            self._token = trio.lowlevel.current_trio_token()
+            self._is_over = trio.Event()
             self._started.set()
             await self._is_over.wait()
             self._nursery.cancel_scope.cancel()
@@ -161,7 +164,8 @@ class FoundingConnections:
         with suppress(tcp.ConnectError, *STREAM_ENDS), trio.move_on_after(_GREETING_S):
             muxer = await self._transport.shake_hands(connection, None, lambda _: True)
             nursery.start_soon(muxer.start)
-            stream, stated = await muxer.accept_stream(), b""
+            stream = await muxer.accept_stream()
+            stated = b""
             while len(stated) < len(self._secret):
                 stated += await stream.read(len(self._secret) - len(stated))
             if secrets.compare_digest(stated, self._secret):
@@ -185,11 +189,13 @@ class FoundingConnections:
                 connection_id = self._add(muxer)
                 self._nursery.start_soon(self._carry, connection_id, stream, inf)
                 return connection_id
-        detail, hint = "this invitation is no longer valid", "ask for the one that the inviting command shows now"
+        detail = "this invitation is no longer valid"
+        hint = "ask for the one that the inviting command shows now"
         raise CareTraceError("founding.refused", detail, exit_code=Exit.REFUSED, hint=hint)
 
     async def _connect(self, address: str, node_key: bytes, proxy: Proxy | None) -> Muxer:
-        dialler, failure = Dialler(NetworkLimits(), proxy), tcp.ConnectError("unknown host name")
+        dialler = Dialler(NetworkLimits(), proxy)
+        failure = tcp.ConnectError("unknown host name")
         for place in await dialler.resolve(address):
             try:
                 connection = await dialler.connect(place, address)

@@ -129,7 +129,9 @@ class GaugeCollector(Collector):
             yield family
 
     def _single_values(self) -> dict[str, float]:
-        parts, node_status, watch = self._parts, self._node_status, self._node_status.login_watch
+        parts = self._parts
+        node_status = self._node_status
+        watch = self._node_status.login_watch
         alerts = Counter(alert.kind for alert in node_status.alerts())
         return {
             "ready": not node_status.why_not_ready(),
@@ -168,7 +170,8 @@ class GaugeCollector(Collector):
 
     def _labelled_values(self) -> dict[str, list[tuple[tuple[str, ...], float]]]:
         parts = self._parts
-        release, in_force = parts.programs.own, version_in_force(parts.chain.ledger.state)
+        release = parts.programs.own
+        in_force = version_in_force(parts.chain.ledger.state)
         return {
             "info": [((release.release, str(in_force), str(release.newest_version)), 1)],
             "work_pending": [((each.name,), each.pending_count()) for each in parts.workers],

@@ -41,7 +41,8 @@ POLL_EVERY_S = 15.0
 PAUSE_S = 0.2
 """The pause after each 500 rows, so that readers and the ledger get the processor."""
 ROOM_BYTES_MIN = 1 << 20
-KEYS_PER_TURN, KEYS_EVERY_S = 500, 60.0
+KEYS_PER_TURN = 500
+KEYS_EVERY_S = 60.0
 _KEYS_CURSOR = "keys of goods checked"
 _KEY_LINE = re.compile(r"key of goods ((?:[0-9a-f]{2})+)")
 _STOCK = "trade/book.db"
@@ -109,7 +110,8 @@ class HomeIntegrityWatch:
 
     def check_next_keys(self) -> bool:
         """Check some keys of goods, for ``quick_check`` to report. Return whether this pass has more. This blocks."""
-        store, start = self._parts.store, self._keys_checked
+        store = self._parts.store
+        start = self._keys_checked
         with suppress(VaultError):  # Readiness names a store that cannot be used.
             start = start or store.get_metadata(_KEYS_CURSOR) or 0
         damaged, has_more = self._parts.trade.stock_store.check_keys(start, KEYS_PER_TURN)
@@ -239,7 +241,8 @@ class HomeIntegrityWatch:
 
 async def _slowly(steps: Iterable[T | None]) -> list[T]:
     """Run blocking steps in a thread, with pauses. Return their results, except None."""
-    rest, found = iter(steps), list[T]()
+    rest = iter(steps)
+    found = list[T]()
     while True:
         some = await in_thread(lambda: list(islice(rest, ROWS_AT_ONCE)), reads_only=True)
         found += [each for each in some if each is not None]

@@ -19,8 +19,10 @@ def peer_proves_node_key(address: str, node_key: bytes) -> bool:
 
 
 async def _probe_address(address: str, expected: ID) -> bool:
-    limits, proven = NetworkLimits(), list[ID]()
-    transport, dialler = Libp2pTransport(secrets.token_bytes(32), limits.handshake_s_max), Dialler(limits, None)
+    limits = NetworkLimits()
+    proven = list[ID]()
+    transport = Libp2pTransport(secrets.token_bytes(32), limits.handshake_s_max)
+    dialler = Dialler(limits, None)
 
     def record_and_hang_up(peer_id: ID) -> bool:
         proven.append(peer_id)

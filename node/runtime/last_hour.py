@@ -93,7 +93,8 @@ class LastHourMetricsRecorder:
         yield from (("back", name) for name in sorted(self._missing - missing) if name in seen.connected)
         if self._is_stopped is seen.has_quorum:
             yield "quorum_back" if seen.has_quorum else "quorum_lost", ""
-        self._missing, self._is_stopped = missing, not seen.has_quorum
+        self._missing = missing
+        self._is_stopped = not seen.has_quorum
 
     def on_accepted(self, tx_id: bytes) -> None:
         """Start timing a client's transaction. The oldest timers are dropped, because some never end."""
@@ -103,7 +104,8 @@ class LastHourMetricsRecorder:
 
     def on_block(self, block: NewlyCommittedBlock) -> None:
         """Count a block's transactions at the block's own time, so that catching up does not look like load."""
-        now_ms, header = self._wall_ms(), block.header
+        now_ms = self._wall_ms()
+        header = block.header
         is_recent = header.time_ms >= max(self._started_ms, now_ms - HOUR_MS)
         if is_recent:
             self._sample(min(header.time_ms, now_ms)).calls += header.tx_count

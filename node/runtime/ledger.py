@@ -115,7 +115,8 @@ def open_vote_log(data: Path, ledger: Ledger, genesis: Genesis, node_key: bytes)
         VoteLogError: the log may lack votes of this validator, so it must not vote.
     """
     owner = tagged_digest(b"CARETRACE/votes/1", genesis.chain_id, node_key)
-    height, path = ledger.head.header.height, vote_log_file(data, node_key)
+    height = ledger.head.header.height
+    path = vote_log_file(data, node_key)
     was_aside = any(kept.votes == path.name for kept in quarantined_ledgers(ledger.database.path))
     must_exist = ledger.has_vote_log(node_key) or was_aside or are_votes_lost(data, node_key)
     if path.exists():
@@ -149,7 +150,8 @@ def verify_stopped_node_ledger(data: Path, genesis_file: bytes, progress: Progre
         LedgerInspectionError: there is no ledger, it is another network's, or it is in use.
     """
     genesis = load_file(genesis_file)
-    state, folder = genesis_state(genesis), data / LEDGER_FOLDER
+    state = genesis_state(genesis)
+    folder = data / LEDGER_FOLDER
     try:
         return integrity.verify_folder(
             folder, genesis, state, _executor(genesis), progress, trail_of=trail_index_entries

@@ -55,7 +55,8 @@ async def precompute_tree_upgrade_hashes(state: State) -> None:
     """
     last_s = 0.0
     while not state.splits:
-        upgrade, now_s = scheduled_upgrade(state), time.time()
+        upgrade = scheduled_upgrade(state)
+        now_s = time.time()
         if upgrade and upgrade.version == SPLITS_SINCE and now_s - last_s >= upgrade.at_ms / 1000 - now_s:
             await _take_turns(state.split_ahead())
             if not last_s:

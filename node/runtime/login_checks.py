@@ -295,7 +295,8 @@ class _TokenChecks:
         self._is_for_pages = is_for_pages
 
     def __iter__(self) -> Iterator[LoginCheck]:
-        token, claims = self._token, self._token.claims
+        token = self._token
+        claims = self._token.claims
         signature = partial(token.check_signature, self._provider.keys, self._provider.secret)
         sign = "let the provider sign with a key that it publishes"
         if token.uses_secret:
@@ -325,7 +326,8 @@ class _TokenChecks:
         return LoginCheck("exp", "good", f"the token is valid for {(expires_s - (claims.iat or 0)) / 60:.0f} minutes")
 
     def _person(self) -> LoginCheck:
-        name, other = self._rules.person_claim, "set gateway.person_claim to a claim that never changes"
+        name = self._rules.person_claim
+        other = "set gateway.person_claim to a claim that never changes"
         try:
             person = self._token.person()
         except TokenError as error:
@@ -342,7 +344,8 @@ class _TokenChecks:
         return _rule("fhirUser", self._token.practitioner, self._token.claims.fhir_user or "not needed", remedy)
 
     def _roles(self) -> LoginCheck:
-        stated, settings = self._token.roles(), self._settings
+        stated = self._token.roles()
+        settings = self._settings
         if not stated:
             usual = "let the provider put roles or groups into this token"
             remedy = f"{self._advice.get('roles', usual)}; if another claim has them, set gateway.role_claim"

@@ -49,7 +49,8 @@ class SsoHealthMonitor:
 
     async def run(self, own: ServerCertificate | None) -> None:
         """Check regularly until cancelled. ``own`` is the certificate that the node serves."""
-        self._own, self._heard_s = own, trio.current_time()
+        self._own = own
+        self._heard_s = trio.current_time()
         checks = [partial(self._read_certificate, *each) for each in _certificates(self._config).items()]
         async with trio.open_nursery() as nursery:
             for check in (*checks, *([self._ask_provider] if self._config.gateway.issuer else [])):
@@ -101,7 +102,8 @@ class SsoHealthMonitor:
         # Imported late: only nodes with a provider need the library that reads its keys.
         from node.hospital.sso.provider import ProviderError, fetch_provider_metadata
 
-        settings, problem = self._config.gateway, ""
+        settings = self._config.gateway
+        problem = ""
         try:
             await self._in_thread(partial(fetch_provider_metadata, self._home, settings))
         except ProviderError as error:

@@ -26,20 +26,23 @@ class MembershipChangeLogger:
 
     def __init__(self, state: StateReader, wall_ms: Callable[[], int]) -> None:
         """Follow the members in the ledger's current state."""
-        self._state, self._wall_ms = state, wall_ms
+        self._state = state
+        self._wall_ms = wall_ms
         self._members = self._load_members()
         self._logged_ms: dict[str, int] = {}
 
     def on_block(self, block: NewlyCommittedBlock) -> None:
         """Log what a committed block has changed about the members."""
         if block.members_changed:
-            before, self._members = self._members, self._load_members()
+            before = self._members
+            self._members = self._load_members()
             for change in _describe_changes(before, self._members):
                 log.info("%s with block %d", change, block.header.height)
 
     def on_refused(self, node_key: bytes) -> None:
         """Log whose connection was refused. All unknown keys share one entry, so that nobody can fill the log."""
-        who, now_ms = self._describe_key(node_key), self._wall_ms()
+        who = self._describe_key(node_key)
+        now_ms = self._wall_ms()
         if who not in self._logged_ms or abs(now_ms - self._logged_ms[who]) >= REPEAT_MS:
             self._logged_ms[who] = now_ms
             log.info("refused a connection of %s", who)

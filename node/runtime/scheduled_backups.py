@@ -82,7 +82,8 @@ class BackupScheduler:
 
     async def back_up(self) -> None:
         """Make one backup."""
-        config, folder = self._config, self._home.resolve(self._config.backup_folder)
+        config = self._config
+        folder = self._home.resolve(self._config.backup_folder)
         command = [sys.executable, "-P", "-m", "cli.main", "backup", "create", str(folder), "--thin", "--json"]
         command += ["--require-folder", "--keep", f"{config.backup_days}d", "--home", str(self._home.path)]
         command += ["--upload"] if config.backup_bucket else []

@@ -27,7 +27,8 @@ class ActiveSettings:
         Raises:
             ConfigError: they are missing or invalid.
         """
-        self._home, self._environment = home, environment
+        self._home = home
+        self._environment = environment
         self.running = load_config(home, environment)
         self._text = home.config_file.read_text("utf-8")
 

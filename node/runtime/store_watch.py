@@ -23,7 +23,8 @@ BUSY_S_MAX = 30.0
 """The write-ahead log is emptied after this time even without a pause."""
 CHECK_EVERY_S = 86_400.0
 RETRY_S = 60.0
-ROWS_PER_TURN, TURN_EVERY_S = 500, 5.0
+ROWS_PER_TURN = 500
+TURN_EVERY_S = 5.0
 """That is 8.6 million rows a day."""
 SMALL_BYTES_MAX = 32 << 20
 """Up to this size, SQLite's own check begins each pass. It also covers unused pages, but cannot be resumed."""
@@ -47,13 +48,15 @@ class StoreIntegrityWatch:
             nursery.start_soon(self._check, on_damage)
 
     async def _empty_log(self) -> None:
-        store, emptied = self._store, -1
+        store = self._store
+        emptied = -1
         due = trio.current_time() + BUSY_S_MAX
         while True:
             writes = store.writes
             await trio.sleep(PAUSE_S)
             if store.writes != emptied and (store.writes == writes or trio.current_time() >= due):
-                writes, due = store.writes, trio.current_time() + BUSY_S_MAX
+                writes = store.writes
+                due = trio.current_time() + BUSY_S_MAX
                 with suppress(VaultError):
                     if await in_thread(store.checkpoint):
                         emptied = writes

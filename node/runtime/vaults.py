@@ -71,7 +71,8 @@ def prepare_custody_store(home: Home, config: Config) -> CustodyStore:
     # The files of a read-only disk can still be read. The node's status names the disk.
     with suppress(OSError):
         mount_guards(home, config)["datakeys"].claim()
-    place, before = StorePaths.of(home, config), home.path / "vault" / STORE
+    place = StorePaths.of(home, config)
+    before = home.path / "vault" / STORE
     if isinstance(config.vault, BucketSettings) and not config.store and (before / DATABASE).exists():
         try:
             _move_database(before, place.folder)

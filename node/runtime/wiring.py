@@ -171,10 +171,12 @@ class NodeComponents(ReplicaComponents):
         the member joined, if it is no founder. ``reopening`` is the file in the home if the members are reopening a
         stuck ledger.
         """
-        self.config, self._invite = config, invite
+        self.config = config
+        self._invite = invite
         self.node_key = public_key("node", secrets["node"])
         self._known_members = KnownMembers(home.members_file, invite)
-        self.has_reached_others, self._may_release = trio.Event(), trio.Event()
+        self.has_reached_others = trio.Event()
+        self._may_release = trio.Event()
         encryption_key = public_key("encryption", secrets["encryption"])
         encryption_secrets = (secrets["encryption"], *older_encryption)
         self.custodian = Custodian(
@@ -186,7 +188,8 @@ class NodeComponents(ReplicaComponents):
             encryption_secrets,
         )
         program = SoftwareVersionInfo(version_of("caretrace"), NEWEST if config.draft_protocol else RELEASED)
-        self.disk_proof, proxy = DiskHeartbeat(home.resolve(config.data)), configured_proxy(home, config)
+        self.disk_proof = DiskHeartbeat(home.resolve(config.data))
+        proxy = configured_proxy(home, config)
         super().__init__(
             ReplicaIdentity(config.name, secrets["node"], self.custodian.sign, wall_ms, program),
             genesis,
@@ -292,7 +295,8 @@ class NodeComponents(ReplicaComponents):
         self.chain.listen(self._on_commit)
 
     def _make_peer_services(self, home: Home, node_secret: bytes) -> None:
-        config, genesis = self.config, self.genesis
+        config = self.config
+        genesis = self.genesis
         self._save_members()
         self.presences = PeerVotingAndClockMonitor(
             self.votes, wall_ms, self.network, lambda: self.opened.ledger.validators.names
@@ -312,7 +316,8 @@ class NodeComponents(ReplicaComponents):
         return is_emergency_transaction(transaction, self.opened.ledger.state)
 
     def _make_custody(self, home: Home, data_keys: DataKeyStore) -> None:
-        name, ledger = self.config.name, self.opened.ledger
+        name = self.config.name
+        ledger = self.opened.ledger
         self.vault = vault = open_vault(home, self.config, os.environ, self.store, self.genesis.chain_id)
         self.vault_watch = VaultHealthMonitor(vault)
         self.held = HeldRecords(self.custodian, ledger, vault, data_keys)
@@ -346,10 +351,8 @@ class NodeComponents(ReplicaComponents):
         self.catalogue = RecordSearchService(self.context, self.held, self.release_policies)
 
     def _make_clearance(self, data_keys: DataKeyStore) -> None:
-        self.chart_notices, files = (
-            PatientNoticeLogger(self.context, self.own_log, self.staff),
-            ChartRelationStore(data_keys),
-        )
+        self.chart_notices = PatientNoticeLogger(self.context, self.own_log, self.staff)
+        files = ChartRelationStore(data_keys)
         self.chart_holds = ChartHolds(self.context, data_keys, self.chart_notices.log_misfiled_reads)
         self.link_notices = ChartLinkExchange(self.context, data_keys, files)
         self.protections = PatientProtections(data_keys, self.config.source.protected_patients, self.context.wall_ms)
@@ -358,7 +361,8 @@ class NodeComponents(ReplicaComponents):
         self.network.on_connected(self.link_notices.on_connected)
 
     def _make_upkeep(self, home: Home, data_keys: DataKeyStore) -> None:
-        context, vault = self.context, self.vault
+        context = self.context
+        vault = self.vault
         retention = RetentionPolicy(self.config.retain_basis, self.config.retain_years)
         self.erasures = RecordErasureWorker(context, vault, data_keys, retention, self.copies)
         self.copy_consents = CopyConsentWorker(context, data_keys, self.erasures)
@@ -388,7 +392,8 @@ class NodeComponents(ReplicaComponents):
             self.release_policies.relation_store.restricting_charts,
             self.chart_notices.log_discovery,
         )
-        files, tell = self.release_policies.relation_store, self.chart_notices.log_possible_match
+        files = self.release_policies.relation_store
+        tell = self.chart_notices.log_possible_match
         self.chart_matcher = UnclaimedChartMatchWorker(self.context, files, self.patient_search, tell)
         self.network.on_connected(self.chart_matcher.on_connected)
 
@@ -444,7 +449,8 @@ class NodeComponents(ReplicaComponents):
         # After a restoration, mail waits like the names: its address may be a forgotten patient's.
         waiting = replace(self.context, is_current=lambda: self._is_current() and not names.are_withheld)
         self.mailer = Mailer(waiting, *mail, self.staff, self.metrics, self.guardian_limits)
-        limits, mailing = (self.guardian_limits, self.chart_holds), self.mailer.subscriptions
+        limits = (self.guardian_limits, self.chart_holds)
+        mailing = self.mailer.subscriptions
         self.messages = MessagingComponents(
             waiting, self.data_keys, *limits, mailing, self._recalls, records=self.catalogue
         )
@@ -469,8 +475,10 @@ class NodeComponents(ReplicaComponents):
         return self.trade.recall_work.listed()
 
     def _make_trade(self, home: Home) -> None:
-        mount, ledger = self._mounts["trade"], self.opened.ledger
-        folder, stand_in = mount.path, home.run_folder / "trade"
+        mount = self._mounts["trade"]
+        ledger = self.opened.ledger
+        folder = mount.path
+        stand_in = home.run_folder / "trade"
         shutil.rmtree(stand_in, ignore_errors=True)
         self.trade_problem = "" if mount.claim() else mount.problem
         """Why product functions are disabled: their disk was missing at the start. Empty if they are enabled."""
@@ -540,7 +548,8 @@ class NodeComponents(ReplicaComponents):
 
         Addresses come from the settings, else from a member's last announcement, else from the ledger.
         """
-        reach, locate = self.config.reach, self.address_book.locate
+        reach = self.config.reach
+        locate = self.address_book.locate
         return tuple(
             replace(peer, addresses=reach[peer.name]) if peer.name in reach else locate(peer)
             for peer in self._stated(self.config.name)
@@ -551,7 +560,8 @@ class NodeComponents(ReplicaComponents):
 
         A pending reopening overrides both, so that a node that lost its ledger can find the others.
         """
-        ledger, link = self.opened.ledger, self.reopening
+        ledger = self.opened.ledger
+        link = self.reopening
         known = self._known_members.newer_than(ledger.head.height) or current_peers(ledger, "")
         if link is not None and link.recovery.epoch >= ledger.validators.epoch:
             known = peers_after_reopening(known, link.recovery)

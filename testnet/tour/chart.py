@@ -9,7 +9,8 @@ from testnet.people import MRN_SYSTEM, PATIENT_MRN
 
 Resource = dict[str, Any]
 
-ADMITTED, DISCHARGED = 6, 2
+ADMITTED = 6
+DISCHARGED = 2
 """How many days ago the stay began and ended."""
 
 _TERMS = "http://terminology.hl7.org/CodeSystem"
@@ -59,7 +60,8 @@ def local_timestamp(today: date, days_ago: int, hour: int, minute: int = 0) -> s
 
 def inpatient_stay_bundle(today: date) -> Resource:
     """Return a Bundle of the hospital at which the patient has spent five days."""
-    admitted, discharged = local_timestamp(today, ADMITTED, 7), local_timestamp(today, DISCHARGED, 11)
+    admitted = local_timestamp(today, ADMITTED, 7)
+    discharged = local_timestamp(today, DISCHARGED, 11)
     letter = {"contentType": "text/plain", "data": b64encode(_LETTER.encode()).decode()}
     return _bundle(
         "stay",
@@ -140,7 +142,8 @@ def _concept(text: str, system: str, code: str) -> Resource:
 
 
 def _encounter(kind: str, reason: str, start: str, end: str) -> Resource:
-    period, coding = {"start": start, "end": end}, {"system": f"{_TERMS}/v3-ActCode", "code": kind}
+    period = {"start": start, "end": end}
+    coding = {"system": f"{_TERMS}/v3-ActCode", "code": kind}
     return _resource("Encounter", status="finished", type=[{"text": reason}], period=period) | {"class": coding}
 
 

@@ -24,14 +24,15 @@ _TIMEOUT_S = 30.0
 
 def send_and_answer_complaint(actors: TourActors) -> None:
     """Send the request, and answer it. A second call changes nothing."""
-    place, did, key = actors.place(PATIENT.hospital), actors.did(PATIENT), actors.key_file(PATIENT)
+    place = actors.place(PATIENT.hospital)
+    did = actors.did(PATIENT)
+    key = actors.key_file(PATIENT)
     actors.catch_up(place)
-    status, seed, patient = (
-        actors.node(place).get("/v1/status", Status),
-        key.open_secrets(None)["signing"],
-        parse_did(did),
-    )
-    chain_id, until_s = bytes.fromhex(status.chain_id), int(time.time()) + _LIFETIME_S
+    status = actors.node(place).get("/v1/status", Status)
+    seed = key.open_secrets(None)["signing"]
+    patient = parse_did(did)
+    chain_id = bytes.fromhex(status.chain_id)
+    until_s = int(time.time()) + _LIFETIME_S
     details = msgspec.json.encode({"words": _ASKED})
     encrypted = seal_message(bytes.fromhex(status.encryption_key), details, chain_id + patient + patient + _ID)
     text = request_preimage(

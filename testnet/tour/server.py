@@ -178,7 +178,8 @@ class _PersonaRequest(_FileRequest):
         """Send the node's page, changed so that it works behind this door and in the tour's frame."""
         try:
             with self.server.exchange("GET", "/", None, {}, _TIMEOUT_S) as (_, response):
-                page, policy = response.read(), response.getheader("Content-Security-Policy", "")
+                page = response.read()
+                policy = response.getheader("Content-Security-Policy", "")
         except CareTraceError as error:
             self._refuse(502, error.code, f"{self.server.place.name} does not answer. Start it in the tour.")
             return

@@ -33,7 +33,8 @@ class _Inpatient(NamedTuple):
     """How many days ago it began and ended."""
 
 
-_WARD, _MATERNITY = "Ward 3", "Maternity"
+_WARD = "Ward 3"
+_MATERNITY = "Maternity"
 _CURIOUS = _Employee("nfalk", "Nora Falk", "1987-03-22", "Nurse", _MATERNITY, "12 Alder Road")
 _STAFF = (
     _Employee("mokafor", "Miriam Okafor", "1976-10-09", "Physician", _WARD, "3 Quay Street"),

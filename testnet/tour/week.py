@@ -60,7 +60,8 @@ def people(actors: TourActors, _week: SampleWeek) -> None:
 
 def records(actors: TourActors, week: SampleWeek) -> None:
     """Add a stay at the patient's hospital, and visits to her physician's clinic, which she permits to add them."""
-    clinic, patient = actors.place(PHYSICIAN.hospital), actors.client(PATIENT)
+    clinic = actors.place(PHYSICIAN.hospital)
+    patient = actors.client(PATIENT)
     rules = [each.provision for each in patient.consents.of_patient() if each.status == "active"]
     may_add = any(clinic.name in each.members and "correct" in each.actions for each in rules)
     if not may_add and clinic != actors.place(PATIENT.hospital):
@@ -103,11 +104,13 @@ def emergency(actors: TourActors, _week: SampleWeek) -> None:
 
 def recall(actors: TourActors, week: SampleWeek) -> None:
     """Have a hospital make two lots for the pharmacy, and recall one after the patient has got a pack of it."""
-    maker, pharmacy = actors.place(_MAKER), actors.place(PHARMACIST.hospital)
+    maker = actors.place(_MAKER)
+    pharmacy = actors.place(PHARMACIST.hospital)
     _grant_prefix(actors, maker)
     actors.run(pharmacy, "product", "import", _write(actors, "products.csv", _CATALOG))
     # New numbers for each attempt: the ledger keeps the packs of one that has failed.
-    batch, expiry = f"{secrets.randbelow(10_000):04}", week.today + timedelta(days=700)
+    batch = f"{secrets.randbelow(10_000):04}"
+    expiry = week.today + timedelta(days=700)
     lots = {"genuine": f"A{batch}", "recalled": f"B{batch}"}
     serials = {lot: [f"{lot}{number:03}" for number in range(1, _PACKS_PER_LOT + 1)] for lot in lots.values()}
     for lot, numbers in serials.items():

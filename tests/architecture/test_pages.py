@@ -106,7 +106,8 @@ def test_every_button_and_page_that_a_guide_names_in_italics_is_in_the_web_pages
 def unknown_words(line: str) -> list[str]:
     """Return the subcommands and options of a command line that the program does not have."""
     spelled_out = line.replace("found --wait", "found online --wait").replace("found --", "found draft --")
-    command, words = caretrace, spelled_out.split()
+    command = caretrace
+    words = spelled_out.split()
     while words and isinstance(command, click.Group) and re.fullmatch(r"[a-z][a-z-]*", words[0]):
         word = words.pop(0)
         if not (command := command.get_command(click.Context(command), word)):
@@ -198,7 +199,8 @@ def test_the_table_of_folders_has_every_package_and_every_part_of_the_node() -> 
 
 
 def test_each_template_takes_tables_from_the_security_page_and_marks_what_to_fill_in() -> None:
-    law, templates = (ROOT / "docs" / "law.md").read_text("utf-8"), list(files(ROOT / "docs" / "templates"))
+    law = (ROOT / "docs" / "law.md").read_text("utf-8")
+    templates = list(files(ROOT / "docs" / "templates"))
 
     assert {path.name for path in templates} == set(re.findall(r"\(templates/([\w.-]+)\)", law))
     for path in templates:

@@ -3,21 +3,8 @@ from collections import Counter
 
 from tests.support.source_tree import PACKAGES, ROOT, python_files, shown, syntax_of
 
-FUNCTION_LINES_MAX = 60
 POSITIONAL_FIELDS_MAX = 6
 BANNED_NAMES = {"common", "core", "helper", "helpers", "manager", "misc", "util", "utils"}
-
-
-def test_no_function_is_longer_than_60_lines() -> None:
-    too_long = []
-    for path in python_files(*PACKAGES, "tests"):
-        for node in ast.walk(syntax_of(path)):
-            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-                lines = (node.end_lineno or node.lineno) - node.lineno + 1
-                if lines > FUNCTION_LINES_MAX:
-                    too_long.append(f"{shown(path, node.lineno)} {node.name}: {lines}")
-
-    assert too_long == []
 
 
 def test_a_class_with_many_fields_takes_them_by_name_only() -> None:

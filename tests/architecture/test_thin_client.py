@@ -72,7 +72,8 @@ def test_no_client_reads_an_answer_with_a_struct_of_its_own() -> None:
 
 
 def test_a_renamed_field_fails_mypy_in_the_command_that_shows_it(tmp_path: Path) -> None:
-    answers, command = "caretrace/answers/members.py", "cli/commands/evidence.py"
+    answers = "caretrace/answers/members.py"
+    command = "cli/commands/evidence.py"
     between = ["caretrace/operations/operation.py", "caretrace/operations/members.py", "caretrace/client/lookup.py"]
     renamed = tmp_path / "members.py"
     renamed.write_text((ROOT / answers).read_text("utf-8").replace("    reporter:", "    witness:"), "utf-8")

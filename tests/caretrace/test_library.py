@@ -234,7 +234,8 @@ def test_breaking_the_glass_twice_opens_one_emergency(cast: Cast) -> None:
 def test_a_refusal_has_a_receipt_that_any_node_verifies_and_a_changed_one_fails(cast: Cast) -> None:
     with pytest.raises(RefusedError) as caught:
         cast.ben.records.read(cast.record, purpose="TREAT")
-    data, transaction = caught.value.receipt, caught.value.transaction
+    data = caught.value.receipt
+    transaction = caught.value.transaction
 
     assert cast.pia.receipts.verify(data).status == "consent.denied"
     assert cast.pia.receipts.get(transaction[:16]).data == cast.pia.receipts.wait(transaction).data == data
@@ -375,7 +376,8 @@ def test_threads_share_a_client(cast: Cast) -> None:
 
 def test_a_sealed_key_is_opened_once_until_the_client_is_closed(network: Operated, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.delenv("CARETRACE_PASSPHRASE", raising=False)
-    home, asked = network.folder / "north", []
+    home = network.folder / "north"
+    asked = []
     Wallet(tmp_path).create_key("eva", passphrase="grün")
 
     assert code_of(UsageError, Client(home, tmp_path).people.register) == "passphrase.needed"

@@ -17,7 +17,9 @@ from pathlib import Path
 from tests.support.ehr_events import audit_event
 from tests.support.operated_nodes import operated
 
-PATIENTS, STAFF, HOUR_MS = 30_000, 3_000, 3_600_000
+PATIENTS = 30_000
+STAFF = 3_000
+HOUR_MS = 3_600_000
 BUSY = [1, 1, 1, 1, 1, 2, 5, 10, 14, 14, 13, 11, 9, 12, 13, 12, 10, 7, 5, 4, 3, 3, 2, 2]
 KINDS = ["Observation", "DiagnosticReport", "MedicationRequest", "Condition", "DocumentReference"]
 
@@ -26,7 +28,8 @@ def events_of(hour: int, count: int) -> Iterator[str]:
     """One event in a hundred is about nobody, and five are ward lists."""
     dice = random.Random(hour)
     for _ in range(count * BUSY[hour] // sum(BUSY) + (hour < 12)):
-        roll, who = dice.random(), dice.randrange(STAFF)
+        roll = dice.random()
+        who = dice.randrange(STAFF)
         size = 0 if roll < 0.01 else dice.randint(2, 18) if roll < 0.062 else 1
         patients = [int(PATIENTS * dice.random() ** 2) for _ in range(size)]
         at = datetime(2024, 12, 20, hour, *divmod(dice.randrange(3600), 60), dice.randrange(1000) * 1000, tzinfo=UTC)
@@ -47,7 +50,11 @@ def used_mib(paths: Iterator[Path]) -> float:
 
 def measure(count: int, deliveries: list[list[int]]) -> str:
     with tempfile.TemporaryDirectory() as name, operated(Path(name), version=2) as network:
-        log, path, taking_s, sealing_s, lines = network.nodes["north"].own_log, Path(name) / "day", 0.0, 0.0, 0
+        log = network.nodes["north"].own_log
+        path = Path(name) / "day"
+        taking_s = 0.0
+        sealing_s = 0.0
+        lines = 0
         for number, hours in enumerate(deliveries):
             with path.open("w") as file:
                 file.writelines(event for hour in hours for event in events_of(hour, count))
@@ -56,7 +63,8 @@ def measure(count: int, deliveries: list[list[int]]) -> str:
             taken = time.process_time()
             log.prepare(number, network.chain.time_ms)
             log.confirm(number, bytes(1500))
-            taking_s, sealing_s = taking_s + taken - began, sealing_s + time.process_time() - taken
+            taking_s = taking_s + taken - began
+            sealing_s = sealing_s + time.process_time() - taken
         folder = network.nodes["north"].folder / "own_log"
         month, people = (used_mib(folder.glob(pattern)) for pattern in ("2*.db", "people.db"))
         sizes = f"{month:.1f} MiB, and {people:.1f} MiB for new patients"

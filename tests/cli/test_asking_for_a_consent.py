@@ -25,7 +25,8 @@ def test_a_patient_reads_why_and_grants_what_was_asked_for(newest: Operated, ida
     request = newest.ask(*ask(ida))["request"]
     at_north = newest.ask("consent", "requests", "--patient", ida, "--open", "--node", "north")["requests"]
     elsewhere = ("consent", "requests", "--patient", ida, "--node", "south")
-    sealed, hers = newest.ask(*elsewhere)["requests"], newest.ask(*elsewhere, "--as", ida)["requests"]
+    sealed = newest.ask(*elsewhere)["requests"]
+    hers = newest.ask(*elsewhere, "--as", ida)["requests"]
 
     answered = newest.ask("consent", "answer", request, "--grant", "--as", ida, "--node", "north")
 

@@ -101,7 +101,8 @@ def test_a_terminal_has_colours(tmp_path: Path) -> None:
 def test_a_record_that_would_command_the_terminal_is_shown_harmless_and_kept_as_it_is_elsewhere(
     network: Operated,
 ) -> None:
-    content, path = "clear\x1b[2J\x07 the\tscreen, \u202e and go on\r\n", network.folder / "note.txt"
+    content = "clear\x1b[2J\x07 the\tscreen, \u202e and go on\r\n"
+    path = network.folder / "note.txt"
     path.write_bytes(content.encode())
     added = network.ask("record", "add", str(path), "--patient", "pia", "--category", "note", "--node", "north")
     get = ("record", "get", added["record"], "--as", "pia", "--purpose", "PATRQT", "--node", "north")

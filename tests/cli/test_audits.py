@@ -106,7 +106,9 @@ def test_an_auditor_sees_the_numbers_and_what_is_irregular(told: Operated) -> No
 
 
 def test_an_auditor_finds_what_was_never_confirmed_never_reviewed_and_signed_twice(network: Operated) -> None:
-    record, chain, ben = parse_typed_id("r", tell(network)["record"]), network.chain, holder(network, "ben")
+    record = parse_typed_id("r", tell(network)["record"])
+    chain = network.chain
+    ben = holder(network, "ben")
     asked = chain.do("access.request", RequestAccess(record, "TREAT"), [ben], "south")
     chain.do("access.served", ServeAccess(derived_id(asked.id)), [service("north")], "north")
     chain.time_ms += 4 * 24 * HOUR_MS
@@ -177,7 +179,8 @@ def test_accountings_of_successive_periods_leave_nothing_out(told: Operated) -> 
     served = datetime.fromisoformat(whole[1]["date"]).replace(microsecond=0)
 
     for last in (served - timedelta(seconds=1), served):  # The first lies between the permit and the reading.
-        before, after = ("--until", last.isoformat()), ("--from", (last + timedelta(seconds=1)).isoformat())
+        before = ("--until", last.isoformat())
+        after = ("--from", (last + timedelta(seconds=1)).isoformat())
         parts = [told.ask("audit", "disclosures", "pia", "--all", *each)["disclosures"] for each in (before, after)]
         assert parts[0] + parts[1] == whole
 

@@ -132,7 +132,8 @@ def test_the_key_of_backups_is_sealed_private_and_never_overwritten(place: Path)
 
 
 def test_a_key_opens_although_a_busy_moment_made_it_look_too_hard(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    recipient, real = cheap_key(place), pyrage.passphrase.decrypt
+    recipient = cheap_key(place)
+    real = pyrage.passphrase.decrypt
     # For a file with this work factor, the library says what it says of any file in a busy moment.
     busy = [CHEAP_KEY.replace(b" 10\n", b" 40\n")] * 3
     monkeypatch.setattr(pyrage.passphrase, "decrypt", lambda data, words: real(busy.pop() if busy else data, words))

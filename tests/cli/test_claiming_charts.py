@@ -82,7 +82,8 @@ def test_a_parent_acts_for_a_child_who_later_claims_the_file_at_two_hospitals(de
     desk(f"consent grant --patient {did} --as pia --to south --action correct --purpose TREAT")
     desk.add_record(did, "south")
     desk.new_key("kid")
-    claim, draft = f"patient claim 2 --as kid {CHECKED} --yes", tmp_path / "claim.json"
+    claim = f"patient claim 2 --as kid {CHECKED} --yes"
+    draft = tmp_path / "claim.json"
     assert desk.refusal(claim, 4) == "identity.second_member_needed"
 
     assert desk(f"{claim} --second south --for-second {draft}")["status"] == "unsigned"

@@ -102,7 +102,8 @@ def slept(monkeypatch: pytest.MonkeyPatch) -> list[float]:
 def test_an_upload_is_sent_again_in_full_when_a_busy_node_says_so(
     tmp_path: Path, slept: list[float], caplog: pytest.LogCaptureFixture
 ) -> None:
-    bodies, content = [], io.BytesIO(b"skipped, sent!")
+    bodies = []
+    content = io.BytesIO(b"skipped, sent!")
     content.seek(9)
 
     with raw_server(tmp_path / "s", busy_at_first(3, "3", bodies)):

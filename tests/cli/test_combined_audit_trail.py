@@ -37,7 +37,9 @@ from tests.support.source_tree import ROOT
 pytestmark = pytest.mark.slow
 
 DAY_MS = 86_400_000
-NUMBER, SECOND, AT_SOUTH = "urn:north|17", "urn:north|18", "urn:south|5"
+NUMBER = "urn:north|17"
+SECOND = "urn:north|18"
+AT_SOUTH = "urn:south|5"
 LOOKS = ("audit", "patient", "pia", "--looks", "--node", "north")
 
 
@@ -45,7 +47,8 @@ def log(
     network: Operated, name: str, number: str = NUMBER, *, days: int = 0, member: str = "north", **more: Any
 ) -> None:
     """Let a hospital's system report an access, some days ago."""
-    time_ms, role = network.chain.time_ms - days * DAY_MS, more.pop("role", "nurse")
+    time_ms = network.chain.time_ms - days * DAY_MS
+    role = more.pop("role", "nurse")
     line = replace(
         Line(
             time_ms=time_ms,
@@ -68,7 +71,8 @@ def link(network: Operated, who: str, *numbers: str, member: str = "north", caus
 
 def seal(network: Operated, member: str = "north") -> None:
     """Seal a log as the last seal of a day does, because it is the first one or a day has passed."""
-    own_log, chain = network.nodes[member].own_log, network.chain
+    own_log = network.nodes[member].own_log
+    chain = network.chain
     number = own_log.settled() + 1
     root = own_log.prepare(number, chain.time_ms).root
     own_log.confirm(
@@ -131,7 +135,8 @@ def week(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operated]:
 
 
 def test_the_list_has_a_row_for_each_person_and_day_over_all_numbers_and_hospitals(week: Operated) -> None:
-    answer, text = week.ask(*LOOKS), week.run(*LOOKS).stdout
+    answer = week.ask(*LOOKS)
+    text = week.run(*LOOKS).stdout
 
     assert rows_of(answer) == [
         *((None, name, count) for name, count in (("Late Comer", 1), ("Nora Neighbour", 2), ("Nora Neighbour", 1))),
@@ -179,7 +184,9 @@ def test_small_pages_give_the_same_list(week: Operated, monkeypatch: pytest.Monk
 def test_the_summary_has_each_person_once_and_says_when_it_is_cut(
     week: Operated, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    did, real, summaries = week.ask("key", "show", "pia")["did"], NodeClient._read, []
+    did = week.ask("key", "show", "pia")["did"]
+    real = NodeClient._read
+    summaries = []
 
     def summarized(node: NodeClient, method: str, path: str, query: dict[str, Any], *more: Any, **named: Any) -> bytes:
         if path == "/v1/looks" and query.get("before") != 0:
@@ -226,7 +233,9 @@ def test_a_node_of_an_earlier_release_still_shows_the_trail(week: Operated, monk
 
 
 def test_another_hospital_answers_only_to_the_patients_pass_for_the_asking_member(week: Operated) -> None:
-    did, now_s, south = week.ask("key", "show", "pia")["did"], week.chain.time_s, week.nodes["south"].patient_logs
+    did = week.ask("key", "show", "pia")["did"]
+    now_s = week.chain.time_s
+    south = week.nodes["south"].patient_logs
 
     def answer(signer: str, member: str, until_s: int) -> bytes:
         key = holder(week, signer)
@@ -248,7 +257,8 @@ def test_withheld_names_break_no_proof(
     monkeypatch.setattr(
         week.nodes["north"].patient_logs, "policy", StaffNameDisclosurePolicy(names, "threats against staff")
     )
-    received, real = [], NodeClient._read
+    received = []
+    real = NodeClient._read
     monkeypatch.setattr(NodeClient, "_read", lambda *a, **k: received.append(real(*a, **k)) or received[-1])
 
     answer = week.ask(*LOOKS, "--prove")
@@ -281,8 +291,10 @@ def forgeries_of(data: bytes) -> list[bytes]:
 def test_the_proof_of_a_line_is_checked_offline_and_refused_with_another_name_time_or_purpose(
     week: Operated, script: Any
 ) -> None:
-    path, network = proof_of(week, "Sam South"), script.Network(week.genesis_file.read_bytes(), None)
-    verify, data = ("receipt", "verify", str(path), "--genesis", str(week.genesis_file)), path.read_bytes()
+    path = proof_of(week, "Sam South")
+    network = script.Network(week.genesis_file.read_bytes(), None)
+    verify = ("receipt", "verify", str(path), "--genesis", str(week.genesis_file))
+    data = path.read_bytes()
 
     proven = week.ask(*verify)
 
@@ -323,7 +335,8 @@ def test_the_export_has_the_same_list_and_its_forgeries_are_refused(week: Operat
 def test_the_page_shows_the_same_list_and_checks_the_same_proofs(
     week: Operated, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    answers, real = {}, NodeClient._read
+    answers = {}
+    real = NodeClient._read
 
     def recorded(node: NodeClient, method: str, path: str, query: dict[str, Any], *more: Any, **named: Any) -> bytes:
         answer = real(node, method, path, query, *more, **named)
@@ -354,13 +367,16 @@ def test_the_page_shows_the_same_list_and_checks_the_same_proofs(
     ],
 )
 def test_the_patient_and_the_hospital_find_a_forged_log(week: Operated, change: str, tmp_path: Path) -> None:
-    own_log, folder, verify = week.nodes["south"].own_log, week.folder / "south" / "own_log", ("audit", "verify-log")
+    own_log = week.nodes["south"].own_log
+    folder = week.folder / "south" / "own_log"
+    verify = ("audit", "verify-log")
     assert week.ask(*verify, "--node", "south")["lines"] == 2
     own_log.close()
     shutil.copytree(folder, tmp_path / "kept")
     forge(folder, week.nodes["south"].custodian.encryption_secrets, change)
 
-    refused, report = week.refusal(*LOOKS, "--prove", exit_code=6), week.ask(*verify, "--node", "south", exit_code=6)
+    refused = week.refusal(*LOOKS, "--prove", exit_code=6)
+    report = week.ask(*verify, "--node", "south", exit_code=6)
 
     own_log.close()
     shutil.copytree(tmp_path / "kept", folder, dirs_exist_ok=True)

@@ -32,7 +32,8 @@ def reading(record: str, out: Path, who: str = "ben") -> tuple[str, ...]:
 
 
 def test_a_physician_reads_under_consent_byte_for_byte_and_not_after_its_revocation(network: Operated) -> None:
-    record, out = add_record(network), network.folder / "read.json"
+    record = add_record(network)
+    out = network.folder / "read.json"
 
     before = network.refusal(*reading(record, out), exit_code=4)
     consent = grant(network, "--to", "ben", "--category", "laboratory", "--until", "7d")
@@ -66,7 +67,8 @@ def test_content_goes_to_standard_output_alone_when_no_file_is_named(network: Op
 
 
 def test_what_can_be_known_to_fail_takes_no_permit(network: Operated) -> None:
-    record, out = add_record(network), network.folder / "read.json"
+    record = add_record(network)
+    out = network.folder / "read.json"
     grant(network, "--to", "ben", "--uses", "1")
     get = ("record", "get", record, "--as", "ben", "--purpose", "TREAT")
 
@@ -80,7 +82,8 @@ def test_what_can_be_known_to_fail_takes_no_permit(network: Operated) -> None:
 
 
 def test_what_was_permitted_once_can_be_asked_for_again_and_takes_no_second_permit(network: Operated) -> None:
-    record, out = add_record(network), network.folder / "again.json"
+    record = add_record(network)
+    out = network.folder / "again.json"
     grant(network, "--to", "ben", "--uses", "1")
     get = ("record", "get", record, "--as", "ben", "--node", "south", "--out", str(out))
     first = network.ask(*get, "--purpose", "TREAT")
@@ -96,7 +99,8 @@ def test_what_was_permitted_once_can_be_asked_for_again_and_takes_no_second_perm
 
 
 def test_nobody_reads_by_the_access_of_another(network: Operated) -> None:
-    record, out = add_record(network), network.folder / "other.json"
+    record = add_record(network)
+    out = network.folder / "other.json"
     grant(network, "--to", "ben")
     read = ("record", "get", record, "--out", str(out))
     access = network.ask(*read, "--as", "ben", "--purpose", "TREAT", "--node", "south")["access"]
@@ -127,7 +131,8 @@ def test_of_a_loinc_code_that_is_no_categorys_own_the_category_has_to_be_named(n
 
 
 def test_patients_read_their_own_records_at_the_hospital_that_keeps_them(network: Operated) -> None:
-    record, out = add_record(network), network.folder / "own.json"
+    record = add_record(network)
+    out = network.folder / "own.json"
 
     arguments = ("record", "get", record, "--as", "pia", "--purpose", "PATRQT", "--node", "north")
     answer = network.ask(*arguments, "--out", str(out))
@@ -170,7 +175,8 @@ def test_a_grant_covers_nothing_beyond_its_limits(network: Operated, limits: tup
     ids=" ".join,
 )
 def test_a_grant_covers_what_it_says(network: Operated, limits: tuple[str, ...]) -> None:
-    record, out = add_record(network), network.folder / "x"
+    record = add_record(network)
+    out = network.folder / "x"
     grant(network, *limits)
 
     network.ask(*reading(record, out))
@@ -179,7 +185,8 @@ def test_a_grant_covers_what_it_says(network: Operated, limits: tuple[str, ...])
 
 
 def test_a_labelled_record_is_left_out_of_a_grant_that_excepts_the_label(network: Operated) -> None:
-    open_record, labelled = add_record(network), add_record(network, "laboratory", "--sensitivity", "PSY")
+    open_record = add_record(network)
+    labelled = add_record(network, "laboratory", "--sensitivity", "PSY")
     grant(network, "--to", "ben", "--except", "PSY")
 
     network.ask(*reading(open_record, network.folder / "x"))
@@ -211,7 +218,8 @@ def test_an_exclusion_by_label_shuts_out_what_bears_a_label_below_it(network: Op
 
 
 def test_an_exclusion_can_leave_somebody_out(network: Operated) -> None:
-    record, exclude = add_record(network), ("consent", "exclude", "--patient", "pia", "--category", "laboratory")
+    record = add_record(network)
+    exclude = ("consent", "exclude", "--patient", "pia", "--category", "laboratory")
     grant(network, "--to", "ben")
 
     network.ask(*exclude, "--except", "south", "--node", "north")
@@ -238,7 +246,8 @@ def test_a_check_tells_the_patient_which_provision_decides_and_others_only_the_a
     consent = grant(network, "--to", "ben")
     question = ("consent", "check", "--to", "ben", "--record", record[:10], "--purpose", "TREAT", "--node", "north")
 
-    to_patient, to_others = network.ask(*question, "--as", "pia"), network.ask(*question)
+    to_patient = network.ask(*question, "--as", "pia")
+    to_others = network.ask(*question)
     denied = network.ask(*question[:-3], "HRESCH", "--node", "north")
 
     assert (to_patient["decision"], to_patient["consent"]) == ("permit", consent)

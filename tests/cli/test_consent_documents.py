@@ -176,7 +176,8 @@ def test_what_is_no_consent_in_force_is_refused_by_its_element(
 
 
 def test_a_draft_is_tried_on_what_was_asked_before_and_grants_nothing(network: Operated) -> None:
-    normal, private = with_record(network), with_record(network, "--sensitivity", "PSY")
+    normal = with_record(network)
+    private = with_record(network, "--sensitivity", "PSY")
     for record in (normal, private, normal):
         reads(network, record, exit_code=4)
     height = network.ask("status", "--node", "north")["height"]

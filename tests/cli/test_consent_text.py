@@ -91,10 +91,8 @@ def test_a_reader_of_the_row_decides_as_the_policy_does(kind: str, effect: str) 
         if kind == "consent" and "'permit'" not in repr(root):
             continue  # The ledger refuses such a grant.
         empty = dict.fromkeys(ConsentEntry.__struct_fields__)
-        entry, row = (
-            ConsentEntry(**empty | {"is_exclusion": kind == "exclusion", "provision": root}),
-            row_of(root, kind),
-        )
+        entry = ConsentEntry(**empty | {"is_exclusion": kind == "exclusion", "provision": root})
+        row = row_of(root, kind)
         for member, purpose, category, action in product(*VALUES.values()):
             fields = {"practitioner": None, "role": "", "records": (), "tags": (), "days": (0, 0), "time_s": 0}
             asked = PolicyRequest(member=member, purpose=purpose, category=category, action=action, **fields)

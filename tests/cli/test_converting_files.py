@@ -14,7 +14,8 @@ def types(entries):
 
 
 async def test_each_command_reports_the_derived_records_and_the_gaps(tmp_path):
-    results, summary = tmp_path / "results.hl7", tmp_path / "summary.xml"
+    results = tmp_path / "results.hl7"
+    summary = tmp_path / "summary.xml"
     results.write_bytes(oru(("K", 4.1, "C"), hour=13) + oru(("K", 6.8, "F")))
     summary.write_bytes(ccd(("48765-2", cda_allergy("Heparin")), ("11450-4", "<text>HIV infection</text>")))
     async with hospital(tmp_path, 5) as play:

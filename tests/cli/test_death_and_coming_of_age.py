@@ -25,8 +25,10 @@ def test_after_a_death_the_hospital_ends_a_delegation_and_its_consents_but_no_ex
     ada = desk("patient name 1 --given Ada --family Berg --born 9.2.1941 --patient ada")["patient"]
     desk("patient delegate --to paul --scope read --scope consent --until 9d --as ada")
     grant = "consent grant --patient ada --as paul --to south --purpose TREAT"
-    consent, exclusion = desk(grant)["consent"], desk("consent exclude --patient ada --as paul --to east")["exclusion"]
-    end, revoke = "patient end-guardianship --patient ada --guardian paul", f"consent revoke {consent} --as-hospital"
+    consent = desk(grant)["consent"]
+    exclusion = desk("consent exclude --patient ada --as paul --to east")["exclusion"]
+    end = "patient end-guardianship --patient ada --guardian paul"
+    revoke = f"consent revoke {consent} --as-hospital"
     assert desk.refusal(end, 4) == desk.refusal(revoke, 4) == "delegation.patient_alive"
 
     desk.network.nodes["north"].patient_search.names.record_death(parse_did(ada), "yes")

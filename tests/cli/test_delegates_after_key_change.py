@@ -44,7 +44,9 @@ def end(network: Operated, right: dict[str, Any], *parties: str) -> None:
 def test_a_child_who_takes_new_keys_sees_who_may_still_act_and_ends_it(family: Operated) -> None:
     acting = family.ask("key", "rotate", "pia", "--node", "north")["still_acting"]
 
-    (delegation,), (consent,), recovery = acting["delegates"], acting["consents"], acting["recovery"]
+    (delegation,) = acting["delegates"]
+    (consent,) = acting["consents"]
+    recovery = acting["recovery"]
     assert (delegation["delegate"], delegation["scopes"]) == (did(family, "dora"), ["read", "consent"])
     assert (consent["delegate"], consent["to"]) == (did(family, "dora"), [did(family, "ben")])
     assert recovery["parties"] == [did(family, "dora"), did(family, "emil")]
@@ -90,7 +92,8 @@ def test_a_recovery_that_is_under_way_is_ended_before_others_are_chosen(family: 
 
 
 def test_who_has_recovered_a_key_sees_who_may_still_act(family: Operated) -> None:
-    pia, new = did(family, "pia"), family.ask("key", "new", "pia-new", "--no-passphrase")["did"]
+    pia = did(family, "pia")
+    new = family.ask("key", "new", "pia-new", "--no-passphrase")["did"]
     for action, party, node in (("start", "dora", "south"), ("confirm", "emil", "north")):
         family.ask("patient", "recover", action, pia, "--new-key", new, "--as", party, "--node", node)
     family.chain.time_ms += WAIT_MS

@@ -58,7 +58,8 @@ def test_a_daughter_grants_for_her_father_and_the_trail_says_so(friends: Operate
 
 def test_a_delegate_reads_in_the_patients_place_until_it_ends(friends: Operated) -> None:
     network = friends
-    path, out = network.folder / "result.json", network.folder / "read.json"
+    path = network.folder / "result.json"
+    out = network.folder / "read.json"
     path.write_text('{"resourceType": "Observation"}')
     add = ("record", "add", str(path), "--patient", "pia", "--category", "laboratory", "--node", "north")
     record = network.ask(*add)["record"]
@@ -135,7 +136,8 @@ def test_a_patient_who_lost_her_key_goes_on_with_another(friends: Operated) -> N
     network.chain.time_ms += WAIT_MS
     finish = (*recover, "finish", pia, "--as", "pia", "--node", "north")
 
-    finished, again = network.ask(*finish), network.ask(*finish)
+    finished = network.ask(*finish)
+    again = network.ask(*finish)
 
     assert finished["status"] == "ok"
     assert "transaction" not in again

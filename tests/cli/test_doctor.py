@@ -105,7 +105,8 @@ def test_a_node_that_an_error_has_ended_is_shown_with_that_error(folder: Path) -
 def accept_upgrade(home: Path, upgrade: Upgrade) -> None:
     """Leave a home as a node leaves it that stopped before the first block of an upgrade."""
     open_ledger(home / "data", load_file((home / "genesis.json").read_bytes())).close()
-    proposal, accepted_ms = bytes(32), upgrade.at_ms - 60_000
+    proposal = bytes(32)
+    accepted_ms = upgrade.at_ms - 60_000
     change = upgrade.proposed_by("south")
     entry = ProposalEntry(
         member="south",
@@ -383,7 +384,8 @@ def test_an_object_store_that_does_not_answer_is_found_and_so_are_missing_creden
 
 
 def test_a_gateway_is_good_once_people_and_programs_can_log_in(folder: Path) -> None:
-    settings, key = folder / "north/config.toml", folder / "north/keys/laboratory.json"
+    settings = folder / "north/config.toml"
+    key = folder / "north/keys/laboratory.json"
     before = settings.read_text()
     with OpenIdProvider() as provider:
         gateway = f'\n[gateway]\nurl = "https://fhir.north.example"\nissuer = "{provider.issuer}"\n'
@@ -424,7 +426,8 @@ def test_a_folder_that_takes_no_writes_is_bad(name: str, folder: Path) -> None:
 
 def test_a_failed_backup_is_noted_for_the_node_beside_the_last_good_one(folder: Path) -> None:
     key = answer_of(caretrace("backup", "key", "backup.key", "--no-passphrase", "--json", folder=folder))["recipient"]
-    create, home = ("backup", "create", "backups", "--home", "north", "--json", "--to"), Home(folder / "north")
+    create = ("backup", "create", "backups", "--home", "north", "--json", "--to")
+    home = Home(folder / "north")
     for mount in mount_guards(home, load_config(home, {})).values():
         mount.claim()
     answer_of(caretrace(*create, key, folder=folder))

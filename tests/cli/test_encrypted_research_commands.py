@@ -26,7 +26,8 @@ from tests.support.studies import result
 
 pytestmark = pytest.mark.slow
 
-STUDIED, PLANTED = "MONDO:0005148", "MONDO:0090417"
+STUDIED = "MONDO:0005148"
+PLANTED = "MONDO:0090417"
 HOMES = {"pia": "north", "ada": "north", "eli": "north", "max": "north", "ida": "south", "leo": "south"}
 PARTICIPANTS = sorted(set(HOMES) - {"max"})
 
@@ -35,7 +36,8 @@ class Research:
     """Six patients have rules that name diseases. All but max permit the study."""
 
     def __init__(self, network: Operated) -> None:
-        self.network, self.dids = network, {}
+        self.network = network
+        self.dids = {}
         for name, role in (("ren", "researcher"), ("board", "ethics-board")):
             self.dids[name] = network.ask("key", "new", name, "--kind", "practitioner", "--no-passphrase")["did"]
             network.ask("practitioner", "enrol", name, "--role", role, "--node", "south")
@@ -67,7 +69,9 @@ class Research:
 
     def linked_on_the_ledger(self) -> set[str]:
         """The patients who appear in one transaction or outcome together with the study."""
-        ledger, study, found = self.network.chain.kept, parse_typed_id("s", self.study), set()
+        ledger = self.network.chain.kept
+        study = parse_typed_id("s", self.study)
+        found = set()
         for height in range(1, ledger.head.height + 1):
             for envelope, outcome in zip(ledger.block(height).envelopes, ledger.outcomes(height), strict=True):
                 # Each choice has a lock for each open study, whatever it says.
@@ -98,7 +102,10 @@ def test_a_study_runs_and_the_ledger_shows_no_rule_and_only_the_participant_who_
     research: Research, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG)
-    do, study, network, dids = research.do, research.study, research.network, research.dids
+    do = research.do
+    study = research.study
+    network = research.network
+    dids = research.dids
     records = {name: research.add_record(name) for name in ("pia", "ada", "max")}
 
     # The researcher gets the participants of both hospitals, and reads one.
@@ -143,7 +150,10 @@ def test_a_study_runs_and_the_ledger_shows_no_rule_and_only_the_participant_who_
 def test_a_patient_and_her_delegate_open_her_rule_at_any_node_and_the_command_checks_its_terms(
     research: Research,
 ) -> None:
-    do, study, network, dids = research.do, research.study, research.network, research.dids
+    do = research.do
+    study = research.study
+    network = research.network
+    dids = research.dids
 
     # Pia sees her rule at any node. Without her key, only her own hospital can show it.
     shown = do("pia", "south", "consent research show")
@@ -180,7 +190,9 @@ def test_a_patient_and_her_delegate_open_her_rule_at_any_node_and_the_command_ch
 def test_a_patient_with_a_new_key_still_withdraws_checks_her_hospital_and_exports_her_choices(
     research: Research,
 ) -> None:
-    do, study, network = research.do, research.study, research.network
+    do = research.do
+    study = research.study
+    network = research.network
     do("ren", "south", f"study pull {study}")
     for name in ("pia", "ada"):
         network.ask("key", "rotate", name, "--node", "north")
@@ -202,8 +214,10 @@ def test_a_patient_with_a_new_key_still_withdraws_checks_her_hospital_and_export
 def test_a_node_cannot_supply_a_false_key_or_hide_a_study_from_a_patient_who_withdraws(
     research: Research, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ledger, study = research.network.chain.kept, parse_typed_id("s", research.study)
-    prove, north = type(ledger).prove, MEMBERS.get(ledger.state, "north")
+    ledger = research.network.chain.kept
+    study = parse_typed_id("s", research.study)
+    prove = type(ledger).prove
+    north = MEMBERS.get(ledger.state, "north")
     false_north = encode(replace(north, encryption_key=of_member("south", "encryption").sealing_key))
     for key, lie in ((MEMBERS.key("north"), false_north), (OPEN_STUDIES.key(), None)):
         with monkeypatch.context() as node:

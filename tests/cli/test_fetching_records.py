@@ -21,7 +21,8 @@ from tests.support.program import PATIENCE_S
 from tests.support.raw_server import Behaviour, answering, raw_server, read_head
 
 CIPHERTEXT = bytes(range(256)) * 4096
-RECORD, ACCESS = "r-abc", "a-abc"
+RECORD = "r-abc"
+ACCESS = "a-abc"
 
 
 @pytest.fixture(autouse=True)
@@ -34,7 +35,8 @@ def giving(content: bytes, breaks_after: int, starts: list[int]) -> Behaviour:
 
     def behave(connection: socket.socket) -> None:
         asked = re.search(rb"Range: bytes=([0-9]+)-", read_head(connection))
-        start, size = int(asked[1]) if asked else 0, len(content)
+        start = int(asked[1]) if asked else 0
+        size = len(content)
         starts.append(start)
         if start >= size:
             head = f"HTTP/1.1 416 X\r\nContent-Range: bytes */{size}\r\nContent-Length: 0\r\n\r\n"
@@ -80,7 +82,8 @@ def test_a_later_command_goes_on_where_an_earlier_one_ended(tmp_path: Path) -> N
     starts: list[int] = []
     first = refusal(lambda: fetched(tmp_path, giving(CIPHERTEXT, 300_000, starts), patience_s=-1))
     (kept,) = tmp_path.iterdir()
-    kept_bytes, mode = kept.read_bytes(), kept.stat().st_mode & 0o777
+    kept_bytes = kept.read_bytes()
+    mode = kept.stat().st_mode & 0o777
 
     content = fetched(tmp_path, giving(CIPHERTEXT, len(CIPHERTEXT), starts))
 
@@ -122,7 +125,8 @@ def test_who_is_refused_keeps_nothing_and_whose_permit_ended_keeps_all(tmp_path:
 
 
 def test_a_copy_comes_on_though_whoever_has_it_breaks_off_on_the_way(tmp_path: Path) -> None:
-    size, told = 3 << 20, []
+    size = 3 << 20
+    told = []
     answers = [
         ("200 OK", {"record": RECORD, "member": "west", "bytes": size, "fetched": 1 << 20}),
         ("503 X", {"code": "custodian.unreachable"}),

@@ -37,7 +37,8 @@ def test_lines_of_a_bulk_export_are_read_alone_and_as_a_folder(tmp_path: Path) -
     (tmp_path / "Condition.ndjson").write_text(lines)
     (tmp_path / "Patient.ndjson").write_text(json.dumps(PATIENT))
 
-    alone, folder = read_patient_bundle(tmp_path / "Condition.ndjson"), read_patient_bundle(tmp_path)
+    alone = read_patient_bundle(tmp_path / "Condition.ndjson")
+    folder = read_patient_bundle(tmp_path)
 
     assert [each.title for each in alone.resources] == [each.title for each in folder.resources]
     assert [each.title for each in folder.resources] == ["Heuschnüpfen", "Migräne"]
@@ -69,7 +70,8 @@ def test_cda_documents_of_one_patient_are_read_alone_and_as_a_folder(tmp_path: P
     for title in ("Discharge summary", "Referral"):
         (tmp_path / f"{title}.xml").write_text(CDA.format(title=title, number=77), encoding="latin-1")
 
-    read, alone = read_patient_bundle(tmp_path), read_patient_bundle(tmp_path / "Referral.xml")
+    read = read_patient_bundle(tmp_path)
+    alone = read_patient_bundle(tmp_path / "Referral.xml")
 
     assert read.person == "Ives Tännler, born 1961-04-02, number 77"
     assert read.numbers == alone.numbers == ("urn:oid:1.2.3|77",)

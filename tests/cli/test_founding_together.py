@@ -178,7 +178,8 @@ def test_a_stranger_with_the_invitation_is_seen_and_one_no_ends_the_founding_for
 def test_a_founder_whose_line_broke_after_signing_fetches_the_genesis(
     call: Call, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    store, broken = ceremony._store, ["west"]
+    store = ceremony._store
+    broken = ["west"]
 
     def store_unless_broken(me: JoiningMember, founded: meeting.SignedGenesis) -> None:
         if me.card.name in broken:
@@ -197,7 +198,9 @@ def test_a_founder_whose_line_broke_after_signing_fetches_the_genesis(
 def test_a_line_that_breaks_after_signing_does_not_stop_those_who_still_compare(
     call: Call, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    expect, broken, is_back = meeting.FoundingSession.expect, ["west"], Event()
+    expect = meeting.FoundingSession.expect
+    broken = ["west"]
+    is_back = Event()
 
     def expect_unless_broken(self: meeting.FoundingSession, kind: type, *rest: object) -> object:
         if current_thread().name == "west" and not broken:

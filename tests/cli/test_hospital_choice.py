@@ -98,7 +98,9 @@ def test_a_delegate_moves_a_patient_and_exports_her_file_without_a_look_by_the_h
 
 
 def test_the_old_hospital_adds_late_results_for_ninety_days_and_reads_nothing(network: Operated) -> None:
-    record, chain, ben = register(network, "pia", "south"), network.chain, Actor("ben")
+    record = register(network, "pia", "south")
+    chain = network.chain
+    ben = Actor("ben")
     chain.enrol(ben, "south")
     network.ask("patient", "choose-hospital", "--as", "pia", "--late-results", "--node", "north")
     record = parse_typed_id("r", record)

@@ -15,7 +15,8 @@ IMPORTED = [name for name, case in CASES.items() if not any("put" in step for st
 
 
 async def by_import(play: Play, step: Json) -> list[Json]:
-    did, folder = play.patient(step), play.node.folder
+    did = play.patient(step)
+    folder = play.node.folder
     entries = play.entries(step, {"identifier": {"system": "urn:ietf:rfc:3986", "value": did}})
     (folder / "file.json").write_text(json.dumps({"resourceType": "Bundle", "type": "collection", "entry": entries}))
     command = ["record", "import", str(folder / "file.json"), "--patient", did]

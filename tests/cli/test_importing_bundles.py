@@ -88,7 +88,8 @@ def test_a_dry_run_shows_how_each_record_would_be_filed_and_stores_nothing(netwo
     path.write_text(json.dumps({"resourceType": "Bundle", "entry": entry}))
     command = ("record", "import", str(path), "--patient", "pia", "--dry-run", "--node", "north")
 
-    answer, shown = network.ask(*command), network.run(*command)
+    answer = network.ask(*command)
+    shown = network.run(*command)
 
     assert [(row["record"], row["categories"]) for row in answer["records"]] == [(None, ["genetics", "laboratory"])]
     assert [row["title"] for row in answer["withdrawn"]] == ["HIV test"]
@@ -191,7 +192,8 @@ def test_a_later_export_adds_nothing_corrects_what_changed_and_marks_what_was_wi
         (row,) = network.ask("record", "import", path, "--patient", "pia", "--node", "north")["records"]
         return dict(row)
 
-    first, again = take(hay_fever(1)), take(hay_fever(2))
+    first = take(hay_fever(1))
+    again = take(hay_fever(2))
     corrected = take(hay_fever(3, onsetDateTime="2019"))
     late = take(hay_fever(2))
     wrong = {"coding": [{"code": "entered-in-error"}]}
@@ -333,12 +335,14 @@ def test_from_version_2_on_a_bundle_is_registered_by_one_transaction(newest: Ope
     path.write_text(json.dumps(bundle))
     command = ("record", "import", str(path), "--patient", "pia", "--node", "north")
 
-    first, second = newest.ask(*command)["records"], newest.ask(*command)["records"]
+    first = newest.ask(*command)["records"]
+    second = newest.ask(*command)["records"]
 
     assert len({row["transaction"] for row in first}) == 1
     assert [row["type"] for row in first] == ["Observation"] * 5 + ["Encounter"]
     assert [(row["record"], row["transaction"]) for row in second] == [(row["record"], None) for row in first]
-    record, out = first[0]["record"], newest.folder / "read.json"
+    record = first[0]["record"]
+    out = newest.folder / "read.json"
     newest.ask("record", "get", record, "--as", "pia", "--out", str(out), "--node", "north")
     assert json.loads(out.read_text())["encounter"] == {"reference": f"urn:caretrace:record:{first[5]['record']}"}
     added = [
@@ -356,7 +360,8 @@ def test_a_reference_to_an_entry_that_repeats_another_leads_to_their_record(newe
     entry += [
         {"fullUrl": f"urn:uuid:{number}", "resource": each} for number, each in enumerate((result, result, panel), 1)
     ]
-    path, out = newest.folder / "repeated.json", newest.folder / "panel.json"
+    path = newest.folder / "repeated.json"
+    out = newest.folder / "panel.json"
     path.write_text(json.dumps({"resourceType": "Bundle", "entry": entry}))
 
     first, second, third = newest.ask("record", "import", str(path), "--patient", "pia", "--node", "north")["records"]

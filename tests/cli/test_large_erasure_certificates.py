@@ -46,7 +46,8 @@ def test_a_certificate_has_all_readers_up_to_a_limit_and_is_not_written_above_it
     erased: tuple[Operated, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: str
 ) -> None:
     network, record = erased
-    certify, out = ("record", "erasure", record, *NORTH, "--out"), tmp_path / "certificate"
+    certify = ("record", "erasure", record, *NORTH, "--out")
+    out = tmp_path / "certificate"
     needed = READS + 2 if limit == "RECEIPTS_MAX" else network.ask(*certify, str(tmp_path / "measured"))["bytes"]
 
     monkeypatch.setattr(erasure, limit, needed - 1)

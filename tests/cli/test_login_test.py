@@ -55,7 +55,8 @@ def test_all_faults_of_a_login_are_shown_at_once_with_the_presets_remedy(
     tmp_path: Path, provider: OpenIdProvider
 ) -> None:
     configure(tmp_path, provider, 'preset = "entra"')
-    provider.id_claims, provider.answers["/userinfo"] = {"auth_time": None, "name": None}, {"sub": "staff-ito"}
+    provider.id_claims = {"auth_time": None, "name": None}
+    provider.answers["/userinfo"] = {"sub": "staff-ito"}
 
     found = tried(tmp_path, exit_code=8)
 

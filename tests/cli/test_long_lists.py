@@ -16,7 +16,8 @@ STANDING = 50
 
 
 def test_a_valid_exclusion_is_listed_behind_a_thousand_that_ended(network: Operated) -> None:
-    chain, pia = network.chain, holder(network, "pia")
+    chain = network.chain
+    pia = holder(network, "pia")
     exclusion = Exclude(provision("deny", categories=("note",)), False)
     valid = derived_id(chain.do("consent.exclude", exclusion, [pia]).id)
     for _ in range(0, COUNT, STANDING):

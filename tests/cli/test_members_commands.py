@@ -259,7 +259,8 @@ def test_who_verifies_a_receipt_of_later_validators_is_told_which_file_is_missin
     network: Operated, keys: Path
 ) -> None:
     decided(network, keys, "role", "west", "observer", "--allow-fewer-than-four")
-    transaction, file = network.chain.convict("west").id.hex(), str(network.folder / "west.receipt")
+    transaction = network.chain.convict("west").id.hex()
+    file = str(network.folder / "west.receipt")
     network.ask("receipt", "get", transaction, "--out", file)
 
     refused = network.refusal("receipt", "verify", file, "--genesis", str(network.genesis_file), exit_code=6)

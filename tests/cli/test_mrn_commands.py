@@ -23,7 +23,9 @@ class Desk:
     """North's desk. Each test has patients and a system of numbers of its own, so that tests can share a network."""
 
     def __init__(self, network: Operated) -> None:
-        self.network, self.own, self._files = network, next(_TESTS), count()
+        self.network = network
+        self.own = next(_TESTS)
+        self._files = count()
         self.system = f"{SYSTEM}.{self.own}"
         self._names: dict[str, str] = {}
 
@@ -68,7 +70,8 @@ class Desk:
 
     def content(self, record: str) -> bytes:
         """A record as its patient reads it."""
-        path, patient = self.network.folder / record, self.ask("record", "show", record)["patient"]
+        path = self.network.folder / record
+        patient = self.ask("record", "show", record)["patient"]
         self.ask("record", "get", record, "--as", self._names[patient], "--out", str(path))
         return path.read_bytes()
 
@@ -117,7 +120,8 @@ def test_a_second_number_is_confirmed_once(desk: Desk) -> None:
 
 @pytest.mark.parametrize("by_id", [False, True])
 def test_a_merge_of_patients_with_two_dids_is_refused(desk: Desk, by_id: bool) -> None:
-    nora, again = desk.register("nora"), desk.register("again")
+    nora = desk.register("nora")
+    again = desk.register("again")
     desk.add(nora, desk.file([person("4711")]))
     desk.add(again, desk.file([person("99")]))
 
@@ -138,7 +142,8 @@ def result(name: str, number: str = "4711", **more: Any) -> Any:
 
 
 def test_a_number_moves_with_its_records_and_leaves_a_trace(desk: Desk) -> None:
-    nora, bob = desk.register("nora"), desk.register("bob")
+    nora = desk.register("nora")
+    bob = desk.register("bob")
     (own,) = desk.add(bob, desk.file([person("88", "Bob", born="1961")]))["records"]
     secret = result("secret", meta={"security": [{"code": "HIV"}]})
     panel = result("panel", hasMember=[{"reference": "Observation/secret"}])
@@ -163,7 +168,8 @@ def test_a_number_moves_with_its_records_and_leaves_a_trace(desk: Desk) -> None:
 
 
 def test_after_a_move_the_same_file_adds_nothing_and_the_number_can_move_back(desk: Desk) -> None:
-    nora, bob = desk.register("nora"), desk.register("bob")
+    nora = desk.register("nora")
+    bob = desk.register("bob")
     file = desk.file([person("4711")])
     desk.add(bob, file)
     desk.move(nora)
@@ -180,7 +186,8 @@ def test_after_a_move_the_same_file_adds_nothing_and_the_number_can_move_back(de
 
 
 def test_a_patient_whose_only_number_was_wrong_can_get_their_own(desk: Desk) -> None:
-    nora, bob = desk.register("nora"), desk.register("bob")
+    nora = desk.register("nora")
+    bob = desk.register("bob")
     desk.add(bob, desk.file([person("4711")]))
     desk.move(nora)
 
@@ -192,9 +199,11 @@ def test_a_patient_whose_only_number_was_wrong_can_get_their_own(desk: Desk) -> 
 def test_an_interrupted_move_ends_right_when_it_is_repeated(
     desk: Desk, monkeypatch: pytest.MonkeyPatch, step: str, call: int
 ) -> None:
-    nora, bob = desk.register("nora"), desk.register("bob")
+    nora = desk.register("nora")
+    bob = desk.register("bob")
     desk.add(bob, desk.file([person("4711")], result(f"a-{step}{call}"), result(f"b-{step}{call}")))
-    calls, real = count(1), getattr(MrnIndex, step)
+    calls = count(1)
+    real = getattr(MrnIndex, step)
 
     def fail_once(*arguments: Any) -> Any:
         if next(calls) == call:
@@ -211,7 +220,8 @@ def test_an_interrupted_move_ends_right_when_it_is_repeated(
 
 
 def test_a_record_that_names_no_number_moves_only_if_somebody_says_so(desk: Desk) -> None:
-    nora, bob = desk.register("nora"), desk.register("bob")
+    nora = desk.register("nora")
+    bob = desk.register("bob")
     desk.add(bob, desk.file([person("4711")]))
     scan = desk.network.folder / "scan.txt"
     scan.write_text("a letter")
@@ -229,7 +239,8 @@ def test_a_record_that_names_no_number_moves_only_if_somebody_says_so(desk: Desk
 def test_a_link_of_an_earlier_release_moves_with_the_records_that_name_it(
     desk: Desk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    nora, bob = desk.register("nora"), desk.register("bob")
+    nora = desk.register("nora")
+    bob = desk.register("bob")
     with monkeypatch.context() as earlier:
         earlier.setattr(MrnIndex, "_keep", lambda *_: None)
         (own,) = desk.add(bob, desk.file([person("88", "Bob")]))["records"]
@@ -248,7 +259,8 @@ def test_only_a_known_number_moves_and_only_to_a_patient(desk: Desk) -> None:
 
 
 def test_a_moved_record_does_not_replace_a_later_version_but_gives_it_its_labels(desk: Desk) -> None:
-    nora, bob = desk.register("nora"), desk.register("bob")
+    nora = desk.register("nora")
+    bob = desk.register("bob")
     first = desk.file([person("4711")], result("later"))
     desk.add(bob, first)
     desk.add(bob, desk.file([person("4711")], result("later", meta={"security": [{"code": "HIV"}]})))
@@ -263,7 +275,8 @@ def test_a_moved_record_does_not_replace_a_later_version_but_gives_it_its_labels
 
 
 def test_a_record_is_not_withdrawn_while_the_ledger_refuses_it_for_the_right_patient(desk: Desk) -> None:
-    nora, bob = desk.register("nora", at="south"), desk.register("bob")
+    nora = desk.register("nora", at="south")
+    bob = desk.register("bob")
     (row,) = desk.add(bob, desk.file([person("4711")]))["records"]
 
     assert desk.move(nora, exit_code=4)["error"]["code"] == "record.not_permitted"
@@ -276,7 +289,8 @@ def test_a_record_is_not_withdrawn_while_the_ledger_refuses_it_for_the_right_pat
 
 
 def test_a_name_from_an_import_is_found_corrected_and_forgotten(desk: Desk) -> None:
-    did, number = desk.register("nora"), f"{desk.system}|4711"
+    did = desk.register("nora")
+    number = f"{desk.system}|4711"
     desk.add(did, desk.file([person("4711")]))
 
     def found(*typed: str) -> list[str]:
@@ -296,12 +310,15 @@ def test_a_name_from_an_import_is_found_corrected_and_forgotten(desk: Desk) -> N
 
 
 def test_a_number_needs_no_system_unless_it_fits_two(desk: Desk) -> None:
-    nora, una, number = desk.register("nora"), desk.register("una"), f"{desk.system}|0815-X"
+    nora = desk.register("nora")
+    una = desk.register("una")
+    number = f"{desk.system}|0815-X"
     named = ("--family", "Roth", "--born", "1961-02-09", "--patient")
     move = ("patient", "move-number", "815x", "--reason", "typo", "--to")
     desk.ask("patient", "name", number, *named, nora)
 
-    moved, shown = desk.ask(*move, una), desk.ask("patient", "show-number", "815x")
+    moved = desk.ask(*move, una)
+    shown = desk.ask("patient", "show-number", "815x")
 
     assert (moved["numbers"], shown["number"], shown["patient"]) == ([number], number, una)
     assert desk.ask("patient", "show-number", "816x", exit_code=1)["error"]["code"] == "patient.unknown"

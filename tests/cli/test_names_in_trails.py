@@ -16,7 +16,9 @@ from tests.support.running_network import until
 
 pytestmark = pytest.mark.slow
 
-NAME, HOSPITAL, ASK = "Dr Ben Osei-Müller", "South General", "Privacy office, privacy@south.example"
+NAME = "Dr Ben Osei-Müller"
+HOSPITAL = "South General"
+ASK = "Privacy office, privacy@south.example"
 
 
 @pytest.fixture(scope="module")
@@ -98,7 +100,8 @@ def test_the_certificate_of_an_erasure_proves_dids_and_a_node_adds_the_names(nam
     named.ask("record", "erasure", record, "--out", file, "--node", "north")
     verify = ("receipt", "verify", file, "--genesis", str(named.genesis_file))
 
-    offline, with_node = named.ask(*verify)["readers"], named.ask(*verify, "--node", "north")["readers"]
+    offline = named.ask(*verify)["readers"]
+    with_node = named.ask(*verify, "--node", "north")["readers"]
 
     assert {each["reader"] for each in offline} == {ben}
     assert "reader_name" not in offline[0]

@@ -19,7 +19,8 @@ def test_a_ready_node_is_healthy_and_one_that_is_not_says_why(network: Operated)
 
 
 def test_status_and_peers_show_people_and_machines_the_same(network: Operated) -> None:
-    answer, text = network.ask("status", "--node", "south"), network.run("status", "--node", "south").output
+    answer = network.ask("status", "--node", "south")
+    text = network.run("status", "--node", "south").output
     peers = network.ask("peers", "--node", "south")["peers"]
 
     assert answer["schema"] == "caretrace.status/1"
@@ -38,7 +39,8 @@ def test_a_watch_goes_on_until_it_is_interrupted(network: Operated) -> None:
         text=True,
     ) as process:
         assert process.stdout is not None
-        first, second = process.stdout.readline(), process.stdout.readline()
+        first = process.stdout.readline()
+        second = process.stdout.readline()
         process.send_signal(signal.SIGINT)
         _, words = process.communicate(timeout=PATIENCE_S)
 

@@ -87,7 +87,8 @@ def test_the_page_about_a_lost_organisation_key_does_what_it_says(desk: Desk) ->
     for command in (command for part in later for command in part):
         desk(command)
 
-    north, keys = desk("members show north"), [desk.known[f"{name}-KEY"] for name in ("ANN", "CEM", "DOT")]
+    north = desk("members show north")
+    keys = [desk.known[f"{name}-KEY"] for name in ("ANN", "CEM", "DOT")]
     assert (north["officers"], north["next_officers"]) == ({"keys": keys, "needed": 2}, None)
     assert north["node_key"] == load_key_file(Home(Path("north")).key_file).public["node"].hex()
     assert north["node_key"] != of_member("north", "node").key.hex()

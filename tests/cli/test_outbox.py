@@ -136,7 +136,8 @@ def test_a_revocation_is_committed_22_hours_later_without_another_command(networ
 def test_a_lost_revocation_is_shown_as_not_in_force_and_sent_by_the_next_command(network: Operated) -> None:
     lost = lose(network, *revocation(network))
     with without_quorum(network):
-        meanwhile, listed = network.run(*LIST, *NORTH), network.ask(*LIST, *NORTH)
+        meanwhile = network.run(*LIST, *NORTH)
+        listed = network.ask(*LIST, *NORTH)
     network.chain.held.clear()
 
     later = network.run(*LIST, *NORTH)

@@ -66,7 +66,8 @@ def test_the_end_of_a_guardianship_lists_what_it_leaves_and_the_hospital_ends_th
 
 def test_a_parent_closes_the_file_and_erases_all_but_what_is_closed_to_him(desk: Desk) -> None:
     child = child_of_both(desk, 3)
-    record, note = desk.add_record(child), desk.network.folder / "note.txt"
+    record = desk.add_record(child)
+    note = desk.network.folder / "note.txt"
     note.write_text("Not for the family")
     closed = desk(f"record add {note} --category note --sensitivity NOPAT --patient {child}")["record"]
     assert desk.refusal(f"record erase {closed} --as dad", 4) == "tx.closed_record"
@@ -87,7 +88,8 @@ def test_an_objector_claims_her_file_and_closes_it_in_one_step_that_can_be_repea
     assert "objection stays in force" in claimed.stderr
     assert desk.refusal("patient close --as olga", 2) == "usage"
 
-    done, again = desk("patient close --as olga --yes"), desk("patient close --as olga --yes")
+    done = desk("patient close --as olga --yes")
+    again = desk("patient close --as olga --yes")
 
     assert (done["erasures"], again) == ([record], done | {"erasures": []})
     assert desk(f"consent show {done['exclusion']}")["emergency"]

@@ -11,7 +11,8 @@ def test_a_practitioner_lists_who_lets_them_in_and_until_when(network: Operated)
     until = network.run(*listing).output
     network.ask(*grant)
 
-    listed, shown = network.ask(*listing), network.run(*listing).output
+    listed = network.ask(*listing)
+    shown = network.run(*listing).output
 
     assert "no patients" in before
     assert "until 2040-01-31T23:59:59Z" in until

@@ -110,7 +110,8 @@ def test_a_refusal_of_a_newer_node_exits_as_a_refusal(status: int, code: str, ex
 
 
 def test_the_passphrase_beside_a_home_is_used_only_while_it_decrypts_the_keys(tmp_path: Path) -> None:
-    home, stored = Home(tmp_path / "north"), tmp_path / "north.passphrase"
+    home = Home(tmp_path / "north")
+    stored = tmp_path / "north.passphrase"
     home.key_file.parent.mkdir(parents=True)
     create_key_file(home.key_file, "node", new_secrets("node"), b"generated")
 

@@ -85,7 +85,9 @@ def test_the_log_is_read_again_only_for_new_lines_and_never_shows_a_forgotten_pa
     small: tuple[Operated, Hospital], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     network, hospital = small
-    before, readings, read = cases_of(network), [], PrivacyOfficerQueries.cases
+    before = cases_of(network)
+    readings = []
+    read = PrivacyOfficerQueries.cases
     monkeypatch.setattr(PrivacyOfficerQueries, "cases", lambda *arguments: readings.append(1) or read(*arguments))
     case = next(each for each in before["cases"] if each["reasons"] == ["street", "no-treatment"])
     patient = case["looks"][0]["patient"]

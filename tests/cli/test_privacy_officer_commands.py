@@ -65,7 +65,8 @@ def reasons(answer: dict[str, Any]) -> list[tuple[str, str, list[str]]]:
 @contextmanager
 def changed(network: Operated, pattern: str, statement: str) -> Iterator[None]:
     """Let somebody with access to the disk change files of the log for a while."""
-    folder, copy = network.nodes["north"].folder / "own_log", network.folder / "copy"
+    folder = network.nodes["north"].folder / "own_log"
+    copy = network.folder / "copy"
     network.nodes["north"].own_log.close()
     shutil.copytree(folder, copy)
     forge(folder, network.nodes["north"].custodian.encryption_secrets, statement, pattern)
@@ -282,7 +283,8 @@ def test_lists_show_the_hospitals_number_and_none_of_a_state() -> None:
 
 
 def test_a_table_of_patients_is_one_commit_and_one_row_for_each_patient(north: Operated, monkeypatch: Any) -> None:
-    commits, commit = list[int](), store._commit
+    commits = list[int]()
+    commit = store._commit
     monkeypatch.setattr(store, "_commit", lambda *all, **more: (commits.append(len(all[2])), commit(*all, **more)))
     table = "MRN,Last name,DOB\n" + "".join(f"9{at:05},Ngata,1999-09-09\n" for at in range(50))
 
@@ -344,7 +346,8 @@ def test_on_version_2_a_review_holds_without_seals_and_forgets_its_patient(tmp_p
     ],
 )
 def test_an_address_is_the_same_however_it_is_written(one: str, other: str) -> None:
-    first, second = parse_postal_address(one), parse_postal_address(other)
+    first = parse_postal_address(one)
+    second = parse_postal_address(other)
 
     assert (first.is_in_street_of(second), first.house) == (True, second.house)
 

@@ -12,7 +12,8 @@ def test_an_officer_sees_what_concerns_their_hospital_and_is_told_so(network: Op
     officer = ("--wallet", str(tmp_path / "officer"), "--node", "south")
     listing = ("consent", "list", "--patient", pia)
 
-    limited, whole = network.ask(*listing, *officer), network.ask(*listing, *officer, "--whole-ledger")
+    limited = network.ask(*listing, *officer)
+    whole = network.ask(*listing, *officer, "--whole-ledger")
     with_her_key = network.ask(*listing, "--node", "south")
     trail = network.run("audit", "patient", pia, "--format", "csv", *officer)
     hidden = network.refusal("consent", "show", own["consent"], *officer, exit_code=5)

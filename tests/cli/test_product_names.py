@@ -86,7 +86,9 @@ def test_a_second_import_corrects_the_first(network: Operated, tmp_path: Path) -
             (each["name"], each["strength"]) for each in network.ask("product", "names", "--node", member)["products"]
         ]
 
-    book, first, second = Workbook(), tmp_path / "first.xlsx", tmp_path / "second.csv"
+    book = Workbook()
+    first = tmp_path / "first.xlsx"
+    second = tmp_path / "second.csv"
     for row in (["EAN", "Name", "Strength"], [int(GTIN), "Drops", "50 mg"], [int(EAN), "Screw"]):
         book.active.append(row)
     book.save(first)

@@ -35,7 +35,8 @@ class Charts:
 def charts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Charts]:
     with operated(tmp_path_factory.mktemp("matched"), version=4) as network:
         enrol(network)
-        desk, dids = Desk(network), []
+        desk = Desk(network)
+        dids = []
         desk("patient name 1 --patient pia --given Pia --family Meyer --born 9.2.1951")
         for name, node in network.nodes.items():
             node.registrar.is_on = True

@@ -187,7 +187,8 @@ def test_trails_name_actions_and_refusals_in_words(network: Operated) -> None:
     network.run(*f"record get {added['record']} --purpose TREAT --as ben --out {file}.read --node south".split())
 
     for line in ("audit patient pia --node north", "audit network --node north --all"):
-        screen, piped = words(on_screen(network, line)), network.run(*line.split()).stdout
+        screen = words(on_screen(network, line))
+        piped = network.run(*line.split()).stdout
         for code in ("add-record", "register-patient", "consent.denied"):
             assert (code in screen, code in piped) == (False, True)
         assert "add record" in screen
@@ -218,7 +219,8 @@ def test_a_check_names_the_provision_that_a_consent_shows(network: Operated) -> 
         "consent"
     ]
     check = f"consent check --to ben --record {record} --purpose TREAT --as pia --node north"
-    narrowed, piped = words(on_screen(network, check)), network.run(*check.split()).stdout
+    narrowed = words(on_screen(network, check))
+    piped = network.run(*check.split()).stdout
     exclusion = network.ask("consent", "exclude", "--to", "south", "--except", "imaging", *of_pia)["exclusion"]
 
     granted, excluded = (

@@ -32,7 +32,8 @@ VIEW = {
 class Reading(Studies):
     def __init__(self, network):
         super().__init__(network)
-        self.hedda, self.out = self.patient("hedda"), network.folder / "out.json"
+        self.hedda = self.patient("hedda")
+        self.out = network.folder / "out.json"
         self.record = self.imported(self.hedda, NAMED_RECORD)[-1]
         self.study = self.approved("--category medication")
 

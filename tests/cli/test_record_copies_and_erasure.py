@@ -30,7 +30,8 @@ def kept_by(network: Operated, member: str) -> str:
 def test_a_hospital_that_was_removed_and_never_answered_is_named_so_and_the_certificate_proves_it(
     network: Operated,
 ) -> None:
-    record, folder = kept_by(network, "west"), network.folder
+    record = kept_by(network, "west")
+    folder = network.folder
     network.ask("record", "erase", record, "--as", "pia", "--node", "north")
     network.chain.do("record.destroyed", DestroyedRecord(parse_typed_id("r", record)), [service("north")])
     showing = ("record", "erasure", record, "--node", "north")

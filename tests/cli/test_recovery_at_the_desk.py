@@ -24,7 +24,8 @@ def test_the_desk_needs_an_agreement_and_a_check_and_leaves_a_provable_trace(tmp
 
         desk(starting)
 
-        shown, proved = desk("patient recover show pia"), desk("audit patient pia --prove")
+        shown = desk("patient recover show pia")
+        proved = desk("audit patient pia --prove")
         (entry,) = (each for each in proved["entries"] if each["action"] == "start-recovery")
         assert (shown["parties"], shown["desk"], shown["under_way"][0]["desk"]) == ([], "north", "north")
         assert (proved["complete"], entry["detail"]) == (True, "signed by the hospital north")

@@ -92,7 +92,8 @@ def test_a_command_that_is_interrupted_changes_nothing_and_the_next_one_finishes
     with monkeypatch.context() as patched:
         patched.setattr(cli.commands.members.key_rotation, step, interrupted)
         rekey(network, exit_code=1)
-    between, waiting = load_key_file(home.key_file).public, load_key_file(home.next_key_file).public
+    between = load_key_file(home.key_file).public
+    waiting = load_key_file(home.next_key_file).public
     rekey(network)
 
     assert between == old
@@ -122,7 +123,8 @@ def test_a_node_that_never_heard_of_its_new_keys_takes_another_members_proof_tha
     network: Operated, home: Home, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     home.genesis_file.write_bytes(network.genesis_file.read_bytes())
-    proof, epochs = str(network.folder / "north.receipt"), str(network.folder / "epochs.bin")
+    proof = str(network.folder / "north.receipt")
+    epochs = str(network.folder / "epochs.bin")
 
     def prove() -> None:
         network.ask("receipt", "state", "member", "north", "--out", proof, "--node", "south")
@@ -158,9 +160,11 @@ def test_a_home_that_has_lost_the_note_of_its_keys_has_it_anew_by_another_member
 ) -> None:
     home.genesis_file.write_bytes(network.genesis_file.read_bytes())
     rekey(network)
-    at_work, noted = home.key_file.read_bytes(), home.appointed_file.read_bytes()
+    at_work = home.key_file.read_bytes()
+    noted = home.appointed_file.read_bytes()
     home.appointed_file.write_bytes(b"{")
-    proof, epochs = str(network.folder / "north.receipt"), str(network.folder / "epochs.bin")
+    proof = str(network.folder / "north.receipt")
+    epochs = str(network.folder / "epochs.bin")
     network.ask("receipt", "state", "member", "north", "--out", proof, "--node", "south")
     network.ask("ledger", "export", "--epochs", "--out", epochs, "--node", "south")
 
@@ -202,7 +206,8 @@ def test_another_organisation_appoints_nothing(network: Operated, home: Home) ->
 
 
 def test_new_keys_do_not_stay_if_the_organisations_key_was_not_opened(network: Operated, home: Home) -> None:
-    sealed, wrong = network.folder / "sealed.key", network.folder / "wrong"
+    sealed = network.folder / "sealed.key"
+    wrong = network.folder / "wrong"
     create_key_file(sealed, "organisation", {"organisation": organisation("north").seed}, b"cold")
     wrong.write_text("warm\n")
 

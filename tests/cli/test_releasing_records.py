@@ -10,7 +10,8 @@ from tests.support.operated_nodes import Operated
 def test_the_patient_sees_that_a_result_waits_and_reads_it_when_it_is_released(draft: Operated, tmp_path: Path) -> None:
     draft.ask("key", "new", "cara", "--kind", "practitioner", "--no-passphrase")
     draft.ask("practitioner", "enrol", "cara", "--role", "physician", "--node", "north")
-    path, out = tmp_path / "result.json", tmp_path / "read.json"
+    path = tmp_path / "result.json"
+    out = tmp_path / "read.json"
     path.write_text('{"resourceType": "Observation", "status": "final"}')
     add = ("record", "add", str(path), "--patient", "pia", "--category", "laboratory", "--sensitivity", "TBOO")
     record = draft.ask(*add, "--node", "north")["record"]

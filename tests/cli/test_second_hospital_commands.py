@@ -40,7 +40,8 @@ def test_after_an_unjustified_verdict_a_colleague_elsewhere_agrees_by_the_number
     assert network.ask("members", "show", "south", "--node", "north")["second_needed_after"] == judged
 
     refused = network.ask(*OF_BEN, exit_code=4)
-    number, error = refused["number"], refused["error"]
+    number = refused["number"]
+    error = refused["error"]
     assert (error["code"], refused["hospitals"]) == ("emergency.second_needed", ["east", "north", "west"])
     assert f"caretrace access vouch {number}" in error["hint"]
 
@@ -106,7 +107,8 @@ def added(network: Operated, *options: str) -> str:
 
 
 def test_a_declared_treatment_lets_clinicians_read_until_the_patient_objects(network: Operated) -> None:
-    plain, labelled = added(network), added(network, "--sensitivity", "HIV")
+    plain = added(network)
+    labelled = added(network, "--sensitivity", "HIV")
     of_pia = ("--patient", "pia", "--node")
     declare = ("treatment", "declare", "--reason", "Inpatient", *of_pia, "south", "--until")
     get = ("--as", "ben", "--purpose", "TREAT", "--out", str(network.folder / "out"), "--node", "south")
@@ -136,7 +138,8 @@ def test_a_declared_treatment_lets_clinicians_read_until_the_patient_objects(net
 
 
 def test_a_record_that_is_held_for_a_claim_opens_for_the_hospital_after_a_line_in_the_trail(network: Operated) -> None:
-    record, out = added(network), network.folder / "out"
+    record = added(network)
+    out = network.folder / "out"
     network.ask("key", "new", "counsel", "--kind", "practitioner", "--no-passphrase")
     network.ask("practitioner", "enrol", "counsel", "--role", "clerk", "--node", "north")
     network.ask("record", "retain", record, "--basis", "legal-claims", "--until", "365d", "--node", "north")

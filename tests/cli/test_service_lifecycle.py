@@ -25,7 +25,8 @@ class Machine:
     """A machine with both services, and a home whose keys have a passphrase."""
 
     def __init__(self, root: Path) -> None:
-        self.root, self.home = root, Home(root / "var/lib/caretrace")
+        self.root = root
+        self.home = Home(root / "var/lib/caretrace")
         self.typed: list[str] = []
         self.passphrase = root / "etc/caretrace/passphrase"
         self.passphrase.write_text("generated")

@@ -114,7 +114,8 @@ def test_one_login_shows_the_roles_and_how_long_tokens_last(folder: Path, provid
 
 
 def test_people_are_named_singly_until_the_provider_states_groups(folder: Path, provider: OpenIdProvider) -> None:
-    provider.access_claims, provider.id_claims = None, {"caretrace_role": None}
+    provider.access_claims = None
+    provider.id_claims = {"caretrace_role": None}
     provider.answers["/userinfo"] = {"sub": "staff-ito"}
     typed = f"login --issuer {provider.issuer}/ --client-id {PAGES_CLIENT} --physician"
 
@@ -197,7 +198,8 @@ def test_the_drop_in_serves_port_443_and_keeps_what_another_part_has_set(
 ) -> None:
     monkeypatch.setenv("PATH", str(install_systemd(folder)))
     home = (folder / "north").rename(folder / "var/lib/caretrace")
-    pem, key = str(folder / "front.pem"), str(folder / "front.key")
+    pem = str(folder / "front.pem")
+    key = str(folder / "front.key")
     monkeypatch.setattr(setup_parts, "prompt_user", lambda *_: pytest.fail("each question has its option"))
 
     setup_parts.configure_gateway_address(

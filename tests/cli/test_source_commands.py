@@ -66,7 +66,8 @@ def deletion(*names):
 
 
 def test_an_export_adds_the_records_of_linked_patients_counts_the_others_and_can_be_repeated(network):
-    first, second = link(network, "N-121"), link(network, "N-122")
+    first = link(network, "N-121")
+    second = link(network, "N-122")
 
     done = network.ask("source", "import", str(CASES / "export"), *NORTH)
     again = network.run("source", "import", str(CASES / "export"), *NORTH)
@@ -116,7 +117,8 @@ def test_an_export_registers_patients_without_a_key_and_later_ones_need_no_patie
 
 
 def test_a_duplicate_s_records_go_to_the_survivor_until_an_export_shows_that_the_merge_is_undone(network, tmp_path):
-    did, other = link(network, "4711"), patient("p2", "4800")
+    did = link(network, "4711")
+    other = patient("p2", "4800")
     records = (
         patient("p1", "4711"),
         entry("Condition", "c1", "Asthma"),
@@ -181,7 +183,9 @@ def test_root_creates_the_key_for_the_services_user(tmp_path: Path) -> None:
 
 
 def test_an_operator_registers_the_key_tests_the_searches_and_continues_an_export(network, tmp_path, monkeypatch):
-    home, pauses, folder = network.folder / "north", [], str(tmp_path / "export")
+    home = network.folder / "north"
+    pauses = []
+    folder = str(tmp_path / "export")
     (home / "keys").mkdir()
     monkeypatch.setattr(time, "sleep", pauses.append)
     with mock_ehr() as ehr:
@@ -214,8 +218,10 @@ def test_an_operator_registers_the_key_tests_the_searches_and_continues_an_expor
 
 # --- What an export lacks ---------------------------------------------------------------------------------------------
 
-PIA, ALLERGY = patient("p1", "4711"), "AllergyIntolerance"
-NO_ALLERGY, ASTHMA = entry(ALLERGY, "a1", "No known allergy"), entry("Condition", "c1", "Asthma")
+PIA = patient("p1", "4711")
+ALLERGY = "AllergyIntolerance"
+NO_ALLERGY = entry(ALLERGY, "a1", "No known allergy")
+ASTHMA = entry("Condition", "c1", "Asthma")
 
 
 @pytest.fixture
@@ -240,7 +246,8 @@ def exported(network, tmp_path):
 
 
 def test_a_type_that_has_failed_is_a_gap_until_an_export_covers_it(exported):
-    failure, gap = outcome(0, "Condition could not be exported for Patient/p1")[2], [(["Condition"], "2026-12-02")]
+    failure = outcome(0, "Condition could not be exported for Patient/p1")[2]
+    gap = [(["Condition"], "2026-12-02")]
     assert exported(1, PIA, ASTHMA) == (0, [])
     assert exported(2, PIA, NO_ALLERGY, failure, options=("--missing", "withdraw")) == (1, gap)
 
@@ -294,7 +301,8 @@ def test_an_export_asks_only_for_the_vendor_s_types_and_outlasts_a_transient_err
     with mock_ehr() as ehr:
         load_config_with(network.folder / "north", f'fhir = "{ehr.base}"\npreset = "oracle-health"')
         ehr.put(PIA, ASTHMA)
-        ehr.mode, failures = OracleHealth(), [outcome(500, "wait", code)] * 3
+        ehr.mode = OracleHealth()
+        failures = [outcome(500, "wait", code)] * 3
         ehr.intercept = lambda path: failures.pop() if path == "jobs/1" and failures else None
 
         done = network.run("source", "export", str(tmp_path / "export"), "--group", "1", *NORTH)

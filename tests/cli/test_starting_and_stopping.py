@@ -150,7 +150,8 @@ def test_keys_that_genesis_does_not_state_do_not_start_a_node(founded: Path, hom
 
 
 def test_a_new_home_of_a_founder_is_told_that_its_keys_must_be_appointed_first(founded: Path, tmp_path: Path) -> None:
-    cold, genesis = str(founded / "north-organisation.key"), str(founded / "genesis.json")
+    cold = str(founded / "north-organisation.key")
+    genesis = str(founded / "genesis.json")
     answer_of(
         caretrace(
             "init", "--name", "north", "--home", "new", "--rejoin", cold, "--no-passphrase", "--json", folder=tmp_path

@@ -76,7 +76,8 @@ class Exporting(Studies):
 
     def interrupt_after(self, monkeypatch, parts):
         """Export, and press Ctrl-C after some parts."""
-        fetch, left = study_export._ExportClient.fetch, iter(range(parts))
+        fetch = study_export._ExportClient.fetch
+        left = iter(range(parts))
 
         def interrupted(members, member, form, *given, **place):
             if "after" in place and next(left, None) is None:
@@ -172,13 +173,16 @@ def test_two_studies_have_no_pseudonym_or_id_in_common(shared):
         shared.begin().export()
         return {row[column] for row in shared.rows("Observation") for column in ("patient", "id")}
 
-    first, second = names(), names()
+    first = names()
+    second = names()
 
     assert (len(first), len(second), first & second) == (14, 14, set())
 
 
 def test_criteria_join_hospitals_and_the_ledger_does_not_show_who_met_them(own):
-    both, refuted, old = own.patients[0], own.patients[3], own.patient("old", "east")
+    both = own.patients[0]
+    refuted = own.patients[3]
+    old = own.patient("old", "east")
     own.file(both, diagnosis("d"), result("e", 50, "2026-03-01"), node="east")
     own.file(refuted, diagnosis("d", verified="refuted"))
     own.file(old, diagnosis("d"), born="1931-01-01")
@@ -358,7 +362,9 @@ def test_an_interrupted_export_begins_again_if_somebody_has_joined(own, monkeypa
 @pytest.mark.parametrize("step", ["roster", "chunk"])
 def test_a_rule_that_is_set_again_during_an_export_is_no_withdrawal(own, monkeypatch, step):
     own.begin().export()
-    before, fetch, waiting = own.files(), study_export._ExportClient.fetch, [own.patients[0]]
+    before = own.files()
+    fetch = study_export._ExportClient.fetch
+    waiting = [own.patients[0]]
 
     def meanwhile(members, member, form, *given, **place):
         if waiting and step in form.__name__.lower():
@@ -416,7 +422,8 @@ def test_withdrawals_reach_a_study_after_its_end(own, end):
 
 def test_a_folder_with_other_files_is_not_touched(shared):
     shared.begin().export()
-    folder, before = shared.out, shared.files()
+    folder = shared.out
+    before = shared.files()
     shared.begin().out = folder
 
     assert (shared.export(exit_code=1)["code"], shared.files()) == ("study.folder", before)
@@ -540,7 +547,9 @@ def test_the_board_is_told_of_names_before_it_agrees(shared):
 
 
 def test_only_a_consent_that_agrees_to_names_gives_them_and_its_copy_in_fhir_does_not(own, tmp_path):
-    study, other, network = own.approved("--with-names"), own.approved("--with-names"), own.network
+    study = own.approved("--with-names")
+    other = own.approved("--with-names")
+    network = own.network
     network.ask("key", "new", "pia", "--no-passphrase")
     own.do("patient register", "pia")
 

@@ -65,9 +65,11 @@ def test_a_revocation_still_names_the_consents_that_stay(shared: Operated) -> No
 
 def test_an_import_counts_by_category_and_a_read_names_its_file_first(shared: Operated) -> None:
     importing = f"record import '{ROOT}/cli/patients/type2_diabetes-7-0000.json' --patient pia --node north"
-    first, again = on_screen(shared, importing), on_screen(shared, importing)
+    first = on_screen(shared, importing)
+    again = on_screen(shared, importing)
     listed = on_screen(shared, "record list --patient pia --node north")
-    record, out = listed.splitlines()[3].split()[0], shared.folder / "read.json"
+    record = listed.splitlines()[3].split()[0]
+    out = shared.folder / "read.json"
     read = on_screen(shared, f"record get {record} --as pia --out {out} --node north")
 
     assert words(first).startswith("✓ Added 46 of 46 entries to pia's chart. CATEGORY ADDED condition 3 lab")
@@ -192,7 +194,8 @@ def test_a_summary_hides_no_later_text_and_its_failure_no_result() -> None:
 @pytest.mark.usefixtures("_terminal", "in_berlin")
 def test_a_table_for_a_file_keeps_what_a_terminal_shortens() -> None:
     record = "r-" + "a" * 52
-    columns, rows = ["RECORD", "NOTE", "TIME", "FILE"], [[record, None, "2026-07-01T10:00:00.000Z", f"{record}.json"]]
+    columns = ["RECORD", "NOTE", "TIME", "FILE"]
+    rows = [[record, None, "2026-07-01T10:00:00.000Z", f"{record}.json"]]
 
     with layout.plain_layout():
         whole = layout.format_table(columns, rows, "")

@@ -28,7 +28,9 @@ def life_of_a_record() -> Story:
 
 
 def delegates() -> Story:
-    story, dora, gus = Story(version=3), Actor("dora"), Actor("gus")
+    story = Story(version=3)
+    dora = Actor("dora")
+    gus = Actor("gus")
     story.register(dora, "west")
     story.register(gus)
     until_s = story.time_s + DAY_S
@@ -68,7 +70,8 @@ def research() -> Story:
 )
 def test_the_derived_lines_are_those_that_the_node_shows(tell, unchecked: set[str]) -> None:
     story = tell()
-    ledger, pia = story.ledger, story.pia.key
+    ledger = story.ledger
+    pia = story.pia.key
     entries = [
         trail_lines.entry_of(
             height, time_ms, ledger.outcomes(height)[index], ledger.blocks[height][1][index].body_bytes

@@ -100,7 +100,8 @@ def write_lines(folder: Path, lines: list[dict]) -> None:
 def forgeries(lines: list[dict], chance: random.Random) -> Iterator[tuple[int, str, list[dict]]]:
     """Yield every single change, with the number of its line and the changed field."""
     for at, line in enumerate(lines):
-        before, after = lines[:at], lines[at + 1 :]
+        before = lines[:at]
+        after = lines[at + 1 :]
         yield at + 1, "left out", before + after
         yield at + 2, "repeated", [*before, line, line, *after]
         yield at + 1, "added", [*before, line | {"approved_by": "the patient"}, *after]
@@ -162,10 +163,8 @@ def methods() -> Iterator[dict]:
 
 @pytest.mark.usefixtures("older_verifiers")
 def test_lines_of_a_newer_kind_are_proved_and_named(proving: Operated, script, tmp_path: Path) -> None:
-    proved, export = (
-        proving.ask(*PROVE),
-        ("patient", "export", "--as", "pia", "--node", "north", "--out", str(tmp_path)),
-    )
+    proved = proving.ask(*PROVE)
+    export = ("patient", "export", "--as", "pia", "--node", "north", "--out", str(tmp_path))
 
     assert proved["complete"] is True
     newer = {kind for line in proved["entries"] for kind in line.get("newer", ())}
@@ -222,7 +221,8 @@ def test_a_kind_that_is_left_out_of_a_proved_trail_is_also_left_out_of_who_looke
         network.chain.do("consent.grant", Grant(sharing, None), [holder(network, "pia")])
         network.ask("record", "hold", added["record"], "--node", "south")
 
-        whole, filtered = network.run(*PROVE).stdout, network.run(*PROVE, "--without", "records").stdout
+        whole = network.run(*PROVE).stdout
+        filtered = network.run(*PROVE, "--without", "records").stdout
 
     assert "got a copy of a record" in whole
     assert ("Who looked" in filtered, "got a copy of a record" in filtered) == (True, False)
@@ -287,7 +287,8 @@ def test_an_export_has_the_repeated_openings_and_their_changes_are_refused(scrip
         tell(network)
         permit = next(each for each in network.ask(*PROVE)["entries"] if each["action"] == "read" and each["served"])
         ids = parse_typed_id("r", permit["record"]), parse_typed_id("a", permit["access"])
-        north, chain = network.nodes["north"], network.chain
+        north = network.nodes["north"]
+        chain = network.chain
         for number in range(3):
             line = repeated_read_entry(chain.time_ms, permit["actor"], *ids, permit["purpose"])
             north.own_log.add([(permit["patient"], line)], chain.time_ms)
@@ -301,7 +302,8 @@ def test_an_export_has_the_repeated_openings_and_their_changes_are_refused(scrip
 
         paths = [tmp_path / "file" / "repeats" / f"north.{suffix}" for suffix in ("json", "proof")]
         listed, (page,) = (json.loads(path.read_text()) for path in paths)
-        entries, (newer, older) = listed["entries"], page["sealed"]
+        entries = listed["entries"]
+        newer, older = page["sealed"]
         earlier = older | {"lines": [older["lines"][0] | {"time_ms": 0}]}
         unasked = {"purpose": "HPAYMT"}
         for forged_entries, forged_page in (
@@ -370,7 +372,8 @@ def test_a_changed_reader_and_a_hidden_emergency_are_named(script, proving: Oper
 
 
 def test_the_script_lists_the_lines_of_a_saved_part_of_a_proof(script, proving: Operated, tmp_path: Path) -> None:
-    folder, saved = proving.folder / "file", tmp_path / "saved.proof"
+    folder = proving.folder / "file"
+    saved = tmp_path / "saved.proof"
     patient = TRAIL_PROOF.decode((folder / "trail.proof").read_bytes()).patient
     saved.write_bytes(encode(replace(TrailProofBuilder(proving.chain.kept, patient).newest(3), next=None)))
 
@@ -411,9 +414,11 @@ def test_linked_dids_are_complete_only_if_each_is_proved(proving: Operated, monk
         proving.ask("key", "new", name, "--no-passphrase")
         proving.ask("patient", "register", "--as", name, "--node", member)
     proving.ask("patient", "link", "--as", "lea", "--with", "lea-south", "--node", "north")
-    prove, real = ("audit", "patient", "lea", "--prove", "--node", "north"), NodeClient._read
+    prove = ("audit", "patient", "lea", "--prove", "--node", "north")
+    real = NodeClient._read
 
-    both, untold = proving.ask(*prove), proving.ask(*prove[:-1], "south", exit_code=6)
+    both = proving.ask(*prove)
+    untold = proving.ask(*prove[:-1], "south", exit_code=6)
 
     def without_links(node, method, path, *more, **options):
         answer = real(node, method, path, *more, **options)

@@ -32,7 +32,8 @@ def added(network: Operated, content: str) -> str:
 @pytest.fixture
 def lost(network: Operated) -> tuple[str, str]:
     """Two records of north's, whose ciphertext is gone; south holds the first as well."""
-    held, alone = added(network, "held by two"), added(network, "held by one")
+    held = added(network, "held by two")
+    alone = added(network, "held by one")
     sharing = provision(members=("south",), actions=("share",), purposes=("TREAT",))
     network.chain.do("consent.grant", Grant(sharing, None), [holder(network, "pia")])
     network.ask("record", "hold", held, "--node", "south")
@@ -94,7 +95,9 @@ def test_where_the_own_disk_is_full_nothing_more_is_fetched(
 def test_records_that_were_refused_late_are_listed_and_then_registered_or_destroyed(
     network: Operated, option: str
 ) -> None:
-    chain, south, pia = network.chain, network.nodes["south"], holder(network, "pia")
+    chain = network.chain
+    south = network.nodes["south"]
+    pia = holder(network, "pia")
     chain.is_holding = True
     accepted = trio.run(
         south.deposits.upload, content_of(b"a note"), RecordMetadata(patient=pia.key, categories=("note",))

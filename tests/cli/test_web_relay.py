@@ -104,7 +104,8 @@ def test_cookies_of_other_programs_at_localhost_do_not_hide_the_session(tmp_path
 def test_a_person_gets_a_refusal_as_a_page_and_a_script_as_json(tmp_path: Path) -> None:
     with LocalWebProxy(0, NodeClient("<north>", tmp_path / "gone", 1.0).exchange, {}) as relay:
         Thread(target=relay.serve_forever, args=(0.01,)).start()
-        browser, navigating = Browser(relay.port, f"{relay.cookie}={relay.session}"), {"Sec-Fetch-Mode": "navigate"}
+        browser = Browser(relay.port, f"{relay.cookie}={relay.session}")
+        navigating = {"Sec-Fetch-Mode": "navigate"}
         status, _, page = browser.ask("GET", "/staff.html", **navigating)
         _, _, problem = browser.ask("GET", "/v1/status")
         _, _, closed = Browser(relay.port).ask("GET", "/staff.html", **navigating)

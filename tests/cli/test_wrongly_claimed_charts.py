@@ -31,7 +31,8 @@ class Desk:
         """Return the record of a file without a key, which the wrong person has claimed and read."""
         self(f"patient name {SYSTEM}|{number} --given Anna --family Meier --born 1.1.1970")
         did = self(f"patient register --without-key {SYSTEM}|{number}")["patient"]
-        file, subject = self.network.folder / "diagnosis.json", {"identifier": {"system": SYSTEM, "value": str(number)}}
+        file = self.network.folder / "diagnosis.json"
+        subject = {"identifier": {"system": SYSTEM, "value": str(number)}}
         code = {"coding": [{"system": "http://hl7.org/fhir/sid/icd-10", "code": "F32.1"}]}
         file.write_text(json.dumps({"resourceType": "Condition", "id": f"c{number}", "subject": subject, "code": code}))
         record = self(f"record add {file} --category condition --patient {did}")["record"]

@@ -33,7 +33,8 @@ def main(arguments: list[str]) -> int:
     with tempfile.TemporaryDirectory(prefix="ct-") as folder, running_network(Path(folder) / "net") as network:
         people = _populate(_nodes(network, network.names), network.genesis, wanted.signers)
         left = [name for name in network.names if name != wanted.down]
-        whole, degraded = [], []
+        whole = []
+        degraded = []
         for _ in range(wanted.rounds):
             whole.append(_rate(network, network.names, people, wanted.seconds))
             network.kill(wanted.down)

@@ -30,7 +30,8 @@ def bundle(count: int) -> str:
 
 def processor_s(network: RunningNetwork) -> float:
     """Return the processor time of north's node and of all commands that have ended."""
-    pid, commands = network.place("north").pid, getrusage(RUSAGE_CHILDREN)
+    pid = network.place("north").pid
+    commands = getrusage(RUSAGE_CHILDREN)
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     ticks = int(fields[11]) + int(fields[12])
     return ticks / os.sysconf("SC_CLK_TCK") + commands.ru_utime + commands.ru_stime
@@ -38,11 +39,13 @@ def processor_s(network: RunningNetwork) -> float:
 
 def measure(network: RunningNetwork, what: str, count: int, *arguments: str) -> None:
     """Run a command to its end, however long it takes, and print what it cost."""
-    began, before_s = time.monotonic(), processor_s(network)
+    began = time.monotonic()
+    before_s = processor_s(network)
     command = network.begin(*arguments, "--node", "north", "--json")
     answer, errors = command.communicate()
     assert command.returncode == 0, f"{arguments}: {answer}{errors}"
-    taken_s, processor_ms = time.monotonic() - began, (processor_s(network) - before_s) * 1000 / count
+    taken_s = time.monotonic() - began
+    processor_ms = (processor_s(network) - before_s) * 1000 / count
     line = {"what": what, "entries": count, "seconds": round(taken_s, 1), "processor_ms": round(processor_ms, 1)}
     sys.stdout.write(json.dumps(line) + "\n")
     sys.stdout.flush()

@@ -20,7 +20,8 @@ PATIENT = b'<recordTarget><patientRole><id root="2.999.1" extension="%d"/></pati
 
 
 def as_bundle(document, scope):
-    ids, resources = dict(assign_fact_ids(convert_cda_or_hl7v2(document)[0], scope)), {}
+    ids = dict(assign_fact_ids(convert_cda_or_hl7v2(document)[0], scope))
+    resources = {}
     for fact, own_id in ids.items():
         subject = "patient" if fact.type in ("AllergyIntolerance", "Immunization") else "subject"
         results = (

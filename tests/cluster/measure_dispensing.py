@@ -56,7 +56,8 @@ def main() -> None:
     with TemporaryDirectory() as folder, running_network(Path(folder) / "net") as network, browsing() as browser:
         open_counter(browser, network, serials)
         scans = scan_all(browser, serials)
-    green, times = sum(colour == "green" for colour, _ in scans), sorted(ms for _, ms in scans)
+    green = sum(colour == "green" for colour, _ in scans)
+    times = sorted(ms for _, ms in scans)
     sys.stdout.write(f"{green} of {PACKS} green; median {median(times):.0f} ms, slowest {times[-1]:.0f} ms\n")
 
 

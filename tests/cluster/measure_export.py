@@ -50,14 +50,13 @@ def register(chain, patients):
 
 
 async def store(network, patients, count):
-    contents, chain = [json.dumps(each).encode() for each in results_of(count)], network.chain
+    contents = [json.dumps(each).encode() for each in results_of(count)]
+    chain = network.chain
     chain.is_holding = True
     for number, (patient, home) in enumerate(patients, 1):
-        deposits, about, left = (
-            network.nodes[home].deposits,
-            RecordMetadata(patient=patient.key, categories=("laboratory",)),
-            iter(contents),
-        )
+        deposits = network.nodes[home].deposits
+        about = RecordMetadata(patient=patient.key, categories=("laboratory",))
+        left = iter(contents)
         for group in await deposits.plan(patient.key, [about] * count):
             some = [next(left) for _ in group.planned]
             await deposits.upload_group(group, [about] * len(some), some, lambda: None)
@@ -79,7 +78,9 @@ def megabytes(process="self", field="RssAnon"):
 def export(network, study):
     places = {"CARETRACE_TESTNET": str(network.folder), "CARETRACE_WALLET": str(network.folder / "wallet")}
     words = f"study export {study} --out {network.folder}/data --as ren --node south --timeout 600 --json".split()
-    before_mb, before_s, peaks = megabytes(), time.process_time(), {"nodes": 0, "command": 0}
+    before_mb = megabytes()
+    before_s = time.process_time()
+    peaks = {"nodes": 0, "command": 0}
     with subprocess.Popen([installed_program(), *words], env=os.environ | places, stdout=subprocess.PIPE) as command:
         while command.poll() is None:
             # The peak that the kernel reports for a child includes this process's memory at the fork.
@@ -108,15 +109,18 @@ def main():
     if "--small-caches" in sys.argv:
         database.WRITE_BUFFER_BYTES = database.BLOCK_CACHE_BYTES = 1 << 20
         state.BUCKETS_BYTES_MAX = state.VALUES_BYTES_MAX = 1 << 20
-        state.SLOT_COUNT, state.memory_bytes_max = (1 << 18) + 3, lambda: 1 << 20
+        state.SLOT_COUNT = (1 << 18) + 3
+        state.memory_bytes_max = lambda: 1 << 20
     with TemporaryDirectory(prefix="ct-") as folder, operated(Path(folder), version=4, names=HOSPITALS) as network:
-        world, patients = Studies(network), [(Actor(f"p{n}"), HOSPITALS[n % 3]) for n in range(patient_count)]
+        world = Studies(network)
+        patients = [(Actor(f"p{n}"), HOSPITALS[n % 3]) for n in range(patient_count)]
         register(network.chain, patients)
         if "--without-vault" in sys.argv:
             invent(count)
         else:
             trio.run(store, network, patients, count)
-        study, built_s = world.approved(), time.process_time()
+        study = world.approved()
+        built_s = time.process_time()
         figures = export(network, study)
     assert figures["records"] == patient_count * count, figures
     sys.stdout.write(json.dumps(figures | {"building_cpu_s": round(built_s, 1)}) + "\n")

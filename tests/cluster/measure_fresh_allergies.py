@@ -59,7 +59,8 @@ def measure(network: RunningNetwork, ehr: MockEhr) -> float:
 
     def series(step: str, *, is_changing: bool = False) -> float:
         until(total)
-        known, seconds = total() or 0, []
+        known = total() or 0
+        seconds = []
         for _ in range(TIMES):
             if is_changing:
                 add_allergy()

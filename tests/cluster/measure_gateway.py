@@ -106,7 +106,8 @@ def print_line(line: dict[str, Any]) -> None:
 
 def read_steadily(physician: Software, records: Sequence[str], clients: int) -> None:
     """Read the same records again and again, each client one after the other, and print how fast they come."""
-    seconds, end = list[float](), time.monotonic() + STEADY_S
+    seconds = list[float]()
+    end = time.monotonic() + STEADY_S
 
     def read(first: int) -> None:
         for turn in count(first):
@@ -117,13 +118,15 @@ def read_steadily(physician: Software, records: Sequence[str], clients: int) -> 
     with ThreadPoolExecutor(clients) as pool:
         list(pool.map(read, range(clients)))
     median_s, p99_s = (round(statistics.quantiles(seconds, n=100)[each - 1], 2) for each in (50, 99))
-    what, a_second = f"steady reading by {clients} clients", round(len(seconds) / STEADY_S)
+    what = f"steady reading by {clients} clients"
+    a_second = round(len(seconds) / STEADY_S)
     print_line({"what": what, "a_second": a_second, "median_s": median_s, "p99_s": p99_s})
 
 
 def add_records(network: RunningNetwork, patient: str, records: int) -> None:
     """Give a patient results at north; the hospital's own node takes 50 at a time."""
-    node, sent = network.node("north", PATIENCE_S), 0
+    node = network.node("north", PATIENCE_S)
+    sent = 0
     while sent < records:
         some = [
             RecordUpload(content=b'{"resourceType": "Observation", "id": "%d"}' % each, category="laboratory")
@@ -146,9 +149,11 @@ def measure(network: RunningNetwork, times: int, more_records: int) -> None:
     physician = Software(south["fhir"], south["token"])
     patient = laboratory.create_patient("N-1", did)
 
-    seconds, charts = [], []
+    seconds = []
+    charts = []
     for turn in range(times + 1):
-        sent, began = bundle(patient, turn), time.monotonic()
+        sent = bundle(patient, turn)
+        began = time.monotonic()
         made = laboratory.ask("", sent)
         seconds.append(time.monotonic() - began)
         charts.append([each["response"]["location"] for each in made["entry"]])

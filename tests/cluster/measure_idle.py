@@ -25,7 +25,8 @@ def main() -> None:
     try:
         time.sleep(SETTLE_S)
         pids = [pid for place in cluster.places if (pid := place.pid) is not None]
-        before, since = list(map(used_s, pids)), time.monotonic()
+        before = list(map(used_s, pids))
+        since = time.monotonic()
         time.sleep(arguments.seconds)
         lasted_s = time.monotonic() - since
         shares = [100 * (used_s(pid) - was) / lasted_s for pid, was in zip(pids, before, strict=True)]

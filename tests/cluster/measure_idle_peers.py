@@ -54,9 +54,12 @@ async def measure() -> tuple[float, float]:
         nursery.start_soon(partial(trio.run_process, [sys.executable, "-m", __spec__.name, port]))
         await until(lambda: len(set(north.connected)) == PEERS, 240)
         await trio.sleep(REQUEST_EVERY_S)
-        cpu_s, sent, connections = time.process_time(), north.network.sent_bytes, len(north.connected)
+        cpu_s = time.process_time()
+        sent = north.network.sent_bytes
+        connections = len(north.connected)
         await trio.sleep(MEASURED_S)
-        cpu_s, sent = time.process_time() - cpu_s, north.network.sent_bytes - sent
+        cpu_s = time.process_time() - cpu_s
+        sent = north.network.sent_bytes - sent
         assert len(north.connected) == connections, "no connection was replaced"
         assert all(peer.connected for peer in north.network.statuses())
         nursery.cancel_scope.cancel()

@@ -41,7 +41,8 @@ def main() -> None:
     with TemporaryDirectory(prefix="ct-") as folder, running_network(Path(folder) / "net") as network:
         network.enrol()
         network.ask("consent", "grant", "--patient", "pia", "--to", "ben", "--purpose", "TREAT", "--node", "north")
-        content, out = network.folder / "scan.dcm", network.folder / "read.dcm"
+        content = network.folder / "scan.dcm"
+        out = network.folder / "read.dcm"
         digest = write_random(content, size_mib)
         with beside(network) as before:
             time.sleep(QUIET_S)
@@ -59,7 +60,9 @@ def main() -> None:
 @contextmanager
 def beside(network: RunningNetwork) -> Iterator[list[int]]:
     """Hand in one grant after the other at a node that carries nothing; gives the milliseconds that each took."""
-    pia, times, is_over = caller(network, "pia", "north"), list[int](), threading.Event()
+    pia = caller(network, "pia", "north")
+    times = list[int]()
+    is_over = threading.Event()
 
     def work() -> None:
         while not is_over.wait(0.1):
@@ -110,7 +113,8 @@ def peak_mib(pid: int | None) -> int:
 def _run(network: RunningNetwork, *arguments: str) -> tuple[Cost, dict[str, str]]:
     nodes = {name: network.place(name).pid for name in ("north", "south")}
     before = {name: peak_mib(pid) for name, pid in nodes.items()}
-    began, command_mib = time.monotonic(), 0
+    began = time.monotonic()
+    command_mib = 0
     command = network.begin(*arguments, "--json")
     while command.poll() is None:
         command_mib = max(command_mib, peak_mib(command.pid))

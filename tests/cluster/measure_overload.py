@@ -49,7 +49,8 @@ class Scene:
     """A network with people who make bursts. Apart from them, a physician of south reads records of north."""
 
     def __init__(self, network: RunningNetwork, signers: int = SIGNERS) -> None:
-        self.network, self._chain_id = network, network.genesis.chain_id
+        self.network = network
+        self._chain_id = network.genesis.chain_id
         self.nodes = {name: network.node(name) for name in network.names}
         self._people = bench._populate(list(self.nodes.values()), network.genesis, signers)
         patients, _ = self._enrol("north", SPARE_PATIENTS)
@@ -122,13 +123,12 @@ class Scene:
 
     def _flood(self, name: str, every_s: float, ended: threading.Event) -> None:
         names = self.network.names
-        calls, batch, due_s = (
-            generate_signed_workload(self._people, names.index(name), len(names) + 1),
-            [],
-            time.monotonic(),
-        )
+        calls = generate_signed_workload(self._people, names.index(name), len(names) + 1)
+        batch = []
+        due_s = time.monotonic()
         while not ended.wait(max(0.0, due_s - time.monotonic())):
-            batch, due_s = batch or list(islice(calls, BATCH)), due_s + every_s
+            batch = batch or list(islice(calls, BATCH))
+            due_s = due_s + every_s
             try:
                 assert self.nodes[name].post_msgpack("/v1/transactions", batch, Json)["refused"] == []
                 batch = []
@@ -140,7 +140,8 @@ class Scene:
     def capacity(self, seconds: float) -> float:
         """Return how many calls a second the network commits under the benchmark's full load."""
         load = bench.LoadState(people=self._people, genesis=self.network.genesis, nodes=list(self.nodes.values()))
-        before, taken_s = self.committed(), seconds_of(lambda: bench.run_saturating_load(load, seconds))
+        before = self.committed()
+        taken_s = seconds_of(lambda: bench.run_saturating_load(load, seconds))
         rate = (self.committed() - before) / taken_s
         self.network.settle()
         return rate
@@ -153,7 +154,8 @@ def seconds_of(work: Callable[[], object]) -> float:
 
 
 def sample(timed: Callable[[], float], seconds: float) -> list[float]:
-    times_s, ends_s = [], time.monotonic() + seconds
+    times_s = []
+    ends_s = time.monotonic() + seconds
     while time.monotonic() < ends_s:
         time.sleep(PAUSE_S)
         times_s.append(timed())
@@ -167,7 +169,8 @@ def summary(times_s: Sequence[float]) -> Json:
 def burst(scene: Scene, seconds: float) -> Json:
     scene.revocations += [scene.revocation() for _ in range(int(seconds))]
     scene.move_apart()
-    view, capacity = scene.view(), scene.capacity(10)
+    view = scene.view()
+    capacity = scene.capacity(10)
     before = scene.committed()
     with scene.flooded(list(scene.nodes), 2 * capacity), ThreadPoolExecutor(2) as pool:
         began_s = time.monotonic()
@@ -186,14 +189,16 @@ def burst(scene: Scene, seconds: float) -> Json:
 def kill(scene: Scene, _seconds: float) -> Json:
     """Kill the primary, and time a revocation that is handed in at that moment: twice idle, three times in a burst."""
     scene.move_apart()
-    capacity, times_s = scene.capacity(5), {"idle_s": [], "in_a_burst_s": []}
+    capacity = scene.capacity(5)
+    times_s = {"idle_s": [], "in_a_burst_s": []}
     for kind in ("idle_s", "idle_s", "in_a_burst_s", "in_a_burst_s", "in_a_burst_s"):
         times_s[kind].append(round(_kill_primary(scene, 2 * capacity if kind == "in_a_burst_s" else 0), 2))
     return times_s
 
 
 def _kill_primary(scene: Scene, calls_per_s: float) -> float:
-    network, revocation = scene.network, scene.revocation()
+    network = scene.network
+    revocation = scene.revocation()
     primary = network.status("north")["primary"]
     others = [name for name in scene.nodes if name != primary]
     with scene.flooded(others, calls_per_s) if calls_per_s else nullcontext():

@@ -17,7 +17,9 @@ from node.hospital.supply_chain.epcis.document import EpcisError, read_document
 from tests.support.epcis_captures import Partners
 
 SUFFIXES = (".xml", ".json", ".jsonld")
-WHOLE, INVALID, OTHER = "captured whole", "refused as invalid EPCIS", "refused for another reason"
+WHOLE = "captured whole"
+INVALID = "refused as invalid EPCIS"
+OTHER = "refused for another reason"
 
 
 async def refusals(partners: Partners, data: bytes) -> Counter[tuple[str, str]]:

@@ -31,7 +31,9 @@ from tests.support.running_network import RunningNetwork, running_network, until
 SERIES = 25
 LOOKED_UP = 500
 EVENTS = 50
-STORED, STORED_AT_ONCE, PAGES = 100_000, 5_000, 40
+STORED = 100_000
+STORED_AT_ONCE = 5_000
+PAGES = 40
 KIND = ITEM.replace(":id:", ":idpat:") + ".*"
 SSCC = "106141412345678908"
 
@@ -65,7 +67,8 @@ def capture(network: RunningNetwork, name: str, count: int) -> tuple[float, floa
 
     Returns the seconds until it was, its packs on the ledger, and the processor time that north's node took for it.
     """
-    north, before_s = network.node("north", timeout_s=60), processor_s(network)
+    north = network.node("north", timeout_s=60)
+    before_s = processor_s(network)
     made = object_event(**MADE | {"epcList": [f"{ITEM}.{name}-{number:05}" for number in range(count)]})
     content = document(made)
     began = time.monotonic()
@@ -141,7 +144,8 @@ def main() -> None:
             network.ask("members", "vote", proposal, "--key", key.format(member), "--node", member)
         for number in range(series):
             commission(network, f"L{number}", SERIES_UNITS_MAX)
-        south, pick = network.node("south", timeout_s=60), random.Random(1)
+        south = network.node("south", timeout_s=60)
+        pick = random.Random(1)
 
         def verdict(number: int, unit: int) -> str:
             path = f"/verify/gtin/{GTIN}/lot/L{number}/ser/L{number}-{unit:05}"

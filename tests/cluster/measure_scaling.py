@@ -49,7 +49,8 @@ SLOW_PER_S = 5
 BATCH = 250
 WINDOW_S = 4.0
 YEAR_S = 365 * 86_400
-AVERAGE_PER_S, PEAK_PER_S = 5_000_000 / 86_400, 500
+AVERAGE_PER_S = 5_000_000 / 86_400
+PEAK_PER_S = 500
 
 
 @dataclass(frozen=True)
@@ -75,14 +76,16 @@ def idle_run(cluster: Cluster, nodes: list[NodeClient]) -> Run:
 
 def send_batches(load: LoadState) -> None:
     """Send the next batch when the last one is committed. A backlog would be sent again, which the model leaves out."""
-    calls, nodes = generate_signed_workload(load.people, 0, 1), cycle(load.nodes)
+    calls = generate_signed_workload(load.people, 0, 1)
+    nodes = cycle(load.nodes)
     while not load.stop.is_set():
         post_and_wait(next(nodes), list(islice(calls, BATCH)))
 
 
 def loaded_run(cluster: Cluster, nodes: list[NodeClient], people: BenchPopulation, *, is_full: bool) -> Run:
     load = LoadState(people=people, genesis=cluster.genesis(), nodes=nodes)
-    disk, committed = mean_ledger_size_bytes(cluster), read_node_counters(nodes[0])["transactions_committed"]
+    disk = mean_ledger_size_bytes(cluster)
+    committed = read_node_counters(nodes[0])["transactions_committed"]
     run = partial(send_batches, load) if is_full else partial(run_paced_load, load, SLOW_PER_S)
     window, _ = measure_under_load(load, cluster.places, run, 0.5, WINDOW_S)
     assert _settle(nodes) is None
@@ -113,7 +116,8 @@ def real_runs(count: int, folder: Path) -> tuple[list[Run], float]:
 
 def fit(four: list[Run], ten: list[Run], check_s: float, envelope_bytes: float, further: tuple[float, float]) -> Costs:
     """Solve the model for its costs, from the runs with four nodes and the idle and slow runs with ten."""
-    (idle, slow, full), (idle_10, slow_10, _) = four, ten
+    idle, slow, full = four
+    idle_10, slow_10, _ = ten
     transaction_s, block_4_s = solve(slow, full, slow.cpu - idle.cpu, full.cpu - idle.cpu)
     block_10_s = (slow_10.cpu - idle_10.cpu - slow_10.transactions * transaction_s) / slow_10.blocks
     validator_s = (block_10_s - block_4_s) / 6
@@ -146,8 +150,10 @@ async def simulated(costs: Costs, many: ManyMembers) -> str:
     """Send 60 transactions in a virtual second to 100 whole nodes, and compare the bytes with the model."""
     await many.order("v00")
     many.sent.clear()
-    observer, names = many.replica("o00"), [*many.validators, *many.observers]
-    height, calls = observer.chain.head.height, [many.registration("v00") for _ in range(60)]
+    observer = many.replica("o00")
+    names = [*many.validators, *many.observers]
+    height = observer.chain.head.height
+    calls = [many.registration("v00") for _ in range(60)]
     for start in range(0, len(calls), 12):
         await many.submit(names[start + 3], *calls[start : start + 12])
         await trio.sleep(0.2)
@@ -214,7 +220,8 @@ def check_table(costs: Costs, runs: dict[int, list[Run]]) -> str:
             )
         )
         for run in (slow, full):
-            model, each = Network(costs, count, 0, run.transactions, run.blocks), 1 / run.transactions
+            model = Network(costs, count, 0, run.transactions, run.blocks)
+            each = 1 / run.transactions
             is_fitted = count == 4 or (count == 10 and run is slow)
             rows.append((
                 str(count),

@@ -16,13 +16,15 @@ from tests.support.patience import until
 from tests.support.running_network import RunningNetwork, running_network
 
 RECORD_BYTES = 50_000_000
-CALLS, BATCH = 9_000, 250
+CALLS = 9_000
+BATCH = 250
 GRANT = ("consent", "grant", "--patient", "pia", "--to", "ben", "--purpose", "TREAT", "--node", "north")
 
 
 def add_image(network: RunningNetwork, size_bytes: int) -> tuple[str, bytes]:
     """Add random bytes as a record of pia at north; return its id and its content."""
-    path, content = network.folder / "image", os.urandom(size_bytes)
+    path = network.folder / "image"
+    content = os.urandom(size_bytes)
     path.write_bytes(content)
     added = network.ask("record", "add", str(path), "--patient", "pia", "--category", "imaging", "--node", "north")
     network.settle()
@@ -57,10 +59,12 @@ def main() -> None:
     with TemporaryDirectory(prefix="ct-") as folder, running_network(Path(folder) / "net", "--relay") as network:
         network.enrol()
         network.ask(*GRANT)
-        small, large = add_image(network, 1000), add_image(network, RECORD_BYTES)
+        small = add_image(network, 1000)
+        large = add_image(network, RECORD_BYTES)
         for name in network.names:
             network.ask("testnet", "slow", name, "--delay", "20ms")  # At both ends, in each direction.
-        small_s, large_s = read_s(network, *small), read_s(network, *large)
+        small_s = read_s(network, *small)
+        large_s = read_s(network, *large)
         network.ask("testnet", "heal")
 
         height = leave_behind(network, "west")

@@ -124,7 +124,8 @@ def calls_of(genesis: Genesis, service_seed: bytes, count: int) -> Iterator[Call
     """Yield so many calls, each with its signers."""
     member = genesis.body.members[0]
     hospital = BenchSigner(service_seed, member.service_key, member.name)
-    sealing_key, now_s = public_key("sealing", os.urandom(32)), int(time.time())
+    sealing_key = public_key("sealing", os.urandom(32))
+    now_s = int(time.time())
     staff = [make_bench_signer(member.name) for _ in range(8)]
     patients = [make_bench_signer(member.name) for _ in range((count - len(staff)) // (GRANTS_PER_PATIENT + 1))]
     enrolment = EnrolPractitioner(sealing_key, "physician", now_s - 10 * 86_400, now_s + 86_400)

@@ -53,10 +53,12 @@ class Machine:
     """One of north's two machines, from its start to its failure."""
 
     def __init__(self, cluster: Cluster, number: int) -> None:
-        self._north, self._host = cluster.places[0], HOSTS[number % 2]
+        self._north = cluster.places[0]
+        self._host = HOSTS[number % 2]
         self._folder = cluster.folder.parent / f"machine-{number}"
         self.disk = MountedImage(self._folder, is_new=number == 0)
-        self.home, self.programs = self.disk.path / "north", []
+        self.home = self.disk.path / "north"
+        self.programs = []
         self.node = NodeClient("north", self.home / "run" / "node.sock", PATIENCE_S)
 
     def start(self) -> None:
@@ -80,7 +82,8 @@ class Machine:
 
     def wake_up(self, *, is_disk_silent: bool) -> int:
         """Wait until the node has ended by itself. Return how many connections it has made before."""
-        node, log = self.programs[0], self._folder / "start.log"
+        node = self.programs[0]
+        log = self._folder / "start.log"
         before = log.read_text().count("connected to")
         if is_disk_silent:
             self.disk.client.send_signal(signal.SIGSTOP)
@@ -108,7 +111,9 @@ class Laboratory(Thread):
 
     def __init__(self, cluster: Cluster, chart: BenchPatient) -> None:
         super().__init__(daemon=True)
-        self._cluster, self.chart, self._done = cluster, chart, Event()
+        self._cluster = cluster
+        self.chart = chart
+        self._done = Event()
         self.acknowledged: dict[str, str] = {}
         self.start()
 
@@ -154,7 +159,9 @@ def found_by_south(cluster: Cluster, chart: BenchPatient) -> Counter[str]:
 
 def take_over(cluster: Cluster, machines: list[Machine], chart: BenchPatient) -> dict[str, float]:
     """Let the newest machine fail while results arrive, and start the next one."""
-    old, laboratory, number = machines[-1], Laboratory(cluster, chart), len(machines)
+    old = machines[-1]
+    laboratory = Laboratory(cluster, chart)
+    number = len(machines)
     hangs = number % 4 == 0
     laboratory.await_more(20)
     time.sleep(random.random())
@@ -172,7 +179,8 @@ def take_over(cluster: Cluster, machines: list[Machine], chart: BenchPatient) ->
     laboratory.stop()
     succeeds(lambda: not machines[-1].node.why_not_ready())
     found = found_by_south(cluster, chart)
-    lost, twice = laboratory.acknowledged.keys() - found.keys(), [name for name, count in found.items() if count > 1]
+    lost = laboratory.acknowledged.keys() - found.keys()
+    twice = [name for name, count in found.items() if count > 1]
     return figures | {"acknowledged": len(laboratory.acknowledged), "lost": len(lost), "twice": len(twice)}
 
 
@@ -192,7 +200,9 @@ def drill(folder: Path, takeovers: int) -> bool:
         run(*CARETRACE, "testnet", "up", "--gateway", "--no-people", "--protocol", 4, "--dir", folder / "net")
         stack.callback(run, *CARETRACE, "testnet", "down", "--dir", folder / "net")
         cluster = load_cluster(folder / "net")
-        charts, machines, rows = register_bench_patients(cluster, takeovers), [move_to_ceph(cluster)], []
+        charts = register_bench_patients(cluster, takeovers)
+        machines = [move_to_ceph(cluster)]
+        rows = []
         stack.callback(lambda: [each.lose_power() for each in machines])
         machines[0].start()
         south = NodeClient("south", cluster.places[1].socket, PATIENCE_S)
@@ -201,7 +211,8 @@ def drill(folder: Path, takeovers: int) -> bool:
             double_votes = len(south.get("/v1/evidence", Json)["evidence"])
             figures = ", ".join(f"{name} {value}" for name, value in rows[-1].items())
             tell(f"takeover {number}: {figures}, double votes so far {double_votes}")
-    seconds, total = [row["seconds"] for row in rows], sum(map(Counter, rows), Counter())
+    seconds = [row["seconds"] for row in rows]
+    total = sum(map(Counter, rows), Counter())
     tell(f"records lost: {total['lost']} of {total['acknowledged']}; filed twice: {total['twice']}")
     tell(f"double votes: {double_votes}; connections of a replaced machine: {total['intrusions']}")
     tell(f"seconds from fencing until south reads: median {median(seconds):.1f}, {min(seconds)} to {max(seconds)}")

@@ -30,13 +30,15 @@ def main(arguments: list[str]) -> int:
     if reason := why_not_here():
         sys.stdout.write(json.dumps({"skipped": reason}) + "\n")
         return 0
-    draw, suffered = random.Random(wanted.seed), Counter[str]()
+    draw = random.Random(wanted.seed)
+    suffered = Counter[str]()
     with tempfile.TemporaryDirectory(prefix="ct-") as folder, wired_network(Path(folder) / "net") as (network, wires):
         faults = {"cut": wires.cut, "mute": wires.mute} | ({"slow": wires.slow} if wires.has_netem else {})
         with Workload(network, wanted.seed) as work:
             work.goes_on()
             for number in range(wanted.cuts):
-                kind, name = [*faults][number % len(faults)], draw.choice(NAMES)
+                kind = [*faults][number % len(faults)]
+                name = draw.choice(NAMES)
                 sys.stderr.write(f"{number + 1}/{wanted.cuts} {kind} {name}, {len(work.acknowledged)} acknowledged\n")
                 faults[kind](name)
                 end_s = time.monotonic() + draw.uniform(1, 10)

@@ -41,9 +41,13 @@ class Hospital:
     """South, whose provider and gateway a test starts and stops."""
 
     def __init__(self, network: RunningNetwork, folder: Path) -> None:
-        self.network, self.folder, self.home = network, folder, network.place("south").home
-        self.provider_port, self.port = free_port(), free_port()
-        self.url, self.secret = f"http://localhost:{self.port}", folder / "client-secret"
+        self.network = network
+        self.folder = folder
+        self.home = network.place("south").home
+        self.provider_port = free_port()
+        self.port = free_port()
+        self.url = f"http://localhost:{self.port}"
+        self.secret = folder / "client-secret"
         self.secret.write_text(SECRET + "\n")
         self._before = (self.home / "config.toml").read_text()
 
@@ -102,7 +106,8 @@ def test_the_operator_finds_the_settings_with_the_login_test(south: Hospital) ->
     wrong.write_text("expired")
     with south.provider(configuration={"conformIdTokenClaims": True}):
         south.configure()
-        bare, refused = south.login_test(), south.login_test(wrong)
+        bare = south.login_test()
+        refused = south.login_test(wrong)
     with south.provider():
         plain = south.login_test()
         south.configure('scope = "openid profile offline_access"\nparameters = { prompt = "login consent" }')
@@ -131,7 +136,8 @@ def test_staff_work_with_an_id_token_and_keep_their_key_when_subjects_become_pai
         with south.provider():
             south.restart()
             stack.enter_context(south.gateway())
-            clerk, physician = south.session(pc, "dora"), south.session(pc, "anna")
+            clerk = south.session(pc, "dora")
+            physician = south.session(pc, "anna")
             headers = {"caretrace-person": physician["person"]}
             opened = pc.post(f"{south.url}/emergencies", json=emergency, headers=headers)
         with south.provider(pairwise=True):

@@ -132,7 +132,9 @@ def height_of(network: RunningNetwork, name: str) -> int:
 
 
 def harbour_joins(year: Year) -> None:
-    network, home, invite = year.network, year.network.place("harbour").home, str(year.files / "harbour.invite")
+    network = year.network
+    home = year.network.place("harbour").home
+    invite = str(year.files / "harbour.invite")
     make_home(network, "harbour", "--no-passphrase")
     network.ask("members", "invite", "harbour", "--node", "north", "--out", invite)
     with running(network, "join", invite, "--home", str(home)):
@@ -180,7 +182,8 @@ def east_moves_to_another_address(year: Year) -> None:
 
 
 def west_loses_the_disk_with_its_ledger(year: Year) -> None:
-    network, home = year.network, year.network.place("west").home
+    network = year.network
+    home = year.network.place("west").home
     network.kill("west")
     lose_everything(home / "data")
     with following(network, "west", may_vote=True):
@@ -189,8 +192,10 @@ def west_loses_the_disk_with_its_ledger(year: Year) -> None:
 
 
 def norths_machine_burns_and_is_restored_from_last_nights_backup(year: Year) -> None:
-    network, home = year.network, year.network.place("north").home
-    backups, key = str(year.files / "backups"), str(year.files / "backup.key")
+    network = year.network
+    home = year.network.place("north").home
+    backups = str(year.files / "backups")
+    key = str(year.files / "backup.key")
     recipient = network.ask("backup", "key", key, "--no-passphrase")["recipient"]
     permit(network, "east", "share")
     saved = network.add_record()
@@ -271,7 +276,8 @@ def test_at_the_end_every_member_holds_all_that_clients_were_told(year: Year) ->
 
 
 def test_at_the_end_every_receipt_verifies_and_every_trail_is_complete(year: Year) -> None:
-    network, harbour = year.network, year.network.node("harbour")
+    network = year.network
+    harbour = year.network.node("harbour")
     with year.part():
         epochs = load_epochs(harbour.get_bytes("/v1/epochs"), network.genesis)
         for client in year.clients.clients:
@@ -284,7 +290,9 @@ def test_at_the_end_every_receipt_verifies_and_every_trail_is_complete(year: Yea
 
 
 def test_at_the_end_pia_takes_her_file_home_and_anybody_can_verify_it(year: Year, tmp_path: Path) -> None:
-    network, clinic, file = year.network, year.clinic, tmp_path / "file"
+    network = year.network
+    clinic = year.clinic
+    file = tmp_path / "file"
     with year.part():
         network.ask("patient", "export", "--as", "pia", "--out", str(file), "--node", "north")
         records = json.loads((file / "records.json").read_text())

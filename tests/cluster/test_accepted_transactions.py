@@ -125,7 +125,8 @@ def test_after_a_change_of_epoch_that_the_node_has_missed(network: RunningNetwor
 
 @pytest.mark.long
 def test_at_a_node_that_has_joined(network: RunningNetwork, tmp_path: Path) -> None:
-    home, invite = tmp_path / "h", tmp_path / "harbour.invite"
+    home = tmp_path / "h"
+    invite = tmp_path / "harbour.invite"
     harbour = NodeClient("harbour", home / "run" / "node.sock", 20.0)
     network.ask(
         *("init", "--name", "harbour", "--home", str(home), "--port", str(base_port()), "--no-passphrase"),

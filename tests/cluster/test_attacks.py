@@ -78,7 +78,8 @@ def test_neither_one_physician_nor_all_of_a_hospital_flood_a_patients_trail_with
 
 
 def test_a_grant_that_was_revoked_is_not_taken_again_however_it_is_handed_in(ward: Ward) -> None:
-    network, reader = ward.network, physician(ward.network)
+    network = ward.network
+    reader = physician(ward.network)
     body = ward.patient.body("consent.grant", Grant(provision(roles=(), practitioners=(reader.key,)), None))
     granted = ward.patient.signed(body)
     consent = made_by(network, granted)
@@ -95,9 +96,11 @@ def test_a_grant_that_was_revoked_is_not_taken_again_however_it_is_handed_in(war
 
 
 def test_a_key_that_was_replaced_neither_reads_nor_gets_what_it_had_asked_for(ward: Ward) -> None:
-    network, thief = ward.network, physician(ward.network)
+    network = ward.network
+    thief = physician(ward.network)
     ward.grant(thief)
-    permit, new_seed = ward.permit(thief), secrets.token_bytes(32)
+    permit = ward.permit(thief)
+    new_seed = secrets.token_bytes(32)
     rotation = signed_together(network, "south", (thief.seed, new_seed), "identity.rotate_key", RotateKey(SEALING_KEY))
     assert outcome_of(network, "south", rotation) == "ok"
     until(network.is_level)
@@ -112,7 +115,8 @@ def test_a_key_that_was_replaced_neither_reads_nor_gets_what_it_had_asked_for(wa
 
 
 def test_a_delegate_does_what_the_patient_let_them_and_nothing_else(ward: Ward) -> None:
-    network, patient = ward.network, ward.patient.key
+    network = ward.network
+    patient = ward.patient.key
     reader, granter, friend = (physician(network) for _ in range(3))
     for delegate, scope in ((reader, "read"), (granter, "consent")):
         terms = Delegate(delegate.key, (scope,), int(time.time()) + 3600)
@@ -131,7 +135,8 @@ def test_a_delegate_does_what_the_patient_let_them_and_nothing_else(ward: Ward) 
 
 def test_a_hospital_that_enrols_a_new_physician_for_each_emergency_soon_needs_another_to_sign(ward: Ward) -> None:
     sealed = SealedWords(SEALING_KEY, bytes(WORDS_SEALED_BYTES))
-    network, words = ward.network, OpenEmergency(ward.patient.key, "OVRER", (), (sealed,))
+    network = ward.network
+    words = OpenEmergency(ward.patient.key, "OVRER", (), (sealed,))
     limit = network.genesis.parameters.open_cases_per_member_max
     crowd = [physician(network, "west") for _ in range(PHYSICIANS)]  # Other tests break the glass at south.
 

@@ -47,7 +47,8 @@ def changed_signature(_: RunningNetwork, pia: Caller) -> bytes:
 
 def small_order_key(_: RunningNetwork, pia: Caller) -> bytes:
     # With the same point as R, and 0 as S, this holds for any message: other libraries let it pass.
-    forged, body = SMALL_ORDER_KEY + bytes(32), pia.body("consent.grant", GRANT, signers=[SMALL_ORDER_KEY])
+    forged = SMALL_ORDER_KEY + bytes(32)
+    body = pia.body("consent.grant", GRANT, signers=[SMALL_ORDER_KEY])
     Ed25519PublicKey.from_public_bytes(SMALL_ORDER_KEY).verify(forged, signing_preimage(body))
     return encode_envelope(body, [forged])
 

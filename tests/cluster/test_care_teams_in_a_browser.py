@@ -16,7 +16,8 @@ ENTER = "\ue007"
 
 def test_a_care_team_reads_what_the_patient_allows_until_somebody_is_taken_out(network: RunningNetwork) -> None:
     pages = {node["name"]: node["pages"] for node in network.ask("testnet", "status")["nodes"]}
-    ines, ben = register(network, "ines", "north"), network.ask("key", "show", "ben")["did"]
+    ines = register(network, "ines", "north")
+    ben = network.ask("key", "show", "ben")["did"]
     record = network.add_record("ines")
 
     def decision() -> str:

@@ -57,8 +57,10 @@ def test_a_primary_whose_clock_jumps_is_replaced_and_votes_on(
 def test_a_clock_set_two_days_off_opens_no_consent_early_and_revives_none(
     clocked: RunningNetwork, jump_s: int, member: str
 ) -> None:
-    ward, now_s = admitted(clocked), int(time.time())
-    early, late = physician(clocked), physician(clocked)
+    ward = admitted(clocked)
+    now_s = int(time.time())
+    early = physician(clocked)
+    late = physician(clocked)
     ward.grant(early, period=Period(now_s + DAY_S, now_s + 3 * DAY_S))
     permit = ward.lapsed_permit(late)
 

@@ -40,7 +40,9 @@ def cables(network: RunningNetwork) -> Iterator[list[ChangingCable]]:
 def test_a_byte_that_changes_on_the_way_is_found_and_what_follows_it_is_fetched_again(
     network: RunningNetwork, cables: list[ChangingCable]
 ) -> None:
-    content, path, out = secrets.token_bytes(96 * MIB), network.folder / "scan.dcm", network.folder / "read.dcm"
+    content = secrets.token_bytes(96 * MIB)
+    path = network.folder / "scan.dcm"
+    out = network.folder / "read.dcm"
     path.write_bytes(content)
     record = network.ask("record", "add", str(path), "--patient", "pia", "--category", "imaging", "--node", "north")[
         "record"
@@ -49,7 +51,8 @@ def test_a_byte_that_changes_on_the_way_is_found_and_what_follows_it_is_fetched_
     lost_before = network.log("south").count("lost north")
 
     get = ("record", "get", record, "--as", "ben", "--purpose", "TREAT", "--node", "south", "--out", str(out))
-    reading, ciphertext = network.begin(*get, "--timeout", "120"), network.folder / f".{record}.sealed"
+    reading = network.begin(*get, "--timeout", "120")
+    ciphertext = network.folder / f".{record}.sealed"
     until(lambda: reading.poll() is not None or (ciphertext.exists() and ciphertext.stat().st_size > 4 * MIB))
     for cable in cables:
         cable.change_next.set()

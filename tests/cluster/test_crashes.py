@@ -128,7 +128,8 @@ def test_a_second_node_of_one_home_is_refused_and_the_first_goes_on(own_network:
 
 
 def test_hangup_reads_the_log_level_again_and_stops_nothing(own_network: RunningNetwork) -> None:
-    network, config = own_network, own_network.place("west").home / "config.toml"
+    network = own_network
+    config = own_network.place("west").home / "config.toml"
     text = config.read_text()
 
     config.write_text(text + 'log_level = "debug"\n')

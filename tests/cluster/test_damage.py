@@ -211,9 +211,11 @@ def flip_entries(ledger: Path) -> None:
     """Damage the entries of every table, but not the filter and index behind them, which LevelDB checks only once."""
     for table in ledger.glob("*.ldb"):
         # The name of the filter is followed by its offset, as a varint.
-        end, shift = 0, 0
+        end = 0
+        shift = 0
         for byte in table.read_bytes().rpartition(b"filter.leveldb.BuiltinBloomFilter2")[2]:
-            end, shift = end | (byte & 0x7F) << shift, shift + 7
+            end = end | (byte & 0x7F) << shift
+            shift = shift + 7
             if byte < 0x80:
                 break
         for place in range(0, end, 100):

@@ -38,7 +38,8 @@ def test_the_demo_tells_its_story_on_labelled_bundles_and_what_it_keeps_is_remov
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:
     # The first Bundle holds people only, two patients have one name, and the physician has that of the invented one.
-    place, bundles = tmp_path_factory.mktemp("d d"), tmp_path_factory.mktemp("bundles")
+    place = tmp_path_factory.mktemp("d d")
+    bundles = tmp_path_factory.mktemp("bundles")
     condition = {"resourceType": "Condition", "code": {"text": "Asthma"}, "meta": {"security": [{"code": "R"}]}}
     write_bundle(bundles, "1.json", "Bex")
     write_bundle(bundles, "2.json", "Ives", observation(1, "HIV", "HTEST"), condition, observation(2, "N"))
@@ -88,7 +89,8 @@ def link(path: Path) -> str:
 def test_a_folder_without_bundles_is_refused_before_anything_is_started(
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:
-    place, bundles = tmp_path_factory.mktemp("d"), tmp_path_factory.mktemp("bundles")
+    place = tmp_path_factory.mktemp("d")
+    bundles = tmp_path_factory.mktemp("bundles")
     (bundles / "note.json").write_text('{"resourceType": "Observation"}')
     network = RunningNetwork(place / "net")
 

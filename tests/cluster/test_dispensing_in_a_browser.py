@@ -20,7 +20,10 @@ from tests.support.trading_members import SSCC
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-TAB, ENTER, ESCAPE, GS = "\ue004", "\ue007", "\ue00c", "\x1d"
+TAB = "\ue004"
+ENTER = "\ue007"
+ESCAPE = "\ue00c"
+GS = "\x1d"
 # The GS1 DataMatrix of pack 0002, a row in each number. It was drawn by zxing-cpp.
 DATA_MATRIX = (
     "2aaaa 32f05 22eae 2e8c7 39d94 2ae01 26286 2c855 314ee 34113 3bb30 38dc5 2dea4 2092d 3d0e6 24e71 28bda 3ffff"
@@ -202,7 +205,8 @@ def finish_a_recall(pc: Browser, network: RunningNetwork) -> None:
 
 def receive_and_give_out_goods_by_lot(pc: Browser, network: RunningNetwork, folder: Path) -> None:
     """North's screws come back to it through south, which sees what has arrived."""
-    trade, screws = Trade(network), ("--gtin", GTIN, "--lot", "S-9", "--quantity")
+    trade = Trade(network)
+    screws = ("--gtin", GTIN, "--lot", "S-9", "--quantity")
     (folder / "names.csv").write_text(f"EAN;Name;Strength\n{int(GTIN)};Bone screw;3.5 mm")
     network.ask("product", "import", str(folder / "names.csv"), "--node", "north")
     trade.do("north", "commission", *screws, "10", "--expiry", "2099-12-31")

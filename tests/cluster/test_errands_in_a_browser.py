@@ -19,12 +19,14 @@ from tests.support.tour_visitor import TourClient, link_of, open_tour
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-PHONE, LAPTOP = (390, 844), (1366, 768)
+PHONE = (390, 844)
+LAPTOP = (1366, 768)
 NO_CONSENT = "403"
 LOADED = "#chart[aria-busy=false]"
 REASON = "too much of an impurity"
 JARGON = re.compile(r"\b(Block \d|Receipt|The network|sign-in file|take it back)")
-VACCINES, PROCEDURES = 30, 66
+VACCINES = 30
+PROCEDURES = 66
 
 Doors = dict[str, str]
 
@@ -210,7 +212,8 @@ def build_long_chart() -> list[dict[str, Any]]:
         coded = [{"coding": [{"system": OBSERVATION_CATEGORY, "code": category}]}]
         return record("Observation", name, "final", category=coded, effectiveDateTime="2026-11-20", **more)
 
-    hers, potassium = {"reference": "Patient/7001"}, {"value": 6.8, "unit": "mmol/L"}
+    hers = {"reference": "Patient/7001"}
+    potassium = {"value": 6.8, "unit": "mmol/L"}
     return [
         {"name": [{"given": ["Zoë"], "family": "García"}], "birthDate": "1955-03-01"},
         record("Flag", "Difficult airway", "active"),

@@ -56,7 +56,8 @@ class Project:
 
 @pytest.fixture(scope="module")
 def project(tmp_path_factory: pytest.TempPathFactory) -> Project:
-    built, folder = tmp_path_factory.mktemp("built"), tmp_path_factory.mktemp("p")
+    built = tmp_path_factory.mktemp("built")
+    folder = tmp_path_factory.mktemp("p")
     shutil.copytree(ROOT / "examples", folder, dirs_exist_ok=True)
     for name in OWN_MODULES:
         (folder / f"{name}.py").write_text(f'raise SystemExit("the project\'s own {name}.py was imported")\n')

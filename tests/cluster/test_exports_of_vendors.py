@@ -89,7 +89,8 @@ def is_derived(resource):
 
 
 def search(node, kind, did):
-    address, found = f"{node['fhir']}/{kind}?patient.identifier=urn:ietf:rfc:3986|{did}&_count=200", []
+    address = f"{node['fhir']}/{kind}?patient.identifier=urn:ietf:rfc:3986|{did}&_count=200"
+    found = []
     while address:
         headers = {"authorization": f"Bearer {node['token']}"}
         bundle = httpx.get(address, headers=headers, timeout=PATIENCE_S, trust_env=False).raise_for_status().json()
@@ -130,7 +131,8 @@ def rows_on_the_page(node, did):
 
 @pytest.mark.parametrize("vendor", ["Epic", "NextGen", "DrChrono", "EclinicalWorks"])
 def test_each_fact_arrives_with_its_status_and_dose_or_is_named_by_the_import(network, vendor):
-    path, who = VENDORS / f"{vendor}.json", vendor.lower()
+    path = VENDORS / f"{vendor}.json"
+    who = vendor.lower()
     source = [entry["resource"] for entry in json.loads(path.read_bytes())["entry"]]
     facts = [each for each in source if each["resourceType"] in TYPES]
     wrong = [each for each in facts if "entered-in-error" in statuses_of(each)]

@@ -24,7 +24,8 @@ from tests.support.running_network import RunningNetwork, running_network
 pytestmark = pytest.mark.cluster
 
 NPM = Path(__file__).with_name("npm")
-INSTALLING_S, ASKING_S = 300, 120
+INSTALLING_S = 300
+ASKING_S = 120
 TERMS = "http://terminology.hl7.org/CodeSystem/"
 LAB = [{"coding": [{"system": f"{TERMS}observation-category", "code": "laboratory"}]}]
 
@@ -90,7 +91,8 @@ def test_a_result_goes_from_one_hospitals_software_to_anothers_once_the_patient_
     network.ask("patient", "register", "--as", "pia", "--node", "north")
     did = network.ask("key", "show", "pia")["did"]
     north, south = hospitals(network)
-    at_north, at_south = create_patient(north, "N-1", did), create_patient(south, "S-9", did)
+    at_north = create_patient(north, "N-1", did)
+    at_south = create_patient(south, "S-9", did)
 
     laboratory = SyncFHIRClient(north["programs_fhir"], authorization=f"Bearer {north['program_token']}")
     result = laboratory.resource(
@@ -143,9 +145,11 @@ def test_the_python_clients_update_and_search(network: RunningNetwork) -> None:
     north, south = hospitals(network)
     at_north, at_south = (create_patient(each, "U-1", did) for each in (north, south))
     laboratory = SyncFHIRClient(north["programs_fhir"], authorization=f"Bearer {north['program_token']}")
-    physician, app = SyncFHIRClient(south["fhir"], authorization=f"Bearer {south['token']}"), logged_in(south, "ito")
+    physician = SyncFHIRClient(south["fhir"], authorization=f"Bearer {south['token']}")
+    app = logged_in(south, "ito")
     result = laboratory.resource("Observation", status="final", category=LAB, code={"text": "HbA1c"})
-    result["subject"], result["effectiveDateTime"] = {"reference": f"Patient/{at_north}"}, "2026-12-18"
+    result["subject"] = {"reference": f"Patient/{at_north}"}
+    result["effectiveDateTime"] = "2026-12-18"
     result["valueQuantity"] = {"value": 7.1}
     result.save()
 
@@ -200,7 +204,8 @@ def test_a_javascript_client_hands_in_drafts_reads_updates_and_searches(
         assert done.returncode == 0, done.stderr
         return json.loads(done.stdout)
 
-    laboratory, physician = (north["programs_fhir"], north["program_token"]), (south["fhir"], south["token"])
+    laboratory = (north["programs_fhir"], north["program_token"])
+    physician = (south["fhir"], south["token"])
     observation = {
         "resourceType": "Observation",
         "status": "final",

@@ -91,7 +91,8 @@ def test_a_taken_port_is_named_in_the_first_line(founded: RunningNetwork, kind: 
 def test_a_home_without_its_settings_or_with_damaged_ones_says_which_file_and_what_is_wrong(
     founded: RunningNetwork,
 ) -> None:
-    config, start = founded.folder / "west" / "config.toml", start_arguments(founded, "west")
+    config = founded.folder / "west" / "config.toml"
+    start = start_arguments(founded, "west")
     text = config.read_text()
 
     with changed(config, None):
@@ -126,7 +127,8 @@ def test_a_wrong_passphrase_opens_nothing_and_none_is_asked_for_where_nobody_cou
 
 
 def test_a_genesis_that_is_missing_damaged_or_anothers_is_refused(founded: RunningNetwork) -> None:
-    genesis, home = founded.folder / "genesis.json", founded.folder / "south"
+    genesis = founded.folder / "genesis.json"
+    home = founded.folder / "south"
     damaged = founded.folder / "damaged.json"
     damaged.write_bytes(genesis.read_bytes().replace(b'"four"', b'"five"'))
     start = ("start", "--home", str(home))

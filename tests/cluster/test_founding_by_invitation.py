@@ -64,9 +64,11 @@ def test_four_founders_reach_the_newest_version_and_a_fifth_hospital_gets_its_in
 
 def test_a_later_hospital_types_two_commands_without_systemd_and_validates_after_one_vote(folder: Path) -> None:
     made = ("--nodes", "1", "--allow-fewer-than-four", "--protocol", "5")
-    pc, url = httpx.Client(trust_env=False, timeout=PATIENCE_S), f"http://127.0.0.1:{free_port()}"
+    pc = httpx.Client(trust_env=False, timeout=PATIENCE_S)
+    url = f"http://127.0.0.1:{free_port()}"
     with running_network(folder / "net", *made) as network, OpenIdProvider() as provider, pc:
-        at_north, keys = ("--home", network.place("north").home), network.folder / "cold"
+        at_north = ("--home", network.place("north").home)
+        keys = network.folder / "cold"
         harbour = hospital(folder, "harbour", "join", "--wait")
         until(lambda: network.status("north")["height"])
         north = Dialogue(keys, "members", "invite", harbour.hear(r"ct2-\w+"), *at_north)

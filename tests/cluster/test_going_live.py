@@ -61,7 +61,9 @@ class Machine:
     """A hospital's server: a folder that stands for ``/``, ports of loopback, and a mock of systemd."""
 
     def __init__(self, name: str, folder: Path, programs: Path) -> None:
-        self.name, self.root, self._programs = name, folder / f"{name}-root", programs
+        self.name = name
+        self.root = folder / f"{name}-root"
+        self._programs = programs
         self._peers, self._https, self._atna = (free_port() for _ in range(3))
         # Browsers find each name below localhost on loopback. It is another site than the provider's.
         self.host = f"{name}.localhost"
@@ -123,7 +125,8 @@ class Pilot:
     def __init__(self, folder: Path, programs: Path, stack: ExitStack) -> None:
         self.folder = folder
         self.machines = {name: Machine(name, folder, programs) for name in FOUNDERS}
-        self.north, self.south = self.machines["north"], self.machines["south"]
+        self.north = self.machines["north"]
+        self.south = self.machines["south"]
         hosts = ("localhost", "pacs.north.example", *(each.host for each in self.machines.values()))
         self._certificates = {host: self._certificate(host) for host in hosts}
         self.ehr: RealEhr = stack.enter_context(real_ehr(folder, free_port()))
@@ -168,7 +171,8 @@ class Pilot:
         return make_certificate(self.folder / host, host, days=90)
 
     def _behind_tls(self, stack: ExitStack, inner: str) -> str:
-        port, headers = free_port(), "proxy_set_header Host $http_host; proxy_set_header X-Forwarded-Proto https;"
+        port = free_port()
+        headers = "proxy_set_header Host $http_host; proxy_set_header X-Forwarded-Proto https;"
         location = f"location / {{ proxy_pass {inner}; {headers} }}"
         stack.enter_context(nginx(self.folder / f"nginx-{port}", port, self._certificates["localhost"], location))
         return f"https://localhost:{port}"
@@ -179,7 +183,8 @@ class Pilot:
         return stack.enter_context(real_provider(self.folder, port, self.north.url, self.south.url, issuer=issuer))
 
     def _lemonldap(self, stack: ExitStack, machine: Machine) -> dict[str, str]:
-        port, secret = free_port(), AT_LEMONLDAP[machine.name]["Client secret"]
+        port = free_port()
+        secret = AT_LEMONLDAP[machine.name]["Client secret"]
         own = {"address": self._behind_tls(stack, f"http://127.0.0.1:{port}"), "exports_groups": machine.name == "west"}
         portal = lemonldap(self.folder / f"lemonldap-{port}", port, machine.url, secret=secret, **own)
         return {"https://login.north.example": stack.enter_context(portal)}
@@ -187,7 +192,9 @@ class Pilot:
     def _ehr(self, stack: ExitStack) -> str:
         login = self.ehr_login
         login.origin = self._behind_tls(stack, login.origin)
-        login.base, login.upstream, login.keys = f"{login.origin}/fhir", self.ehr.base, []
+        login.base = f"{login.origin}/fhir"
+        login.upstream = self.ehr.base
+        login.keys = []
         login.mode = VENDOR()
         return login.origin
 
@@ -262,7 +269,8 @@ def see_ottos_allergy(pc: Browser, family: str = "Weiß") -> None:
 
 
 def test_four_hospitals_found_the_network_with_one_command_each(pilot: Pilot) -> None:
-    (found,), (join,) = commands_on("1", "north"), commands_on("1", "east")
+    (found,) = commands_on("1", "north")
+    (join,) = commands_on("1", "east")
     host = pilot.north.begin(found)
     pilot.reply(pilot.north, host, "1", "ct1-")
     join = join.replace("ct1-…", host.hear(r"(ct1-\w+)\n"))
@@ -353,7 +361,9 @@ def test_a_physician_who_logs_in_at_lemonldap_with_its_defaults_sees_the_allergy
 
 @pytest.mark.parametrize("name", [name for name, each in VENDORS.items() if each is not VENDOR])
 def test_setup_changes_to_another_vendors_ehr_and_its_allergy_is_seen(pilot: Pilot, pc: Browser, name: str) -> None:
-    vendor, number, family = VENDORS[name], str(4800 + [*VENDORS].index(name)), name.title()
+    vendor = VENDORS[name]
+    number = str(4800 + [*VENDORS].index(name))
+    family = name.title()
     pilot.ehr_login.mode = vendor()
     admit_otto(pilot.ehr, number, family)
     options = f"--vendor {vendor.settings.get('preset', 'other')} --practice {vendor.settings.get('practice', 'none')}"

@@ -92,7 +92,8 @@ def test_every_command_of_a_guide_does_in_its_order_what_it_says(
 
 def follow_settings(network: RunningNetwork, name: str, replaced: str, by: str) -> list[str]:
     """Give north the first settings of an operator's page, for a server of the test. Return the page's commands."""
-    page, config = ROOT / "docs" / "operating" / name, network.folder / "north" / "config.toml"
+    page = ROOT / "docs" / "operating" / name
+    config = network.folder / "north" / "config.toml"
     settings = re.findall(r"```toml\n(.*?)```", page.read_text(), re.DOTALL)[0]
     assert replaced in settings
     top, bracket, table = settings.replace(replaced, by).partition("[")

@@ -173,7 +173,8 @@ def test_damage_that_a_verification_finds_is_healed_until_a_disk_damages_too_muc
 @pytest.fixture(scope="module")
 def old_home(own_network: RunningNetwork) -> Path:
     """A copy of west's home from before votes that the others remember."""
-    network, copy = own_network, own_network.folder / "w"
+    network = own_network
+    copy = own_network.folder / "w"
     network.kill("west")
     shutil.copytree(home(network), copy, ignore=shutil.ignore_patterns("run"))
     network.start("west")

@@ -75,7 +75,8 @@ def settings(network: RunningNetwork, lines: str) -> Iterator[None]:
 def served_certificate(port: int) -> bytes:
     """The certificate that a server shows now. A server that wants one from its client may end the connection later."""
     context = ssl.create_default_context()
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     with socket.create_connection(("127.0.0.1", port), PATIENCE_S) as plain, context.wrap_socket(plain) as client:
         return ssl.DER_cert_to_PEM_cert(client.getpeercert(binary_form=True)).encode()
 
@@ -110,8 +111,12 @@ def gaps_of(network: RunningNetwork, source: str) -> list[str]:
 def test_a_restart_under_a_stream_from_rsyslog_loses_no_message_and_notes_the_gap(
     network: RunningNetwork, tmp_path: Path
 ) -> None:
-    own, sender = certificate(tmp_path / "own"), certificate(tmp_path / "pacs", "pacs")
-    port, atna, may_end, written = free_port(), free_port(), threading.Event(), list[int]()
+    own = certificate(tmp_path / "own")
+    sender = certificate(tmp_path / "pacs", "pacs")
+    port = free_port()
+    atna = free_port()
+    may_end = threading.Event()
+    written = list[int]()
     options = ("--atna", f"127.0.0.1:{atna}", "--atna-certificate", own, "--atna-key", own.with_suffix(".key"))
     options += ("--atna-clients", sender)
 
@@ -151,7 +156,9 @@ def test_a_restart_under_a_stream_from_rsyslog_loses_no_message_and_notes_the_ga
 
 
 def test_the_gateway_serves_renewed_certificates_and_survives_sighup(network: RunningNetwork, tmp_path: Path) -> None:
-    own, port, atna = certificate(tmp_path / "own"), free_port(), free_port()
+    own = certificate(tmp_path / "own")
+    port = free_port()
+    atna = free_port()
     options = ("--certificate", own, "--key", own.with_suffix(".key"), "--atna", f"127.0.0.1:{atna}")
     options += ("--atna-certificate", own, "--atna-key", own.with_suffix(".key"), "--atna-clients", own)
     log = tmp_path / "gateway.log"
@@ -179,7 +186,8 @@ def as_pia(network: RunningNetwork, trusted: Path, port: int, *command: str) -> 
 def test_the_node_serves_its_pages_and_signed_requests_with_its_own_certificate(
     network: RunningNetwork, tmp_path: Path
 ) -> None:
-    own, port = certificate(tmp_path), int(network.place("north").http.rpartition(":")[2])
+    own = certificate(tmp_path)
+    port = int(network.place("north").http.rpartition(":")[2])
     lines = f'http_url = "https://localhost:{port}"\nhttp_certificate = "{own}"\nhttp_key = "{own.with_suffix(".key")}"'
     with settings(network, lines):
         with client_of(own) as client:
@@ -195,8 +203,11 @@ def test_the_node_serves_its_pages_and_signed_requests_with_its_own_certificate(
 def test_behind_nginx_on_another_machine_only_it_gets_answers_and_the_log_has_the_clients_address(
     network: RunningNetwork, tmp_path: Path
 ) -> None:
-    public, node, inner = certificate(tmp_path), network.place("north").http, free_port()
-    pages, fhir = free_port(), free_port()
+    public = certificate(tmp_path)
+    node = network.place("north").http
+    inner = free_port()
+    pages = free_port()
+    fhir = free_port()
     forward = f"proxy_bind {BALANCER}; proxy_http_version 1.1; proxy_buffering off;"
     forward += "proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for;"
     with (
@@ -226,7 +237,8 @@ def test_a_home_with_the_group_permissions_of_a_pod_runs_once_that_group_is_name
     home = network.place("north").home
     network.ask("stop", "--home", str(home))
     subprocess.run(["chmod", "-R", "g+rwX", home], check=True)
-    variable, group = "CARETRACE_PRIVATE_GROUP", str(home.stat().st_gid)
+    variable = "CARETRACE_PRIVATE_GROUP"
+    group = str(home.stat().st_gid)
     in_pod = RunningNetwork(network.folder, ((variable, group),))
     try:
         refused = json.loads(network.run("start", "--home", str(home), "--json").stdout)["error"]

@@ -16,7 +16,8 @@ from tests.support.running_network import RunningNetwork, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-CUSTODIAN, READERS = "north", "south"
+CUSTODIAN = "north"
+READERS = "south"
 
 
 @pytest.fixture(scope="module")

@@ -17,7 +17,8 @@ KINDS = "return [...document.querySelectorAll('[data-kind]')].map(({ dataset }) 
 
 def add(network: RunningNetwork, node: str, kind: str, title: str) -> None:
     """Add a record without a label. The program guesses its topic."""
-    path, resource = network.folder / "record.json", {"condition": "Condition", "procedure": "Procedure"}[kind]
+    path = network.folder / "record.json"
+    resource = {"condition": "Condition", "procedure": "Procedure"}[kind]
     path.write_text(json.dumps({"resourceType": resource, "status": "completed", "code": {"text": title}}))
     network.ask("record", "add", str(path), "--patient", "pia", "--category", kind, "--node", node)
 

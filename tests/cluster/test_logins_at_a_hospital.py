@@ -38,7 +38,8 @@ def network(tmp_path_factory: pytest.TempPathFactory, provider: OpenIdProvider) 
 def test_a_login_at_the_hospital_reads_by_consent_and_in_an_emergency(
     network: RunningNetwork, provider: OpenIdProvider
 ) -> None:
-    record, socket = network.add_record(), network.place("south").home / "run" / "gateway.sock"
+    record = network.add_record()
+    socket = network.place("south").home / "run" / "gateway.sock"
     patient = network.ask("key", "list")["keys"]
     pia = next(key["did"] for key in patient if key["name"] == "pia")
     headers = {"authorization": f"Bearer {provider.token('ito', f'{URL}/fhir')}"}

@@ -16,7 +16,8 @@ from tests.support.store_damage import names_in, rows_in
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 PARTS = commands_of(ROOT / "docs" / "guide" / "merger.md")
-GTIN, NUMBERS = "00614141123452", "urn:oid:2.999.1"
+GTIN = "00614141123452"
+NUMBERS = "urn:oid:2.999.1"
 KEPT = len(["result", "labelled", "late", "new", "the correction of late"])
 SOURCE = f"""
 [log_sources.ehr]

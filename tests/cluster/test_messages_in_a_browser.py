@@ -23,7 +23,8 @@ COMPLAINT = "I was at home that night. <b>Who</b> is this?"
 
 @pytest.fixture(scope="module", params=["4", "5"], ids="version{}".format)
 def network(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    folder, settings = tmp_path_factory.mktemp("m") / "net", {"CARETRACE_PATIENT_NOTICE": NOTICE}
+    folder = tmp_path_factory.mktemp("m") / "net"
+    settings = {"CARETRACE_PATIENT_NOTICE": NOTICE}
     made = ("--nodes", "3", "--engine", "raft", "--protocol", request.param)
     with running_network(folder, *made, environment=settings) as running:
         prepare(running)

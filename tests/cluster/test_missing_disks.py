@@ -43,7 +43,8 @@ def answers(network: RunningNetwork, name: str) -> bool:
 
 
 def test_a_missing_disk_is_named_and_neither_written_to_nor_signed_for(network: RunningNetwork) -> None:
-    record, home = network.add_record(), network.place("north").home
+    record = network.add_record()
+    home = network.place("north").home
     network.kill("north")
     unmount(home)
     running = network.begin("start", "--home", str(home))

@@ -17,10 +17,13 @@ LARGE_BYTES = 3 << 20
 
 
 def test_after_the_repair_health_backups_and_their_restoration_name_no_loss(tmp_path_factory) -> None:
-    folder, chance = tmp_path_factory.mktemp("n"), random.Random(0)
+    folder = tmp_path_factory.mktemp("n")
+    chance = random.Random(0)
     with running_network(folder / "net") as network:
         network.enrol()
-        home, backups, key = network.place("north").home, str(folder / "backups"), str(folder / "backup.key")
+        home = network.place("north").home
+        backups = str(folder / "backups")
+        key = str(folder / "backup.key")
         recipient = network.ask("backup", "key", key, "--no-passphrase")["recipient"]
         back_up = ("backup", "create", backups, "--to", recipient, "--home", str(home))
 

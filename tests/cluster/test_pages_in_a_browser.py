@@ -16,7 +16,8 @@ from tests.support.source_tree import ROOT
 
 pytestmark = pytest.mark.cluster
 
-PHONE, DESKTOP = (360, 640), (1280, 900)
+PHONE = (360, 640)
+DESKTOP = (1280, 900)
 PASSPHRASE = "vier gekochte Äpfel"
 NAME = "Ives Dummett, born"
 SAID = "Found unconscious at the station, no relatives reachable"
@@ -132,7 +133,8 @@ def test_who_has_a_key_file_signs_in_by_a_wrong_clock_and_checks_a_proof(
     network.ask("key", "new", "olga")
     registered = network.ask("patient", "register", "--as", "olga", "--node", "north")
     network.ask("consent", "exclude", "--as", "olga", "--to", "south", "--node", "north")
-    proof, changed = tmp_path / "a.receipt", tmp_path / "changed.receipt"
+    proof = tmp_path / "a.receipt"
+    changed = tmp_path / "changed.receipt"
     network.ask("receipt", "get", registered["transaction"], "--out", str(proof), "--node", "north")
     changed.write_bytes(flipped(-1)(proof.read_bytes()))
 

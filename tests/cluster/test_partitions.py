@@ -81,7 +81,8 @@ def test_a_physician_who_was_revoked_gets_no_key_from_a_hospital_that_was_cut_of
     cabled: RunningNetwork,
 ) -> None:
     # South employs ben and keeps the record: nobody but south's own node would have to be asked.
-    ward, ben = admitted(cabled, "south"), physician(cabled, "south")
+    ward = admitted(cabled, "south")
+    ben = physician(cabled, "south")
     ward.grant(ben)
     session = ward.permit(ben)
     until(cabled.is_level)

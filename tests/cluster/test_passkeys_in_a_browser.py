@@ -18,7 +18,8 @@ from tests.support.store_damage import reading
 
 pytestmark = pytest.mark.cluster
 
-NAME, PASSPHRASE = "Vera Lindqvist", "correct horse battery staple"
+NAME = "Vera Lindqvist"
+PASSPHRASE = "correct horse battery staple"
 UNKNOWN_KEY = r"/v1/.* 401"
 COUNTING = """
     window.counted = { taps: 0, touches: 0 };
@@ -57,9 +58,11 @@ def test_a_patient_registers_with_a_passkey_and_locks_a_thief_out_at_the_second_
         for device in (phone, tablet):
             device.resize(*PHONE)
             device.begin_pages_with(COUNTING)
-        of_phone, of_tablet = phone.add_authenticator(), tablet.add_authenticator()
+        of_phone = phone.add_authenticator()
+        of_tablet = tablet.add_authenticator()
         did = register(phone, network, north)
-        sheet, second = sheet_of(phone), phone.see("#second-hospital strong")
+        sheet = sheet_of(phone)
+        second = phone.see("#second-hospital strong")
         assert second.startswith("http://localhost:")
         assert second != north.rstrip("/")
         ask_for_mail(phone, network)

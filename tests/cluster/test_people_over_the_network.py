@@ -31,7 +31,9 @@ def away(network: RunningNetwork, who: str, node: str) -> tuple[str, ...]:
 def test_consent_given_from_afar_lets_a_physician_afar_read_a_record_and_the_patient_sees_it(
     network: RunningNetwork,
 ) -> None:
-    pia, ben, record = away(network, "pia", "north"), away(network, "ben", "south"), network.add_record()
+    pia = away(network, "pia", "north")
+    ben = away(network, "ben", "south")
+    record = network.add_record()
     patient, physician = (network.ask("key", "list", *who[:2])["keys"][0]["did"] for who in (pia, ben))
     out = network.folder.parent / "read.json"
     reading = ("record", "get", record[:14], "--purpose", "TREAT", "--out", str(out), *ben)
@@ -74,7 +76,8 @@ def test_keys_that_are_replaced_from_afar_go_on_asking(network: RunningNetwork) 
 def test_behind_a_server_with_a_certificate_the_node_answers_to_its_public_name(
     network: RunningNetwork, tmp_path: Path
 ) -> None:
-    north, certificate = network.place("north"), make_certificate(tmp_path, "localhost")
+    north = network.place("north")
+    certificate = make_certificate(tmp_path, "localhost")
     wallet = ("--wallet", str(network.folder.parent / "pia"))
     with tls_front(certificate, int(north.http.rpartition(":")[2])) as port:
         url = f"https://pia@localhost:{port}"

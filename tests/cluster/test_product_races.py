@@ -21,7 +21,8 @@ from tests.support.running_network import RunningNetwork, lapsed, running_networ
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-HOLDER, RECEIVER = token_bytes(32), token_bytes(32)
+HOLDER = token_bytes(32)
+RECEIVER = token_bytes(32)
 TRANSFERS = 1_000
 BATCH = 250
 LATER_S = 365 * 86_400
@@ -129,7 +130,8 @@ def test_a_recall_in_the_same_block_is_before_every_dispensing(makers: Makers) -
 
 def test_the_ledger_refuses_what_no_honest_node_would_hand_in(makers: Makers) -> None:
     series, holding = makers.commissioned(["x-1", "x-2", "x-3", "x-4"], "E-1")
-    held, code = makers.held, makers.code
+    held = makers.held
+    code = makers.code
     case = derived_id(makers.ordered(held("product.pack", Pack(one(holding, series, 1)))).outcome.id)
     shipment = derived_id(makers.ordered(held("product.ship", shipping(one(holding, series), RECEIVER))).outcome.id)
 

@@ -29,7 +29,8 @@ def test_blocks_that_are_old_are_given_up_at_one_hospital_and_stand_at_the_other
 ) -> None:
     record = network.add_record()
     old = network.ask("consent", "grant", "--patient", "pia", "--to", "ben", "--purpose", "TREAT", "--node", "north")
-    receipt, genesis = str(tmp_path / "old.receipt"), str(network.folder / "genesis.json")
+    receipt = str(tmp_path / "old.receipt")
+    genesis = str(network.folder / "genesis.json")
     network.ask("receipt", "get", old["transaction"], "--out", receipt, "--node", "south")
     nothing = network.ask("ledger", "prune", "--node", "south")
     for name in network.names:
@@ -51,7 +52,8 @@ def test_blocks_that_are_old_are_given_up_at_one_hospital_and_stand_at_the_other
     assert network.ask("receipt", "verify", receipt, "--genesis", genesis)["valid"]
     assert network.is_ready("south")
     # South has removed the block that registered this record. It gets the receipt from another hospital.
-    created, proof = network.node("south").get(f"/v1/records/{record}", Json)["transaction"], str(tmp_path / "proof")
+    created = network.node("south").get(f"/v1/records/{record}", Json)["transaction"]
+    proof = str(tmp_path / "proof")
     network.ask("receipt", "get", created, "--out", proof, "--node", "south")
     assert network.ask("receipt", "verify", proof, "--genesis", genesis)["height"] < pruned["from"]
     # An accounting of the kept period works, though permits from just before it may be gone.

@@ -91,7 +91,8 @@ def test_a_read_that_is_confirmed_sees_what_another_node_has_committed(raft: Run
 
 def test_a_receipt_and_the_whole_ledger_verify_offline_under_the_majority(raft: RunningNetwork, tmp_path: Path) -> None:
     tx_id, _ = asked_for(raft)
-    receipt, genesis = str(tmp_path / "one.receipt"), str(raft.folder / "genesis.json")
+    receipt = str(tmp_path / "one.receipt")
+    genesis = str(raft.folder / "genesis.json")
     raft.ask("receipt", "get", tx_id, "--out", receipt, "--node", "north")
 
     verified = raft.ask("receipt", "verify", receipt, "--genesis", genesis)

@@ -51,16 +51,15 @@ class Hospital(NamedTuple):
 @pytest.fixture(scope="module")
 def north(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Hospital]:
     """The steps of docs/operating/ehr.md."""
-    folder, mllp_port = tmp_path_factory.mktemp("e"), free_port()
+    folder = tmp_path_factory.mktemp("e")
+    mllp_port = free_port()
     with (
         real_ehr(folder, free_port()) as ehr,
         mock_ehr() as login,
         running_network(folder / "net", "--gateway", "--protocol", "4", is_one_story=True) as network,
     ):
-        login.upstream, login.keys = (
-            ehr.base,
-            json.loads(network.run("source", "key", "--node", "north").stdout)["keys"],
-        )
+        login.upstream = ehr.base
+        login.keys = json.loads(network.run("source", "key", "--node", "north").stdout)["keys"]
         file = network.folder / "north" / "config.toml"
         own = f'patient_number_system = "{SYSTEM}"\nregister_without_key = true\n'
         source = (

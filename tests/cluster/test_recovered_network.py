@@ -33,15 +33,19 @@ def receipt_of_newest(network: RunningNetwork, out: Path) -> str:
 
 
 def signed(network: RunningNetwork, file: Path, name: str, *more: str, exit_code: int = 0) -> dict[str, Any]:
-    key, home = network.folder / "cold" / f"{name}-organisation.key", network.place(name).home
+    key = network.folder / "cold" / f"{name}-organisation.key"
+    home = network.place(name).home
     genesis = str(network.folder / "genesis.json")
     where = ("--key", str(key), "--home", str(home), "--genesis", genesis)
     return network.ask("members", "recover", "sign", str(file), *where, "--yes", *more, exit_code=exit_code)
 
 
 def test_the_organisations_open_the_next_epoch_and_nothing_is_lost(halved: RunningNetwork, tmp_path: Path) -> None:
-    network, file, genesis = halved, tmp_path / "r.recovery", str(halved.folder / "genesis.json")
-    old, height = receipt_of_newest(network, tmp_path / "old.receipt"), network.status("north")["height"]
+    network = halved
+    file = tmp_path / "r.recovery"
+    genesis = str(halved.folder / "genesis.json")
+    old = receipt_of_newest(network, tmp_path / "old.receipt")
+    height = network.status("north")["height"]
     east = network.place("east")
     draft = ("members", "recover", "draft", "--node", "north", "--out", str(file))
 
@@ -94,7 +98,8 @@ def test_the_organisations_open_the_next_epoch_and_nothing_is_lost(halved: Runni
 
 def new_home_of_east(network: RunningNetwork) -> str:
     east = network.place("east")
-    port, key = east.p2p.rpartition("/")[2], str(network.folder / "cold" / "east-organisation.key")
+    port = east.p2p.rpartition("/")[2]
+    key = str(network.folder / "cold" / "east-organisation.key")
     where = ("--home", str(east.home), "--port", port, "--http", east.http)
     network.ask("init", "--name", "east", *where, "--rejoin", key, "--no-passphrase")
     return str(east.home / "card.json")

@@ -160,7 +160,8 @@ def test_a_record_is_registered_by_the_service_key_of_its_custodian_alone(
 
 def test_a_record_over_the_limit_is_refused_by_every_node_before_it_is_sent(network: RunningNetwork) -> None:
     until(network.is_level)
-    path, height = network.folder / "large.bin", network.status("north")["height"]
+    path = network.folder / "large.bin"
+    height = network.status("north")["height"]
     with path.open("wb") as file:
         file.truncate(RECORD_BYTES_MAX + 1)
 

@@ -20,7 +20,9 @@ def test_both_machines_name_each_other_and_the_new_one_counts_its_missing_record
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:
     folder = tmp_path_factory.mktemp("t")
-    home, key, backups = Home(folder / "second"), str(folder / "backup.key"), str(folder / "backups")
+    home = Home(folder / "second")
+    key = str(folder / "backup.key")
+    backups = str(folder / "backups")
     second = NodeClient("second", home.run_folder / "node.sock", PATIENCE_S)
 
     def names_other(node: NodeClient) -> bool:

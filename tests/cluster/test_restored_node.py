@@ -47,8 +47,11 @@ def status(network: RunningNetwork) -> Json:
 def test_after_a_lost_disk_all_is_read_again_but_what_was_erased_and_the_node_votes_with_new_keys(
     network: RunningNetwork, tmp_path: Path
 ) -> None:
-    home, backups, key = network.place("north").home, str(tmp_path / "backups"), str(tmp_path / "north-backup.key")
-    kept, erased = network.add_record(), network.add_record()
+    home = network.place("north").home
+    backups = str(tmp_path / "backups")
+    key = str(tmp_path / "north-backup.key")
+    kept = network.add_record()
+    erased = network.add_record()
     recipient = network.ask("backup", "key", key, "--no-passphrase")["recipient"]
     made = network.ask("backup", "create", backups, "--to", recipient, "--home", str(home))
     verified = network.ask("backup", "verify", backups, "--key", key)
@@ -79,7 +82,8 @@ def test_after_a_lost_disk_all_is_read_again_but_what_was_erased_and_the_node_vo
     assert "non-voting and only follows" in follows["why_not"][0]
     assert network.ask(*reading(network, kept))["record"] == kept
     assert network.ask("vault", "verify", "--node", "north")["records"] == 1
-    certificate, epochs = str(tmp_path / "erased.certificate"), str(tmp_path / "epochs.bin")
+    certificate = str(tmp_path / "erased.certificate")
+    epochs = str(tmp_path / "epochs.bin")
     network.ask("record", "erasure", erased, "--out", certificate, "--node", "north")
     network.ask("ledger", "export", "--epochs", "--out", epochs, "--node", "south")
     genesis = str(network.folder / "genesis.json")
@@ -89,7 +93,9 @@ def test_after_a_lost_disk_all_is_read_again_but_what_was_erased_and_the_node_vo
 def test_one_command_brings_a_home_back_with_its_vote_and_lists_what_is_lost(
     network: RunningNetwork, tmp_path: Path
 ) -> None:
-    home, backups, key = network.place("west").home, str(tmp_path / "backups"), str(tmp_path / "backup.key")
+    home = network.place("west").home
+    backups = str(tmp_path / "backups")
+    key = str(tmp_path / "backup.key")
     (tmp_path / "passphrase").write_text("correct horse")
     (tmp_path / "wrong").write_text("wrong horse")
     network.ask("key", "new", "uli", "--no-passphrase")
@@ -137,7 +143,8 @@ def test_one_command_brings_a_home_back_with_its_vote_and_lists_what_is_lost(
 def test_after_a_lost_disk_without_a_backup_the_records_come_back_that_another_hospital_holds(
     network: RunningNetwork,
 ) -> None:
-    east, cold = network.place("east"), str(network.folder / "cold" / "east-organisation.key")
+    east = network.place("east")
+    cold = str(network.folder / "cold" / "east-organisation.key")
     network.ask("key", "new", "ola", "--no-passphrase")
     network.ask("patient", "register", "--as", "ola", "--node", "east")
     grant = ("consent", "grant", "--patient", "ola", "--purpose", "TREAT", "--node", "east")
@@ -152,7 +159,8 @@ def test_after_a_lost_disk_without_a_backup_the_records_come_back_that_another_h
 
     where = ("--home", str(east.home), "--port", east.p2p.rpartition("/")[2], "--http", east.http)
     network.ask("init", "--name", "east", *where, "--rejoin", cold, "--no-passphrase")
-    card, own = str(east.home / "card.json"), ("--home", str(east.home))
+    card = str(east.home / "card.json")
+    own = ("--home", str(east.home))
     keys, proof, epochs, invite = (str(network.folder / name) for name in ("keys.json", "proof", "epochs", "invite"))
     until(lambda: not any(peer["connected"] for peer in network.status("south")["peers"] if peer["name"] == "east"))
     network.ask("members", "rekey", "--card", card, "--out", keys, "--node", "south")

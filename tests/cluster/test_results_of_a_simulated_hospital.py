@@ -62,7 +62,8 @@ def test_each_acknowledged_result_is_found_exactly_once_after_a_kill(tmp_path):
     expected = results_by_mrn(messages)
     assert (len(messages), sum(each.total() for each in expected.values())) == (1013, 3323)
     with running_network(tmp_path / "net", *TWO_NODES) as town:
-        runner, north = DemoRunner(town.cluster.folder), town.place("north")
+        runner = DemoRunner(town.cluster.folder)
+        north = town.place("north")
         vote_for_treatment_based_access(runner, town.cluster)
         source = {"mllp_authority": "SIMULATOR MRN", "mllp_store": ["ORU", "ADT", "MDM"]}
         send = partial(deliver, connect_adt_feed(runner, north, town.place("south"), **source))

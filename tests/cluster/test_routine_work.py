@@ -121,14 +121,16 @@ def test_no_read_fails_while_each_node_restarts_in_turn_the_leader_first(network
 
 
 def test_a_renewed_certificate_is_served_without_a_restart(network: RunningNetwork, reads, tmp_path: Path) -> None:
-    home, port = Home(network.place("north").home), free_port()
+    home = Home(network.place("north").home)
+    port = free_port()
     gateway = BackgroundProcess.of_gateway(home)
     files = ("--certificate", str(tmp_path / "front.pem"), "--key", str(tmp_path / "front.key"), *at(network, "north"))
     served = partial(ssl.get_server_certificate, ("127.0.0.1", port), timeout=PATIENCE_S)
     make_certificate(tmp_path, HOST)
     network.run("setup", "address", "--url", f"https://{HOST}:{port}", "--listen", f"127.0.0.1:{port}", *files)
     await_all_votes(network)
-    first, processes = served(), (running_pid(home), gateway.pid_file.read_text())
+    first = served()
+    processes = (running_pid(home), gateway.pid_file.read_text())
     make_certificate(tmp_path, HOST)
 
     with repeating(lambda: (served(), reads["east"]())):
@@ -152,7 +154,8 @@ def test_while_one_hospital_is_down_the_others_are_told_not_to_stop(network: Run
 
 
 def test_an_address_of_another_member_is_refused_and_a_dead_one_is_found(network: RunningNetwork) -> None:
-    taken, file = network.place("east").p2p.rpartition("/")[2], Home(network.place("west").home).config_file
+    taken = network.place("east").p2p.rpartition("/")[2]
+    file = Home(network.place("west").home).config_file
     before = file.read_text()
 
     refusal = network.refusal("members", "move", "--port", taken, *at(network, "west"), exit_code=4)
@@ -181,8 +184,10 @@ def test_voters_learn_what_a_removal_costs(network: RunningNetwork) -> None:
 
 
 def test_a_restore_test_does_not_shut_out_the_running_node(network: RunningNetwork) -> None:
-    file, keys = Home(network.place("south").home).config_file, network.status("south")["service_key"]
-    settings, recipient = file.read_text(), network.ask("backup", "key", "backup.key", "--no-passphrase")["recipient"]
+    file = Home(network.place("south").home).config_file
+    keys = network.status("south")["service_key"]
+    settings = file.read_text()
+    recipient = network.ask("backup", "key", "backup.key", "--no-passphrase")["recipient"]
     file.write_text(f'{settings}\n[mail]\nmetrics_tcp = "127.0.0.1:9"\n')
     network.ask("health", "--ready", *at(network, "south"))
     network.ask("backup", "create", "backups", "--to", recipient, *at(network, "south"))

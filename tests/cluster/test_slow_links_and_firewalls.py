@@ -68,7 +68,8 @@ def test_three_images_are_opened_at_once_over_1_mbit(network: RunningNetwork) ->
 
 
 def test_an_import_waits_while_its_node_refuses_bulk_work_and_then_adds_everything(network: RunningNetwork) -> None:
-    north, path = network.node("north"), network.folder / "results.ndjson"
+    north = network.node("north")
+    path = network.folder / "results.ndjson"
     result = {"resourceType": "Observation", "status": "final", "code": {"text": "Creatinine"}}
     results = [result | {"id": f"o{n}", "subject": {"reference": "Patient/p"}, "valueInteger": n} for n in range(60)]
     path.write_text("\n".join(map(json.dumps, [{"resourceType": "Patient", "id": "p"}, *results])))
@@ -135,7 +136,8 @@ def test_a_hospital_that_accepts_no_connection_works_through_its_proxy(tmp_path:
     with running_network(tmp_path / "net") as network:
         network.enrol()
         network.ask(*GRANT)
-        image, home = add_image(network, 3_000_000), network.place("south").home
+        image = add_image(network, 3_000_000)
+        home = network.place("south").home
         with tinyproxy(tmp_path, [parse_multiaddr(place.p2p)[1] for place in network.places]) as proxy:
             write_private(home / "keys/proxy.password", f"{PASSWORD}\n".encode(), replace=False)
             settings = (home / "config.toml").read_text()

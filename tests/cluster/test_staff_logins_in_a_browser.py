@@ -50,7 +50,8 @@ NOT_LET_IN = r"/v1/records\?patient=.* 403"
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     """North has the test patient's records. North and South have gateways."""
-    folder, options = tmp_path_factory.mktemp("n") / "net", ("--gateway", "--protocol", str(RELEASED))
+    folder = tmp_path_factory.mktemp("n") / "net"
+    options = ("--gateway", "--protocol", str(RELEASED))
     with running_network(folder, *options, has_people=True, is_one_story=True) as running:
         yield running
 
@@ -152,7 +153,8 @@ def choose_account(pc: Browser, search: str, form: str, **typed: str) -> None:
 def test_desk_physician_nurse_and_officer_work_with_their_logins(
     network: RunningNetwork, nodes: dict[str, dict[str, str]], pc: Browser
 ) -> None:
-    north, south = nodes["north"]["staff_pages"], nodes["south"]["staff_pages"]
+    north = nodes["north"]["staff_pages"]
+    south = nodes["south"]["staff_pages"]
     pc.open(north)
     register_a_patient(pc)
     change_to(pc, "Dr Kenji Ito", south)
@@ -263,7 +265,8 @@ def import_records(
     network: RunningNetwork, who: str, node: str, *resources: dict[str, Any], number: str = "4712"
 ) -> None:
     """Import resources, of which the first is the Patient. Its id is ``number``."""
-    path, about = network.folder / "records.json", {"reference": f"Patient/{number}"}
+    path = network.folder / "records.json"
+    about = {"reference": f"Patient/{number}"}
     records = [each | {"patient" if "Allergy" in each["resourceType"] else "subject": about} for each in resources[1:]]
     entries = [{"resource": each} for each in (resources[0] | {"resourceType": "Patient", "id": number}, *records)]
     path.write_text(json.dumps({"resourceType": "Bundle", "entry": entries}))

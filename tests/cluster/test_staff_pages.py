@@ -168,7 +168,8 @@ def read_in_an_emergency(network: RunningNetwork) -> str:
 def import_a_day(network: RunningNetwork, folder: Path) -> None:
     habits = Habits(lines=2000, wards=4, ward_staff=8, service_staff=4, curious=15, hunted=25)
     Hospital(habits, datetime.now(UTC).date() - timedelta(days=1), seed=1).write(folder)
-    log, south = str(folder / "log.csv"), ("--node", "south")
+    log = str(folder / "log.csv")
+    south = ("--node", "south")
     network.ask("audit", "source", "ehr", log, "--system", MRN, "--zone", "UTC", "--write", *south)
     for kind in ("staff", "patients", "encounters"):
         network.ask("officer", "import", kind, str(folder / f"{kind}.csv"), *south)

@@ -87,7 +87,8 @@ def save_and_check_the_proof(phone: Browser, network: RunningNetwork, folder: Pa
 
 def import_a_log(network: RunningNetwork) -> None:
     """North's record system reports a nurse and a ward list, and north seals them."""
-    did, now = network.ask("key", "show", "pia")["did"], datetime.now(UTC).isoformat()
+    did = network.ask("key", "show", "pia")["did"]
+    now = datetime.now(UTC).isoformat()
     network.node("north").send("/v1/patient-numbers", Json, patient=did, number="|17", keep="true")
     events = [audit_event(time=now), audit_event((17, 18), now, "wanda", "Wanda Ward")]
     (network.folder / "log.ndjson").write_text("\n".join(map(json.dumps, events)))

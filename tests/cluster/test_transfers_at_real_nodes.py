@@ -29,7 +29,9 @@ def town(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def ports(town):
-    runner, north, south = DemoRunner(town.cluster.folder), town.place("north"), town.place("south")
+    runner = DemoRunner(town.cluster.folder)
+    north = town.place("north")
+    south = town.place("south")
     vote_for_treatment_based_access(runner, town.cluster)
     connect = partial(connect_adt_feed, runner, mllp_authority="SIMULATOR MRN", mllp_national_authority="NHSNBR")
     return {"north": connect(north, south), "south": connect(south, north)}
@@ -50,7 +52,8 @@ def test_the_desk_confirms_a_transfer_and_the_physician_sees_both_hospitals_alle
     for at, mrn, substance in (("north", "101", "Penicillin"), ("south", "901", "Latex")):
         message = f"MSH|^~\\&|||||||ADT^A01|1|P|2.5\rPID|1||{mrn}||Berg^Ada||19600102|F|||1 Elm Row^^Leith\rPV1|1|I"
         assert b"MSA|AA" in send_by_mllp(ports[at], message.encode())
-        chart, path = other_charts(town, mrn, at)["patient"], tmp_path / "allergy.json"
+        chart = other_charts(town, mrn, at)["patient"]
+        path = tmp_path / "allergy.json"
         path.write_text(json.dumps({"resourceType": "AllergyIntolerance", "code": {"text": substance}}))
         town.ask("record", "add", str(path), "--patient", chart, "--category", "allergy", "--node", at)
     assert town.run("patient", "worklist", "--node", "south").stdout.count("Ada Berg") == 2

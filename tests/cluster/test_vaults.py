@@ -203,7 +203,8 @@ def test_no_secret_of_the_object_store_is_shown_anywhere(network: RunningNetwork
 
 
 def test_without_its_vault_a_node_says_so_and_lives_on(network: RunningNetwork, store: ObjectStore) -> None:
-    small, record = added(network, b"in the store", "north"), added(network, secrets.token_bytes(MIB), "north")
+    small = added(network, b"in the store", "north")
+    record = added(network, secrets.token_bytes(MIB), "north")
     store.process.kill()
 
     until(lambda: not network.is_ready("north"))

@@ -27,7 +27,8 @@ def decide(network: RunningNetwork, *change: str, voters: tuple[str, ...] = ("so
 def test_a_node_with_new_keys_votes_again_and_serves_what_the_old_ones_sealed(
     own_network: RunningNetwork, tmp_path: Path
 ) -> None:
-    network, out = own_network, tmp_path / "read.json"
+    network = own_network
+    out = tmp_path / "read.json"
     record = network.add_record()
     network.ask("consent", "grant", "--patient", "pia", "--to", "ben", "--purpose", "TREAT", "--node", "north")
     read = ("record", "get", record, "--as", "ben", "--purpose", "TREAT", "--node", "south", "--out", str(out))
@@ -50,7 +51,9 @@ def test_a_node_with_new_keys_votes_again_and_serves_what_the_old_ones_sealed(
 
 
 def verifies_offline_with_the_chain_of_epochs_only(network: RunningNetwork, folder: Path) -> None:
-    receipt, epochs, genesis = folder / "x.receipt", folder / "epochs.bin", network.folder / "genesis.json"
+    receipt = folder / "x.receipt"
+    epochs = folder / "epochs.bin"
+    genesis = network.folder / "genesis.json"
     newest = network.node("north").get("/v1/blocks/head", Json)["transactions"][0]["transaction"]
     network.ask("receipt", "get", newest, "--out", str(receipt), "--node", "north")
     exported = network.ask("ledger", "export", "--epochs", "--out", str(epochs), "--node", "west")
@@ -64,7 +67,9 @@ def verifies_offline_with_the_chain_of_epochs_only(network: RunningNetwork, fold
 @pytest.fixture
 def harbour(own_network: RunningNetwork, tmp_path: Path) -> Iterator[NodeClient]:
     """A fifth hospital's node, which joins by north's invite before anybody has voted on it."""
-    network, home, invite = own_network, tmp_path / "h", tmp_path / "harbour.invite"
+    network = own_network
+    home = tmp_path / "h"
+    invite = tmp_path / "harbour.invite"
     network.ask(
         *("init", "--name", "harbour", "--home", str(home), "--port", str(base_port()), "--no-passphrase"),
         *("--organisation-key", str(tmp_path / "harbour-organisation.key")),

@@ -104,6 +104,7 @@ def lost_fields(recorded: Json, current: Json, place: str = "") -> Iterator[tupl
 def joined(first: Any, second: Any) -> Any:
     """Join what two runs of one program have answered: what only one of them has depends on chance."""
     if isinstance(first or second, dict):
-        first, second = first or {}, second or {}
+        first = first or {}
+        second = second or {}
         return {name: joined(first.get(name), second.get(name)) for name in {**first, **second}}
     return either(first or ABSENT, second or ABSENT)

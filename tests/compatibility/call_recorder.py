@@ -153,7 +153,8 @@ class Recorder:
 
             more_refusals.refuse_more()
             self.keep()
-        chosen, shown = [each for each in self.chains if self.keeps_all and each.blocks], set[str]()
+        chosen = [each for each in self.chains if self.keeps_all and each.blocks]
+        shown = set[str]()
         while shown != self.shown:
             best = max((chain.as_far_as_new(shown) for chain in self.chains), key=lambda chain: chain.worth(shown))
             chosen.append(best)

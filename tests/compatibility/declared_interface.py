@@ -174,7 +174,8 @@ def routes() -> Iterator[tuple[str, Json]]:
         token_socket = import_module("node.servers.token_socket.routes" if has_servers else "node.logins.routes")
         # The token socket has these beside those of people.
         added = token_socket.create_own_app(MagicMock()).openapi()["paths"]
-        own, paths = set(added), paths | added
+        own = set(added)
+        paths = paths | added
     for path, methods in sorted(paths.items()):
         for method, described in sorted(methods.items()):
             name = f"{method.upper()} {path}"

@@ -25,7 +25,8 @@ def main() -> None:
     FIXTURES.mkdir(exist_ok=True)
     # A short name: the path of a Unix socket has 107 bytes.
     with TemporaryDirectory(prefix="ct") as folder:
-        played, stored = Path(folder) / "n", Path(folder) / "stored"
+        played = Path(folder) / "n"
+        stored = Path(folder) / "stored"
         played.mkdir()
         stored.mkdir()
         run(release, str(HERE / "play_network.py"), str(played), str(stored))

@@ -20,7 +20,8 @@ from tests.compatibility.test_move_to_version_6 import ask
 from tests.support.running_network import RunningNetwork, running_network, until
 
 ADMISSION = "MSH|^~\\&|EHR||||20260102||ADT^A01|{0}|P|2.5\rPID|1||{0}||{1}||19600102|F|||{2}\rPV1|1|I{3}"
-PIA, ADA = ("Lind^Pia", "2 Ash Road^^Perth"), ("Berg^Ada", "1 Elm Row^^Leith")
+PIA = ("Lind^Pia", "2 Ash Road^^Perth")
+ADA = ("Berg^Ada", "1 Elm Row^^Leith")
 
 
 def connect_feed(network: RunningNetwork, name: str, partner: str) -> int:
@@ -42,7 +43,8 @@ def admit(port: int, mrn: int, person: tuple[str, str], more: str = "") -> None:
 
 def fill_homes(network: RunningNetwork) -> dict[str, object]:
     """Return the derived record, and the answers that later releases must still give."""
-    north, south = connect_feed(network, "north", "south"), connect_feed(network, "south", "north")
+    north = connect_feed(network, "north", "south")
+    south = connect_feed(network, "south", "north")
     network.enrol()
     ask(network, "patient name 100 --given Pia --family Lind --born 1960-01-02 --patient pia --node north")
     ask(network, "consent grant --patient pia --as pia --to south --purpose TREAT --node north")
@@ -58,7 +60,8 @@ def fill_homes(network: RunningNetwork) -> dict[str, object]:
         return [each for each in records if ask(network, f"record show {each} --node north").get("derived_from")]
 
     until(find_derived)
-    (derived,), place = find_derived(), network.place("south")
+    (derived,) = find_derived()
+    place = network.place("south")
     with closing(FhirClient(f"http://{place.gateway}/fhir", physician_token(network.cluster, place, 0))) as client:
         client.ask(f"/AllergyIntolerance/{derived}")
     (read,) = (each for each in ask(network, "audit patient pia --node north")["entries"] if each["served"])

@@ -50,7 +50,8 @@ def expect(code: str, outcome: Outcome) -> None:
 
 def refuse_records() -> None:
     world = Council()
-    north, pia = [service("north")], [world.pia]
+    north = [service("north")]
+    pia = [world.pia]
     amended = AmendRecord(NOTHING, "laboratory", (), 2020, b"c" * 32, b"pointer")
     expect("record.not_found", world.do("record.amend", amended, north))
     expect("record.not_found", world.do("record.hold", HoldRecord(NOTHING), north))
@@ -85,10 +86,12 @@ def refuse_consents() -> None:
 
 def refuse_during_a_recovery() -> None:
     world = Council()
-    dora, new = Actor("dora"), Actor("new key of pia")
+    dora = Actor("dora")
+    new = Actor("new key of pia")
     world.enrol(dora, "east")
     expect("ok", world.do("identity.set_recovery", SetRecovery((world.ben.key, dora.key)), [world.pia]))
-    started, confirmed = StartRecovery(world.pia.key, new.key), ConfirmRecovery(world.pia.key, new.key)
+    started = StartRecovery(world.pia.key, new.key)
+    confirmed = ConfirmRecovery(world.pia.key, new.key)
     expect("ok", world.do("identity.start_recovery", started, [world.ben], "south"))
     expect("ok", world.do("identity.confirm_recovery", confirmed, [dora], "east"))
     team = ChangeCareTeam(None, (world.ben.key,), ())
@@ -109,7 +112,8 @@ def refuse_members() -> None:
 
 def refuse_who_is_not_at_work() -> None:
     world = Glass()
-    eve, fay = Actor("eve"), Actor("fay")
+    eve = Actor("eve")
+    fay = Actor("fay")
     world.enrol(eve, days=1)
     later = EnrolPractitioner(fay.sealing_key, "physician", world.time_s + 2 * DAY_S, world.time_s + 9 * DAY_S)
     expect("ok", world.do("identity.enrol_practitioner", later, [fay, service("south")], "south"))
@@ -156,7 +160,9 @@ def refuse_products() -> None:
 
 
 def refuse_the_last_of_many() -> None:
-    patient, records, research = Council(), RecordStory(), Cohorts()
+    patient = Council()
+    records = RecordStory()
+    research = Cohorts()
     link = LinkIdentity(tuple(bytes([number]) * SEALED_LINK_BYTES for number in range(LINK_READERS)))
     linked = [patient.do("identity.link", link, [patient.pia]).code for _ in range(9)]
     newest = records.record

@@ -122,7 +122,8 @@ class Play:
 
 def main() -> None:
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
-    folder, kept = Path(sys.argv[1]), Path(sys.argv[2])
+    folder = Path(sys.argv[1])
+    kept = Path(sys.argv[2])
     (folder / "scripts").symlink_to(ROOT / "scripts")
     with running_network(folder / "caretrace-testnet") as network:
         play = Play(network)

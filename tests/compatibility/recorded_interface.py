@@ -69,7 +69,8 @@ def losses(recorded: Any, current: Any, place: str = "") -> Iterator[tuple[str, 
 def narrowed(recorded: Json, current: Json) -> Iterator[str]:
     """Yield in which ways something accepts less than it did."""
     for name in ("takes", "default", "variable"):
-        was, now = recorded.get(name), current.get(name)
+        was = recorded.get(name)
+        now = current.get(name)
         if isinstance(was, dict) and isinstance(now, dict):
             # A table of settings may get further ones.
             now = {each: value for each, value in now.items() if each in was}

@@ -42,7 +42,9 @@ def copy_to_south(network: RunningNetwork, patient: str) -> str:
 
 def test_copies_from_before_and_during_a_downgrade_are_destroyed_after_missed_revocations(releases, tmp_path: Path):
     old, new = releases
-    home, key, backups = old.place("south").home, str(tmp_path / "key"), str(tmp_path / "backups")
+    home = old.place("south").home
+    key = str(tmp_path / "key")
+    backups = str(tmp_path / "backups")
     consents = {"pia": copy_to_south(old, "pia")}
     new.restart("south")
     until(lambda: rows_in(home, "copied") and rows_in(home, "copydue"))
@@ -64,7 +66,9 @@ def test_copies_from_before_and_during_a_downgrade_are_destroyed_after_missed_re
 @pytest.mark.parametrize("is_upgraded", [False, True])
 def test_a_rolled_back_member_gets_its_announcements_again(releases, is_upgraded: bool, tmp_path: Path):
     old, new = releases
-    receiver, north, data = new if is_upgraded else old, old.place("north"), ("vault", "datakeys")
+    receiver = new if is_upgraded else old
+    north = old.place("north")
+    data = ("vault", "datakeys")
     new.restart("south")
     patient = register(old, f"nina-{is_upgraded:d}")
     stop_node(north)

@@ -153,7 +153,8 @@ def test_an_entry_of_the_access_log_is_still_proved(old: RunningNetwork, tmp_pat
 
 
 def test_an_export_lists_the_read_as_unverified_and_its_repetition(export: Path, disclosed: Json) -> None:
-    history, text = json.loads((export / "looks.json").read_text()), (export / "looks.txt").read_text()
+    history = json.loads((export / "looks.json").read_text())
+    text = (export / "looks.txt").read_text()
 
     (read,) = (each for each in entries_of(history) if each["actor"] == disclosed["actor"])
     assert "has not verified it" in read["detail"]

@@ -17,7 +17,8 @@ pytestmark = pytest.mark.long
 
 
 def test_it_proves_and_exports_her_trail_withdraws_and_cannot_approve_a_plan(tmp_path_factory, tmp_path):
-    folder, release = tmp_path_factory.mktemp("o"), past_release(VERSION_3)
+    folder = tmp_path_factory.mktemp("o")
+    release = past_release(VERSION_3)
     environment = os.environ | {
         "CARETRACE_TESTNET": str(folder),
         "CARETRACE_WALLET": str(folder / "wallet"),

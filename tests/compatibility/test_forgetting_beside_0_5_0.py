@@ -38,8 +38,12 @@ def test_a_home_of_0_5_0_is_encrypted_and_its_backup_does_not_bring_a_forgotten_
 ) -> None:
     folder = tmp_path_factory.mktemp("f")
     with running_network(folder / "net", "--no-people", program=past_release(VERSION_3).program) as old:
-        new, home, now = replace(old, program=installed_program()), old.place("north").home, datetime.now(UTC)
-        key, backups, north = str(folder / "key"), str(folder / "backups"), ("--node", "north")
+        new = replace(old, program=installed_program())
+        home = old.place("north").home
+        now = datetime.now(UTC)
+        key = str(folder / "key")
+        backups = str(folder / "backups")
+        north = ("--node", "north")
         with (home / "config.toml").open("a") as config:
             config.write(SOURCE)
         lines = "".join(f"{now:%F %T},{number},kennung17,Nora Neugierig\n" for number in ("88002177", "7"))

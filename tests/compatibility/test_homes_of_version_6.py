@@ -13,7 +13,8 @@ def test_they_answer_as_before_serve_the_derived_record_and_prove_the_disclosure
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:
     stored = unpack(tmp_path_factory.mktemp("s"), version=6)
-    network, read = RunningNetwork(stored.folder / "network"), stored.expected["read"]
+    network = RunningNetwork(stored.folder / "network")
+    read = stored.expected["read"]
     move_to_free_ports(network)
     try:
         network.ask("testnet", "up")

@@ -17,7 +17,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 def test_it_grants_reads_and_proves_on_their_machine_and_over_the_network(tmp_path_factory, tmp_path: Path, release):
     with running_network(tmp_path_factory.mktemp("l") / "net", program=past_release(release).program) as old:
         network = Network(old.folder, Wallet(tmp_path))
-        pia, ben = network.patient("pia"), network.practitioner("ben")
+        pia = network.patient("pia")
+        ben = network.practitioner("ben")
         blocks = pia.events()
         record = pia.records.add(b"a result", patient="pia", category="laboratory")
         # The wallet has two keys, so the signer must also be the one who signs the requests.

@@ -18,7 +18,8 @@ class Home:
     """A network of one hospital, and the program that runs it now."""
 
     def __init__(self, folder: Path, program: Path) -> None:
-        self.folder, self.program = folder, program
+        self.folder = folder
+        self.program = program
 
     def run(self, *arguments: str, exit_code: int = 0) -> Any:
         network = RunningNetwork(self.folder / "caretrace-testnet", program=self.program)
@@ -37,7 +38,8 @@ class Home:
 
     def current(self, who: str) -> dict[str, Any]:
         """Return the newest version of each record as its patient reads it, by the sender's id."""
-        found, out = {}, self.folder / "read.json"
+        found = {}
+        out = self.folder / "read.json"
         for each in self.ask("record", "list", "--patient", who)["records"]:
             if each["newest"] == each["record"]:
                 out.unlink(missing_ok=True)
@@ -92,7 +94,8 @@ def test_a_person_splits_a_doubtful_record_and_letters_of_the_release_are_recogn
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:
     def imported(*resources: dict[str, Any]) -> list[Any]:
-        patient, subject = {"resourceType": "Patient", "id": "p"}, {"subject": {"reference": "Patient/p"}}
+        patient = {"resourceType": "Patient", "id": "p"}
+        subject = {"subject": {"reference": "Patient/p"}}
         filed = (each if each["resourceType"] == "Binary" else each | subject for each in resources)
         bundle = {"resourceType": "Bundle", "entry": [{"resource": each} for each in (patient, *filed)]}
         (home.folder / "file.json").write_text(json.dumps(bundle))

@@ -16,7 +16,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 def test_a_network_of_0_3_0_moves_to_version_2_under_load_without_losing_anything(
     tmp_path_factory: pytest.TempPathFactory, tmp_path: Path
 ) -> None:
-    first, again = tmp_path / "first.json", tmp_path / "again.json"
+    first = tmp_path / "first.json"
+    again = tmp_path / "again.json"
     made = ("--protocol", "1", "--no-people")
     # A short name: the path of a Unix socket has 107 bytes.
     folder = tmp_path_factory.mktemp("u") / "net"

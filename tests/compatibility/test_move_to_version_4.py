@@ -39,7 +39,8 @@ def script(name: str, *arguments: object) -> str:
 def prove_files_without_a_key(old: RunningNetwork, new: RunningNetwork, folder: Path) -> None:
     """The hospital registers a stranger and a child. All others use 0.5.0, before and after the claim."""
     (folder / "allergy.txt").write_text("Allergic to penicillin")
-    files, checked = [], "--seen other --checked-by Carla --yes --node north"
+    files = []
+    checked = "--seen other --checked-by Carla --yes --node north"
     for number in (4712, 4713):
         ask(new, f"patient name {number} --given Una --family Meyer --born 9.2.1951 --node north")
         files.append(ask(new, f"patient register --without-key {number} --node north")["patient"])

@@ -28,7 +28,8 @@ def read_second_file(old: RunningNetwork, new: RunningNetwork, folder: Path) -> 
     """East has a file without a key under pia's name. Return what comes of ben's reads of it in an emergency."""
     ask(old, f"patient name 1 {VERA} --patient pia --node north")
     ask(old, f"patient name 9 {VERA} --node east")
-    second, codes = ask(old, "patient register --without-key 9 --node east")["patient"], []
+    second = ask(old, "patient register --without-key 9 --node east")["patient"]
+    codes = []
     for name in ("hiv", "gout"):
         (folder / f"{name}.txt").write_text(f"Invented: {name}")
     add = f"record add --category condition --patient {second} --node east"
@@ -54,7 +55,8 @@ def test_programs_of_0_6_0_keep_working_and_its_node_waits_for_its_upgrade(
     tmp_path_factory: pytest.TempPathFactory, tmp_path: Path
 ) -> None:
     # A short name: the path of a Unix socket has 107 bytes.
-    folder, release = tmp_path_factory.mktemp("u") / "net", past_release(VERSION_4)
+    folder = tmp_path_factory.mktemp("u") / "net"
+    release = past_release(VERSION_4)
     with running_network(folder, "--no-people", "--protocol", "4", program=release.program) as old:
         old.enrol()
         record = old.add_record()

@@ -44,7 +44,8 @@ def read_by_login(network: RunningNetwork, record: str, physician: int = 0) -> N
 
 
 def run_python(network: RunningNetwork, python: Path, *arguments: object) -> str:
-    command, folder = [python, *map(str, arguments)], network.folder.parent
+    command = [python, *map(str, arguments)]
+    folder = network.folder.parent
     done = subprocess.run(command, cwd=folder, env=network.environment, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout + done.stderr
@@ -81,7 +82,8 @@ class UpgradedNetwork:
 
     def upgrade(self) -> None:
         """Upgrade three nodes, vote, and upgrade the fourth only after the vote has stopped it."""
-        network, west = self.network, self.network.place("west")
+        network = self.network
+        west = self.network.place("west")
         with Workload(network, seed=60, clients=2, pause_s=1.0, names=VOTERS) as work, ThreadPoolExecutor(1) as pool:
             for name in VOTERS:
                 network.restart(name)
@@ -105,7 +107,8 @@ class UpgradedNetwork:
 @pytest.fixture(scope="module")
 def upgraded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[UpgradedNetwork]:
     # A short name: the path of a Unix socket has 107 bytes. A real genesis has version 3.
-    folder, options = tmp_path_factory.mktemp("u") / "net", ("--no-people", "--gateway", "--protocol", "3")
+    folder = tmp_path_factory.mktemp("u") / "net"
+    options = ("--no-people", "--gateway", "--protocol", "3")
     with running_network(folder, *options, program=past_release(VERSION_5).program) as old:
         old.enrol()
         for to in ("south", "east --action correct", "west --action correct"):
@@ -177,7 +180,9 @@ def test_older_programs_write_read_and_list_a_disclosure(
 def test_older_proofs_say_that_they_cannot_explain_a_disclosure(
     upgraded: UpgradedNetwork, disclosed: Json, release: str, tmp_path: Path
 ) -> None:
-    old, past, transaction = upgraded.with_program(release), past_release(release), disclosed["transaction"]
+    old = upgraded.with_program(release)
+    past = past_release(release)
+    transaction = disclosed["transaction"]
     ask(old, f"receipt get {transaction} --out {tmp_path}/receipt --node north")
     ask(old, f"patient export --as pia --out {tmp_path}/export --node north")
     library = f"import caretrace; print(caretrace.Client('east').trails.of_patient('{disclosed['patient']}').lines)"
@@ -202,12 +207,15 @@ def test_0_5_0_refuses_to_prove_a_trail_with_a_disclosure(upgraded: UpgradedNetw
 def test_older_programs_list_the_reader_of_an_erased_record_and_refuse_its_certificate(
     upgraded: UpgradedNetwork, erased: str, release: str, tmp_path: Path
 ) -> None:
-    new, old, show = upgraded.network, upgraded.with_program(release), f"record erasure {erased} --node north"
+    new = upgraded.network
+    old = upgraded.with_program(release)
+    show = f"record erasure {erased} --node north"
     verify = f"receipt verify {tmp_path}/new --genesis {new.folder}/genesis.json"
     ask(new, f"{show} --out {tmp_path}/new")
     (reader,) = ask(new, verify)["readers"]
 
-    made, checked = old.run(*f"{show} --out {tmp_path}/old".split()), old.run(*verify.split())
+    made = old.run(*f"{show} --out {tmp_path}/old".split())
+    checked = old.run(*verify.split())
 
     assert [each["reader"] for each in ask(old, show)["readers"]] == [reader["reader"]]
     assert 0 not in (made.returncode, checked.returncode)
@@ -219,7 +227,9 @@ def test_older_programs_list_the_reader_of_an_erased_record_and_refuse_its_certi
 def test_older_examples_run_with_their_own_library_and_show_disclosures_with_todays(
     upgraded: UpgradedNetwork, disclosed: Json, release: str
 ) -> None:
-    network, past, todays = upgraded.network, past_release(release), installed_program().with_name("python")
+    network = upgraded.network
+    past = past_release(release)
+    todays = installed_program().with_name("python")
     examples = past.folder / "examples"
 
     for python in (past.python, todays):
@@ -242,7 +252,8 @@ def test_backups_from_before_and_after_the_upgrade_restore(upgraded: UpgradedNet
     back_up(network, "north")
 
     for name in ("east", "north"):
-        home, records = network.place(name).home, ask(network, f"vault verify --node {name}")["records"]
+        home = network.place(name).home
+        records = ask(network, f"vault verify --node {name}")["records"]
         network.kill(name)
         shutil.rmtree(home)
         keys = f"--key {name}.key --organisation-key {cold_key(network, name)}"

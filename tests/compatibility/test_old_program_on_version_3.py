@@ -33,7 +33,8 @@ def move_to(chain: LiveChain, version: int) -> None:
 def test_its_calls_are_carried_out_and_the_node_tells_it_so(
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:
-    folder, program = tmp_path_factory.mktemp("o"), past_release().program
+    folder = tmp_path_factory.mktemp("o")
+    program = past_release().program
 
     def old(*arguments: str) -> dict:
         places = {"CARETRACE_TESTNET": str(folder), "CARETRACE_WALLET": str(folder / "wallet"), "PYTHONPATH": ""}

@@ -15,7 +15,8 @@ from tests.support.past_release import VERSION_5, past_release
 from tests.support.running_network import installed_program, running_network, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
-NORTH, SOUTH = ("--node", "north"), ("--node", "south")
+NORTH = ("--node", "north")
+SOUTH = ("--node", "south")
 
 
 def send_adt(port, event, mrn, name, last="PV1|1|I"):
@@ -33,7 +34,9 @@ def upgraded(tmp_path_factory):
     """The network, its MLLP ports, and north's charts by MRN as the old release had them. East stays old."""
     folder = tmp_path_factory.mktemp("m") / "net"
     with running_network(folder, "--no-people", "--protocol", "5", program=past_release(VERSION_5).program) as old:
-        north, south, port = old.place("north"), old.place("south"), choose_ports(1, None)[0]
+        north = old.place("north")
+        south = old.place("south")
+        port = choose_ports(1, None)[0]
         settings = tomlkit.parse((path := Home(north.home).config_file).read_text())
         settings.update(
             patient_number_system="urn:north", register_without_key=True, source={"mllp": f"127.0.0.1:{port}"}
@@ -89,7 +92,9 @@ def test_a_physician_lists_and_exports_both_charts_and_is_told_of_the_old_partne
 
 def test_a_restore_lists_the_patient_whose_mrn_it_has_lost(upgraded, tmp_path):
     town, _, charts = upgraded
-    key, backups, home = str(tmp_path / "key"), str(tmp_path / "backups"), str(town.place("north").home)
+    key = str(tmp_path / "key")
+    backups = str(tmp_path / "backups")
+    home = str(town.place("north").home)
     recipient = town.ask("backup", "key", key, "--no-passphrase")["recipient"]
     town.ask("backup", "create", backups, "--to", recipient, "--home", home)
     kim = town.ask("key", "new", "kim", "--no-passphrase")["did"]

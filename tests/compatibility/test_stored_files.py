@@ -52,7 +52,8 @@ def test_an_invite_leads_a_new_hospital_to_the_network(stored: Stored) -> None:
 
 
 def test_a_backup_opens_every_record_and_becomes_a_home_again(stored: Stored, tmp_path: Path) -> None:
-    backups, key = stored.file("backups"), stored.file("backup.key")
+    backups = stored.file("backups")
+    key = stored.file("backup.key")
     records = stored.expected["vault"]["records"]
 
     verified = stored.ask("backup", "verify", backups, "--key", key)

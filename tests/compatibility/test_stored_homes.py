@@ -38,7 +38,8 @@ def network(stored: Stored) -> Iterator[RunningNetwork]:
 def move_to_free_ports(network: RunningNetwork) -> None:
     """Give each node free ports, and tell it where the others are now: the ledger still names the old ones."""
     file = network.folder / "testnet.json"
-    old, new = int(network.places[0].p2p.rpartition("/")[2]), base_port()
+    old = int(network.places[0].p2p.rpartition("/")[2])
+    new = base_port()
 
     def moved(text: str) -> str:
         return re.sub(r"(?<=[:/])\d{5}\b", lambda port: str(int(port[0]) - old + new), text)
@@ -110,7 +111,8 @@ def test_a_stored_wallet_opens_with_its_passphrase_and_signs(network: RunningNet
 def test_the_records_of_the_past_program_are_reviewed_and_corrected_once(network: RunningNetwork) -> None:
     review = ("record", "review", "--correct", "--node", "north")
 
-    first, again = network.ask(*review), network.ask(*review)
+    first = network.ask(*review)
+    again = network.ask(*review)
 
     assert first["checked"] > 0
     assert (first["unreadable"], again["unreadable"]) == ([], [])

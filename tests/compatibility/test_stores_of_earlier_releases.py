@@ -26,7 +26,9 @@ from tests.support.store_damage import rows_in
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 RECORDS = int(os.environ.get("CARETRACE_MIGRATED_RECORDS", "3000"))
-OF_A_PATIENT, BATCH, KILLS = 3000, 50, 4
+OF_A_PATIENT = 3000
+BATCH = 50
+KILLS = 4
 
 
 def result(number: int) -> bytes:
@@ -90,11 +92,17 @@ def test_a_home_of_0_5_0_migrates_while_people_read_file_and_erase_with_kills_in
     with running_network(
         folder, "--nodes", "1", "--allow-fewer-than-four", "--no-people", program=past_release(VERSION_3).program
     ) as old:
-        new, home, records = replace(old, program=installed_program()), old.place("north").home, file_all(old)
-        newcomer, of_pia = register(old, "nina"), [*records][:OF_A_PATIENT]
+        new = replace(old, program=installed_program())
+        home = old.place("north").home
+        records = file_all(old)
+        newcomer = register(old, "nina")
+        of_pia = [*records][:OF_A_PATIENT]
         until(lambda: not any((home / "datakeys").glob("*.pending")))
         old.kill("north")
-        files, erased, left_at_kills, is_done = old_files(home), [], [], Event()
+        files = old_files(home)
+        erased = []
+        left_at_kills = []
+        is_done = Event()
 
         def keep_filing() -> None:
             number = RECORDS
@@ -122,7 +130,8 @@ def test_a_home_of_0_5_0_migrates_while_people_read_file_and_erase_with_kills_in
             filing.result()
         until(lambda: not rows_in(home, "owed"))
         until(lambda: new.ask("record", "erasure", erased[-1], "--node", "north")["status"] == "complete")
-        keys, migrated = rows_in(home, "record"), new.ask("vault", "verify", "--node", "north")
+        keys = rows_in(home, "record")
+        migrated = new.ask("vault", "verify", "--node", "north")
         print(f"{len(records)} records, {files} files; at the kills {left_at_kills} were left")  # noqa: T201
 
         assert left_at_kills[0] > 0, "the first kill has interrupted the migration"
@@ -173,14 +182,13 @@ def test_a_backup_of_each_earlier_release_restores_migrates_and_verifies(
 ) -> None:
     folder = tmp_path_factory.mktemp("b")
     with running_network(folder / "net", program=past_release(release).program) as old:
-        new, home = replace(old, program=installed_program()), old.place("north").home
+        new = replace(old, program=installed_program())
+        home = old.place("north").home
         register(old, "nina")
         old.add_record("nina")
-        before, key, backups = (
-            old.ask("vault", "verify", "--node", "north"),
-            str(folder / "key"),
-            str(folder / "backups"),
-        )
+        before = old.ask("vault", "verify", "--node", "north")
+        key = str(folder / "key")
+        backups = str(folder / "backups")
         recipient = old.ask("backup", "key", key, "--no-passphrase")["recipient"]
         old.ask("backup", "create", backups, "--to", recipient, "--home", str(home))
         old.kill("north")

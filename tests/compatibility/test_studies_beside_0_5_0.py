@@ -16,7 +16,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 def participant(network, home):
     """A patient of a hospital permits research. Return her result."""
-    name, place = f"hedda-{home}", ("--node", home)
+    name = f"hedda-{home}"
+    place = ("--node", home)
     network.ask("key", "new", name, "--no-passphrase")
     network.ask("patient", "register", "--as", name, *place)
     network.ask("consent", "research", "set", "--as", name, "--permission", "GRU", *place)
@@ -24,11 +25,13 @@ def participant(network, home):
 
 
 def test_a_study_gets_no_names_unless_its_command_its_node_and_the_custodian_are_all_old(tmp_path_factory, tmp_path):
-    folder, out = tmp_path_factory.mktemp("s") / "net", tmp_path / "read.json"
+    folder = tmp_path_factory.mktemp("s") / "net"
+    out = tmp_path / "read.json"
     with running_network(folder, "--no-people", program=past_release(VERSION_3).program, is_one_story=True) as old:
         new = replace(old, program=installed_program())
         appoint_board(old)
-        study, records = approved_on(old), {home: participant(old, home) for home in ("north", "east")}
+        study = approved_on(old)
+        records = {home: participant(old, home) for home in ("north", "east")}
 
         def read(program, custodian):
             """Return what came of a read: ``names``, who has checked the view, or the code of the refusal."""
@@ -61,7 +64,8 @@ def upgraded(tmp_path_factory):
 
 
 def test_programs_of_0_5_0_work_after_a_plan_and_an_export_and_their_consent_gives_no_name(upgraded, tmp_path):
-    new, old = upgraded, replace(upgraded, program=past_release(VERSION_3).program)
+    new = upgraded
+    old = replace(upgraded, program=past_release(VERSION_3).program)
     record, _ = (participant(new, home) for home in ("north", "east"))
     for name in ("anna", "bert", "cleo"):
         new.ask("key", "new", name, "--no-passphrase")

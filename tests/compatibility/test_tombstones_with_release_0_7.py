@@ -37,7 +37,8 @@ def file_at(town, name):
 
 def test_objections_outlast_a_downgrade_and_a_rollback_among_old_members(releases, tmp_path):
     old, new = releases
-    north, data = old.place("north"), ("vault", "datakeys")
+    north = old.place("north")
+    data = ("vault", "datakeys")
     record_objection(old, 1)
     new.restart("north")
     record_objection(new, 2)

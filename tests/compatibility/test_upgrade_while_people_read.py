@@ -23,7 +23,9 @@ def ask(network: RunningNetwork, command: str, exit_code: int = 0) -> Json:
 def test_a_network_upgrades_node_by_node_and_votes_while_people_write_and_read(
     tmp_path_factory: pytest.TempPathFactory, tmp_path: Path
 ) -> None:
-    folder, reads, has_changed = tmp_path_factory.mktemp("u") / "net", [], threading.Event()
+    folder = tmp_path_factory.mktemp("u") / "net"
+    reads = []
+    has_changed = threading.Event()
     with running_network(folder, "--no-people", program=past_release(VERSION_4).program) as old:
         # It founds a network with version 3: 0.5.0 rejects a newer genesis.
         with Workload(old, seed=61, clients=1, pause_s=1.0):

@@ -10,7 +10,10 @@ from caretrace.protocol.signatures import public_key_of, sign
 from tests.support.raw_transactions import Caller, service_seed
 from tests.support.running_network import RunningNetwork, until
 
-PREPARE, EPOCH, VIEW, HEIGHT = 2, 0, 7, 1
+PREPARE = 2
+EPOCH = 0
+VIEW = 7
+HEIGHT = 1
 
 
 def prove_two_votes(folder: Path, accused: str, accuser: str) -> None:

@@ -87,7 +87,8 @@ class Session:
                 ["bash", "-ec", line], cwd=self.folder, env=environment, capture_output=True, text=True, check=False
             )
             return "ok" if done.returncode == 0 else done.stdout + done.stderr
-        output, errors = self.folder / "output", self.folder / "errors"
+        output = self.folder / "output"
+        errors = self.folder / "errors"
         arguments = [*shlex.split(line)[1:], "--json"]
         assert self.program.stdin is not None
         assert self.program.stdout is not None
@@ -124,7 +125,8 @@ class Session:
 
 def type_session(lines: Path, checkout: Path, folder: Path) -> Session:
     """Type every line in an empty folder; whatever happens, no node is left running."""
-    programs, port = checkout / ".venv" / "bin", base_port()
+    programs = checkout / ".venv" / "bin"
+    port = base_port()
     names = {
         "port": str(port),
         "port of harbour": str(port + 30),

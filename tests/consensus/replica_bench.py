@@ -84,8 +84,10 @@ class Bench:
         signers: type[FakeSigner] | type[RealSigner] = FakeSigner,
     ) -> None:
         self.names = tuple(f"m{index}" for index in range(count))
-        self.position, self.count = position, count
-        self.rotation_blocks, self.signers = rotation_blocks, signers
+        self.position = position
+        self.count = count
+        self.rotation_blocks = rotation_blocks
+        self.signers = signers
         self.validators = ValidatorSet(0, self.engine, validator_set(self.names).validators)
         self.quorum = self.validators.quorum
         self.now_ms = 1_000
@@ -145,7 +147,8 @@ class Bench:
 
     def wait(self, delay_ms: int) -> list[Effect]:
         """Let time pass, firing the timers that the replica has set."""
-        end_ms, effects = self.now_ms + delay_ms, []
+        end_ms = self.now_ms + delay_ms
+        effects = []
         while True:
             armed = self.state.timers._armed
             due = sorted((at_ms, name) for name, at_ms in armed.items() if at_ms <= end_ms)

@@ -32,7 +32,8 @@ def test_a_forged_vote_does_not_count_and_names_its_sender() -> None:
 
 def test_a_second_vote_never_replaces_the_first_and_is_shown() -> None:
     bench = Bench()
-    first, second = bench.header(body=b"a"), bench.header(body=b"b")
+    first = bench.header(body=b"a")
+    second = bench.header(body=b"b")
     votes = [bench.vote(2, VoteType.PREPARE, header) for header in (first, second)]
 
     bench.receive(2, votes[0])
@@ -187,7 +188,8 @@ def test_a_quorum_with_one_forged_vote_is_no_quorum() -> None:
 
 def test_a_primary_that_told_each_of_two_backups_another_block_is_found_out_by_what_one_of_them_brings() -> None:
     bench = Bench()
-    mine, theirs = bench.header(body=b"b"), bench.header(body=b"a")
+    mine = bench.header(body=b"b")
+    theirs = bench.header(body=b"a")
     bench.receive(0, bench.proposal(mine, body=b"b"))
     prepared = PreparedBlock(bench.certificate(VoteType.PREPARE, theirs, signers=(0, 2, 3)), theirs)
 
@@ -202,7 +204,8 @@ def test_a_primary_that_told_each_of_two_backups_another_block_is_found_out_by_w
 
 def test_a_backup_whose_commit_stands_in_a_certificate_of_something_else_is_found_out() -> None:
     bench = Bench()
-    header, other = bench.header(), bench.header(body=b"b")
+    header = bench.header()
+    other = bench.header(body=b"b")
     bench.receive(3, bench.vote(3, VoteType.COMMIT, other))
 
     effects = bench.receive(2, bench.status(2, head=bench.certificate(VoteType.COMMIT, header, signers=(0, 2, 3))))
@@ -212,7 +215,8 @@ def test_a_backup_whose_commit_stands_in_a_certificate_of_something_else_is_foun
 
 def test_a_certificate_of_another_view_accuses_nobody() -> None:
     bench = Bench()
-    header, other = bench.header(), bench.header(body=b"b")
+    header = bench.header()
+    other = bench.header(body=b"b")
     bench.receive(3, bench.vote(3, VoteType.COMMIT, other, view=2))
     bench.receive(0, bench.proposal(other, body=b"b"))
 
@@ -224,7 +228,8 @@ def test_a_certificate_of_another_view_accuses_nobody() -> None:
 
 def test_a_forged_vote_beside_a_certificate_accuses_nobody() -> None:
     bench = Bench()
-    header, other = bench.header(), bench.header(body=b"b")
+    header = bench.header()
+    other = bench.header(body=b"b")
     bench.receive(3, replace(bench.vote(3, VoteType.COMMIT, other), signature=bytes(64)))
 
     effects = bench.receive(2, bench.status(2, head=bench.certificate(VoteType.COMMIT, header, signers=(0, 2, 3))))

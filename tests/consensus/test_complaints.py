@@ -155,7 +155,8 @@ def test_a_complaint_takes_few_bytes() -> None:
 def test_a_replica_complains_at_once_when_the_turn_passes_to_an_absent_validator(
     pause_ms: int, votes_late: bool, expected: list[Complaint]
 ) -> None:
-    bench, header = Bench(position=3, rotation_blocks=4), None
+    bench = Bench(position=3, rotation_blocks=4)
+    header = None
 
     for height in (1, 2, 3):
         bench.wait(pause_ms)

@@ -18,7 +18,8 @@ def test_a_liar_that_asks_for_one_view_after_the_other_cannot_end_a_young_view()
     bench.receive(1, bench.new_view(1, 1, bench.changes(1, (0, 1, 3))))
     bench.receive(3, bench.change(3, 2))
 
-    early, later = bench.wait(VIEW_MS_MIN - 1), bench.wait(1_001)
+    early = bench.wait(VIEW_MS_MIN - 1)
+    later = bench.wait(1_001)
 
     assert views_asked_for(early) == []
     assert set(views_asked_for(later)) == {2}

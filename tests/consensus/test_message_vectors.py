@@ -52,7 +52,8 @@ def test_every_record_of_the_vectors_is_read_and_written_byte_for_byte(name: str
 
 
 def test_the_votes_of_the_vectors_were_signed_by_their_signers(members: Membership) -> None:
-    proposal, answer = decoded("proposal"), decoded("answer")
+    proposal = decoded("proposal")
+    answer = decoded("answer")
     assert isinstance(proposal, Proposal)
     assert isinstance(answer, HelloResponse)
     header = proposal.header
@@ -66,7 +67,8 @@ def test_the_votes_of_the_vectors_were_signed_by_their_signers(members: Membersh
 
 
 def test_the_view_change_and_new_view_of_the_vectors_hold(members: Membership) -> None:
-    change, new_view = decoded("view-change"), decoded("new-view")
+    change = decoded("view-change")
+    new_view = decoded("new-view")
     assert isinstance(change, ViewChange)
     assert isinstance(new_view, NewView)
 
@@ -88,7 +90,8 @@ def test_the_status_of_the_vectors_was_signed_and_shows_a_commit(members: Member
 
 
 def test_the_records_of_the_vectors_hold_what_was_said(members: Membership) -> None:
-    prepared, view = RECORD.decode(RECORDS["prepared"]), RECORD.decode(RECORDS["view"])
+    prepared = RECORD.decode(RECORDS["prepared"])
+    view = RECORD.decode(RECORDS["view"])
     assert isinstance(prepared, PreparedRecord)
     assert isinstance(view, ViewRecord)
 

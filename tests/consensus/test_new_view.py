@@ -35,7 +35,8 @@ def test_the_new_primary_opens_the_view_with_a_quorum_and_asks_for_a_draft() -> 
 
 def test_a_backup_votes_for_nothing_but_what_the_new_view_requires() -> None:
     bench = Bench(position=3)
-    required, other = bench.header(body=b"a"), bench.header(view=1, body=b"b")
+    required = bench.header(body=b"a")
+    other = bench.header(view=1, body=b"b")
     opening = bench.new_view(1, 1, bench.changes(1, (0, 1, 2), bench.prepared(required)))
 
     bench.receive(1, opening)

@@ -99,7 +99,8 @@ def test_what_truncate_names_is_enough_to_stay_bound_to_the_view() -> None:
     changes = [bench.change(signer, 1) for signer in (0, 1, 2)]
     bench.receive(1, bench.new_view(1, 1, changes))
     effects = bench.commit_it(bench.header(view=1), 1)
-    (deliver,), (truncate,) = of_kind(effects, DeliverBlock), of_kind(effects, CompactVoteLog)
+    (deliver,) = of_kind(effects, DeliverBlock)
+    (truncate,) = of_kind(effects, CompactVoteLog)
 
     restart_above(bench, deliver, truncate.records)
 
@@ -112,7 +113,8 @@ def test_what_truncate_names_is_enough_to_stay_bound_to_the_view() -> None:
 def test_spent_records_before_those_that_are_needed_do_no_harm() -> None:
     bench = Bench(position=3)
     effects = bench.commit_it(bench.header())
-    (deliver,), (truncate,) = of_kind(effects, DeliverBlock), of_kind(effects, CompactVoteLog)
+    (deliver,) = of_kind(effects, DeliverBlock)
+    (truncate,) = of_kind(effects, CompactVoteLog)
 
     restart_above(bench, deliver, (*bench.log(), *truncate.records))
 
@@ -209,7 +211,8 @@ def test_advancing_to_a_height_that_was_committed_here_changes_nothing() -> None
 
 
 def test_what_a_replica_says_again_after_a_restart_is_evidence_of_nothing() -> None:
-    bench, witness = Bench(), Bench(position=2)
+    bench = Bench()
+    witness = Bench(position=2)
     header = bench.header()
     bench.prepare_it(header)
     before = said(bench.effects, Vote)

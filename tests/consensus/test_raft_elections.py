@@ -105,7 +105,8 @@ def test_a_candidate_is_supported_once_our_promise_is_synced_and_no_lower_term_i
     effects = bench.receive(2, RequestVote(0, 2, True, 0, None))
     late = bench.step(BlockChecked(header.digest(), None))
 
-    (persist,), (send,) = of_kind(effects, PersistVotes), of_kind(effects, Send)
+    (persist,) = of_kind(effects, PersistVotes)
+    (send,) = of_kind(effects, Send)
     assert RECORD.decode(persist.records[0]) == TermRecord(0, 2, False)
     assert (send.peer, send.after) == ("m2", persist.token)
     assert supports(effects, binding=True) == [2]

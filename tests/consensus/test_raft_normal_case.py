@@ -31,7 +31,8 @@ def test_the_leader_of_term_0_proposes_without_an_election_once_its_block_is_per
     effects = bench.draft(header)
 
     assert of_kind(bench.effects, DraftBlock) == [DraftBlock(0, 1)]
-    (persist,), (broadcast,) = of_kind(effects, PersistVotes), of_kind(effects, Broadcast)
+    (persist,) = of_kind(effects, PersistVotes)
+    (broadcast,) = of_kind(effects, Broadcast)
     assert (broadcast.after, persist.bodies_of) == (persist.token, header.digest())
     assert [proposal.header for proposal in told(effects, Proposal)] == [header]
 

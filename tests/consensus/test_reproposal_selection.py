@@ -52,7 +52,8 @@ def test_nothing_is_required_where_nothing_was_prepared() -> None:
 
 @given(st.integers(4, 128))
 def test_two_quorums_share_an_honest_member_and_the_honest_make_one(count: int) -> None:
-    decides, faulty = quorum(count), faults_tolerated(count)
+    decides = quorum(count)
+    faulty = faults_tolerated(count)
 
     assert 2 * decides - count >= faulty + 1
     assert count - faulty >= decides

@@ -55,7 +55,8 @@ def test_the_question_of_the_start_is_asked_again_until_it_is_answered() -> None
 
 def test_one_who_starts_is_told_the_newest_vote_and_change_of_its_key() -> None:
     bench = Bench()
-    older, newer = bench.vote(2, VoteType.PREPARE, bench.header()), bench.vote(2, VoteType.COMMIT, bench.header())
+    older = bench.vote(2, VoteType.PREPARE, bench.header())
+    newer = bench.vote(2, VoteType.COMMIT, bench.header())
     bench.receive(2, older)
     bench.receive(2, newer)
     bench.receive(2, bench.change(2, 5))

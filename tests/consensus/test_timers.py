@@ -90,7 +90,8 @@ def test_when_every_primary_was_refused_in_turn_only_patience_leaves_the_view() 
 
 def refuse(bench: Bench, view: int) -> list[Effect]:
     """Enter a view by its NEW-VIEW, and have its proposal refused by the host."""
-    header, primary = bench.header(view=view), view % bench.count
+    header = bench.header(view=view)
+    primary = view % bench.count
     if view > 0:
         bench.receive(primary, bench.new_view(primary, view, [bench.change(signer, view) for signer in (0, 1, 2)]))
     bench.receive(primary, bench.proposal(header, view))

@@ -38,7 +38,8 @@ def test_one_liar_moves_nobody_however_far_it_goes() -> None:
 
 def test_what_was_prepared_in_the_highest_view_is_proposed_again_with_its_digest() -> None:
     bench = Bench(position=3)
-    older, newer = bench.header(body=b"b"), bench.header(view=1, body=b"a")
+    older = bench.header(body=b"b")
+    newer = bench.header(view=1, body=b"a")
     for view in (1, 2):
         for signer in (0, 1):
             bench.receive(signer, bench.change(signer, view))
@@ -209,7 +210,8 @@ def test_a_change_into_view_0_or_from_a_height_that_it_does_not_prove_is_refused
 
 def test_an_earlier_change_of_a_member_heard_again_takes_nothing_back() -> None:
     bench = Bench(position=3)
-    old, new = bench.change(0, 1), bench.change(0, 4)
+    old = bench.change(0, 1)
+    new = bench.change(0, 4)
     bench.receive(0, new)
 
     replayed = bench.receive(0, old)

@@ -38,13 +38,15 @@ def censor(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HostileValidato
 def test_a_primary_that_holds_back_a_revocation_and_orders_its_own_read_gets_no_key_for_it(
     censor: HostileValidator,
 ) -> None:
-    network, ward = censor.network, admitted(censor.network)
+    network = censor.network
+    ward = admitted(censor.network)
     ben = caller(network, "ben", "south")
 
     def read_first() -> tuple[Proven, bytes, bytes] | None:
         consent = ward.grant(ben)
         view = censor.take_turn()
-        revocation, read = ward.patient.call("consent.revoke", Revoke(consent)), ward.request(ben)
+        revocation = ward.patient.call("consent.revoke", Revoke(consent))
+        read = ward.request(ben)
         # Handed in at west, and heard of at north, which keeps the record, before any block holds it.
         assert refusal_of(network, "west", revocation) == ""
         until(lambda: network.status("north")["mempool"] or network.status("north")["view"] > view)
@@ -92,7 +94,9 @@ def left_out(censor: HostileValidator) -> LeftOut | None:
     consent = parse_typed_id("c", network.ask(*grant)["consent"])
     view = censor.take_turn()
     revocation = caller(network, "pia", "north").call("consent.revoke", Revoke(consent))
-    made, reigned, began_s = censor.block(harmless(network), view=view), 0, time.monotonic()
+    made = censor.block(harmless(network), view=view)
+    reigned = 0
+    began_s = time.monotonic()
     said = f"{HOSTILE} leaves out transaction {id_of(revocation)}"
 
     assert refusal_of(network, "north", revocation) == ""

@@ -37,7 +37,8 @@ def nosy(ward: Ward) -> Caller:
 
 def forged_grant(ward: Ward, reader: Caller, member: str) -> Mapping[bytes, bytes | None]:
     """What the ledger of a stopped node would hold if the patient had granted; nobody has signed it."""
-    network, home = ward.network, ward.network.place(member).home
+    network = ward.network
+    home = ward.network.place(member).home
     terms = Grant(provision(roles=(), practitioners=(reader.key,)), None)
     ledger = Ledger.open(home / "data" / LEDGER_FOLDER, network.genesis, genesis_state(network.genesis))
     try:

@@ -108,7 +108,8 @@ def test_the_receipt_of_the_evidence_says_to_anyone_who_lied_without_a_node(bad:
     network = bad.network
     convicted_of(bad, in_time(lambda: told_to_all(bad)))
     first, *_ = network.ask("evidence", "list", "--node", "north")["evidence"]
-    receipt, genesis = str(network.folder / "liar.receipt"), str(network.folder / "genesis.json")
+    receipt = str(network.folder / "liar.receipt")
+    genesis = str(network.folder / "genesis.json")
 
     shown = network.ask("evidence", "show", first["evidence"][:10], "--node", "west")
     network.ask("receipt", "get", shown["transaction"], "--out", receipt, "--node", "east")

@@ -83,7 +83,8 @@ LIES: dict[str, tuple[Lie, str]] = {
 
 
 def test_who_lags_refuses_forged_blocks_and_takes_the_right_ones_from_another(lagging: HostileValidator) -> None:
-    network, head = lagging.network, lagging.chain.head
+    network = lagging.network
+    head = lagging.chain.head
     first = head.header.height - BLOCKS_MISSED + 1
     with ExitStack() as stack:
         # The command that starts a node would stop it again if all this took too long.
@@ -98,7 +99,8 @@ def test_who_lags_refuses_forged_blocks_and_takes_the_right_ones_from_another(la
             attract(dawdler, asked)
             height_before = network.status("west")["height"]
         until(lambda: network.is_level(*HONEST) and network.is_ready("west"))
-        height, caught_up = network.status("west")["height"], counted(network, "west", "blocks_caught_up_total")
+        height = network.status("west")["height"]
+        caught_up = counted(network, "west", "blocks_caught_up_total")
 
     assert (height_before, height) == (first - 1, head.header.height)
     assert caught_up == BLOCKS_MISSED

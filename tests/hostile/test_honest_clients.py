@@ -34,7 +34,8 @@ def turn_among_clients(bad: HostileValidator) -> tuple[int, bytes]:
         bad.vote_late()
         if bad.network.status("north")["primary"] == HOSTILE:
             bad.follow()
-            status, height = bad.network.status("north"), bad.chain.head.header.height
+            status = bad.network.status("north")
+            height = bad.chain.head.header.height
             holds = bad.chain.ledger.contains
             waiting = [envelope for envelope in bad.member.handed_in if not holds(decode_transaction(envelope).id)]
             if waiting and status["height"] == height and bad.is_primary(status["view"], height + 1):
@@ -93,7 +94,9 @@ def convicted(bad: HostileValidator, above: int) -> set[str]:
 def test_clients_are_told_one_history_while_a_member_equivocates_replays_floods_and_lies(
     bad: HostileValidator, seed: int
 ) -> None:
-    network, member, draw = bad.network, bad.member, random.Random(seed)
+    network = bad.network
+    member = bad.member
+    draw = random.Random(seed)
     before = network.status("north")["height"]
     # Calls of other tests, which nobody waits for any more.
     member.handed_in.clear()

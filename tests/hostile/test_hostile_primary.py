@@ -89,7 +89,9 @@ HEADED: dict[str, tuple[Callable[[Made], dict[str, object]], str]] = {
 
 def refused(bad: HostileValidator, made: Made, reason: str, **other: bytes) -> None:
     """Propose a block that nobody may vote for, and see the others go on without it."""
-    honest, member, height = bad.network, bad.member, made.header.height
+    honest = bad.network
+    member = bad.member
+    height = made.header.height
 
     member.tell(bad.proposal(made, **other), *HONEST)
     until(lambda: {peer for peer, change in member.heard if is_change(change, made.view + 1)} == set(HONEST))

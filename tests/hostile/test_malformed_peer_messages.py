@@ -166,7 +166,8 @@ def test_who_speaks_of_a_later_epoch_is_asked_for_its_blocks_now_and_then_and_di
         for name in HONEST:
             order(bad.network, name)
         assert member.is_connected(*HONEST)
-        asked, seconds = member.answered[BLOCKS_SERVICE], time.monotonic() - started
+        asked = member.answered[BLOCKS_SERVICE]
+        seconds = time.monotonic() - started
 
     assert asked <= len(HONEST) * (seconds / HINTS_EVERY_S + 1)
 

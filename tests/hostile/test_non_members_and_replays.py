@@ -59,7 +59,8 @@ def test_connections_that_say_nothing_or_nonsense_keep_no_member_out(bad: Hostil
 def test_an_envelope_to_the_primary_and_its_twin_to_the_backups_is_committed_once_in_the_first_view(
     bad: HostileValidator,
 ) -> None:
-    network, pia = bad.network, caller(bad.network, "pia", "north")
+    network = bad.network
+    pia = caller(bad.network, "pia", "north")
 
     def handed_in() -> tuple[bytes, bytes] | None:
         body = pia.body("consent.grant", Grant(provision(), None))

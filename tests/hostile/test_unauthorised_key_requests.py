@@ -85,7 +85,8 @@ def asked_for_key(member: HostileMember, permit: Permit) -> ReleasedKey | PeerRe
 
 def both_withheld(bad: HostileValidator, member: HostileMember, permit: Permit) -> str:
     """Ask for ciphertext and key, neither of which may be given; the code, which the custodian's log has twice."""
-    content, key = asked_for_content(member, permit), asked_for_key(member, permit)
+    content = asked_for_content(member, permit)
+    key = asked_for_key(member, permit)
     assert isinstance(content, PeerRefusal)
     assert isinstance(key, PeerRefusal)
     assert content.code == key.code
@@ -121,7 +122,8 @@ def test_the_key_is_given_only_when_the_ledger_says_that_it_is_served(bad: Hosti
             waiting = threads.submit(asked_for_key, bad.member, permit)
             until(lambda: network.status(CUSTODIAN)["mempool"])
             given_before = waiting.done()
-        key, again = waiting.result(), asked_for_key(bad.member, permit)
+        key = waiting.result()
+        again = asked_for_key(bad.member, permit)
 
     assert not given_before
     assert isinstance(key, ReleasedKey)
@@ -150,7 +152,8 @@ def test_a_key_that_was_given_is_not_given_again_after_the_revocation(bad: Hosti
 
 
 def test_a_key_is_not_given_when_the_revocation_overtakes_the_serving(bad: HostileValidator, permit: Permit) -> None:
-    network, end = bad.network, revocation(bad, permit)
+    network = bad.network
+    end = revocation(bad, permit)
 
     with ThreadPoolExecutor(1) as threads:
         with frozen(network, "east"):

@@ -112,7 +112,9 @@ def test_a_validator_is_dropped_with_the_reason_that_sends(
     outcast: HostileValidator, victims: Iterator[str], what: str
 ) -> None:
     say, reason = FAULTS[what]
-    network, member, victim = outcast.network, outcast.member, next(victims)
+    network = outcast.network
+    member = outcast.member
+    victim = next(victims)
     if not member.is_connected(victim):
         forgive(outcast)
     outcast.follow()
@@ -132,13 +134,16 @@ def voters(bad: HostileValidator, made: Made) -> set[str]:
 def test_who_gives_bodies_that_nobody_asked_for_is_dropped_and_the_right_ones_come_from_another(
     outcast: HostileValidator,
 ) -> None:
-    network, member, unasked = outcast.network, outcast.member, harmless(outcast.network)
+    network = outcast.network
+    member = outcast.member
+    unasked = harmless(outcast.network)
     member.answers[BODIES_SERVICE] = lambda _peer, _payload: encode((unasked,))
 
     def asked_and_dropped() -> tuple[Made, int, int] | None:
         forgive(outcast)
         made = outcast.block(harmless(network), view=outcast.take_turn())
-        past, fetched = len(network.log("west")), counted(network, "west", "bodies_fetched_total")
+        past = len(network.log("west"))
+        fetched = counted(network, "west", "bodies_fetched_total")
         member.tell(outcast.proposal(made), "north", "east")
         until(lambda: voters(outcast, made) >= {"north", "east"} or outcast.is_too_late(made.view))
         member.tell(outcast.proposal(made, b""), "west")
@@ -159,14 +164,16 @@ def test_who_gives_bodies_that_nobody_asked_for_is_dropped_and_the_right_ones_co
 
 
 def test_a_forged_vote_that_would_complete_a_quorum_is_found_out(outcast: HostileValidator) -> None:
-    network, member = outcast.network, outcast.member
+    network = outcast.network
+    member = outcast.member
 
     def voted() -> dict[str, int] | None:
         # West, which may have dropped it, hears nothing of what follows.
         if not member.is_connected("east", "north"):
             forgive(outcast)
         view, primary = reign_of(network, "east", "north")
-        height, envelope = network.status(primary)["height"] + 1, harmless(network)
+        height = network.status(primary)["height"] + 1
+        envelope = harmless(network)
         past = {name: len(network.log(name)) for name in ("east", "north")}
         with frozen(network, "west"):
             assert refusal_of(network, primary, envelope) == ""

@@ -29,10 +29,13 @@ def spoilt(bad: HostileValidator, view: int) -> Made:
 
 
 def test_bodies_that_come_when_the_next_views_block_is_voted_on_change_nothing(bad: HostileValidator) -> None:
-    network, member = bad.network, bad.member
-    asked, released = threading.Event(), threading.Event()
+    network = bad.network
+    member = bad.member
+    asked = threading.Event()
+    released = threading.Event()
     view = bad.take_turn()
-    made, envelope = bad.block(harmless(network), view=view), harmless(network)
+    made = bad.block(harmless(network), view=view)
+    envelope = harmless(network)
 
     def answer_late(_peer: str, _payload: bytes) -> bytes:
         asked.set()

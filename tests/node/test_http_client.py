@@ -15,7 +15,8 @@ from tests.support.patience import PATIENCE_S
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"
-HANG_UP, SILENCE = None, b""
+HANG_UP = None
+SILENCE = b""
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -34,7 +35,8 @@ class Handler(BaseHTTPRequestHandler):
 @pytest.fixture
 def server() -> Iterator[ThreadingHTTPServer]:
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as made:
-        made.seen, made.responses = [], []
+        made.seen = []
+        made.responses = []
         threading.Thread(target=made.serve_forever, args=(0.01,), daemon=True).start()
         yield made
         http_client._pools(None, "").clear()

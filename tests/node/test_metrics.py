@@ -28,7 +28,8 @@ def test_a_committed_block_counts_its_transactions_and_its_refusals_apart() -> N
 
 
 def test_two_nodes_in_one_process_count_for_themselves() -> None:
-    first, second = Metrics(), Metrics()
+    first = Metrics()
+    second = Metrics()
 
     first.signatures_verified.inc(3)
     first.height.set(7)

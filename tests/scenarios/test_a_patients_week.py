@@ -36,7 +36,10 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long, needs_compiler]
 DAY_S = 86_400
 # At midnight here it is noon in UTC, so a list by days of UTC would have other rows.
 ZONE = "Etc/GMT-12"
-NURSE, BEN, DORA, WIM = "Nora Weiss", "Dr Ben Osei", "Dr Dora Lind", "Dr Wim Roos"
+NURSE = "Nora Weiss"
+BEN = "Dr Ben Osei"
+DORA = "Dr Dora Lind"
+WIM = "Dr Wim Roos"
 SAID = "Unconscious after a fall"
 SOURCE = f"""
 [log_sources.ehr]
@@ -98,7 +101,8 @@ def test_a_patients_week(network: RunningNetwork, tmp_path: Path) -> None:
 
 def live_the_week(network: RunningNetwork, folder: Path) -> int:
     """Return how far the clocks are ahead at the end."""
-    ask, of_pia = network.ask, ("--patient", "pia", *AT_NORTH)
+    ask = network.ask
+    of_pia = ("--patient", "pia", *AT_NORTH)
     now = datetime.now(ZoneInfo(ZONE))
     midnight = now.replace(hour=0, minute=0, second=0, microsecond=0) + timedelta(days=1)
 
@@ -155,7 +159,8 @@ def live_the_week(network: RunningNetwork, folder: Path) -> int:
 
 def see_the_commands_and_the_export(network: RunningNetwork, folder: Path) -> list[str]:
     """Return the days of the list, as the page writes them."""
-    answer, text = network.ask(*LOOKS), network.run(*LOOKS).stdout
+    answer = network.ask(*LOOKS)
+    text = network.run(*LOOKS).stdout
     network.ask("patient", "export", "--as", "pia", "--out", str(folder), *AT_NORTH)
     exported = json.loads((folder / "looks.json").read_text())
     of_officer = network.ask("officer", "patient", "4712", *AT_NORTH)

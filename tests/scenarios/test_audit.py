@@ -26,7 +26,8 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork
 
 
 def test_everybody_sees_the_same_readings_each_from_their_side(network: RunningNetwork, tmp_path: Path) -> None:
-    record, out = network.add_record(), str(tmp_path / "result.json")
+    record = network.add_record()
+    out = str(tmp_path / "result.json")
     reading = ("record", "get", record, "--as", "ben", "--out", out, "--node", "south")
     granting = ("consent", "grant", "--patient", "pia", "--to", "ben", "--node", "north")
 

@@ -66,7 +66,8 @@ def ward(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ward]:
 
 def test_a_grant_is_for_whom_it_names_for_its_purpose_and_without_its_exceptions(ward: Ward) -> None:
     ward.patient("pia")
-    result, genes = ward.add("pia", "laboratory"), ward.add("pia", "genetics")
+    result = ward.add("pia", "laboratory")
+    genes = ward.add("pia", "genetics")
     assert ward.read("ben", result) == "consent.denied"
 
     # South's physicians may read everything for treatment, but for genetic analyses.
@@ -86,7 +87,8 @@ def test_a_grant_is_for_whom_it_names_for_its_purpose_and_without_its_exceptions
 
 def test_a_label_is_let_in_or_kept_out_and_no_other_hospital_learns_which_it_is(ward: Ward) -> None:
     ward.patient("max")
-    result, note = ward.add("max", "laboratory"), ward.add("max", "note", "--sensitivity", "PSY")
+    result = ward.add("max", "laboratory")
+    note = ward.add("max", "note", "--sensitivity", "PSY")
     ward.consent("grant", "--patient", "max", "--to", "ben", "--purpose", "TREAT", "--except", "PSY")
     ward.consent("grant", "--patient", "max", "--to", "kim", "--purpose", "TREAT", "--sensitivity", "PSY")
 
@@ -150,7 +152,8 @@ def test_an_exclusion_holds_whatever_is_granted_until_it_ends(ward: Ward) -> Non
 
 def test_access_ends_by_itself_by_use_and_by_the_patients_word(ward: Ward) -> None:
     ward.patient("leo")
-    first, second = ward.add("leo", "laboratory"), ward.add("leo", "imaging")
+    first = ward.add("leo", "laboratory")
+    second = ward.add("leo", "imaging")
     to_ben = ("grant", "--patient", "leo", "--to", "ben", "--purpose", "TREAT")
 
     # Two readings, and no third.
@@ -208,7 +211,8 @@ def test_a_daughter_grants_by_label_for_her_father_once_he_has_let_her(ward: War
 
 def test_a_consent_goes_out_as_fhir_and_comes_in_again_and_a_draft_is_tried_first(ward: Ward) -> None:
     ward.patient("ida")
-    result, old = ward.add("ida", "laboratory", "--date", "2024-06-15"), ward.add("ida", "note", "--date", "2024-06-14")
+    result = ward.add("ida", "laboratory", "--date", "2024-06-15")
+    old = ward.add("ida", "note", "--date", "2024-06-14")
     assert [ward.read("ben", record) for record in (result, old)] == ["consent.denied"] * 2
 
     # What would have come of it, had ida granted this before? Nothing is granted by asking.

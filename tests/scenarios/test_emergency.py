@@ -87,7 +87,9 @@ def ward(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ward]:
 
 
 def test_a_physician_breaks_the_glass_and_another_hospital_judges_it(ward: Ward) -> None:
-    do, refused, network = ward.do, ward.refused, ward.network
+    do = ward.do
+    refused = ward.refused
+    network = ward.network
     content = secrets.token_bytes(MIB)
     record = ward.add(content)
 
@@ -144,7 +146,8 @@ def permitted(ward: Ward, record: str, case: str) -> bytes:
 
 
 def test_what_the_patient_shut_out_from_emergencies_too_stays_shut(ward: Ward) -> None:
-    note, result = ward.add(b"a note", "--sensitivity", "PSY"), ward.add(b"a result", "--sensitivity", "HIV")
+    note = ward.add(b"a note", "--sensitivity", "PSY")
+    result = ward.add(b"a result", "--sensitivity", "HIV")
     for label, more in (("PSY", ("--emergency",)), ("HIV", ())):
         shut_out = ("consent", "exclude", "--patient", "pia", "--sensitivity", label, *more, "--node", "north")
         ward.network.ask(*shut_out)
@@ -169,8 +172,10 @@ def test_who_may_not_open_an_emergency_is_refused_and_the_patient_sees_it(ward: 
 @pytest.mark.long
 @needs_compiler
 def test_who_left_an_emergency_unreviewed_needs_a_second_hospital_for_the_next(ward: Ward, tmp_path: Path) -> None:
-    do, refused = ward.do, ward.refused
-    record, draft = ward.add(b"another result"), str(tmp_path / "case.json")
+    do = ward.do
+    refused = ward.refused
+    record = ward.add(b"another result")
+    draft = str(tmp_path / "case.json")
     unreviewed = do("kim", *ward.emergency())["case"]
     let_pass(ward.network, PARAMETERS.case_review_s + 5)
 

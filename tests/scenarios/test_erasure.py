@@ -109,8 +109,10 @@ def test_a_copy_where_the_patient_lets_one_be_kept_serves_readers_while_the_cust
 
 
 def test_what_the_patient_wants_erased_goes_from_every_hospital_and_each_signs_that_it_did(story: Story) -> None:
-    at, network = story.at, story.network
-    record, certificate = story.add("nobody's business", "--sensitivity", "HIV"), network.folder / "erased.certificate"
+    at = story.at
+    network = story.network
+    record = story.add("nobody's business", "--sensitivity", "HIV")
+    certificate = network.folder / "erased.certificate"
     story.do("ben", *story.reading(record))
     story.do("pia", "consent", "grant", "--to", "west", "--purpose", "TREAT", "--action", "share")
     at("west", "record", "hold", record)
@@ -166,7 +168,8 @@ def keys_of_labels(network: RunningNetwork) -> list[str]:
 
 def forms_of_key(network: RunningNetwork, record: str) -> list[bytes]:
     """A record's data key as a file might have it: raw, in hexadecimal, in base64; and the key of its row."""
-    raw, found = parse_typed_id("r", record), []
+    raw = parse_typed_id("r", record)
+    found = []
     for name in network.names:
         home = network.place(name).home
         with reading(home) as store:

@@ -85,7 +85,8 @@ def test_lists_show_the_patient_everything_and_a_relative_nothing_that_is_hidden
 
 
 def test_a_relative_sees_that_something_is_hidden_and_what_is_left(family: Family) -> None:
-    run, at = family.network.run, family.at("otto")
+    run = family.network.run
+    at = family.at("otto")
 
     assert run("consent", "list", "--patient", "vera", *at).stdout.count("conditions are hidden from you") == 3
     assert "may be hidden from you" in run("audit", "patient", "vera", *at).stderr
@@ -141,7 +142,8 @@ def test_a_relatives_export_has_the_other_records_and_says_that_it_is_a_part(fam
 
 
 def test_a_relative_can_neither_end_an_exclusion_nor_read_nor_let_a_friend_read(family: Family, tmp_path: Path) -> None:
-    network, at = family.network, family.at("otto")
+    network = family.network
+    at = family.at("otto")
 
     def read(record: str, who: str, purpose: str) -> int:
         out = str(tmp_path / f"{who}-{record}")

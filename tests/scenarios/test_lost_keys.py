@@ -88,7 +88,8 @@ def test_who_has_lost_her_key_gets_another_by_two_friends_of_two_hospitals_in_se
     pia = network.ask("key", "show", "pia")["did"]
     (network.folder / "wallet" / "pia.key").unlink()
     new = network.ask("key", "new", "pia", "--no-passphrase")["did"]
-    named, finish = (pia, "--new-key", new), (*recover, "finish", pia, "--as", "pia", "--node", "north")
+    named = (pia, "--new-key", new)
+    finish = (*recover, "finish", pia, "--as", "pia", "--node", "north")
 
     network.ask(*recover, "start", *named, "--as", "dora", "--node", "east")
     alone = network.refusal(*recover, "confirm", *named, "--as", "dora", "--node", "east", exit_code=1)

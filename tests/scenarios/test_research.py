@@ -67,7 +67,8 @@ def research(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Research]:
 
 
 def test_a_study_finds_those_who_permit_it_and_tells_them_all(research: Research, tmp_path: Path) -> None:
-    do, refused = research.do, research.refused
+    do = research.do
+    refused = research.refused
     record = research.network.ask("record", "import", str(NAMED_RECORD), "--patient", "pia", "--node", "north")[
         "records"
     ][-1]["record"]

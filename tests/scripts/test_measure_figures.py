@@ -12,7 +12,8 @@ from tests.support.source_tree import ROOT
 
 def test_a_page_gets_the_medians_and_keeps_its_text(tmp_path: Path) -> None:
     (tmp_path / "docs").mkdir()
-    page, readme = tmp_path / "docs/performance.md", tmp_path / "README.md"
+    page = tmp_path / "docs/performance.md"
+    readme = tmp_path / "README.md"
     page.write_text((ROOT / "docs/performance.md").read_text())
     readme.write_text(f"Before\n{BEGIN}\nolder figures\n{END}\nAfter\n")
 
@@ -31,7 +32,8 @@ def test_a_failed_run_is_reported_and_loses_no_result(tmp_path: Path, monkeypatc
 
     monkeypatch.setattr(measure_figures, "measure_gateways", fail_after_one_case)
     monkeypatch.setattr(measure_figures, "RUNS_FILE", tmp_path / "runs.json")
-    own, other = Program(Path("new"), ["read"]), Program(Path("old"), ["read"])
+    own = Program(Path("new"), ["read"])
+    other = Program(Path("old"), ["read"])
 
     assert not measure_programs([own, other], runs=2, limit_s=600)
 

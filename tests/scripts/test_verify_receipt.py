@@ -82,7 +82,8 @@ def test_both_find_the_same_proven(name: str, epochs: str | None) -> None:
 # Of what is absent the key may be changed: that another is absent too is proven, and true.
 @pytest.mark.parametrize("name", [name for name in RECEIPTS if "absent" not in name])
 def test_it_takes_no_receipt_that_was_changed_or_cut_anywhere(name: str) -> None:
-    good, network = vector_bytes(name), PAGE.Network(vector_bytes("genesis.json"), None)
+    good = vector_bytes(name)
+    network = PAGE.Network(vector_bytes("genesis.json"), None)
     for at in range(0, len(good), 3):
         for changed in (good[:at] + bytes([good[at] ^ 1]) + good[at + 1 :], good[:at]):
             with pytest.raises(PAGE.Unproven):
@@ -91,7 +92,8 @@ def test_it_takes_no_receipt_that_was_changed_or_cut_anywhere(name: str) -> None
 
 @pytest.mark.parametrize("name", EPOCHS)
 def test_it_follows_no_epochs_that_were_changed_anywhere(name: str) -> None:
-    good, genesis = vector_bytes(name), vector_bytes("genesis.json")
+    good = vector_bytes(name)
+    genesis = vector_bytes("genesis.json")
     for at in range(0, len(good), 7):
         with pytest.raises(PAGE.Unproven):
             PAGE.Network(genesis, good[:at] + bytes([good[at] ^ 1]) + good[at + 1 :])
@@ -125,7 +127,8 @@ def test_it_says_what_is_proven_and_what_is_not_to_who_runs_it(tmp_path: Path) -
         for receipt in (FOLDER / "receipt-refused.bin", bad)
     )
 
-    proven, why = json.loads(good.stdout), json.loads(failed.stdout)
+    proven = json.loads(good.stdout)
+    why = json.loads(failed.stdout)
     assert (good.returncode, good.stderr, failed.returncode, failed.stderr) == (0, "", 6, "")
     assert (proven["status"], proven["method"], proven["valid"]) == ("consent.denied", "access.request", True)
     assert why == {"valid": False, "why": "the receipt is malformed"}

@@ -61,7 +61,9 @@ def setting_for(engine: EngineName, name: str) -> Setting:
 
 def search_all(bugs: list[Bug], first: int, jobs: int, until_s: float, say: Callable[[str], object]) -> int:
     """Search each bug from ``first`` on until :func:`time.monotonic` shows ``until_s``; 1 if something is wrong."""
-    left, tried, failed = dict.fromkeys(bugs, 0), 0, 0
+    left = dict.fromkeys(bugs, 0)
+    tried = 0
+    failed = 0
     with get_context("spawn").Pool(jobs) as pool:
         while left and tried < SCHEDULES_MAX and time.monotonic() < until_s:
             seeds = range(first + tried, first + tried + AT_ONCE)

@@ -29,8 +29,12 @@ class FaultSchedule:
     ) -> None:
         self.idle = False
         self.wanted_sets = 0
-        self._world, self._network, self._hosts, self._plan = world, network, hosts, plan
-        self._checks, self._ordering = checks, ordering
+        self._world = world
+        self._network = network
+        self._hosts = hosts
+        self._plan = plan
+        self._checks = checks
+        self._ordering = ordering
         self._by_name = {host.name: host for host in hosts}
         self._honest = [host for host in hosts if host.name in checks.honest]
         self._links = [(a.name, b.name) for a in hosts for b in hosts if a is not b]
@@ -91,7 +95,8 @@ class FaultSchedule:
 
     def on_first_commit(self, committer: Host) -> None:
         """Strike where it hurts: one replica has committed, and nobody else has yet."""
-        now_us, chance = self._world.now_us, self._world.chance
+        now_us = self._world.now_us
+        chance = self._world.chance
         if self._over:
             return
         if now_us < self._struck_until_us:

@@ -119,7 +119,8 @@ class Checks:
 
     def on_commit(self, host: Host, block: StoredBlock) -> None:
         """One block and one result at each height, proved by a real quorum, on its parent, each transaction once."""
-        header, certificate = block.header, block.certificate
+        header = block.header
+        certificate = block.certificate
         digest = header.digest()
         self.world.note(host.name, f"commits {header.height} {digest.hex()[:8]}")
         if host.name not in self.honest:

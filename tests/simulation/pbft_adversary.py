@@ -44,7 +44,9 @@ class Adversary:
     """Tampers with all that one host sends, and speaks unasked."""
 
     def __init__(self, host: Host, names: tuple[str, ...], signer: Signer, tricks: frozenset[str]) -> None:
-        self._host, self._names, self._tricks = host, names, tricks
+        self._host = host
+        self._names = names
+        self._tricks = tricks
         self._world = host.world
         self._forger = Forger(host, signer)
         self._remembered: list[bytes] = []
@@ -89,7 +91,9 @@ class Adversary:
             self._host.network.carry(self._host.name, receiver, ("engine", data))
 
     def _unasked(self) -> list[bytes]:
-        forger, pick, said = self._forger, self._world.random.choice, list[bytes]()
+        forger = self._forger
+        pick = self._world.random.choice
+        said = list[bytes]()
         if self._has("noise"):
             said.append(pick([self._noise, self._mutation, self._too_far])())
         if self._has("replay") and self._remembered:
@@ -126,7 +130,8 @@ class Adversary:
             self._remembered[self._world.between(0, REMEMBERED_MAX - 1)] = data
 
     def _forge(self, message: Message) -> Sequence[Message]:
-        chance, forger = self._world.chance, self._forger
+        chance = self._world.chance
+        forger = self._forger
         match message:
             case Proposal() if self._has("one stray block"):
                 return [forger.same_stray_block(message)]

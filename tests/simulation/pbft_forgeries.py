@@ -34,7 +34,8 @@ class Forger:
 
     def __init__(self, host: Host, signer: Signer) -> None:
         self.seen: Counter[str] = Counter()
-        self._host, self._signer = host, signer
+        self._host = host
+        self._signer = signer
         self._world = host.world
         self._chain_id = host.disk.head.header.chain_id
         self._headers: dict[int, dict[bytes, Header]] = {}
@@ -77,7 +78,8 @@ class Forger:
 
     def stray_block(self, proposal: Proposal) -> Proposal:
         """Return the block on another parent, of another time, or by another proposer."""
-        header, world = proposal.header, self._world
+        header = proposal.header
+        world = self._world
         if header.height < 2 or header.height > len(self._host.disk.ledger) or proposal.view != header.first_view:
             return proposal
         below = self._host.disk.ledger[header.height - 2].header.digest()
@@ -96,7 +98,8 @@ class Forger:
 
     def same_stray_block(self, proposal: Proposal) -> Proposal:
         """Return the block on the parent of its parent, with its bodies, the same for everyone who gets it."""
-        header, ledger = proposal.header, self._host.disk.ledger
+        header = proposal.header
+        ledger = self._host.disk.ledger
         transactions = self._host.desk.transactions_of(header.digest())
         if not 2 <= header.height <= len(ledger) or transactions is None:
             return proposal
@@ -124,7 +127,8 @@ class Forger:
 
     def change(self, message: ViewChange, *, certificates: bool) -> ViewChange:
         """Hide what was prepared, or pretend to have committed less than was the case."""
-        change, ledger = message.signed.change, self._host.disk.ledger
+        change = message.signed.change
+        ledger = self._host.disk.ledger
         if self._world.chance(0.6):
             change = replace(change, prepared=None)
         if self._world.chance(0.3) and change.height > 1 and change.height < len(ledger):
@@ -143,7 +147,9 @@ class Forger:
         self, kind: VoteType, height: int, view: int, digest: bytes, result: bytes = ZERO_DIGEST
     ) -> Certificate:
         """Make up a quorum: the signatures of the others are not theirs, or one is ours many times."""
-        epoch, count, random = self._host.validators.epoch, self._host.validators.quorum, self._world.random
+        epoch = self._host.validators.epoch
+        count = self._host.validators.quorum
+        random = self._world.random
         if self._world.chance(0.5) and self.position is not None:
             own = self._signer.sign(vote_preimage(self._chain_id, epoch, kind, view, height, digest, result))
             return Certificate(
@@ -172,7 +178,8 @@ class Forger:
 
     def new_view(self, message: NewView) -> NewView:
         """Show another quorum, or too few, or a change without what was prepared: ours, or forged in another's name."""
-        world, view = self._world, message.view
+        world = self._world
+        view = message.view
         at = [(key[2], signed) for key, signed in sorted(self._changes.items()) if key[:2] == (message.epoch, view)]
         known = dict(at) | {signed.change.signer: signed for signed in message.changes}
         # What it passes on may be another's NEW-VIEW, without a change of that one.
@@ -196,7 +203,8 @@ class Forger:
 
     def far_change(self) -> ViewChange | None:
         """Ask for a view far away, or for the next one without a reason."""
-        state, position = state_of(self._host), self.position
+        state = state_of(self._host)
+        position = self.position
         if position is None:
             return None
         view = self._world.random.choice([state.view + 1, state.view + 1, state.view + 2, state.view + 50, *FAR])
@@ -205,7 +213,8 @@ class Forger:
 
     def early_proposal(self) -> Proposal | None:
         """Propose in a view or at a height that is not there yet."""
-        state, head = state_of(self._host), self._host.disk.head
+        state = state_of(self._host)
+        head = self._host.disk.head
         for view in range(state.view, state.view + len(state.members.names)):
             if state.members.primary(view, head.header.height + 1) == self.position:
                 body = b"early" + self._world.random.randbytes(4)
@@ -216,7 +225,9 @@ class Forger:
 
     def far_proposal(self) -> Proposal | None:
         """Propose at a height, or in a view, that is far ahead, where it is our turn."""
-        state, head, count = state_of(self._host), self._host.disk.head, len(self._host.validators.validators)
+        state = state_of(self._host)
+        head = self._host.disk.head
+        count = len(self._host.validators.validators)
         header = make_header(head, self._host.name, 0, (FORGED,), self._host.wall_ms)
         header = replace(header, height=header.height + self._world.between(0, 40))
         for view in range(state.view + self._world.between(0, 99), state.view + 99 + count):
@@ -226,7 +237,9 @@ class Forger:
 
     def stray_vote(self) -> Vote | None:
         """Vote for a block that nobody knows, here or far ahead."""
-        state, pick, position = state_of(self._host), self._world.random.choice, self.position
+        state = state_of(self._host)
+        pick = self._world.random.choice
+        position = self.position
         if position is None:
             return None
         height = pick([state.height, state.height, state.height + 1, state.height + 2, *FAR])
@@ -260,7 +273,8 @@ class Forger:
         return block_result(header.parent_result, header.digest(), self._host.validators)
 
     def _vote(self, kind: VoteType, view: int, header: Header, result: bytes = ZERO_DIGEST) -> Vote:
-        digest, position = header.digest(), self.position
+        digest = header.digest()
+        position = self.position
         preimage = vote_preimage(self._chain_id, header.epoch, kind, view, header.height, digest, result)
         signature = self._signer.sign(preimage)
         return Vote(

@@ -57,7 +57,8 @@ class PbftPromises:
         """The view that a replica was in before a crash is where it begins."""
         self._answers[host.name] = set()
         if host.name not in self._unbound and not host.disk.log_height:
-            place, promised = (host.validators.epoch, host.engine.view), self._promised.get(host.name, (0, 0))
+            place = (host.validators.epoch, host.engine.view)
+            promised = self._promised.get(host.name, (0, 0))
             self._demand(place >= promised, f"{host.name} falls behind view {promised}, which it was in")
 
     def on_step(self, host: Host, event: Event | None, effects: tuple[Effect, ...]) -> None:
@@ -117,7 +118,8 @@ class PbftPromises:
                 pass
 
     def _note_answer(self, host: Host, received: MessageReceived) -> None:
-        message, state = read_message(received.data), state_of(host)
+        message = read_message(received.data)
+        state = state_of(host)
         is_answer = isinstance(message, HelloResponse) and message.start == state.hello_nonce
         if is_answer and received.peer in state.members.positions:
             self._answers[host.name].add(received.peer)
@@ -134,7 +136,8 @@ class PbftPromises:
             key = (host.name, vote.epoch, vote.height, vote.view, is_commit)
             value = (vote.digest, vote.result)
             self._demand(self._votes.setdefault(key, value) == value, f"{host.name} votes twice at {key[1:]}")
-            place, promised = (vote.epoch, vote.view), self._promised.get(host.name, (0, 0))
+            place = (vote.epoch, vote.view)
+            promised = self._promised.get(host.name, (0, 0))
             self._demand(place >= promised, f"{host.name} votes in {place}, having promised {promised}")
         self._note_place(host, (vote.epoch, vote.view))
         if vote.height < len(host.disk.ledger):

@@ -46,7 +46,8 @@ class RaftPromises:
         """The term that a replica was bound to before a crash binds it still."""
         self._answers[host.name] = set()
         if not host.disk.log_height:
-            place, promised = (host.validators.epoch, host.engine.view), self._promised.get(host.name, (0, 0))
+            place = (host.validators.epoch, host.engine.view)
+            promised = self._promised.get(host.name, (0, 0))
             self._demand(place >= promised, f"{host.name} falls behind term {promised}, which it was bound to")
 
     def on_step(self, host: Host, event: Event | None, _: tuple[Effect, ...]) -> None:
@@ -90,9 +91,11 @@ class RaftPromises:
     def _check_vote(self, host: Host, vote: Vote) -> None:
         self._check_answered(host, "a vote")
         is_commit = vote.kind is VoteType.COMMIT
-        key, value = (host.name, vote.epoch, vote.height, vote.view, is_commit), (vote.digest, vote.result)
+        key = (host.name, vote.epoch, vote.height, vote.view, is_commit)
+        value = (vote.digest, vote.result)
         self._demand(self._votes.setdefault(key, value) == value, f"{host.name} votes twice at {key[1:]}")
-        place, promised = (vote.epoch, vote.view), self._promised.get(host.name, (0, 0))
+        place = (vote.epoch, vote.view)
+        promised = self._promised.get(host.name, (0, 0))
         self._demand(place >= promised, f"{host.name} votes in {place}, having promised {promised}")
         one = self._proposed.setdefault((vote.epoch, vote.height, vote.view), vote.digest)
         self._demand(one == vote.digest, f"{host.name} votes for another block than its term proposed")

@@ -64,7 +64,8 @@ def _parsed() -> argparse.Namespace:
 def replay(setting: Setting, seed: int, *, quiet: bool) -> int:
     """Live through one schedule; print what happened and, if a property did not hold, which and where."""
     cluster = setting.cluster(seed, traced=not quiet)
-    report, failure = None, ""
+    report = None
+    failure = ""
     try:
         report = cluster.run()
     except AssertionError:

@@ -14,7 +14,9 @@ class Rivalry:
     """Loses votes at one height, by the views that vote there: in the first, in the second, and not in later ones."""
 
     def __init__(self, world: World, network: Network, ordering: Ordering, rivals: tuple[str, str]) -> None:
-        self._world, self._network, self._ordering = world, network, ordering
+        self._world = world
+        self._network = network
+        self._ordering = ordering
         self._keeper, self._committer = rivals
         self._height = 0
         self._views: list[int] = []

@@ -77,7 +77,9 @@ def draw_plan(
     count: int | None = None,
 ) -> Plan:
     """Draw a plan; half of the schedules have as many liars as are tolerated."""
-    pick, sample, between = world.random.choice, world.random.sample, world.between
+    pick = world.random.choice
+    sample = world.random.sample
+    between = world.between
     sets = _draw_sets(world, count or pick(COUNTS))
     tolerated = min(faults_tolerated(len(names)) for names in sets)
     names = sorted(set().union(*sets))

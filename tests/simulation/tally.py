@@ -90,7 +90,9 @@ def live_through_all(
 
     ``until_s`` is of :func:`time.monotonic`. What fails is said at once, and how far it has come once a minute.
     """
-    total, began_s, told_s = Tally(), time.monotonic(), time.monotonic()
+    total = Tally()
+    began_s = time.monotonic()
+    told_s = time.monotonic()
     chunks = (seeds[index : index + AT_ONCE] for index in range(0, len(seeds), AT_ONCE))
     for tally in _in_turn(partial(live_through, setting=setting), chunks, jobs):
         total.merge(tally)
@@ -98,7 +100,8 @@ def live_through_all(
             say(f"seed {seed}: {failure}\n")
         now_s = time.monotonic()
         if now_s - told_s >= PROGRESS_S:
-            told_s, rate = now_s, total.schedules / (now_s - began_s)
+            told_s = now_s
+            rate = total.schedules / (now_s - began_s)
             say(f"{total.schedules} schedules, {rate:.1f} a second, {len(total.failed)} failed\n")
         if until_s is not None and now_s >= until_s:
             break

@@ -17,7 +17,8 @@ CENSORED = b"tx200"
 
 def watch(host: Host) -> None:
     """Let a host complain of a primary whose blocks pass over for long what waits here."""
-    commit, since_us = host.commit, dict[bytes, int]()
+    commit = host.commit
+    since_us = dict[bytes, int]()
 
     def judge(block: StoredBlock) -> bool:
         goes_on = commit(block)
@@ -66,7 +67,8 @@ def test_f_who_complain_without_end_of_an_honest_primary_change_no_view_and_cost
         host.step(TransactionsCensored(host.engine.primary))
         host.later(SECOND // 20, complain, host)
 
-    before, began_us = height(cluster.hosts[0]), cluster.world.now_us
+    before = height(cluster.hosts[0])
+    began_us = cluster.world.now_us
     for liar in liars:
         complain(liar)
     cluster.world.run(began_us + 20 * SECOND)

@@ -23,7 +23,8 @@ def test_a_bug_planted_in_raft_is_found(name: str) -> None:
 
 
 def demand_found(engine: EngineName, name: str) -> None:
-    setting, first = setting_for(engine, name), MUTANTS[engine][name].seed
+    setting = setting_for(engine, name)
+    first = MUTANTS[engine][name].seed
 
     _, found = search((setting, name), range(first, first + NEIGHBOURS))
 

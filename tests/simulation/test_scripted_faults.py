@@ -131,7 +131,8 @@ def test_a_replica_restored_from_an_old_copy_votes_no_more_and_follows() -> None
 
 def test_a_replica_whose_ledger_is_lost_follows_until_it_stands_where_its_log_does_and_then_votes_again() -> None:
     cluster = calm_cluster()
-    healed, other = cluster.hosts[3], cluster.hosts[1]
+    healed = cluster.hosts[3]
+    other = cluster.hosts[1]
     pass_until(cluster, lambda: height(healed) >= 20)
     healed.crash()
     log_height = height(healed)
@@ -154,7 +155,8 @@ def test_a_replica_whose_ledger_is_lost_follows_until_it_stands_where_its_log_do
 
 def test_a_block_lost_with_its_only_ledger_beside_a_lost_vote_log_is_replaced_by_no_other() -> None:
     # Seed 5601: two of four have lost data, one more than are tolerated, so nothing is owed but that nobody forks.
-    cluster, cut = calm_cluster(), set[tuple[str, str]]()
+    cluster = calm_cluster()
+    cut = set[tuple[str, str]]()
     holder, _, forgetful, _ = cluster.hosts
     cluster.checks.excuse(forgetful.name)
     forgetful.crash()
@@ -165,7 +167,8 @@ def test_a_block_lost_with_its_only_ledger_beside_a_lost_vote_log_is_replaced_by
     pass_until(cluster, lambda: bool(cut))
     cluster.world.run(cluster.world.now_us + SECOND)
     holder.crash()
-    kept, lost_height = holder.disk.copy(), height(holder)
+    kept = holder.disk.copy()
+    lost_height = height(holder)
 
     holder.disk.lose_ledger()
     cluster.checks.set_back(holder.name)
@@ -194,7 +197,8 @@ def test_a_replica_whose_vote_log_is_lost_follows_and_the_others_do_without_it()
 
     cluster.checks.excuse(forgetful.name)
     forgetful.crash()
-    forgetful.disk.log, forgetful.disk.log_whole = [], False
+    forgetful.disk.log = []
+    forgetful.disk.log_whole = False
     forgetful.boot()
     goal = height(cluster.hosts[0]) + 20
     pass_until(cluster, lambda: min(map(height, cluster.hosts)) >= goal)

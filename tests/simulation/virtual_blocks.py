@@ -136,7 +136,9 @@ class BlockDesk:
 
     def is_certified(self, block: StoredBlock) -> bool:
         """Tell whether a fetched block is the certified next one."""
-        header, head, certificate = block.header, self._host.disk.head, block.certificate
+        header = block.header
+        head = self._host.disk.head
+        certificate = block.certificate
         if certificate is None or header.parent != head.header.digest():
             return False
         executed = commit_block(head, header, block.transactions, certificate)
@@ -170,7 +172,8 @@ class BlockDesk:
         """Look for the bodies until they are found: with who should hold them, later with everybody."""
         if check is not self._check:
             return
-        host, digest = self._host, check.header.digest()
+        host = self._host
+        digest = check.header.digest()
         if self.transactions_of(digest) is None and check.bodies:
             transactions = decode_transactions(check.bodies)
             if tuple(map(leaf_of, transactions)) != check.leaves:
@@ -194,7 +197,8 @@ class BlockDesk:
             self._host.later(self._host.world.between(100, 2 * MS), self._judge, check)
 
     def _judge(self, check: CheckBlock) -> None:
-        host, digest = self._host, check.header.digest()
+        host = self._host
+        digest = check.header.digest()
         if check is not self._check or len(host.disk.ledger) != check.header.height:
             return
         transactions = self.transactions_of(digest)
@@ -225,7 +229,8 @@ class BlockDesk:
         return is_ahead or header.time_ms < wall_ms - CLOCK_MS_MAX
 
     def _run(self, execute: ExecuteBlock) -> None:
-        host, header = self._host, execute.header
+        host = self._host
+        header = execute.header
         if execute is not self._execute or len(host.disk.ledger) != header.height:
             return
         self._execute = None

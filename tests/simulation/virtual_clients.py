@@ -15,7 +15,11 @@ class Clients:
     """All clients of a cluster."""
 
     def __init__(self, world: World, hosts: list[Host], checks: Checks, faults: FaultSchedule, plan: Plan) -> None:
-        self._world, self._hosts, self._checks, self._faults, self._plan = world, hosts, checks, faults, plan
+        self._world = world
+        self._hosts = hosts
+        self._checks = checks
+        self._faults = faults
+        self._plan = plan
         self._submitted = 0
         self._sets_submitted = 0
         self._waiting: list[bytes] = []

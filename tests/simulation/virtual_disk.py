@@ -94,7 +94,9 @@ class Disk:
 
     def lose_log(self) -> None:
         """Lose the vote log, with what it promised."""
-        self.log, self.bodies, self.log_whole = [], {}, False
+        self.log = []
+        self.bodies = {}
+        self.log_whole = False
 
     def lose_ledger(self) -> None:
         """Lose all blocks but the first; the log remembers how far its promises are spent."""

@@ -69,7 +69,8 @@ class Fetcher:
 
     def on_head(self, peer: str, block: StoredBlock) -> None:
         """Believe an announced head only under its certificate; then fetch what is missing."""
-        host, certificate = self._host, block.certificate
+        host = self._host
+        certificate = block.certificate
         if block.header.height <= len(host.disk.ledger) or certificate is None:
             return
         if certificate.epoch > host.validators.epoch:

@@ -67,8 +67,12 @@ class Host(Process):
         manners: Manners,
     ) -> None:
         super().__init__(world)
-        self.network, self.name, self.disk = network, name, disk
-        self.make_engine, self.watcher, self.peers = make_engine, watcher, peers
+        self.network = network
+        self.name = name
+        self.disk = disk
+        self.make_engine = make_engine
+        self.watcher = watcher
+        self.peers = peers
         self.manners = manners
         self.sync_us_max = manners.sync_us_max
         self.lazy_truncation = world.chance(0.5)
@@ -183,7 +187,8 @@ class Host(Process):
         self.timers: dict[str, int] = {}
         self._work_told = False
         self._token_synced = 0
-        disk, head = self.disk, self.disk.head
+        disk = self.disk
+        head = self.disk.head
         self.engine: Engine = self.make_engine(head.validators, self._handover_height())
         on_disk = PersistedState(
             head.header, head.certificate, head.result, tuple(disk.log), disk.log_whole, disk.log_height

@@ -48,7 +48,8 @@ class Network:
 
     def carry(self, sender: str, receiver: str, letter: Letter) -> None:
         """Carry a letter, if chance and the links let it through."""
-        world, weather = self._world, self.weather
+        world = self._world
+        weather = self.weather
         if (sender, receiver) in self.cut or world.chance(weather.loss):
             return
         if (sender, receiver) in self.clogged:
@@ -63,7 +64,8 @@ class Network:
     def unclog(self, links: set[Link]) -> None:
         """Let go what was held back on some links, in order."""
         self.clogged -= links
-        held, self._held = self._held, []
+        held = self._held
+        self._held = []
         for sender, receiver, letter in held:
             self.carry(sender, receiver, letter)
 

@@ -19,7 +19,9 @@ from storage.state import State
 from storage.tree_files import NODES_FILE, BucketHashFile
 from tests.storage.measure_state import VALUE, add_entries
 
-SHARE, DEPTH, VERSION = 256, 2, 3
+SHARE = 256
+DEPTH = 2
+VERSION = 3
 
 
 def lookup_ms(state: State, keys: list[bytes]) -> float:
@@ -31,13 +33,16 @@ def lookup_ms(state: State, keys: list[bytes]) -> float:
 
 def measure(database: Database, entries: int) -> str:
     add_entries(database, entries // SHARE)
-    state, at_first, later = State.load(database, DEPTH, VERSION), [], []
+    state = State.load(database, DEPTH, VERSION)
+    at_first = []
+    later = []
     state.keep_hashes(BucketHashFile(database.path))
     cache = state._subtrees._cache
     cache_mb = SHARE * sum(map(sys.getsizeof, (cache, *cache, *cache.values()))) // 10**6
     for _ in range(3):
         keys = [os.urandom(40) for _ in range(1000)]
-        prepared, batch = state.prepare(dict.fromkeys(keys, VALUE)), database.batch()
+        prepared = state.prepare(dict.fromkeys(keys, VALUE))
+        batch = database.batch()
         state.stage(prepared, batch)
         database.write(batch)  # The kill comes before the tree has this block.
         database.reopen()

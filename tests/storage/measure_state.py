@@ -49,7 +49,8 @@ def add_entries(database: Database, count: int) -> list[bytes]:
     """Write entries with random key hashes directly into the database, in order. Return some of their keys."""
     some = []
     for prefix in range(4096):
-        batch, first = database.batch(sync=False), prefix << 4
+        batch = database.batch(sync=False)
+        first = prefix << 4
         random = os.urandom(32 * ((count + prefix) // 4096))
         starts = [STATE + (first + digit).to_bytes(2, "big") for digit in range(16)]
         keys = sorted([starts[random[at] & 15] + random[at + 2 : at + 32] for at in range(0, len(random), 32)])
@@ -62,7 +63,8 @@ def add_entries(database: Database, count: int) -> list[bytes]:
 
 def signed_blocks(story: Story) -> list[list[bytes]]:
     """Register patients with a record each. Return blocks in which they grant consents and a physician reads."""
-    north, records = service("north"), list[bytes]()
+    north = service("north")
+    records = list[bytes]()
     patients = [Actor(f"patient {number}") for number in range(PATIENTS)]
     grant = Grant(provision(practitioners=(story.ben.key,), purposes=("TREAT",), categories=("laboratory",)), None)
     for some in (patients[at : at + BLOCK] for at in range(0, PATIENTS, BLOCK)):
@@ -93,7 +95,8 @@ def write(ledger: Ledger) -> None:
     """Look for new keys and write them, as one block does."""
     writes = {os.urandom(40): VALUE for _ in range(WRITES_PER_TURN)}
     assert not any(map(ledger.state.get, writes))
-    prepared, batch = ledger.state.prepare(writes), ledger.database.batch()
+    prepared = ledger.state.prepare(writes)
+    batch = ledger.database.batch()
     ledger.state.stage(prepared, batch)
     ledger.database.write(batch)
     ledger.state.apply(prepared)
@@ -110,20 +113,24 @@ class Cost(NamedTuple):
 
 def turns(pipe: Connection, work: Callable[[int], None], count: int) -> Cost:
     """Work whenever it is this process's turn. Return the cost of each of the ``count`` things in a turn."""
-    began_s, own_began_s, turns_s = time.process_time(), time.thread_time(), []
+    began_s = time.process_time()
+    own_began_s = time.thread_time()
+    turns_s = []
     for turn in range(TURNS):
         pipe.send(None)
         pipe.recv()
         turn_began_s = time.thread_time()
         work(turn)
         turns_s.append(time.thread_time() - turn_began_s)
-    all_s, own_s = time.process_time() - began_s, time.thread_time() - own_began_s
+    all_s = time.process_time() - began_s
+    own_s = time.thread_time() - own_began_s
     return Cost(1e6 * all_s / TURNS / count, 1e6 * max(0, all_s - own_s) / TURNS / count, turns_s)
 
 
 def run(pipe: Connection, folder: Path, entries: int, version: int) -> None:
     story = Story(path=folder / "ledger", version=version)
-    ledger, depth = story.ledger.ledger, story.genesis.body.tree_depth
+    ledger = story.ledger.ledger
+    depth = story.genesis.body.tree_depth
     old_keys = add_entries(ledger.database, entries)
     began_s = time.process_time()
     ledger.state = State.load(ledger.database, depth, version)
@@ -170,7 +177,9 @@ def results(pipes: list[Connection]) -> list[tuple[Cost, Cost, str]]:
 def main() -> None:
     entries = int(sys.argv[1]) if sys.argv[1:] else 1_000_000
     version = int(sys.argv[2]) if sys.argv[2:] else 3
-    context, pipes, processes = get_context("fork"), [], []
+    context = get_context("fork")
+    pipes = []
+    processes = []
     with TemporaryDirectory() as folder:
         for name, count in (("few", 0), ("many", entries)):
             ours, theirs = context.Pipe()

@@ -22,7 +22,8 @@ def path(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def syncs(monkeypatch):
-    synced, sync = [], os.fdatasync
+    synced = []
+    sync = os.fdatasync
     monkeypatch.setattr(os, "fdatasync", lambda file: synced.append(sync(file)))
     return synced
 
@@ -90,7 +91,8 @@ def test_a_call_that_was_given_up_does_not_come_back(path):
 
 def test_the_file_stays_small_while_one_call_waits_and_is_empty_when_none_does(path, monkeypatch):
     monkeypatch.setattr(accepted_log, "REWRITE_BYTES_MIN", 1_000)
-    log, sizes = PendingTransactionLog(path), []
+    log = PendingTransactionLog(path)
+    sizes = []
     log.add(calls(0), sync=False)
 
     for number in range(1, 100):
@@ -108,7 +110,8 @@ def test_the_file_stays_small_while_one_call_waits_and_is_empty_when_none_does(p
 
 
 def test_a_full_disk_is_reported_and_the_call_is_stored_once_there_is_room(path, monkeypatch):
-    log, write = PendingTransactionLog(path), os.write
+    log = PendingTransactionLog(path)
+    write = os.write
     log.add(calls(1), sync=False)
 
     def write_half(file, data):

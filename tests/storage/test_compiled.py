@@ -41,12 +41,14 @@ def in_python(function, *arguments):
 
 def close_keys(random: Random) -> list[bytes]:
     """Key hashes that share between none and all but one of their digits."""
-    base, shared = random.getrandbits(256), [0, 1, 2, 4, 5, 6, 15, 16, 62, 63]
+    base = random.getrandbits(256)
+    shared = [0, 1, 2, 4, 5, 6, 15, 16, 62, 63]
     return [(base ^ random.getrandbits(256 - 4 * random.choice(shared))).to_bytes(32, "big") for _ in range(150)]
 
 
 def random_writes(random: Random, keys: list[bytes]) -> dict[bytes, bytes | None]:
-    deleted_share, some = random.choice([0, 0, 0.1, 0.5, 0.95]), random.sample(keys, random.choice([0, 1, 5, 40, 150]))
+    deleted_share = random.choice([0, 0, 0.1, 0.5, 0.95])
+    some = random.sample(keys, random.choice([0, 1, 5, 40, 150]))
     return {key: None if random.random() < deleted_share else random.randbytes(32) for key in some}
 
 
@@ -141,10 +143,13 @@ def test_each_block_changes_the_same_buckets_nodes_and_levels(seed: int) -> None
 @pytest.mark.seeds(6)
 def test_damaged_subtrees_are_refused_or_give_another_root(seed: int) -> None:
     random = Random(seed)
-    stored, keys = Stored(depth=1, splits=seed > 0), close_keys(random)
+    stored = Stored(depth=1, splits=seed > 0)
+    keys = close_keys(random)
     stored.apply(stored.tree.prepare({key: random.randbytes(32) for key in keys}))
     writes = dict.fromkeys(keys[:5]) | dict.fromkeys(keys[5:20], bytes(32))
-    right, intact, path = stored.tree.prepare(writes), stored.contents, 16 + mode(key[0] >> 4 for key in keys)
+    right = stored.tree.prepare(writes)
+    intact = stored.contents
+    path = 16 + mode(key[0] >> 4 for key in keys)
     for size in (0, 1, 31, 32, 63, 64, 65, 512, NODE_BYTES, 1024, 1025, 1088):
         stored.contents = intact | {path: random.randbytes(size)}
 
@@ -225,7 +230,8 @@ def test_a_batch_gets_the_same_entries_as_in_python_and_roughly_sorted(seed: int
     keys = [random.randbytes(random.choice([0, 1, 2, 32, 32])) for _ in range(150)]
     groups = [random_writes(random, keys) for _ in range(random.choice([0, 1, 30]))]
     endings = [random.randbytes(random.choice([0, 12])) for _ in groups]
-    staged, expected = Batch(), Batch()
+    staged = Batch()
+    expected = Batch()
 
     add_entries_to_batch(staged, b"a", groups, endings)
     in_python(add_entries_to_batch, expected, b"a", groups, endings)
@@ -249,7 +255,8 @@ def test_entries_that_do_not_fit_their_endings_are_refused_before_any_is_staged(
 
 
 def test_staging_ends_at_the_first_error_and_keeps_no_value() -> None:
-    value, tried = bytes(100), []
+    value = bytes(100)
+    tried = []
 
     def refuse(key: bytes, _value: bytes) -> None:
         tried.append(key)

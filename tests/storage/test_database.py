@@ -53,7 +53,8 @@ def test_a_thread_that_reads_while_the_database_is_closed_gets_an_error(
 
     with ThreadPoolExecutor(1) as thread:
         for _ in range(30):
-            database, has_begun = Database.open(folder, create=True), Event()
+            database = Database.open(folder, create=True)
+            has_begun = Event()
             put(database, {STATE + bytes([number]): b"value" for number in range(3)})
             reading = thread.submit(read_on, database, has_begun)
             has_begun.wait()
@@ -64,7 +65,8 @@ def test_a_thread_that_reads_while_the_database_is_closed_gets_an_error(
 
 def test_a_scan_can_be_given_up_after_the_database_is_closed(database: Database) -> None:
     put(database, {STATE + b"1": b"one", STATE + b"2": b"two"})
-    given_up, continued = database.scan(STATE), database.scan(STATE)
+    given_up = database.scan(STATE)
+    continued = database.scan(STATE)
     assert next(given_up) == next(continued)
 
     database.close()

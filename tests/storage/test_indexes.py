@@ -56,7 +56,8 @@ def test_a_replay_is_known_before_and_after_a_restart_also_when_its_list_has_exp
 def test_a_transaction_that_expires_after_all_committed_ones_is_not_searched_on_the_disk(
     database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    indexes, ids = LedgerIndexes(database), tuple(sorted(map(digest, range(500))))
+    indexes = LedgerIndexes(database)
+    ids = tuple(sorted(map(digest, range(500))))
     stage(database, indexes, 1, ids=ids, seen={100: ids})
     searched: list[bytes] = []
     monkeypatch.setattr(indexes, "contains", searched.append)
@@ -87,7 +88,9 @@ def test_an_entry_of_another_length_is_damage(database: Database) -> None:
 
 def test_the_trail_is_told_in_order_from_a_place_on_and_for_one_subject_only(database: Database) -> None:
     indexes = LedgerIndexes(database)
-    subject, before, after = bytes([7]) * 32, bytes([7]) * 31 + b"\x06", bytes([7]) * 31 + b"\x08"
+    subject = bytes([7]) * 32
+    before = bytes([7]) * 31 + b"\x06"
+    after = bytes([7]) * 31 + b"\x08"
     highest = b"\xff" * 32
     for height in (1, 2, 300, 2**40):
         stage(
@@ -112,7 +115,8 @@ def test_lists_of_seen_ids_expire_oldest_first_and_are_gone_then(tmp_path: Path)
     @given(blocks, st.integers(1, 5))
     def check(lifetimes: list[set[int]], limit: int) -> None:
         database = Database.open(tmp_path / str(next(folders)), create=True)
-        indexes, model = LedgerIndexes(database), dict[tuple[int, int], tuple[bytes, ...]]()
+        indexes = LedgerIndexes(database)
+        model = dict[tuple[int, int], tuple[bytes, ...]]()
         for height, minutes_left in enumerate(lifetimes, start=1):
             now = 5 * height
             seen: dict[int, tuple[bytes, ...]] = {now + left: (digest(height), digest(left)) for left in minutes_left}
@@ -140,7 +144,8 @@ def test_an_id_is_found_by_the_beginning_of_its_written_form(database: Database)
     stage(database, indexes, 2, ids=ids, trail=[(raw, 0) for raw in ids])
 
     for raw in ids[::37]:
-        written, digits = raw.hex(), typed_id("c", raw).removeprefix("c-")
+        written = raw.hex()
+        digits = typed_id("c", raw).removeprefix("c-")
         for length in (0, 1, 2, 3, 5, 63, 64):
             due = [other for other in ids if other.hex().startswith(written[:length])]
             assert indexes.transactions_matching(written[:length], 1000) == tuple(due)

@@ -61,7 +61,9 @@ def test_a_new_ledger_stands_at_height_0_with_the_state_of_genesis(ledger: Ledge
 
 def test_a_ledger_stands_after_opening_where_it_stood_before(ledger: Ledger, folder: Path) -> None:
     transactions = extend(GENESIS, ledger, block_count=5)
-    head, history, root = ledger.head, ledger.history.root(), ledger.state.root
+    head = ledger.head
+    history = ledger.history.root()
+    root = ledger.state.root
 
     again = reopened(ledger, folder)
 

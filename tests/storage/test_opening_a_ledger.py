@@ -50,7 +50,8 @@ def change(folder: Path, key: bytes, change: Callable[[bytes], bytes | None]) ->
     database = Database.open(folder)
     stored = database.get(key)
     assert stored is not None
-    changed, batch = change(stored), database.batch()
+    changed = change(stored)
+    batch = database.batch()
     if changed is None:
         batch.delete(key)
     else:

@@ -71,7 +71,9 @@ def test_only_the_entries_decide_the_root_whatever_happened_before(
     monkeypatch.setattr("storage.state.VALUES_BYTES_MAX", 0)
     monkeypatch.setattr("storage.tree_files._ENTRIES_PER_PLACE_MIN", [12, 0.01][seed % 2])
     monkeypatch.setattr("storage.subtrees.memory_bytes_max", lambda: [0, 5000, 1 << 20][seed % 3])
-    random, state, model = Random(seed), State(database, 1), {}
+    random = Random(seed)
+    state = State(database, 1)
+    model = {}
     state.keep_hashes(BucketHashFile(database.path))
     first_split = random.randrange(8)
     for height in range(24):
@@ -175,7 +177,8 @@ def test_a_process_that_is_killed_during_the_change_starts_with_its_kept_hashes(
     state = State(database, 1)
     state.keep_hashes(BucketHashFile(database.path))
     write(database, state, FULL, 2)
-    prepared, batch = state.prepare({b"first": b"block"}, 3), database.batch()
+    prepared = state.prepare({b"first": b"block"}, 3)
+    batch = database.batch()
     state.stage(prepared, batch)
     if is_written:
         database.write(batch)
@@ -237,7 +240,8 @@ def test_a_network_that_is_founded_with_version_3_splits_from_height_0() -> None
 
 
 def register(council: Council, name: str, count: int) -> None:
-    people, north = [Actor(f"{name} {number}") for number in range(count)], service("north")
+    people = [Actor(f"{name} {number}") for number in range(count)]
+    north = service("north")
     calls = [council.sign("identity.register_patient", RegisterPatient(p.sealing_key), [p, north]) for p in people]
     assert {outcome.code for outcome in council.order(*calls)} == {"ok"}
 
@@ -254,7 +258,8 @@ def test_a_network_changes_by_vote_and_is_fetched_reopened_and_verified_across_t
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tests.support.story.make_genesis", lambda *_, **__: make_genesis(tree_depth=1, version=2))
-    council, key = Council(path=tmp_path / "kept" / "ledger"), b"no such key"
+    council = Council(path=tmp_path / "kept" / "ledger")
+    key = b"no such key"
     register(council, "early", 350)
     upgrade = Upgrade(3, (council.time_ms // 60_000 + 2) * 60_000)
     council.decide(upgrade.proposed_by("north"), "north", "south", "east")

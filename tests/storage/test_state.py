@@ -43,7 +43,8 @@ def test_a_state_answers_as_a_dictionary_does_and_proves_it(tmp_path: Path) -> N
     @given(st.lists(writes, max_size=5), st.lists(keys, max_size=5))
     def check(blocks: list[dict[bytes, bytes | None]], others: list[bytes]) -> None:
         database = Database.open(tmp_path / str(next(folders)), create=True)
-        state, model = State(database, DEPTH), dict[bytes, bytes]()
+        state = State(database, DEPTH)
+        model = dict[bytes, bytes]()
         for block in blocks:
             for key in block:
                 assert state.get(key) == model.get(key)
@@ -62,7 +63,8 @@ def test_a_state_answers_as_a_dictionary_does_and_proves_it(tmp_path: Path) -> N
 
 def test_the_root_depends_on_what_stands_and_not_on_the_way_there(database: Database, tmp_path: Path) -> None:
     other = Database.open(tmp_path / "other", create=True)
-    straight, winding = State(database, DEPTH), State(other, DEPTH)
+    straight = State(database, DEPTH)
+    winding = State(other, DEPTH)
 
     write(database, straight, {b"a": b"1", b"b": b"2"})
     write(other, winding, {b"b": b"0", b"c": b"3"})
@@ -93,7 +95,8 @@ def test_buckets_and_values_that_fell_out_of_memory_are_read_again(
 ) -> None:
     monkeypatch.setattr("storage.subtrees.CACHE_BYTES_MAX", 1000)
     monkeypatch.setattr(module, "VALUES_BYTES_MAX", 1000)
-    state, roomy = State(database, DEPTH), dict[bytes, bytes]()
+    state = State(database, DEPTH)
+    roomy = dict[bytes, bytes]()
     for block in range(30):
         changes = {bytes([block, number % 7]): bytes([number]) * 9 for number in range(20)}
         write(database, state, dict(changes))
@@ -131,7 +134,8 @@ class Interrupted(Database):
 
     def _interrupted(self, value):
         if self.meanwhile is not None:
-            meanwhile, self.meanwhile = self.meanwhile, None
+            meanwhile = self.meanwhile
+            self.meanwhile = None
             meanwhile()
         return value
 
@@ -163,7 +167,8 @@ def test_an_absence_read_while_a_block_ended_it_is_not_remembered(folder: Path) 
 
 
 def test_who_reads_in_another_thread_sees_all_that_a_block_wrote_or_nothing_of_it(database: Database) -> None:
-    state, names = State(database, DEPTH), [bytes([number]) for number in range(200)]
+    state = State(database, DEPTH)
+    names = [bytes([number]) for number in range(200)]
     write(database, state, dict.fromkeys(names, bytes(8)))
     torn: list[tuple[bytes | None, bytes | None]] = []
     ended = Event()
@@ -171,7 +176,8 @@ def test_who_reads_in_another_thread_sees_all_that_a_block_wrote_or_nothing_of_i
     def read() -> None:
         while not ended.is_set():
             # Written first and read first: the other may be newer, and never older.
-            first, last = state.get(names[0]), state.get(names[-1])
+            first = state.get(names[0])
+            last = state.get(names[-1])
             if first is None or last is None or first > last:
                 torn.append((first, last))
 
@@ -252,7 +258,8 @@ class Misreading(Database):
 def test_an_entry_that_a_damaged_filter_hides_is_found(folder: Path, version: int, older: bytes | None) -> None:
     database = Misreading.open(folder, create=True)
     write(database, State(database, DEPTH), {b"consent": b"revoked"})
-    state, database.older = State.load(database, DEPTH, version), older
+    state = State.load(database, DEPTH, version)
+    database.older = older
 
     assert (state.get(b"consent"), state.get(b"other")) == (b"revoked", None)
     database.close()
@@ -277,7 +284,8 @@ def test_a_block_that_is_written_but_not_applied_yet_is_no_damage(database: Data
         State(database, 1),
         {bytes([number]): b"old" for number in range(256)} | {b"a%d" % n: b"" for n in range(99)},
     )
-    state, batch = State.load(database, 1), database.batch(sync=False)
+    state = State.load(database, 1)
+    batch = database.batch(sync=False)
     state.stage(state.prepare({bytes([number]): b"new" for number in range(0, 256, 2)}, version), batch)
     database.write(batch)
 

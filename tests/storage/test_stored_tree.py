@@ -65,7 +65,8 @@ def test_a_start_reads_no_entry_and_a_lookup_or_a_write_one_bucket(database: Cou
 
 @pytest.mark.parametrize("is_written", [False, True])
 def test_a_kill_during_a_commit_loses_no_node(database: CountingDatabase, state: State, is_written: bool) -> None:
-    prepared, batch = state.prepare(CHANGES), database.batch()
+    prepared = state.prepare(CHANGES)
+    batch = database.batch()
     state.stage(prepared, batch)
     if is_written:
         database.write(batch)
@@ -81,7 +82,8 @@ def test_wrong_nodes_are_never_used_and_are_stored_again(
     database: CountingDatabase, state: State, fault: str, mended_by: str
 ) -> None:
     """A home of an older release has no nodes, and they are outdated once such a release has run in between."""
-    file, expected = database.path / NODES_FILE, ENTRIES | CHANGES
+    file = database.path / NODES_FILE
+    expected = ENTRIES | CHANGES
     before = file.read_bytes()
     write(database, state, CHANGES)
     (database.path / JOURNAL_FILE).write_bytes(Random(0).randbytes(1000))
@@ -134,7 +136,8 @@ def test_a_large_state_syncs_its_hashes_before_each_block(
 
 
 def test_a_level_is_stored_only_once_the_state_fills_it(tmp_path: Path) -> None:
-    node, deep = bytes(513), dict.fromkeys((16**6, 16**63), bytes(513))
+    node = bytes(513)
+    deep = dict.fromkeys((16**6, 16**63), bytes(513))
 
     assert not InnerNodeFile(tmp_path, 4, lambda: 1000).write({16**4: node} | deep)
     assert list(tmp_path.iterdir()) == []

@@ -45,7 +45,8 @@ def proved(story, patient: bytes, ledger=None, limit: int = 2) -> list[str]:
     verify_page(page, patient, verify_head(page, patient, story.genesis).head)
     entries = page.entries
     while page.next is not None:
-        end, page = page.start, TrailProofBuilder(ledger, patient).older(page.next, limit)
+        end = page.start
+        page = TrailProofBuilder(ledger, patient).older(page.next, limit)
         verify_page(page, patient, end)
         entries = page.entries + entries
     return [OUTCOME.decode(entry.outcome).id.hex() for entry in entries]
@@ -143,7 +144,8 @@ def test_older_protocol_versions_have_no_heads(tmp_path: Path) -> None:
 
 
 def test_a_node_that_begins_from_a_snapshot_proves_a_trail(story: Story, tmp_path: Path) -> None:
-    pia, target = story.pia.key, tmp_path / "new" / "ledger"
+    pia = story.pia.key
+    target = tmp_path / "new" / "ledger"
     arrive(story, target, held(story))
     replace_ledger_with_snapshot(target)
     with closing(opened(story, target)) as ledger:
@@ -171,7 +173,8 @@ def test_a_node_that_begins_from_a_snapshot_proves_a_trail(story: Story, tmp_pat
 @pytest.mark.parametrize("is_pruned", [False, True])
 def test_a_changed_mark_is_found_and_a_pruned_node_proves_the_rest(story: Story, is_pruned: bool) -> None:
     story.request()
-    ledger, pia = kept(story), story.pia.key
+    ledger = kept(story)
+    pia = story.pia.key
     if is_pruned:
         transactions = [decode_transaction(each) for each in ledger.block(1).envelopes]
         prune_lowest_block(ledger, transactions, trail_index_entries(transactions, [ledger.outcome(1, 0)]))
@@ -187,7 +190,8 @@ def test_a_changed_mark_is_found_and_a_pruned_node_proves_the_rest(story: Story,
 
 def test_the_vector_verifies_and_a_deeper_proof_needs_version_3() -> None:
     vector = json.loads((VECTORS / "trail.json").read_text())
-    genesis, patient = load_file((VECTORS / "genesis.json").read_bytes()), bytes.fromhex(vector["patient"])
+    genesis = load_file((VECTORS / "genesis.json").read_bytes())
+    patient = bytes.fromhex(vector["patient"])
     newest, older = (TRAIL_PROOF.decode(bytes.fromhex(page)) for page in vector["pages"])
 
     verify_page(newest, patient, verify_head(newest, patient, genesis).head)

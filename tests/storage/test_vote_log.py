@@ -205,8 +205,10 @@ def test_an_append_cut_short_at_any_byte_leaves_all_that_stood_before(
         action(log)
     new = path.read_bytes()
     changed = [at for at, (a, b) in enumerate(zip(old, new, strict=True)) if a != b]
-    first, last = changed[0], changed[-1]
-    forwards, backwards = tmp_path / "forwards", tmp_path / "backwards"
+    first = changed[0]
+    last = changed[-1]
+    forwards = tmp_path / "forwards"
+    backwards = tmp_path / "backwards"
     forwards.write_bytes(old)
     backwards.write_bytes(old)
 
@@ -254,7 +256,8 @@ def test_every_changed_byte_before_the_last_append_is_noticed(path: Path) -> Non
     # Generation 2 stands in the half behind the header; a frame has 32 bytes before its records.
     frames = [(b"view", b"prepare", b"body" * 1100), (b"commit",), (b"view change",)]
     starts = [PAGE_BYTES, 3 * PAGE_BYTES, 4 * PAGE_BYTES]
-    before, last = [range(76)], range(0)
+    before = [range(76)]
+    last = range(0)
     for start, records in zip(starts, frames, strict=True):
         last = range(start, start + 32 + len(encode(records)))
         before.append(last)

@@ -61,7 +61,9 @@ def run(*command: object) -> str:
 def ceph(folder: Path, port: int = 3300) -> Iterator[None]:
     """Run a cluster with one empty image. Commands find it by ``CEPH_CONF``."""
     folder.mkdir()
-    cluster, address, monitors = uuid4(), f"v2:127.0.0.1:{port}", folder / "monmap"
+    cluster = uuid4()
+    address = f"v2:127.0.0.1:{port}"
+    monitors = folder / "monmap"
     (folder / "ceph.conf").write_text(
         _SETTINGS.format(id=cluster, port=port, folder=folder, machine=platform.machine())
     )
@@ -95,7 +97,8 @@ class MountedImage:
     """The image as one machine has it: with a client, a loop device, a page cache and file locks of its own."""
 
     def __init__(self, folder: Path, *, is_new: bool) -> None:
-        self._images, self.path = folder / "rbd", folder / "disk"
+        self._images = folder / "rbd"
+        self.path = folder / "disk"
         self._images.mkdir(parents=True)
         self.path.mkdir()
         command = ["rbd-fuse", "-f", "-o", "big_writes", "-c", os.environ["CEPH_CONF"], "-r", IMAGE, self._images]

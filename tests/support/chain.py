@@ -154,7 +154,9 @@ def certify(genesis: Genesis, header: Header, result: Result, signers: Sequence[
 
 def certify_by(genesis: Genesis, header: Header, result: Result, seeds: Sequence[tuple[int, bytes]]) -> Certificate:
     """A certificate by these positions of the set, with the seeds of their keys."""
-    height, digest, result_digest = header.height, header.digest(), result.digest()
+    height = header.height
+    digest = header.digest()
+    result_digest = result.digest()
     preimage = vote_preimage(genesis.chain_id, header.epoch, VoteType.COMMIT, 0, height, digest, result_digest)
     signatures = tuple(sign(seed, preimage) for _, seed in seeds)
     return Certificate(

@@ -45,7 +45,8 @@ class CityHospital(Hospital):
             self._teams[department].append(who)
         self._hours = {who: dice.choice(_SHIFTS[: self._shifts_of(each[5])]) for who, each in self.staff.items()}
         self._admit()
-        self.rows, self.planted = [], {}
+        self.rows = []
+        self.planted = {}
         self._ordinary_day(lines)
         self._plant_kinds()
 
@@ -62,8 +63,11 @@ class CityHospital(Hospital):
 
     def _admit(self) -> None:
         """Half of the patients are here today. The others left weeks or years ago."""
-        dice, day = self._dice, self._day
-        self.encounters, self.ward_of, self._former = [], {}, []
+        dice = self._dice
+        day = self._day
+        self.encounters = []
+        self.ward_of = {}
+        self._former = []
         for number in self.patients:
             unit = dice.choice(UNITS)
             if dice.random() < 0.5:
@@ -85,7 +89,8 @@ class CityHospital(Hospital):
         self.rows += ([str(first + timedelta(seconds=20 * at)), patient, who, name, "HC"] for at in range(lines))
 
     def _ordinary_day(self, lines: int) -> None:
-        dice, here = self._dice, [*self.ward_of]
+        dice = self._dice
+        here = [*self.ward_of]
         need = [*accumulate(dice.lognormvariate(0, 0.5) * (3 if self.ward_of[each] == "UCI" else 1) for each in here)]
         zeal = {name: [*accumulate(dice.lognormvariate(0, 0.5) for _ in team)] for name, team in self._teams.items()}
         for who in dice.sample(self._teams["Cirugía"], len(self._teams["Cirugía"]) // 25):
@@ -101,7 +106,9 @@ class CityHospital(Hospital):
             self._look(who, dice.choice(self._former) if is_former else patient, 1 + int(dice.expovariate(0.3)))
 
     def _plant_kinds(self) -> None:
-        dice, staff, patients = self._dice, self.staff, self.patients
+        dice = self._dice
+        staff = self.staff
+        patients = self.patients
         here = dice.sample([each for each, unit in self.ward_of.items() if unit == "Psiquiatría"], 32)
         gone = [each[0] for each in self.encounters if each[2] and each[2] < self._day - timedelta(days=70)]
         nurses = dice.sample(self._teams["Cardiología"], 11)

@@ -93,7 +93,8 @@ def in_hl7(content, pieces=1):
 
 
 def dicom(syntax=ExplicitVRLittleEndian, **elements):
-    data, file = Dataset(), BytesIO()
+    data = Dataset()
+    file = BytesIO()
     data.update({"SOPClassUID": EncapsulatedCDAStorage, "SOPInstanceUID": "2.999.4.1"} | elements)
     data.file_meta = FileMetaDataset()
     data.file_meta.TransferSyntaxUID = syntax

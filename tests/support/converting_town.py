@@ -21,7 +21,9 @@ from tests.support.provisions import provision
 
 class ConvertingTown:
     def __init__(self, town):
-        self.town, self.chain, self.workers = town, town.chain, []
+        self.town = town
+        self.chain = town.chain
+        self.workers = []
         self.consent = None
 
     @property

@@ -21,7 +21,8 @@ class CountingDatabase(Database):
 
 
 def write(database: Database, state: State, changes: dict, version: int = 3) -> None:
-    prepared, batch = state.prepare(changes, version), database.batch(sync=False)
+    prepared = state.prepare(changes, version)
+    batch = database.batch(sync=False)
     state.stage(prepared, batch)
     database.write(batch)
     state.apply(prepared)

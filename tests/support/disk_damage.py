@@ -145,7 +145,9 @@ def why_it_does_not_vote(place: ClusterNode, process: "subprocess.Popen[bytes]")
 
 def copy_of(network: RunningNetwork, name: str) -> ClusterNode:
     """Another machine with the same keys: a copy of a stopped node's home, on other ports."""
-    own, home, port = network.place(name), network.folder / "twin", base_port()
+    own = network.place(name)
+    home = network.folder / "twin"
+    port = base_port()
     shutil.copytree(own.home, home, ignore=shutil.ignore_patterns("run"))
     twin = ClusterNode(name, home, f"127.0.0.1:{port + 1}", format_multiaddr("127.0.0.1", port))
     config = Home(home).config_file

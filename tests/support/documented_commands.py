@@ -52,7 +52,8 @@ def commands_of(page: Path) -> dict[str, list[str]]:
     found = {part.partition("\n")[0]: commands_in(part) for part in parts}
     prompted = (each for commands in found.values() for each in commands if isinstance(each, Prompted))
     for number, command in enumerate(prompted):
-        command.page, command.number = page, number
+        command.page = page
+        command.number = number
     return {heading: commands for heading, commands in found.items() if commands}
 
 

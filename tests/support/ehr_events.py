@@ -3,9 +3,11 @@
 from collections.abc import Sequence
 from typing import Any
 
-TIME, TIME_MS = "2026-12-20T09:15:00+01:00", 1_797_754_500_000
+TIME = "2026-12-20T09:15:00+01:00"
+TIME_MS = 1_797_754_500_000
 MRN = "urn:oid:2.999.1"
-_TERMS, _DICOM = "http://terminology.hl7.org/CodeSystem/", "http://dicom.nema.org/resources/ontology/DCM"
+_TERMS = "http://terminology.hl7.org/CodeSystem/"
+_DICOM = "http://dicom.nema.org/resources/ontology/DCM"
 _SERVER = "https://ehr.north.example/fhir"
 
 

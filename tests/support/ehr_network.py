@@ -33,7 +33,9 @@ class Town:
     """Only ``with_gateway`` sets it."""
 
     def __init__(self, folder: Path, chain: PresentChain, ehr: MockEhr) -> None:
-        self.chain, self.ehr, self.pauses = chain, ehr, list[float]()
+        self.chain = chain
+        self.ehr = ehr
+        self.pauses = list[float]()
         self.ahead_s = 0
         """How far the clock of north's sync is ahead of the chain's."""
         self.south = MemberNode("south", folder / "south", chain)

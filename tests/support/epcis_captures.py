@@ -9,7 +9,8 @@ from tests.support.partner_documents import document, object_event
 from tests.support.trading_members import Traders
 
 ITEM = "urn:epc:id:sgtin:0614141.012345"
-CASE, PALLET = "urn:epc:id:sscc:0614141.1234567890", "urn:epc:id:sscc:0614141.1234567891"
+CASE = "urn:epc:id:sscc:0614141.1234567890"
+PALLET = "urn:epc:id:sscc:0614141.1234567891"
 SOUTH = [{"type": "owning_party", "destination": "urn:epc:id:pgln:4012345.00000"}]
 MADE = {
     "action": "ADD",

@@ -92,7 +92,8 @@ class Ordeal:
 
     def report(self) -> dict[str, Any]:
         """What happened, for the summary."""
-        clients, gaps_s = self._work.clients, sorted(self._gaps_s)
+        clients = self._work.clients
+        gaps_s = sorted(self._gaps_s)
         return {
             "suffered": dict(sorted(self._suffered.items())),
             "kills": sum(count * self._suffered[fault] for fault, count in KILLS.items()),
@@ -169,7 +170,8 @@ class Ordeal:
         self._network.ask("testnet", "up")
 
     def _freeze(self) -> None:
-        name, thaw_s = self._one(), time.monotonic() + self._draw.uniform(5, 30)
+        name = self._one()
+        thaw_s = time.monotonic() + self._draw.uniform(5, 30)
         self._network.signal(name, signal.SIGSTOP)
         try:
             self._work.goes_on()

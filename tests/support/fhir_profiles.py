@@ -69,7 +69,8 @@ def _check(value: Json, node: Json, path: str) -> Iterator[str]:
     parts = node.get("parts", {})
     for name, part in parts.items():
         element, _, is_slice = name.partition(":")
-        rule, found = part.get("rule", {}), list(_values(value, element))
+        rule = part.get("rule", {})
+        found = list(_values(value, element))
         if is_slice:
             by = parts[element]["rule"]["by"]
             found = [each for each in found if _is_of_slice(each, part, by)]
@@ -205,7 +206,8 @@ def _rule(element: Json, by_url: Mapping[str, Json]) -> Json:
             rule["like"] = element[name]
     if "slicing" in element and "extension" not in element["id"].lower():
         rule["by"] = element["slicing"]["discriminator"][0]["path"]
-    binding, types = element.get("binding", {}), element.get("type", [{}])
+    binding = element.get("binding", {})
+    types = element.get("type", [{}])
     if binding.get("strength") == "required" and types[0].get("code") != "code":
         rule["codes"] = list(_codes(by_url[binding["valueSet"].partition("|")[0]], by_url))
     if all(each.get("code") == "Reference" for each in types):

@@ -38,7 +38,8 @@ class Firefox(Browser):
 
     def _ask(self, path: str, **content: Any) -> Any:
         if found := _OF_ELEMENT.fullmatch(path):
-            path, content = found[2], {**content, "id": found[1]}
+            path = found[2]
+            content = {**content, "id": found[1]}
         answer = self._command(f"WebDriver:{_COMMANDS[path]}", **content)
         return answer.get("value") if isinstance(answer, dict) else answer
 

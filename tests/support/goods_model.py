@@ -52,7 +52,8 @@ class GoodsModel:
 
     def gather(self, who: str, source: int, packs: set[int], case: int | None, *, closed: bool) -> Box | None:
         """Take packs out of a box, and a closed case, into a new box; None if that may not be."""
-        box, moved = self.boxes[source], None if case is None else self.boxes[case]
+        box = self.boxes[source]
+        moved = None if case is None else self.boxes[case]
         if packs and not (self.may_take(who, box) and not box.closed and packs <= box.packs):
             return None
         if moved is not None and not (self.may_take(who, moved) and moved.closed and moved.depth < DEPTH_MAX):
@@ -64,7 +65,8 @@ class GoodsModel:
         if moved is not None:
             if moved.around is not None:
                 moved.around.cases.remove(moved)
-            moved.around, moved.to = made, None
+            moved.around = made
+            moved.to = None
             made.cases.append(moved)
             made.depth = moved.depth + 1
         self.boxes.append(made)
@@ -81,7 +83,8 @@ class GoodsModel:
         box = self.boxes[number]
         if box.to != who or self.now > box.until:
             return False
-        box.to, box.holder = None, who if accept else box.holder
+        box.to = None
+        box.holder = who if accept else box.holder
         return True
 
     def give(self, who: str, number: int, pack: int) -> bool:

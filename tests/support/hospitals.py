@@ -21,7 +21,8 @@ from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 from tests.support.store_damage import change_blob
 
-PIA, BEN = Actor("pia"), Actor("ben")
+PIA = Actor("pia")
+BEN = Actor("ben")
 CONTENT = bytes(range(256)) * 6000  # Two pieces on the way.
 
 
@@ -112,10 +113,12 @@ def record_files(node: MemberNode) -> list[str]:
 
 
 async def blob_of(node: MemberNode, access: bytes) -> bytes:
-    blob, size_bytes = b"", 1
+    blob = b""
+    size_bytes = 1
     while len(blob) < size_bytes:
         chunk = await node.reader.fetch_chunk(access, len(blob))
-        blob, size_bytes = blob + chunk.data, chunk.size_bytes
+        blob = blob + chunk.data
+        size_bytes = chunk.size_bytes
     return blob
 
 

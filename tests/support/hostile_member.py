@@ -64,7 +64,8 @@ class HostileMember:
         self.network.on_request(PROGRAM_SERVICE, self._name_program)
         for topic in TOPICS:
             self.network.on_gossip(topic, lambda _publisher, _data: None)
-        self._running, self._stopped = threading.Event(), trio.Event()
+        self._running = threading.Event()
+        self._stopped = trio.Event()
         self._token: trio.lowlevel.TrioToken | None = None
 
     def _hear(self, channel: str, peer: str, data: bytes) -> None:

@@ -42,10 +42,13 @@ def found(
     """Make the homes of four hospitals, and a genesis file that names the guests beside them."""
     folder.mkdir(mode=0o700)
     ports = iter(range(base_port(), 1 << 16))
-    places, cards, organisation_seeds = [], [], []
+    places = []
+    cards = []
+    organisation_seeds = []
     for name in NAMES:
         cold = folder / "cold" / f"{name}-organisation.key"
-        address, http = format_multiaddr("127.0.0.1", next(ports)), f"127.0.0.1:{next(ports)}"
+        address = format_multiaddr("127.0.0.1", next(ports))
+        http = f"127.0.0.1:{next(ports)}"
         places.append(ClusterNode(name, folder / name, http, address))
         wanted = NewHomeSettings(
             home=Home(folder / name),

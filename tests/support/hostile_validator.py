@@ -237,7 +237,8 @@ def in_time(attack: Callable[[], T | None]) -> T:
 @contextmanager
 def hostile_validator(network: RunningNetwork, *peers: str) -> Iterator[HostileValidator]:
     """Take the place of a node that has stopped, with its key and its ledger, once connected to these peers."""
-    genesis, place = network.genesis, network.place(HOSTILE)
+    genesis = network.genesis
+    place = network.place(HOSTILE)
     assert place.pid is None, "there is one of it"
     seed = load_key_file(place.home / "keys" / "node.key").open_secrets(None)["node"]
     ledger = Ledger.open(place.home / "data" / LEDGER_FOLDER, genesis, genesis_state(genesis))

@@ -104,7 +104,8 @@ class Play:
     async def act(self, step: Json) -> None:
         """Exclude, erase or file a record, as a step says."""
         text = self.records[step["record"]]
-        record, patient = parse_typed_id("r", text), self.patients["ada"]
+        record = parse_typed_id("r", text)
+        patient = self.patients["ada"]
         if step["do"] == "exclude":
             self.exclusions[step["name"]] = record
             call = Exclude(provision("deny", records=(record,)), emergency=False)
@@ -124,7 +125,8 @@ class Play:
 
     def documents(self) -> dict[str, Json]:
         """Describe each record on the ledger, by the number of the resource that made it."""
-        state, found = self.chain.kept.state, {}
+        state = self.chain.kept.state
+        found = {}
         numbers = {parse_typed_id("r", record): number for number, record in self.records.items()}
         for name, patient in self.patients.items():
             person = PEOPLE.get(state, patient.key)
@@ -143,7 +145,9 @@ class Play:
 
     def filed(self, versions: tuple[bytes, ...]) -> Json:
         """Describe how the newest of these versions is filed."""
-        state, keys, record = self.chain.kept.state, self.node.data_keys, versions[-1]
+        state = self.chain.kept.state
+        keys = self.node.data_keys
+        record = versions[-1]
         entry = RECORDS.get(state, record)
         assert entry is not None
         details = read_record_categories_and_dates(entry, keys.locate(record, entry.pointer, entry.commitment))

@@ -48,7 +48,8 @@ class Dialogue:
         until(lambda: re.search(until_said, self.said) or question() or not self._listening.is_alive())
         if re.search(until_said, self.said):
             return ""
-        asked, self._answered = question(), len(self.said)
+        asked = question()
+        self._answered = len(self.said)
         return asked
 
     def answer(self, *lines: str) -> None:

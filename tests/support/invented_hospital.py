@@ -67,7 +67,8 @@ class Hospital:
         self.rows += ([str(first + timedelta(seconds=9 * at)), patient, who, name, "Chart"] for at in range(lines))
 
     def _work(self, habits: Habits) -> None:
-        dice, teams = self._dice, dict[str, list[str]]()
+        dice = self._dice
+        teams = dict[str, list[str]]()
         for who, (*_, department) in self.staff.items():
             teams.setdefault(department, []).extend([who] * round(10 * dice.lognormvariate(0, habits.uneven)))
         patients = [each for each in self.patients for _ in range(round(10 * dice.lognormvariate(0, habits.uneven)))]
@@ -78,7 +79,8 @@ class Hospital:
             self._look(dice.choice(teams[department]), patient, dice.randint(1, 7))
 
     def _plant(self, habits: Habits) -> None:
-        dice, staff = self._dice, self.staff
+        dice = self._dice
+        staff = self.staff
         people = dice.sample([who for who, each in staff.items() if each[5] not in SERVICES], 6 + habits.curious)
         free = dice.sample([*self.patients], len(self.patients))
 
@@ -92,7 +94,8 @@ class Hospital:
 
         for case, who in (("spouse, other ward", people[0]), ("spouse, own ward", people[1])):
             spouse = plant(case, who, is_own=who == people[1])
-            spouse[1], spouse[3] = staff[who][1], staff[who][3]
+            spouse[1] = staff[who][1]
+            spouse[3] = staff[who][3]
         plant("neighbour", people[2])[3] = f"{staff[people[2]][3].split()[0]} 99"
         teammate = next(each for who, each in staff.items() if who != people[3] and each[5] == staff[people[3]][5])
         plant("colleague of the same ward", people[3], is_own=True)[:] = teammate[:5]

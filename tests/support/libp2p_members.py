@@ -20,7 +20,10 @@ from tests.support.ports import PORTS, own_ports
 
 quiet_library_logs()
 
-VOTE, BULK, TOPIC, SERVICE = "vote", "bulk", "transactions", "echo"
+VOTE = "vote"
+BULK = "bulk"
+TOPIC = "transactions"
+SERVICE = "echo"
 
 _ports = [port for first in own_ports() for port in range(first, first + PORTS.step)]
 _numbers = count(secrets.randbelow(len(_ports)))

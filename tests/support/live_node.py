@@ -110,7 +110,8 @@ def sealing_secret(actor: Actor) -> bytes:
 
 async def all_is_done() -> None:
     """Wait until no task has anything to do, and no thread works for one: a disk may take its time."""
-    limiters, is_busy = (threads.disk_thread_limiter(), trio.to_thread.current_default_thread_limiter()), True
+    limiters = (threads.disk_thread_limiter(), trio.to_thread.current_default_thread_limiter())
+    is_busy = True
     while is_busy:
         is_busy = any(each.borrowed_tokens for each in limiters)
         await trio.testing.wait_all_tasks_blocked(0.05)
@@ -175,7 +176,8 @@ class LiveChain(World):
 
     def order_held(self) -> None:
         """Commit a block of what waits."""
-        waiting, self.held = self.held, []
+        waiting = self.held
+        self.held = []
         if waiting:
             self.order(*waiting)
 
@@ -217,7 +219,9 @@ class LiveChain(World):
 
     def convict(self, member: str, height: int = 1) -> Outcome:
         """Let north report that a member's node voted for two blocks of one height."""
-        node, place, votes = of_member(member, "node"), (3, height), []
+        node = of_member(member, "node")
+        place = (3, height)
+        votes = []
         for block in (b"\x01" * 32, b"\x02" * 32):
             preimage = vote_preimage(self.genesis.chain_id, 0, VoteType.PREPARE, *place, block, ZERO_DIGEST)
             votes.append(SignedVote(2, block, ZERO_DIGEST, sign(node.seed, preimage)))
@@ -247,7 +251,8 @@ class MemberNode:
         self.store = store_in(folder)
         chain.closing.callback(self.store.close)
         self.vault = Vault(BlobFolder(PrivateFolder(folder / "vault")), self.store)
-        kept, secrets = chain.kept, self.custodian.encryption_secrets
+        kept = chain.kept
+        secrets = self.custodian.encryption_secrets
         self.data_keys = DataKeyStore(self.store, member.encryption_key, secrets, lambda: version_in_force(kept.state))
         self.peers = DirectPeers(name)
         self.context = context = chain.context_of(self.custodian, self.peers)
@@ -279,15 +284,19 @@ class MemberNode:
         self._make_patient_services()
 
     def _make_patient_services(self) -> None:
-        chain, context, folder = self._chain, self.context, self.folder
-        kept, clock = chain.kept, chain.wall_ms
+        chain = self._chain
+        context = self.context
+        folder = self.folder
+        kept = chain.kept
+        clock = chain.wall_ms
         names, notes = self._make_names()
         self.misfiled = ClassificationReviewer(self.custodian, kept, self.held, self.data_keys, clock)
         self.disclosures = DisclosureService(self.context, self.gatekeeper, chain.foreseen)
         self.reader = RecordFetcher(self.context, self.gatekeeper, self.disclosures)
         self.listings = ChartListingLogger(self.context)
         self.linked = LinkedChartFinder(context)
-        self.gaps, self.turns = ChartGapExchange(context, self.data_keys), PatientIngestLocks()
+        self.gaps = ChartGapExchange(context, self.data_keys)
+        self.turns = PatientIngestLocks()
         self.matching = StudyMatcher(self.context, chain.genesis.parameters)
         records = StudyRecordReader(context, self.held, self.clearance, names, LoincMap(None))
         for_studies = (records, self.matching, self.data_keys)
@@ -310,7 +319,8 @@ class MemberNode:
         chain.followers.append(self.deposits.registrations)
 
     def _make_names(self) -> tuple[DemographicsStore, PatientSearchLog]:
-        context, folder = self.context, self.folder
+        context = self.context
+        folder = self.folder
         self.patient_numbers = MrnIndex(self.data_keys)
         names = DemographicsStore(self.data_keys, self.patient_numbers)
         notes = PatientSearchLog(folder / "logins", self.custodian)
@@ -335,10 +345,8 @@ class MemberNode:
         return names, notes
 
     def _make_clearance(self) -> None:
-        self.notices, files = (
-            PatientNoticeLogger(self.context, self.own_log, self.staff),
-            ChartRelationStore(self.data_keys),
-        )
+        self.notices = PatientNoticeLogger(self.context, self.own_log, self.staff)
+        files = ChartRelationStore(self.data_keys)
         self.closures = ChartHolds(self.context, self.data_keys, self.notices.log_misfiled_reads)
         self.link_notices = ChartLinkExchange(self.context, self.data_keys, files)
         self._chain.followers.append(self.link_notices)
@@ -352,7 +360,8 @@ class MemberNode:
 
     @cached_property
     def messages(self) -> MessagingComponents:
-        limits, mail = (self.guardian_limits, self.closures), _CurrentMail(self)
+        limits = (self.guardian_limits, self.closures)
+        mail = _CurrentMail(self)
         return MessagingComponents(
             self.context,
             self.data_keys,
@@ -395,7 +404,8 @@ class MemberNode:
 
     def new_mailer(self, settings: MailSettings, metrics: Metrics) -> Mailer:
         home = Home(self.folder)
-        store, server = MailStore(home.mail_file, self.custodian, self.store), SmtpMailSender(home, settings)
+        store = MailStore(home.mail_file, self.custodian, self.store)
+        server = SmtpMailSender(home, settings)
         return Mailer(self.context, store, server, self.staff, metrics, self.guardian_limits)
 
     @cached_property

@@ -26,7 +26,8 @@ def listening() -> Iterator[Traffic | None]:
     except PermissionError:
         yield None
         return
-    traffic, over = Traffic(), threading.Event()
+    traffic = Traffic()
+    over = threading.Event()
     with cable:
         cable.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER_BYTES)
         cable.bind(("lo", 0))

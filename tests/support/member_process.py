@@ -22,6 +22,7 @@ async def main(member: Member, peers: list[Member]) -> None:
 
 
 if __name__ == "__main__":
-    names, ports = sys.argv[1::2], map(int, sys.argv[2::2])
+    names = sys.argv[1::2]
+    ports = map(int, sys.argv[2::2])
     first, *others = map(Member, names, ports)
     trio.run(main, first, others)

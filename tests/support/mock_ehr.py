@@ -38,7 +38,8 @@ def patient(own_id: str, number: str, family: str = "Sommer", given: str = "Pia"
 
 def entry(kind: str, own_id: str, text: str, of: str = "p1", **more: Any) -> Json:
     """A small resource of a patient."""
-    subject, concept = {"reference": f"Patient/{of}"}, {"text": text}
+    subject = {"reference": f"Patient/{of}"}
+    concept = {"text": text}
     own = {
         "AllergyIntolerance": {"patient": subject, "code": concept},
         "Condition": {"subject": subject, "code": concept, "onsetDateTime": "2026-03-01"},
@@ -96,8 +97,10 @@ class MockEhr:
     """Tests change ``resources``, and may answer any FHIR request themselves in ``intercept``."""
 
     def __init__(self, origin: str) -> None:
-        self.origin, self.base = origin, f"{origin}/fhir"
-        self.upstream, self.mode = "", Mode()
+        self.origin = origin
+        self.base = f"{origin}/fhir"
+        self.upstream = ""
+        self.mode = Mode()
         self.algorithms = ["RS384", "ES384"]
         self.resources: dict[str, Json] = {}
         self.deleted: list[str] = []
@@ -143,7 +146,8 @@ class MockEhr:
         if self.upstream:
             passed = httpx.get(f"{self.upstream}/{path}", verify=False, trust_env=False, timeout=PATIENCE_S)  # noqa: S501 - plain HTTP
             return passed.status_code, {}, json.loads(passed.text.replace(self.upstream, self.base))
-        name, query = urlsplit(path).path, dict(parse_qsl(urlsplit(path).query))
+        name = urlsplit(path).path
+        query = dict(parse_qsl(urlsplit(path).query))
         if name.endswith("$export") or name.startswith("jobs/"):
             return self._export(method, name, query, headers)
         if "/" not in name:
@@ -154,7 +158,8 @@ class MockEhr:
 
     def _log_in(self, form: dict[str, str]) -> Response:
         head, claims, signature = form["client_assertion"].split(".")
-        header, said = json.loads(_bytes_of(head)), json.loads(_bytes_of(claims))
+        header = json.loads(_bytes_of(head))
+        said = json.loads(_bytes_of(claims))
         key = next((each for each in self.keys or () if each["kid"] == header["kid"] and "d" not in each), None)
         is_valid = (
             key is not None
@@ -181,7 +186,8 @@ class MockEhr:
 
     def _search(self, kind: str, query: dict[str, str]) -> Response:
         def fits(resource: Json, name: str, value: str) -> bool:
-            value, subject = re.sub(r"\\(.)", r"\1", value), resource.get("subject") or resource.get("patient")
+            value = re.sub(r"\\(.)", r"\1", value)
+            subject = resource.get("subject") or resource.get("patient")
             return {
                 "patient": subject == {"reference": f"Patient/{value}"},
                 "identifier": any(f"{e['system']}|{e['value']}" == value for e in resource.get("identifier", ())),

@@ -111,7 +111,8 @@ class Wires:
 @contextmanager
 def wired_network(folder: Path) -> Iterator[tuple[RunningNetwork, Wires]]:
     """Start four hospitals, each in its namespace; nothing of them is left."""
-    wires, network = Wires(), RunningNetwork(folder)
+    wires = Wires()
+    network = RunningNetwork(folder)
     processes: list[subprocess.Popen[bytes]] = []
     try:
         wires.lay()
@@ -141,9 +142,12 @@ def _start(network: RunningNetwork, place: ClusterNode, wires: Wires) -> "subpro
 
 def _found(folder: Path, wires: Wires) -> None:
     folder.mkdir(mode=0o700)
-    places, cards, colds = [], [], []
+    places = []
+    cards = []
+    colds = []
     for name in NAMES:
-        cold, address = folder / "cold" / f"{name}-organisation.key", format_multiaddr(wires.address(name), PORT)
+        cold = folder / "cold" / f"{name}-organisation.key"
+        address = format_multiaddr(wires.address(name), PORT)
         places.append(ClusterNode(name, folder / name, "off", address))
         cards.append(
             create_home(

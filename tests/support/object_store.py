@@ -15,7 +15,8 @@ from obstore.store import S3Store
 from tests.support.running_network import base_port, until
 
 # What the tests look for in logs and answers, where it must never be.
-ACCESS_KEY_ID, SECRET_ACCESS_KEY = "AKIAPLANTEDINTESTS", "planted-secret-of-the-object-store"
+ACCESS_KEY_ID = "AKIAPLANTEDINTESTS"
+SECRET_ACCESS_KEY = "planted-secret-of-the-object-store"
 CREDENTIALS = f'access_key_id = "{ACCESS_KEY_ID}"\nsecret_access_key = "{SECRET_ACCESS_KEY}"\n'
 
 

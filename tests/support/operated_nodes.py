@@ -92,7 +92,8 @@ def operated(
     why_not_ready: list[str] = []
     nodes = [{"name": name, "home": name, "http": "off", "p2p": "-"} for name in names]
     (folder / "testnet.json").write_text(json.dumps({"schema": "caretrace.testnet/1", "nodes": nodes}))
-    started, stopped = threading.Event(), trio.Event()
+    started = threading.Event()
+    stopped = trio.Event()
     tokens: list[trio.lowlevel.TrioToken] = []
     members: dict[str, MemberNode] = {}
 

@@ -39,7 +39,8 @@ def write_state(home: Path, writes: Mapping[bytes, bytes | None]) -> None:
 @contextmanager
 def patched_node(network: RunningNetwork, name: str, patch: str) -> Iterator["subprocess.Popen[bytes]"]:
     """Run a member's node, which is stopped, by a changed program; it is ended if it has not ended by itself."""
-    place, program = network.place(name), f"{patch}; from cli.main import main; main()"
+    place = network.place(name)
+    program = f"{patch}; from cli.main import main; main()"
     with place.log_file.open("ab") as log:
         process = subprocess.Popen(
             [sys.executable, "-P", "-c", program, "start", "--home", place.home],

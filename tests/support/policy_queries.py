@@ -5,7 +5,8 @@ from node.ledger.contracts.entries import ConsentEntry
 from node.ledger.contracts.policy import PolicyRequest, day_range
 from tests.support.provisions import PRACTITIONERS, RECORDS
 
-CONSENT, OTHER = b"\x11" * 32, b"\x22" * 32
+CONSENT = b"\x11" * 32
+OTHER = b"\x22" * 32
 NOW = 100
 
 
@@ -42,7 +43,8 @@ def ask(
     care_teams: tuple[bytes, ...] = (),
     study: bytes | None = None,
 ) -> PolicyRequest:
-    member, days = role.partition("/")[0], day_range(year, day)
+    member = role.partition("/")[0]
+    days = day_range(year, day)
     return PolicyRequest(
         practitioner=practitioner,
         member=member,

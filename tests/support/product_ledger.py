@@ -30,8 +30,12 @@ from tests.support.governance_ledger import Council
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S
 
-GTIN, LOT, PREFIX = "00614141123452", "A-17", "0614141"
-MAKER, WHOLESALER, PHARMACY = Actor("maker's key"), Actor("wholesaler's key"), Actor("pharmacy's key")
+GTIN = "00614141123452"
+LOT = "A-17"
+PREFIX = "0614141"
+MAKER = Actor("maker's key")
+WHOLESALER = Actor("wholesaler's key")
+PHARMACY = Actor("pharmacy's key")
 SERIALS = tuple(f"{number * 7919 % 100_003:05}" for number in range(100))
 TERMS = b"t" * 32
 

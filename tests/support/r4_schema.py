@@ -69,7 +69,8 @@ def _validator(kind: str) -> Draft7Validator:
 def main(file: Path) -> None:
     """Write one line for each definition that the answered types need."""
     published = json.loads(file.read_bytes())["definitions"]
-    needed, left = dict[str, Json](), list(ANSWERED)
+    needed = dict[str, Json]()
+    left = list(ANSWERED)
     while left:
         name = left.pop()
         if name not in needed and name in published and name != "ResourceList":

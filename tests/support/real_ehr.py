@@ -15,7 +15,8 @@ class RealEhr:
     """What the hospital's staff do in the EHR. ``base`` is its FHIR address."""
 
     def __init__(self, client: httpx.Client, base: str) -> None:
-        self._client, self.base = client, base
+        self._client = client
+        self.base = base
 
     def create(self, resource: dict[str, Any]) -> dict[str, Any]:
         """Store a resource, and return it with the id that the EHR has given it."""

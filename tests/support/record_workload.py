@@ -43,7 +43,8 @@ class Clinic:
 
     def goes_on(self) -> None:
         """Wait until one more record is added and one more is read."""
-        added, read = len(self.records), len(self.readings)
+        added = len(self.records)
+        read = len(self.readings)
         until(lambda: self.failure or (len(self.records) > added and len(self.readings) > read), WITHIN_S)
         assert self.failure is None, self.failure
 

@@ -27,7 +27,8 @@ def recovery(
     ledger: Ledger, keys: tuple[NewKeys, ...] = (), without: Collection[str] = (), signers: Collection[str] = ()
 ) -> ReopenedLink:
     """A recovery on a ledger's head, signed by these organisations, or all."""
-    head, ended = ledger.head, ledger.validators
+    head = ledger.head
+    ended = ledger.validators
     assert head.certificate is not None, "a recovery builds on a certified block"
     named = Reopening(
         chain_id=ledger.epochs.chain_id,

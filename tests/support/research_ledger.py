@@ -27,9 +27,16 @@ from tests.support.governance_ledger import Council
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S
 
-GRU, HMB, DS, NRES = "DUO:0000042", "DUO:0000006", "DUO:0000007", "DUO:0000004"
-NPU, NCU, NPUNCU, IRB = "DUO:0000045", "DUO:0000046", "DUO:0000018", "DUO:0000021"
-DIABETES, ASTHMA = "MONDO:0005148", "MONDO:0004979"
+GRU = "DUO:0000042"
+HMB = "DUO:0000006"
+DS = "DUO:0000007"
+NRES = "DUO:0000004"
+NPU = "DUO:0000045"
+NCU = "DUO:0000046"
+NPUNCU = "DUO:0000018"
+IRB = "DUO:0000021"
+DIABETES = "MONDO:0005148"
+ASTHMA = "MONDO:0004979"
 PROTOCOL = b"p" * 32
 
 
@@ -46,7 +53,8 @@ class Cohorts(Council):
 
     def __init__(self, parameters: Parameters | None = None, path: Path | None = None, *, version: int = 0) -> None:
         super().__init__(parameters or Parameters(study_count_min=1), path, version=version)
-        self.ren, self.board = Actor("ren"), Actor("board")
+        self.ren = Actor("ren")
+        self.board = Actor("board")
         self.enrol(self.ren, role="researcher")
         self.enrol(self.board, "east", role="ethics-board")
         self.decide(Appoint("east", self.board.key, "ethics"), "north", "south", "west")

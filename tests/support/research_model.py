@@ -60,7 +60,8 @@ class ResearchModel:
         trial = self.trials[number]
         if trial.status != "stated":
             return "study.stopped" if trial.status == "stopped" else "study.already_approved"
-        trial.status, trial.waiting = "open", bool(self.had_wish)
+        trial.status = "open"
+        trial.waiting = bool(self.had_wish)
         return "ok"
 
     def enrol(self, number: int, everyone: tuple[str, ...]) -> str:
@@ -83,7 +84,8 @@ class ResearchModel:
     def stop(self, number: int) -> str:
         if self.trials[number].status == "stopped":
             return "study.stopped"
-        self.trials[number].status, self.trials[number].waiting = "stopped", False
+        self.trials[number].status = "stopped"
+        self.trials[number].waiting = False
         return "ok"
 
     def cohort(self, number: int) -> set[str]:

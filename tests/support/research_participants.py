@@ -20,7 +20,8 @@ BATCH = 250
 
 def crowd(network: RunningNetwork, member: str, count: int, rule: ResearchRule) -> list[BenchSigner]:
     """Register patients at a member and set their rules; returns them when all of it is committed."""
-    node, chain_id = network.node(member, 60), network.genesis.chain_id
+    node = network.node(member, 60)
+    chain_id = network.genesis.chain_id
     service_key = bytes.fromhex(node.get("/v1/status", Json)["service_key"])
     arguments = RegisterPatient(public_key("sealing", os.urandom(32)))
     people = [make_bench_signer(member) for _ in range(count)]

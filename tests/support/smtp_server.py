@@ -16,16 +16,20 @@ class SmtpServer:
     def __init__(self, certificate: Path, *, tls: str = "starttls", login: str = "") -> None:
         self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self.context.load_cert_chain(certificate, certificate.with_suffix(".key"))
-        self.tls, self.login, self.port = tls, login, 0
+        self.tls = tls
+        self.login = login
+        self.port = 0
         self.received = []
         self.answers: dict[str, str] = {}
-        self.is_called, self.may_answer = threading.Event(), threading.Event()
+        self.is_called = threading.Event()
+        self.may_answer = threading.Event()
         self.may_answer.set()
         self.start()
 
     def start(self) -> None:
         self._server = _Listener(("127.0.0.1", self.port), _Session)
-        self._server.owner, self.port = self, self._server.server_address[1]
+        self._server.owner = self
+        self.port = self._server.server_address[1]
         threading.Thread(target=self._server.serve_forever, args=(0.01,), daemon=True).start()
 
     def stop(self) -> None:
@@ -35,7 +39,8 @@ class SmtpServer:
 
     def take(self) -> list[tuple[str, str]]:
         """Return recipient and text of the messages since the last call."""
-        taken, self.received = self.received, []
+        taken = self.received
+        self.received = []
         return [(to, message.get_content()) for to, message in taken]
 
 
@@ -48,7 +53,8 @@ class _Session(BaseRequestHandler):
         self.owner = self.server.owner
         self.owner.is_called.set()
         self.owner.may_answer.wait(PATIENCE_S)
-        self.lines, self.is_known = self.request.makefile("rb"), not self.owner.login
+        self.lines = self.request.makefile("rb")
+        self.is_known = not self.owner.login
         try:
             if self.owner.tls == "implicit":
                 self.secure()

@@ -57,7 +57,8 @@ def opened(world: World, target: Path) -> Ledger:
 def on(world: World, ledger: Ledger) -> KeptLedger:
     """A ledger that is open, to append blocks to."""
     copy = KeptLedger.__new__(KeptLedger)
-    copy.genesis, copy.ledger = world.genesis, ledger
+    copy.genesis = world.genesis
+    copy.ledger = ledger
     return copy
 
 

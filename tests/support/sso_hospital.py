@@ -24,8 +24,11 @@ from testnet.openid_provider import ROLES, OpenIdProvider
 from tests.support.api_server import asking, served
 
 URL = "https://fhir.south.example"
-FHIR, TOKEN_URL = f"{URL}/fhir", f"{URL}/services/token"
-LABORATORY, AUDIT, ADMISSIONS = "laboratory", "audit", "admissions"
+FHIR = f"{URL}/fhir"
+TOKEN_URL = f"{URL}/services/token"
+LABORATORY = "laboratory"
+AUDIT = "audit"
+ADMISSIONS = "admissions"
 SCOPES = {
     LABORATORY: ("system/Patient.crs", "system/*.cu"),
     AUDIT: ("system/AuditEvent.rs", "system/Consent.rs"),

@@ -51,7 +51,9 @@ class Ward:
     """South Hospital, with its pages switched on."""
 
     def __init__(self, node: MemberNode, chain: LiveChain, provider: OpenIdProvider) -> None:
-        self.node, self.chain, self.provider = node, chain, provider
+        self.node = node
+        self.chain = chain
+        self.provider = provider
         provider.now_s = lambda: chain.wall_ms() / 1000
 
     @asynccontextmanager

@@ -10,6 +10,7 @@ from storage.ledger import Ledger
 @contextmanager
 def state_reads(ledger: Ledger) -> Iterator[list[bytes]]:
     """Yield a list that gets the key of each lookup."""
-    keys, get = list[bytes](), ledger.state.get
+    keys = list[bytes]()
+    get = ledger.state.get
     with patch.object(ledger.state, "get", lambda key: keys.append(key) or get(key)):
         yield keys

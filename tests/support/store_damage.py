@@ -73,7 +73,8 @@ def damage_row(place: StorePaths, name: str) -> None:
 
 def change_blob(vault: Vault, blob: bytes, position: int, *, forges: bool = False) -> None:
     """Change a byte in the first piece of a blob at rest; ``forges`` makes its checksum fit, as an intruder would."""
-    is_row, path = vault.is_row(blob), file_of(vault.files.folder.path, blob)
+    is_row = vault.is_row(blob)
+    path = file_of(vault.files.folder.path, blob)
     content = bytearray(vault.store.get(blob_row_name(blob)) if is_row else path.read_bytes())
     content[position] ^= 1
     if forges:
@@ -106,7 +107,8 @@ def pages_of(place: StorePaths, part: str) -> list[int]:
 
 def flip_in_index(place: StorePaths, name: str, byte: int = 17) -> None:
     """Change a bit of a row's entry in the index of a closed store. The slot follows the 18 bytes of the tag."""
-    tag, data = row_lookup_tag(place.key_file.read_bytes()[:KEY_BYTES], name), place.database.read_bytes()
+    tag = row_lookup_tag(place.key_file.read_bytes()[:KEY_BYTES], name)
+    data = place.database.read_bytes()
     for page in pages_of(place, "by_tag"):
         if (found := data.find(tag, page * PAGE_BYTES, (page + 1) * PAGE_BYTES)) >= 0:
             flip(place.database, found + byte)

@@ -103,7 +103,8 @@ class Story(World):
 
     def __init__(self, parameters: Parameters | None = None, path: Path | None = None, *, version: int = 0) -> None:
         super().__init__(parameters, path, version=version)
-        self.pia, self.ben = Actor("pia"), Actor("ben")
+        self.pia = Actor("pia")
+        self.ben = Actor("ben")
         self.register(self.pia)
         self.enrol(self.ben)
         self.record = self.add_record("laboratory")

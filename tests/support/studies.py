@@ -35,7 +35,8 @@ from tests.support.source_tree import ROOT
 NAMED_RECORD = ROOT / "tests" / "cases" / "named-study-record.json"
 IDENTIFIERS = ("Hedda", "Marwitz", "410077", "23125", "1961")
 """What that file says about its patient."""
-LOINC, ICD = "http://loinc.org", "http://hl7.org/fhir/sid/icd-10"
+LOINC = "http://loinc.org"
+ICD = "http://hl7.org/fhir/sid/icd-10"
 HL7 = "http://terminology.hl7.org/CodeSystem/"
 
 
@@ -69,8 +70,10 @@ def diagnosis(name: str, code: str = "E11.9", verified: str = "confirmed") -> di
 
 def sealed_choice(chain: LiveChain, patient: Actor, said: ResearchRule | bytes) -> SealedChoice:
     """Seal a rule or a withdrawal as a wallet does."""
-    state, chain_id = chain.kept.state, chain.genesis.chain_id
-    file, is_rule = load_research_profile(state, patient.key, chain.time_s), isinstance(said, ResearchRule)
+    state = chain.kept.state
+    chain_id = chain.genesis.chain_id
+    file = load_research_profile(state, patient.key, chain.time_s)
+    is_rule = isinstance(said, ResearchRule)
     verdicts = {each.study: permits(said, each.study, each) if is_rule else each.study != said for each in file.studies}
     readers = [patient.sealing_key, MEMBERS.get(state, file.member).encryption_key]
     return encrypt_research_choice(
@@ -82,7 +85,9 @@ class Studies:
     """South has the researcher and the ethics board."""
 
     def __init__(self, network: Operated) -> None:
-        self.network, self.chain, self.protocol = network, network.chain, network.folder / "protocol.txt"
+        self.network = network
+        self.chain = network.chain
+        self.protocol = network.folder / "protocol.txt"
         self.homes: dict[bytes, str] = {}
         self.protocol.write_text("Glucose in winter")
         for name, role in (("ren", "researcher"), ("board", "ethics-board")):
@@ -124,7 +129,8 @@ class Studies:
         method = "study.withdraw" if isinstance(said, str) else "consent.set_research_rule"
         if is_sealed and version_in_force(self.chain.kept.state) >= 3:
             form = WithdrawSealed if isinstance(said, str) else SetSealedRule
-            method, call = f"{method}/2", form(sealed_choice(self.chain, patient, chosen))
+            method = f"{method}/2"
+            call = form(sealed_choice(self.chain, patient, chosen))
         else:
             call = (WithdrawFromStudy if isinstance(said, str) else SetResearchRule)(chosen)
         assert self.chain.do(method, call, [patient], self.homes[patient.key]).code == "ok"
@@ -170,7 +176,8 @@ def appoint_board(network: RunningNetwork) -> None:
 
 def approved_on(network: RunningNetwork, more: str = "") -> str:
     """Register and approve a study of laboratory results."""
-    terms, protocol = f"--permission HMB --category laboratory --until 30d {more}", f"--protocol={NAMED_RECORD}"
+    terms = f"--permission HMB --category laboratory --until 30d {more}"
+    protocol = f"--protocol={NAMED_RECORD}"
     study = network.ask(*f"study register {terms} --as ren --node south".split(), protocol)["study"]
     names = "--with-names" if "--with-names" in more else ""
     network.ask(*f"study approve {study} {names} --as board --node south".split(), protocol)

@@ -10,7 +10,8 @@ from tests.support.libp2p_members import free_port
 from tests.support.patience import until
 from tests.support.required_programs import require_program
 
-USER, PASSWORD = "caretrace", "s3cret-Word"
+USER = "caretrace"
+PASSWORD = "s3cret-Word"
 
 
 @dataclass(frozen=True)
@@ -27,7 +28,8 @@ class Tinyproxy:
 def tinyproxy(folder: Path, ports: Sequence[int], *, has_login: bool = True) -> Iterator[Tinyproxy]:
     """Run a proxy that allows CONNECT to these ports."""
     require_program("tinyproxy")
-    proxy, settings = Tinyproxy(free_port(), folder / "tinyproxy.log"), folder / "tinyproxy.conf"
+    proxy = Tinyproxy(free_port(), folder / "tinyproxy.log")
+    settings = folder / "tinyproxy.conf"
     lines = [f"Port {proxy.port}", "Listen 127.0.0.1", "Allow 127.0.0.1", "Timeout 600", "LogLevel Info"]
     lines += [f'LogFile "{proxy.log_file}"', *(f"ConnectPort {port}" for port in ports)]
     settings.write_text("\n".join([*lines, *[f"BasicAuth {USER} {PASSWORD}"] * has_login, ""]))

@@ -22,7 +22,8 @@ from tests.support.live_node import MemberNode
 from tests.support.mock_ehr import Json, entry, mock_ehr
 from tests.support.small_ledger import Actor
 
-ALLERGY, DIAGNOSIS = "AllergyIntolerance", "Condition"
+ALLERGY = "AllergyIntolerance"
+DIAGNOSIS = "Condition"
 NATIONAL = "urn:oid:2.999.9"
 HIV = {"security": [{"system": "http://terminology.hl7.org/CodeSystem/v3-ActCode", "code": "HIV"}]}
 WORKLIST = "/v1/patient-files/worklist"
@@ -34,7 +35,10 @@ class Site:
     """One hospital. Patients are named by the value of their MRN."""
 
     def __init__(self, region: "Region", name: str, oid: str) -> None:
-        self.region, self.name, self.oid, self.system = region, name, oid, f"urn:oid:{oid}"
+        self.region = region
+        self.name = name
+        self.oid = oid
+        self.system = f"urn:oid:{oid}"
         self.ehr = region.stack.enter_context(mock_ehr())
         self.start()
 
@@ -42,7 +46,8 @@ class Site:
         """Start the node from its files, with other settings."""
         region = self.region
         self.node = node = region.nodes[self.name] = MemberNode(self.name, region.folder / self.name, region.chain)
-        node.peers.nodes, node.registrar.is_on = region.nodes, settings.pop("register_without_key", True)
+        node.peers.nodes = region.nodes
+        node.registrar.is_on = settings.pop("register_without_key", True)
         source = EhrSettings(fhir=self.ehr.base, fresh_seconds=3600, searches=(ALLERGY, DIAGNOSIS))
         usual = {"patient_number_system": self.system, "national_identifier_system": NATIONAL, "source": source}
         node.source = node.new_source(Config(name=self.name, listen=(), **usual | settings), sleep=lambda _: None)
@@ -51,7 +56,8 @@ class Site:
 
     async def gateway(self) -> Hospital:
         if self._gateway is None:
-            region, folder = self.region, self.region.folder / str(next(_IDS))
+            region = self.region
+            folder = self.region.folder / str(next(_IDS))
             folder.mkdir()
             opened = gateway_of(self.node, region.chain, region.provider, folder)
             self._gateway = await region.stack.enter_async_context(opened)
@@ -70,7 +76,8 @@ class Site:
     def pid(self, mrn: str) -> str:
         """The PID segment of a patient, as the EHR has them now."""
         patient = self.ehr.resources[f"Patient/p{mrn}"]
-        (name,), born = patient["name"], patient.get("birthDate", "").replace("-", "")
+        (name,) = patient["name"]
+        born = patient.get("birthDate", "").replace("-", "")
         identifiers = "~".join(
             f"{each['value']}^^^&{each['system'][8:]}&ISO^{'NI' if each['system'] == NATIONAL else 'MR'}"
             for each in patient["identifier"]
@@ -113,7 +120,8 @@ class Site:
     async def scan_code(self, mrn: str, who: Actor) -> None:
         """The desk enters the DID that a patient of the EHR shows."""
         patient = self.ehr.resources[f"Patient/p{mrn}"]
-        (name,), ids = patient["name"], {"number": f"{self.system}|{mrn}", "patient": encode_did(who.key)}
+        (name,) = patient["name"]
+        ids = {"number": f"{self.system}|{mrn}", "patient": encode_did(who.key)}
         typed = {"given": " ".join(name["given"]), "family": name["family"], "birth_date": patient["birthDate"]}
         assert isinstance(response := await self.desk("/v1/patient-names", **ids, **typed), dict), response
 
@@ -158,11 +166,14 @@ class Region:
     """Declared treatments permit reads. Eli is a physician of south who has a key."""
 
     def __init__(self, folder: Path, stack: AsyncExitStack, provider: OpenIdProvider) -> None:
-        self.folder, self.stack, self.provider = folder, stack, provider
+        self.folder = folder
+        self.stack = stack
+        self.provider = provider
         self.chain = chain = PresentChain(folder, version=4)
         stack.callback(chain.close)
         self.nodes = dict[str, MemberNode]()
-        self.north, self.south = Site(self, "north", "2.999.1"), Site(self, "south", "2.999.2")
+        self.north = Site(self, "north", "2.999.1")
+        self.south = Site(self, "south", "2.999.2")
         change = ProposeAnyChange(SetTreatmentGround(True), None)
         proposal = chain.do("network.propose/2", change, [organisation("east")], "east")
         for member in self.nodes:

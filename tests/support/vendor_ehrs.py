@@ -42,7 +42,8 @@ class UsCore(Mode):
 
     def answer(self, path: str, usual: Callable[[str], Response]) -> Response:
         name, _, text = path.partition("?")
-        kind, query = name.partition("/")[0], dict(parse_qsl(text))
+        kind = name.partition("/")[0]
+        query = dict(parse_qsl(text))
         if name.endswith("$export"):
             unknown = {*query.get("_type", "Patient").split(",")} - self.exported
             return outcome(400, f"_type has unsupported values: {unknown}", "invalid") if unknown else usual(path)

@@ -92,7 +92,8 @@ class _Dialler:
             raise ConnectError("no answer")
         if address not in sites.doors:
             raise ConnectError("connection refused")
-        (own, near), (far, theirs) = memory_stream_pair(), memory_stream_pair()
+        own, near = memory_stream_pair()
+        far, theirs = memory_stream_pair()
         sites.nursery.start_soon(join, near, far, sites.line_to[called], sites.line_to[self.name])
         sites.doors[address].send_nowait(theirs)
         return TcpStream(own, is_initiator=True)

@@ -103,7 +103,8 @@ class WiredNode(ReplicaComponents):
     is_closed: bool = False
 
     def __post_init__(self) -> None:
-        genesis, name = self.genesis, self.name
+        genesis = self.genesis
+        name = self.name
         founder = genesis.member(name)
         self.folder.mkdir(exist_ok=True)
         install_fetched_snapshot(self.folder, genesis)
@@ -137,7 +138,8 @@ class WiredNode(ReplicaComponents):
 
     def sign(self, not_after_s: int, method: str, arguments: Value) -> tuple[bytes, bytes]:
         """Sign a call with the member's service key."""
-        key, nonce = service(self.name), secrets.token_bytes(16)
+        key = service(self.name)
+        nonce = secrets.token_bytes(16)
         body = encode_body(self.genesis.chain_id, nonce, not_after_s, self.name, [key.key], method, arguments)
         return body, encode_envelope(body, [sign_body(body, key.seed)])
 

@@ -118,7 +118,9 @@ class Client:
 
     def _overreach(self) -> None:
         """Hand in what no node may take."""
-        lifetime_s, chain_id, signer = 600, self.genesis.chain_id, self.patient
+        lifetime_s = 600
+        chain_id = self.genesis.chain_id
+        signer = self.patient
         # A node whose clock is wrong may take what has expired.
         flaws = ("tx.expired", "tx.other_network", "signature.invalid")
         flaw = self.draw.choice([flaw for flaw in flaws if flaw not in self.passing])
@@ -129,7 +131,8 @@ class Client:
         else:
             signer = self.practitioner
         arguments = typical_grant_to(self.practitioner.key)
-        not_after_s, nonce = int(time.time()) + lifetime_s, secrets.token_bytes(16)
+        not_after_s = int(time.time()) + lifetime_s
+        nonce = secrets.token_bytes(16)
         keys = [self.patient.key]
         body = encode_body(chain_id, nonce, not_after_s, self.patient.member, keys, "consent.grant", arguments)
         envelope = encode_envelope(body, [sign_body(body, signer.seed)])
@@ -163,7 +166,8 @@ class Client:
             time.sleep(PAUSE_S)
         if proven.transaction.id.hex() != tx_id:
             raise WrongAnswerError(f"{self._node.name} gave the receipt of another transaction than {tx_id}")
-        acknowledged_s, height = time.monotonic(), proven.header.height
+        acknowledged_s = time.monotonic()
+        height = proven.header.height
         code = proven.outcome.code
         self.acknowledged.append(Acknowledged(self.name, tx_id, submitted_s, acknowledged_s, height, code, expected))
         return self._node, proven

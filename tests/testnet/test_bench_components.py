@@ -53,7 +53,8 @@ def test_half_of_the_load_are_grants_and_half_requests_that_an_earlier_grant_per
         for grant in map(decode_transaction, sign_initial_grants(people))
     }
 
-    grants, requests = calls(people, 0, 1, 20)[::2], calls(people, 0, 1, 20)[1::2]
+    grants = calls(people, 0, 1, 20)[::2]
+    requests = calls(people, 0, 1, 20)[1::2]
 
     assert all(isinstance(grant.arguments, Grant) for grant in grants)
     for request in requests:

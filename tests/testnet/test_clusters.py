@@ -136,7 +136,8 @@ def test_a_killed_node_is_gone_when_the_kill_returns(tmp_path: Path) -> None:
 
 
 def test_waiting_ends_when_all_are_ready_and_tells_the_last_words_of_who_has_ended(tmp_path: Path) -> None:
-    north, south = place_in(tmp_path), place_in(tmp_path, "south")
+    north = place_in(tmp_path)
+    south = place_in(tmp_path, "south")
     with hold(north, "willing") as process:
         wait_for_nodes((north,), lambda _: "", 5)
         south.log_file.write_text("".join(f"line {number}\n" for number in range(20)))

@@ -23,7 +23,9 @@ def bundle(name: str, *resources: ClassifiedResource) -> PatientBundle:
 
 
 def test_a_laboratory_result_is_read_something_else_is_not_and_a_label_is_invented() -> None:
-    note, lab, document = resource("note"), resource("laboratory"), resource("document")
+    note = resource("note")
+    lab = resource("laboratory")
+    document = resource("document")
 
     order, parts = choose_demo_records([bundle("pia", document, note, lab)])
 
@@ -33,7 +35,8 @@ def test_a_laboratory_result_is_read_something_else_is_not_and_a_label_is_invent
 
 
 def test_a_label_of_the_bundles_own_takes_the_place_of_an_invented_one() -> None:
-    lab, labelled = resource("laboratory", "N"), resource("laboratory", "N", "HIV")
+    lab = resource("laboratory", "N")
+    labelled = resource("laboratory", "N", "HIV")
 
     _, parts = choose_demo_records([bundle("pia", labelled, lab, resource("note"))])
 
@@ -69,11 +72,9 @@ def test_a_patient_with_records_of_one_category_shows_no_other() -> None:
 
 
 def test_the_bundle_that_tells_the_most_comes_first_and_the_others_stay_in_order() -> None:
-    people_only, one, two = (
-        bundle("a"),
-        bundle("b", resource("note")),
-        bundle("c", resource("note"), resource("imaging")),
-    )
+    people_only = bundle("a")
+    one = bundle("b", resource("note"))
+    two = bundle("c", resource("note"), resource("imaging"))
     best = bundle("d", resource("laboratory"), resource("imaging"))
 
     order, _ = choose_demo_records([people_only, one, two, best])

@@ -192,7 +192,8 @@ def test_each_piece_takes_longer_over_a_slow_cable_each_way(lab: Lab) -> None:
 
 
 def test_the_connections_of_a_node_share_the_rate_of_its_line(lab: Lab) -> None:
-    (first, first_far), (second, second_far) = lab.pair(), lab.pair()
+    first, first_far = lab.pair()
+    second, second_far = lab.pair()
     set_network_faults(lab.cluster, NetworkFaults(slow={"south": LinkImpairment(0, 0, 0, kbit_per_s=800)}))
     with first, first_far, second, second_far, taking_at_least(0.4):
         first.sendall(b"a" * 20_000)

@@ -13,12 +13,15 @@ import vector_transactions as tx
 from vector_genesis import CHAIN_ID, FIRST_DIGEST, VALIDATORS, VALIDATORS_HASH
 from vector_primitives import ZERO_DIGEST, derived_id, leaf_hash, named_bytes, pack, path, root, sha256, shown
 
-PATIENT, PHYSICIAN = tx.PATIENT.public, tx.PHYSICIAN.public
-ACCESS, EXCLUSION = derived_id(tx.REQUEST.id, 0), derived_id(tx.EXCLUDE.id, 0)
+PATIENT = tx.PATIENT.public
+PHYSICIAN = tx.PHYSICIAN.public
+ACCESS = derived_id(tx.REQUEST.id, 0)
+EXCLUSION = derived_id(tx.EXCLUDE.id, 0)
 PERMITTED = [ACCESS, tx.RECORD, PATIENT, PHYSICIAN, "south", "north", "TREAT"]
 CITED = derived_id(tx.CITE.id, 0)
 ADMISSION = derived_id(tx.PROPOSE_ADMISSION.id, 0)
-NODE_KEY, ENCRYPTION_KEY = tx.REPLACE_KEYS.arguments[0], tx.REPLACE_KEYS.arguments[2]
+NODE_KEY = tx.REPLACE_KEYS.arguments[0]
+ENCRYPTION_KEY = tx.REPLACE_KEYS.arguments[2]
 UNTIL_MS = tx.BLOCK_TIME_MS + 600_000
 ASKED = [rights.ASKED, PATIENT, PHYSICIAN]
 REFUSED = ["refused", "purpose", "no consent permits this"]
@@ -192,7 +195,9 @@ RESULT_FIELDS = [named_bytes("state root"), root(OUTCOME_LEAVES), len(OUTCOMES),
 RESULT = pack(RESULT_FIELDS)
 RESULT_DIGEST = sha256(b"CARETRACE/result/1", RESULT)
 
-EPOCH, HEIGHT, VIEW = 0, 3, 1
+EPOCH = 0
+HEIGHT = 3
+VIEW = 1
 # Digest and result of the blocks below; those of heights 1 and 2 stand for blocks that are not shown.
 HISTORY = [
     (FIRST_DIGEST, named_bytes("result 0")),
@@ -219,7 +224,9 @@ HEADER_FIELDS = {
 }
 HEADER = pack(list(HEADER_FIELDS.values()))
 DIGEST = sha256(b"CARETRACE/header/1", HEADER)
-PROPOSAL, PREPARE, COMMIT = 1, 2, 3
+PROPOSAL = 1
+PREPARE = 2
+COMMIT = 3
 
 
 class Vote(NamedTuple):
@@ -238,7 +245,8 @@ def vote(position: int, vote_type: int) -> Vote:
 
 
 def certificate(votes: list[Vote], result: bytes) -> list[Any]:
-    positions, signatures = [vote.position for vote in votes], [vote.signature for vote in votes]
+    positions = [vote.position for vote in votes]
+    signatures = [vote.signature for vote in votes]
     return [EPOCH, VIEW, HEIGHT, DIGEST, result, positions, signatures]
 
 

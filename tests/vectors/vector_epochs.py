@@ -39,7 +39,8 @@ def link(
     place = [0, CHAIN_ID, epoch, height, *below, TIME_MS + height, members[0].name, 0]
     header = [*place, root([]), 0, 0, validators_hash, root(history)]
     result = [named_bytes(f"state root {height}"), root([]), 0, set_hash(after)]
-    digest, result_digest = sha256(b"CARETRACE/header/1", pack(header)), sha256(b"CARETRACE/result/1", pack(result))
+    digest = sha256(b"CARETRACE/header/1", pack(header))
+    result_digest = sha256(b"CARETRACE/result/1", pack(result))
     numbers = struct.pack(">QBQQ", epoch, COMMIT, 0, height)
     preimage = b"CARETRACE/vote/1" + CHAIN_ID + numbers + digest + result_digest
     signatures = [member.node.sign(preimage) for member in members[:-1]]

@@ -127,7 +127,8 @@ ORGANISATION_KEY, NODE_KEY, SERVICE_KEY, ENCRYPTION_KEY, ADDRESSES, ROLES = rang
 
 def refused_bodies() -> list[dict[str, Any]]:
     """Bodies that encode well and found nothing: each changes one thing of the good body."""
-    small_order, order_two = b"\x01" + bytes(31), bytes.fromhex("ec" + "ff" * 30 + "7f")
+    small_order = b"\x01" + bytes(31)
+    order_two = bytes.fromhex("ec" + "ff" * 30 + "7f")
     one_parameter_more = [*map(list, PARAMETERS), ["surprise", 1]]
     no_validators = [[*member.packed()[:ROLES], ["observer"]] for member in FOUNDERS]
     changes: list[tuple[str, tuple[int, ...], Any]] = [

@@ -9,11 +9,14 @@ import vector_blocks as blocks
 import vector_transactions as tx
 from vector_primitives import named_bytes, pack
 
-MALFORMED, TOO_LARGE = "bytes.malformed", "bytes.too_large"
+MALFORMED = "bytes.malformed"
+TOO_LARGE = "bytes.too_large"
 VERSION, CHAIN_ID, NONCE, NOT_AFTER, PAYER, SIGNERS, METHOD, ARGUMENTS = range(8)
 EFFECT, PERIOD, PRACTITIONERS, MEMBERS, ROLES, ACTIONS, PURPOSES, CATEGORIES, TAGS, RECORDS, YEARS, BELOW = range(12)
 GOOD = tx.REQUEST
-NIL, FALSE, TRUE = b"\xc0", b"\xc2", b"\xc3"
+NIL = b"\xc0"
+FALSE = b"\xc2"
+TRUE = b"\xc3"
 A_KEY = named_bytes("a key")
 
 
@@ -81,10 +84,13 @@ def numbers() -> list[Refused]:
 
 
 def lengths_and_kinds() -> list[Refused]:
-    nonce, chain_id = GOOD.fields[NONCE], GOOD.fields[CHAIN_ID]
-    signatures, signers = pack(GOOD.signatures), pack(GOOD.fields[SIGNERS])
+    nonce = GOOD.fields[NONCE]
+    chain_id = GOOD.fields[CHAIN_ID]
+    signatures = pack(GOOD.signatures)
+    signers = pack(GOOD.fields[SIGNERS])
     size = len(GOOD.body).to_bytes(4, "big")
-    body_16, body_32 = b"\xc5" + size[2:] + GOOD.body, b"\xc6" + size + GOOD.body
+    body_16 = b"\xc5" + size[2:] + GOOD.body
+    body_32 = b"\xc6" + size + GOOD.body
     elements = [pack(GOOD.body), signatures]
     return [
         Refused("envelope", "the body's length in 16 bits", array([body_16, signatures])),
@@ -154,8 +160,10 @@ def values() -> list[Refused]:
     five = [named_bytes(f"signer {number}") for number in range(5)]
     two_signatures = pack(GOOD.signatures * 2)
     twice = body(SIGNERS, pack(GOOD.fields[SIGNERS] * 2))
-    emergency, words = tx.EMERGENCY.arguments, tx.EMERGENCY.arguments[3][0]
-    registering, of_record = tx.REGISTER_RECORD, tx.REGISTER_RECORD.arguments
+    emergency = tx.EMERGENCY.arguments
+    words = tx.EMERGENCY.arguments[3][0]
+    registering = tx.REGISTER_RECORD
+    of_record = tx.REGISTER_RECORD.arguments
     return [
         with_field("a version of tomorrow", VERSION, b"\x01", "tx.version"),
         with_field("an unknown method", METHOD, pack("consent.give"), "tx.method_unknown"),
@@ -205,8 +213,11 @@ def nested(levels: int) -> list[Any]:
 
 def of_blocks() -> list[Refused]:
     header: list[Any]
-    header, outcome = list(blocks.HEADER_FIELDS.values()), blocks.OUTCOMES[0]
-    epoch_to_result, positions, signatures = blocks.COMMITTED[:5], blocks.COMMITTED[5], blocks.COMMITTED[6]
+    header = list(blocks.HEADER_FIELDS.values())
+    outcome = blocks.OUTCOMES[0]
+    epoch_to_result = blocks.COMMITTED[:5]
+    positions = blocks.COMMITTED[5]
+    signatures = blocks.COMMITTED[6]
     return [
         Refused("header", "a byte after the header", blocks.HEADER + b"\x00"),
         Refused("header", "a field too many", pack([*header, 0])),

@@ -44,7 +44,8 @@ FINISH_RECOVERY = make(
     "identity.finish_recovery",
     [PATIENT.public, sealing_public("patient anna, recovered/sealing")],
 )
-TEAM, TEAM_CHANGE = [PHYSICIAN.public, SECOND.public], ([STRANGER.public], [SECOND.public])
+TEAM = [PHYSICIAN.public, SECOND.public]
+TEAM_CHANGE = ([STRANGER.public], [SECOND.public])
 FORM_TEAM = make(
     "form a care team",
     "north",

@@ -58,7 +58,8 @@ def sealing_public(name: str) -> bytes:
 
 
 def base58(data: bytes) -> str:
-    number, text = int.from_bytes(data, "big"), ""
+    number = int.from_bytes(data, "big")
+    text = ""
     while number:
         number, digit = divmod(number, 58)
         text = BASE58[digit] + text

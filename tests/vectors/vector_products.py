@@ -9,7 +9,9 @@ Said = tuple[Made, str, list[Any]]
 
 HOLDER = signing_key("holder one")
 RECEIVER = signing_key("holder two")
-GTIN, LOT, EXPIRY_S = "00614141123452", "A-17/b", 1_798_761_600
+GTIN = "00614141123452"
+LOT = "A-17/b"
+EXPIRY_S = 1_798_761_600
 SERIALS = [b"0001", b"0002", b"zq!9", b"0004", b"0005"]
 LEAVES = [leaf_hash(serial) for serial in SERIALS]
 SERIES = sha256(b"CARETRACE/series/1", GTIN.encode(), root(LEAVES))

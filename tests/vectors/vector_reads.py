@@ -16,7 +16,8 @@ from vector_transactions import (
     make,
 )
 
-OTHER_RECORD, LOGIN = named_bytes("another record"), named_bytes("login")
+OTHER_RECORD = named_bytes("another record")
+LOGIN = named_bytes("login")
 REQUEST = make(
     "ask for two records", "south", [PHYSICIAN], "access.request/2", [[RECORD, OTHER_RECORD], "ETREAT", CASE, LOGIN]
 )

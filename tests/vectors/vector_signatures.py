@@ -63,7 +63,8 @@ def nonce_where(accepts: Callable[[int], bool]) -> int:
 
 def cases() -> list[Case]:
     good = SIGNER.sign(MESSAGE)
-    commitment, answer = good[:32], int.from_bytes(good[32:], "little")
+    commitment = good[:32]
+    answer = int.from_bytes(good[32:], "little")
     number = int.from_bytes(named_bytes("nonce on the edge"), "little")
     mixed_key = crypto_core_ed25519_add(SIGNER.public, ORDER_EIGHT)
     unlucky = nonce_where(lambda n: challenge(base_times(n), mixed_key) % 8 != 0)

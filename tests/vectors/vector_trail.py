@@ -10,7 +10,8 @@ from vector_primitives import leaf_hash, named_bytes, pack, root, sha256
 from vector_state_receipt import DEPTH, SIGNERS, STATE
 from vector_trees import entries_of, node, proof
 
-PATIENT, PHYSICIAN = blocks.PATIENT, blocks.PHYSICIAN
+PATIENT = blocks.PATIENT
+PHYSICIAN = blocks.PHYSICIAN
 KEY = b"trail/" + PATIENT
 DENIED = [["access.denied", tx.RECORD, PATIENT, PHYSICIAN, "south", "HRESCH", None], ["call.refused", "purpose", []]]
 # Height, transaction, code, events, and the body if the outcome needs it.

@@ -40,7 +40,8 @@ def make(name: str, payer: str, signers: list[Key], method: str, arguments: list
     preimage = b"CARETRACE/tx/1" + sha256(body)
     signatures = [key.sign(preimage) for key in signers]
     envelope = pack([body, signatures])
-    identifier, leaf = sha256(b"CARETRACE/txid/1", body), sha256(b"\x00", envelope)
+    identifier = sha256(b"CARETRACE/txid/1", body)
+    leaf = sha256(b"\x00", envelope)
     return Made(name, fields, arguments, body, preimage, signatures, envelope, identifier, leaf)
 
 
@@ -160,12 +161,14 @@ EMERGENCY_DENIED = make(
     "access.emergency",
     [PATIENT.public, "OVRPJ", [], []],
 )
-EQUIVOCATOR, EQUIVOCATION = next(member for member in FOUNDERS if member.name == "south"), (0, 4, 2)
+EQUIVOCATOR = next(member for member in FOUNDERS if member.name == "south")
+EQUIVOCATION = (0, 4, 2)
 
 
 def vote_of_equivocator(kind: int, block: str) -> list[Any]:
     epoch, view, height = EQUIVOCATION
-    digest, result = named_bytes(block), bytes(32)
+    digest = named_bytes(block)
+    result = bytes(32)
     preimage = b"CARETRACE/vote/1" + CHAIN_ID + struct.pack(">QBQQ", epoch, kind, view, height) + digest + result
     return [kind, digest, result, EQUIVOCATOR.node.sign(preimage)]
 

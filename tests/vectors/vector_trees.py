@@ -121,7 +121,8 @@ def split_state() -> dict[str, Any]:
 def states() -> dict[str, Any]:
     state = {f"person/{number}".encode(): named_bytes(f"value {number}", number) for number in range(24)}
     few = dict(list(state.items())[:3])
-    entries, absent = entries_of(state), b"person/nobody"
+    entries = entries_of(state)
+    absent = b"person/nobody"
     return {
         "empty_roots": [node("", depth, {}).hex() for depth in range(1, 6)],
         "states": [

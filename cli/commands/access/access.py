@@ -55,7 +55,8 @@ def access() -> None:
 @with_signing_session
 def confirm_received(session: Session, access_id: str, who: str | None) -> CommandResult:
     """Confirm on the ledger that a record was received, if record get could not do it."""
-    found, key = resolve_id_prefix(session, IdKind.ACCESS, access_id), session.only_key(who)
+    found = resolve_id_prefix(session, IdKind.ACCESS, access_id)
+    key = session.only_key(who)
     committed = confirm_record_received(session, key, session.open(key), IdKind.ACCESS.parse(found))
     fields = {
         "transaction": committed.proven.transaction.id.hex(),

@@ -50,7 +50,8 @@ def request_consent(
     The request appears in the patient's trail, and can be answered for 14 days. If the patient declines, you can ask
     again after that time. consent requests --practitioner shows the answers.
     """
-    key, patient = session.only_key(who), find_did(session, patient_name)
+    key = session.only_key(who)
+    patient = find_did(session, patient_name)
     sealed = encrypt_text_for_readers(
         session,
         words,

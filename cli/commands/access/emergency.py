@@ -141,7 +141,8 @@ def open_break_glass_access(
     if (second_name is None) is not (draft_file is None):
         raise usage_error("--second and --for-second require each other", "--second WHO --for-second FILE")
     named = parse_emergency_categories(categories)
-    key, patient = session.only_key(who), parse_did(find_did(session, patient_name))
+    key = session.only_key(who)
+    patient = parse_did(find_did(session, patient_name))
     if not another and (case := find_open_emergency(session, key.did, patient, named)):
         told = await_commit_result(session, case.transaction, time.monotonic(), _opened_fields)
         told = replace(told, fields=told.fields | {"already_open": True}, note=_ALREADY_OPEN)
@@ -321,7 +322,8 @@ def show_emergency_or_permit(session: Session, thing: str, who: str | None) -> C
     note = "" if case.words or not case.words_sealed else _CANNOT_DECRYPT
     consequences = _consequences(case) if case.status == "open" and not who else ""
     opener = format_actor(session.wallet, case.practitioner, case.actor_name, case.actor_role)
-    text, notes = _facts(session, fields | {"practitioner": opener}), "\n".join(filter(None, (note, consequences)))
+    text = _facts(session, fields | {"practitioner": opener})
+    notes = "\n".join(filter(None, (note, consequences)))
     return CommandResult(fields, text, notes).with_summary(lambda: _emergency_summary(session, case, opener))
 
 
@@ -381,7 +383,8 @@ def _decrypt_justification(session: Session, transaction: str, who: str) -> str 
 
     key = session.key(who)
     committed = await_commit(session, transaction, time.monotonic())
-    event, arguments = committed.event(EmergencyOpened), committed.proven.transaction.arguments
+    event = committed.event(EmergencyOpened)
+    arguments = committed.proven.transaction.arguments
     about = Words(session.genesis.chain_id, event.patient, event.practitioner)
     return find_words([session.open(key)["sealing"]], arguments.words, about)
 
@@ -466,9 +469,12 @@ def vouch_for_emergency(session: Session, number: tuple[str, ...], who: str | No
     minutes. The patient's trail shows your name.
     """
     require_protocol(session, DECLARED[Vouch].since)
-    key, digits = session.only_key(who), "".join(filter(str.isalnum, "".join(number))) or "-"
+    key = session.only_key(who)
+    digits = "".join(filter(str.isalnum, "".join(number))) or "-"
     refused, fields = call_operation(session, REFUSED_EMERGENCY, OneRefusal(digits))
-    patient, practitioner, reason = refused.patient, refused.practitioner, refused.reason
+    patient = refused.patient
+    practitioner = refused.practitioner
+    reason = refused.reason
     told = {
         "patient": session.wallet.shown(patient),
         "practitioner": format_entry_actor(session.wallet, fields),

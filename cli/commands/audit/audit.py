@@ -170,7 +170,8 @@ def show_patient_trail(
         raise usage_error(
             "--looks cannot be combined with --format fhir or --without", "--format table, json, csv or excel"
         )
-    query, did = period_query(**bounds), find_did(session, who)
+    query = period_query(**bounds)
+    did = find_did(session, who)
     if repeats:
         return show_permit_reuse(session, did, query, form)
     history = AccessReportFetcher(session, did, may_prompt=looks)
@@ -318,7 +319,8 @@ def audit_member(session: Session, name: str | None, form: str, **bounds: int | 
     counts as read. The command also counts the emergencies that each of its people opened, and those about its
     patients.
     """
-    query, member = period_query(**bounds), name or session.status.member
+    query = period_query(**bounds)
+    member = name or session.status.member
     entries = list(_open_emergencies(session, member))
     found = fetch_whole_trail(session, NETWORK_TRAIL.path(), member=member, **query)
     names = {member, *fetch_member(session, member).predecessors}
@@ -412,7 +414,8 @@ def audit_network(session: Session, form: str, *, is_whole: bool, **bounds: int 
     emergencies that were reviewed late or not at all (overdue) or found unjustified, and members whose nodes signed
     contradicting votes (equivocation). The command also counts the emergencies that each person opened.
     """
-    query, counts = period_query(**bounds), Counter[tuple[str, str]]()
+    query = period_query(**bounds)
+    counts = Counter[tuple[str, str]]()
     entries: list[Json] = []
     openings: list[AnnotatedTrailEntry] = []
     fields: Json = {}
@@ -456,7 +459,8 @@ def _findings_output(
     done: Iterable[tuple[str, str, int]] = (),
 ) -> CommandResult:
     """Return the findings; the table format shows counts above them. ``done`` counts actions by outcome."""
-    counts, people = Counter(filter(None, (each["finding"] for each in entries))), _by_person(openings)
+    counts = Counter(filter(None, (each["finding"] for each in entries)))
+    people = _by_person(openings)
     fields = about | {"counts": counts, "emergencies_opened": msgspec.to_builtins(people), "entries": entries}
     told = build_trail_output(session, fields, form, OF_FINDINGS, empty=empty)
     if form != "table":
@@ -567,9 +571,12 @@ def list_disclosures(
     """
     if by is not None:
         _address(session, by)  # For an unknown member the list would be empty, as if it had disclosed nothing.
-    did, from_s = find_did(session, who), _six_years_ago() if from_s is None else from_s
-    period, found = period_query(from_s, until_s), _trail_since(session, did, from_s)
-    since, until = str(period["from"]), str(period["to"] or found.time)
+    did = find_did(session, who)
+    from_s = _six_years_ago() if from_s is None else from_s
+    period = period_query(from_s, until_s)
+    found = _trail_since(session, did, from_s)
+    since = str(period["from"])
+    until = str(period["to"] or found.time)
     lines = [parse_trail_entry(name_export(each, did)) for each in found.entries]
     unjustified = {line.case for line in lines if line.case and line.verdict == "unjustified"}
     served = {
@@ -756,7 +763,10 @@ def _proved_trail(session: Session, trail: Trail, form: str, without: frozenset[
 
     The exit code is 0 only if the node has proved all that a node can prove to this caller, from version 3 on.
     """
-    trails, gaps, lines, is_proved = trail.parts, trail.gaps, trail.entries, trail.is_proved_where_permitted
+    trails = trail.parts
+    gaps = trail.gaps
+    lines = trail.entries
+    is_proved = trail.is_proved_where_permitted
     fields: Json = {
         "entries": [line for line in lines if parse_trail_entry(line).action not in without],
         "height": trail.height,

@@ -152,7 +152,9 @@ def _read_log(
     Raises:
         CareTraceError: the only file cannot be read to its end, or the node fails.
     """
-    report, notes, failed = Report(), list[str](), list[str]()
+    report = Report()
+    notes = list[str]()
+    failed = list[str]()
     sizes = [each.stat().st_size for each in files]
     with Progress("read", "KiB") as progress:
 

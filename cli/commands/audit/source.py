@@ -61,7 +61,8 @@ def suggest_log_source_settings(
     The command recognises usual English and German column titles, tries the first 2000 events, and previews some. It
     stores no entry. Exit code 1 if the settings do not read them all.
     """
-    home, file = home_of_node(session), files_in(file)[0]
+    home = home_of_node(session)
+    file = files_in(file)[0]
     config = load_config(home, os.environ)
     if name in config.log_sources:
         raise usage_error(f"config.toml has the source {name!r} already", "change it there, or choose another name")
@@ -77,7 +78,8 @@ def suggest_log_source_settings(
         source, report, accesses, notes = _tried(file, name, source)
     except UnreadableInputError as error:
         raise unreadable_file_error(file, error) from None
-    settings, is_written = _as_toml(name, source), write and bool(report.lines) and not report.refused
+    settings = _as_toml(name, source)
+    is_written = write and bool(report.lines) and not report.refused
     if is_written:
         with home.config_file.open("ab") as opened:
             opened.write(settings.encode())

@@ -29,7 +29,8 @@ def verify_access_log(session: Session) -> CommandResult:
             "log.failed", convert_response(report, StoppedJob).stopped, hint="see docs/operating/repair.md"
         )
     found = convert_response(report, AccessLogReport)
-    changed, lost = found.changed, found.lost_seals
+    changed = found.changed
+    lost = found.lost_seals
     shown = {
         "checkpoints verified": found.seals,
         "entries that match": found.lines,

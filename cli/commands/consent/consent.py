@@ -356,10 +356,8 @@ def check_read_permission(
 
     def summary() -> Summary:
         is_permitted = decided.decision == "permit"
-        reader, why = (
-            session.wallet.shown(question.requester),
-            PURPOSES.get(question.purpose, "the study"),
-        )
+        reader = session.wallet.shown(question.requester)
+        why = PURPOSES.get(question.purpose, "the study")
         sentence = (
             f"{reader} {'could' if is_permitted else 'could not'} read {short_id(question.record)} for {why} now."
         )
@@ -620,12 +618,14 @@ def answer_request(
     request = resolve_id_prefix(session, IdKind.REQUEST, request_id)
     asked, _ = call_operation(session, operations.REQUEST, operations.OneRequest(request))
     key = session.key(who) if who else find_signing_key_for_patient(session, asked.patient)
-    grant, until = None, None
+    grant = None
+    until = None
     if is_granted:
         named = None if encode_did(key.did) == asked.patient else parse_did(asked.patient)
         wanted = tuple(map(parse_category, categories)) or tuple(asked.categories)
         end_s = END.convert(asked.until, None, None) if until_s is None else until_s
-        grant, until = Grant(_requested_provision(asked, wanted, end_s), None, named), rfc3339_from_ms(end_s * 1000)
+        grant = Grant(_requested_provision(asked, wanted, end_s), None, named)
+        until = rfc3339_from_ms(end_s * 1000)
     elif categories or until_s is not None:
         raise usage_error("--category and --until require --grant", "--grant")
     arguments = AnswerRequest(IdKind.REQUEST.parse(request), grant)
@@ -711,7 +711,8 @@ def _read_document(
     names = LedgerNameMapper(
         f"urn:caretrace:{session.genesis.chain_id.hex()}", dict(_parse_reference(session, each) for each in references)
     )
-    left_out, reasons = passed_over, list[FhirError]()
+    left_out = passed_over
+    reasons = list[FhirError]()
     stated = None
     try:
         stated = parse_fhir_consent(
@@ -728,7 +729,8 @@ def _read_document(
         reasons.append(FhirError("fhir.more_than_rules", left_out[0], detail))
     if stated is None or reasons:
         raise _refusal(reasons)
-    patient, performer = encode_did(stated.patient), encode_did(stated.performer)
+    patient = encode_did(stated.patient)
+    performer = encode_did(stated.performer)
 
     def tagged(call: Grant | Exclude) -> Provision:
         meant = expand_implied_labels(call.provision, PLACEHOLDERS, placeholder)
@@ -868,7 +870,8 @@ def simulate_draft_consent(
     drafts: list[Grant | Exclude]
     if file is not None:
         document = _read_document(session, file, references, stated_purposes, rules_only=rules_only)
-        patient, drafts = encode_did(document.patient), document.calls
+        patient = encode_did(document.patient)
+        drafts = document.calls
     else:
         assert who is not None, "one of the two is given"
         patient = find_did(session, who)

@@ -123,10 +123,8 @@ def set_rule(
         done = _set_encrypted_rule(session, key, rule)
     else:
         done = submit_payload(session, key, "consent.set_research_rule", SetResearchRule(rule), _followed)
-    kind, records = (
-        "; ".join((describe_duo_term(rule.permission), *rule.diseases, *map(describe_duo_term, rule.modifiers))),
-        f"{format_list(rule.categories)} records".strip(),
-    )
+    kind = "; ".join((describe_duo_term(rule.permission), *rule.diseases, *map(describe_duo_term, rule.modifiers)))
+    records = f"{format_list(rule.categories)} records".strip()
     limits = ", within limits" if members or researchers or studies or until_s else ""
     sentence = f"{key.name} permits research with their {records}{limits}: {kind}."
     return with_summary_sentence(done, lambda: sentence, keeps_fields=True)
@@ -189,7 +187,8 @@ def end_rule(session: Session, patient: str | None, who: str | None) -> CommandR
 
     A guardian or delegate gives --patient and --as. That excludes all research.
     """
-    key, before = session.only_key(who or patient), list[str]()
+    key = session.only_key(who or patient)
+    before = list[str]()
     if ward := find_represented_patient(session, key, patient, who):
         return exclude_dependant_from_studies(session, key, ward)
     try:
@@ -220,7 +219,9 @@ def show_rule(session: Session, who: str) -> CommandResult:
     """Show a patient's research rule, and the open studies that it has led to: what they are about, and whom to ask."""
     fields = fetch_research_status(session, parse_did(find_did(session, who)))
     found = convert_response(fields, PatientResearch)
-    rule, studies, sealed = found.rule, found.studies, found.sealed
+    rule = found.rule
+    studies = found.studies
+    sealed = found.sealed
     # Fetch all studies. Asking for the patient's own would tell the node what an encrypted rule hides from it.
     known = {each.study: each for each, _ in all_studies(session)} if rule or studies else {}
     described = [_about_study(known[each.study]) if each.study in known else {} for each in studies]

@@ -599,7 +599,8 @@ def check_quorum_after_change(status: Status, kind: str, name: str, role: str | 
         return
     # An older node only counts those that are connected and have no vote, for example after a restoration.
     unnamed = max(0, len(before & answering) - status.quorum.have)
-    needed, count = needed_of(len(after)), len(after & answering) - unnamed
+    needed = needed_of(len(after))
+    count = len(after & answering) - unnamed
     if count < needed:
         silent = sorted(after - answering)
         named = ", ".join(silent + ["a connected non-voting validator"] * unnamed)
@@ -619,13 +620,13 @@ def preflight_governance_vote(session: Session, payload: Value, *, force: bool) 
     """
     if isinstance(payload, VoteOn) and payload.approve:
         change = call_operation(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(payload.proposal)))[0].change
-        kind, name, role = change.kind, change.name, change.role or None
+        kind = change.kind
+        name = change.name
+        role = change.role or None
     elif isinstance(payload, ProposalCall):
-        kind, name, role = (
-            payload.change.kind,
-            getattr(payload.change, "name", None),
-            getattr(payload.change, "role", None),
-        )
+        kind = payload.change.kind
+        name = getattr(payload.change, "name", None)
+        role = getattr(payload.change, "role", None)
     else:
         return
     status = fetch_current_status(session)

@@ -143,7 +143,8 @@ def rotate_node_keys(
     changed = None
     try:
         if differing := _await_ready(session, name, fresh, signer, proven):
-            status, runs = fetch_current_status(session), is_node_answering(home)
+            status = fetch_current_status(session)
+            runs = is_node_answering(home)
             warn_or_refuse_on_risks(find_rekey_risks(status, name, is_home_running=runs), force=force)
         changed = differing
         told = _have_appointed(session, name, fresh, signer, changed) if changed else CommandResult({})
@@ -167,7 +168,8 @@ def rotation_to_card(card: MemberCard) -> ReplaceKeys:
 
 def _draft_rotation(session: Session, card: MemberCard, out: Path, *, force: bool) -> CommandResult:
     """Write the unsigned key rotation for a member whose new home no node accepts yet."""
-    member, signer = fetch_member(session, card.name), MemberSigningOptions(None, out)
+    member = fetch_member(session, card.name)
+    signer = MemberSigningOptions(None, out)
     risks = find_rekey_risks(fetch_current_status(session), card.name, is_home_running=False)
     warn_or_refuse_on_risks(risks, force=force)
     drafted = submit_member_transaction(session, signer, member, rotation_to_card(card), key_rotation_fields)
@@ -305,7 +307,8 @@ def await_quorum_and_sync(session: Session) -> None:
     deadline = time.monotonic() + session.timeout_s
     while True:
         standing = fetch_current_status(session)
-        have, need = standing.quorum.have, standing.quorum.need
+        have = standing.quorum.have
+        need = standing.quorum.need
         # Attack: a member claims a height that does not exist, so that others cannot replace a stolen key.
         heights = sorted(peer.height for peer in standing.peers if peer.height is not None)
         middle = heights[(len(heights) - 1) // 2] if heights else 0

@@ -159,7 +159,8 @@ def announce_new_address(session: Session, host: str | None, port: int | None, f
     config = load_config(home, os.environ)
     old = parse_multiaddr(config.addresses[0])
     new = (host or old[0], port or old[1])
-    advertise, listen = (format_multiaddr(*new),), _listen_after(config, old, new)
+    advertise = (format_multiaddr(*new),)
+    listen = _listen_after(config, old, new)
     text = home.config_file.read_text()
     settings = with_settings(
         text, {("advertise",): advertise} | ({("listen",): listen} if listen != config.listen else {})

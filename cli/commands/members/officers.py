@@ -153,7 +153,8 @@ def _confirm_signing(file: MultisigFile) -> None:
 def submit_multisig_file(session: Session, paths: tuple[Path, ...], force: bool) -> CommandResult:
     """Submit a transaction that enough officers have signed, in one file or in copies, to any member's node."""
     file = load_multisig_file(paths)
-    call, complete = file.call.arguments, file.complete()
+    call = file.call.arguments
+    complete = file.complete()
     if file.call.body.chain_id != session.genesis.chain_id:
         raise CareTraceError("network.other", f"{paths[0]} is for another network", exit_code=Exit.UNVERIFIED)
     made = (

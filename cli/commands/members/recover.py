@@ -153,7 +153,8 @@ class QuorumRecoveryFile:
 
     def describe(self) -> str:
         """Describe the effect to a person who is to sign."""
-        named, new = self.reopening, {keys.name: keys for keys in self.reopening.keys}
+        named = self.reopening
+        new = {keys.name: keys for keys in self.reopening.keys}
         rows = [
             [
                 validator.name,
@@ -266,7 +267,8 @@ def format_non_voting_warning(node_status: Status, reopening: Reopening) -> str:
     """Warn if a node would count as a validator without being able to vote; empty otherwise."""
     if not _lacks_vote(node_status, reopening):
         return ""
-    name, epoch = node_status.member, reopening.validators.epoch
+    name = node_status.member
+    epoch = reopening.validators.epoch
     return (
         f"{name} HAS NO VOTE in epoch {epoch} either: its node is non-voting until members rekey gives it new keys. "
         f"If the others are too few without it, draft with --without {name}."
@@ -345,7 +347,8 @@ def sign_quorum_recovery(
         )
     name = file.ended[position].name
     notes_file = key_file.with_name(f"{key_file.name}.recoveries")
-    notes, slot = _load_signed_reopenings(notes_file), f"{file.reopening.chain_id.hex()}/{file.reopening.epoch}"
+    notes = _load_signed_reopenings(notes_file)
+    slot = f"{file.reopening.chain_id.hex()}/{file.reopening.epoch}"
     if notes.signed.get(slot, file.statement) != file.statement and not instead:
         detail = (
             f"{name} has signed another recovery that ends epoch {file.reopening.epoch}: {notes.signed[slot][:16]}.."
@@ -557,12 +560,14 @@ def draft_quorum_recovery(
     keys unless you give a new card (caretrace init --rejoin). Nothing changes yet: the organisations sign the file
     first.
     """
-    genesis, epochs = session.genesis, session.epochs
+    genesis = session.genesis
+    epochs = session.epochs
     head, _ = call_operation(session, STATE, OneKey("00", proof=True))
     if not (head.header and head.result and head.certificate):
         detail = "the network has no certified block yet, so there is nothing to recover"
         raise CareTraceError("recovery.too_early", detail, hint="found the network again: caretrace found CARD...")
-    header, result = HEADER.decode(from_hex(head.header)), RESULT.decode(from_hex(head.result))
+    header = HEADER.decode(from_hex(head.header))
+    result = RESULT.decode(from_hex(head.result))
     new = {card.name: card for card in map(load_card, cards)}
     ended = epochs.newest
     after = _next_set(ended, gone, new)
@@ -630,7 +635,8 @@ def _check_card(session: Session, card: MemberCard, validator: Validator) -> Non
 
 def _check_reached(node_status: Status, named: Reopening, kept: Sequence[str]) -> None:
     reached = {node_status.member, *(peer.name for peer in node_status.peers if peer.connected)}
-    names, new = [each.name for each in named.validators.validators], {each.name for each in named.keys}
+    names = [each.name for each in named.validators.validators]
+    new = {each.name for each in named.keys}
     away = [name for name in names if name not in reached and name not in new and name not in kept]
     if away:
         detail = f"{node_status.member} cannot reach {', '.join(away)}, which would have to vote"

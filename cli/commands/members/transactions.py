@@ -376,7 +376,8 @@ class MemberSigningOptions:
         """
         if self.key is None:
             return fetch_member(session, session.status.member)
-        key, members = self.key.did, current_members(session)
+        key = self.key.did
+        members = current_members(session)
         if found := next((each for each in members if key in signing_officers_of(each).keys), None):
             return found
         for each in members:

@@ -26,7 +26,8 @@ class UpgradePlanner(ProtocolSupport):
                 already accepted an upgrade.
         """
         self._require_upgrades()
-        in_force, accepted = self.protocol.version, self.protocol.upgrade
+        in_force = self.protocol.version
+        accepted = self.protocol.upgrade
         if version <= in_force:
             raise CareTraceError("upgrade.not_next", f"The network already follows protocol version {in_force}.")
         if version > in_force + 1:

@@ -257,7 +257,8 @@ def show_accesses_to_patient(
         "by": by or current_os_user_name(),
     }
     query = period_query(**bounds)
-    whole, line = fetch_access_report(session, OFFICERS_LOOKS.path(), query | whose), "".join(line.lower().split())
+    whole = fetch_access_report(session, OFFICERS_LOOKS.path(), query | whose)
+    line = "".join(line.lower().split())
     whole.entries = [
         each
         for each in flag_mistaken_entries(whole.entries)

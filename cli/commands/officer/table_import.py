@@ -79,7 +79,8 @@ def import_table(
         raise usage_error(
             "--replace cannot replace the patient table", "remove a patient with caretrace patient forget"
         )
-    source, refusals = _source_of_table(load_config_file_or_running(home_of_node(session)), **chosen), _Refusals()
+    source = _source_of_table(load_config_file_or_running(home_of_node(session)), **chosen)
+    refusals = _Refusals()
     found, rows, guess = _read_table(files_in(file), KINDS[kind], columns, source, refusals)
     if replaces and not rows:
         raise CareTraceError(
@@ -95,7 +96,8 @@ def import_table(
         _refuse(refusals, where := places[number].pop(), _ANOTHER)
         del rows[where]
     listed = [[count, first, *why] for why, (count, first) in refusals.items()]
-    refused, unused = sum(each[0] for each in listed), [each for each in KINDS[kind].titles if each not in found]
+    refused = sum(each[0] for each in listed)
+    unused = [each for each in KINDS[kind].titles if each not in found]
     fields = {"kind": kind, "dry_run": dry_run, "columns": found, "rows": len(rows), "refused": refused}
     shown = {"readable" if dry_run else "stored": f"{len(rows)} rows", "refused": refused}
     shown |= {"columns": [f"{field}={title}" for field, title in found.items()], "no column for": unused or None}
@@ -103,10 +105,8 @@ def import_table(
         f"{format_fields(shown.items())}\n\n{format_table(('REFUSED', 'FIRST AT', 'FIELD', 'WHY'), listed, '')}".strip()
     )
     fields["refusals"] = [dict(zip(("count", "first", "element", "reason"), each, strict=True)) for each in listed]
-    fields["shortened"], note = (
-        len({*stored.shortened}),
-        f"{guess}\n{mrn_format_mismatch_warning({*stored.shortened})}".strip(),
-    )
+    fields["shortened"] = len({*stored.shortened})
+    note = f"{guess}\n{mrn_format_mismatch_warning({*stored.shortened})}".strip()
     sentence = f"{'Would store' if dry_run else 'Stored'} {len(rows):,} of {format_count(len(rows) + refused, 'row')}."
     return CommandResult(fields, text, note, Exit.ERROR if refused else Exit.OK).with_heading(sentence, StatusMark.GOOD)
 
@@ -130,8 +130,10 @@ def _read_table(
     """Return the columns, the rows by their place, and notes on encodings, sheets and missing columns."""
     named = parse_column_options(columns, kind.titles)
     titles = {field: [named[field]] if field in named else each.split(",") for field, each in kind.titles.items()}
-    rows, today = dict[str, TableRow](), datetime.fromtimestamp(time.time(), UTC).date()
-    used, notes = dict[str, str](), list[str]()
+    rows = dict[str, TableRow]()
+    today = datetime.fromtimestamp(time.time(), UTC).date()
+    used = dict[str, str]()
+    notes = list[str]()
 
     def take(name: str, part: TableInput) -> None:
         delivery = AuditFileReader(part.read, source)
@@ -187,7 +189,9 @@ def _join_departments(rows: Sequence[TableRow]) -> list[TableRow]:
 
 def _send_rows(session: Session, kind: str, rows: Sequence[TableRow], *, replaces: bool) -> StoredTables:
     """Store rows. Return the node's responses, merged."""
-    refused, shortened, done = list[str](), list[str](), 0
+    refused = list[str]()
+    shortened = list[str]()
+    done = 0
     with Progress("stored", "rows") as progress:
         for batch in _batches(_by_birth(rows)):
             body = {kind: batch, "replace": kind if replaces and not done else ""}
@@ -205,11 +209,13 @@ def _by_birth(rows: Sequence[TableRow]) -> list[TableRow]:
 
 
 def _batches(rows: Sequence[TableRow]) -> Iterator[list[TableRow]]:
-    batch, size_bytes = list[TableRow](), 0
+    batch = list[TableRow]()
+    size_bytes = 0
     for row in rows:
         batch.append(row)
         if (size_bytes := size_bytes + len(msgspec.json.encode(row)) + 1) > _BATCH_BYTES:
             yield batch
-            batch, size_bytes = [], 0
+            batch = []
+            size_bytes = 0
     if batch:
         yield batch

@@ -53,7 +53,8 @@ def close_chart_and_request_erasure(session: Session, who: str | None, patient: 
     if (exclusion := _closing_exclusion(session, did)) is None:
         (made,) = commit_each(session, key, secrets, "consent.exclude", [Exclude(CLOSING, True, ward)])
         exclusion = IdKind.EXCLUSION.id(made.event(ExclusionSet).exclusion)
-    erased, closed = list[str](), set[str]()
+    erased = list[str]()
+    closed = set[str]()
     # A hospital may have been adding records at that moment.
     while records := [each for each in _unerased(session, did) if each not in {*erased, *closed}]:
         for start in range(0, len(records), _AT_ONCE):

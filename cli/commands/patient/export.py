@@ -137,7 +137,8 @@ class ChartExporter:
         Raises:
             CareTraceError: the node cannot show the list.
         """
-        looks, failure = AccessReportFetcher(self._session, self._patient, signer=self._key, may_prompt=True), None
+        looks = AccessReportFetcher(self._session, self._patient, signer=self._key, may_prompt=True)
+        failure = None
         found = looks.fetch_beside({}, {self._patient: trail_entries})
         self.unproved_charts = found.unproved_charts
         try:
@@ -176,7 +177,8 @@ class ChartExporter:
             for line in map(parse_trail_entry, trail_entries)
             if line.action in ("grant", "exclude") and line.consent
         ]
-        ids, node = dict.fromkeys(made), self._session.node
+        ids = dict.fromkeys(made)
+        node = self._session.node
         self._write_json("consents.json", [node.get(CONSENT.path(consent=each), Json) for each in ids])
         resources = [{"resource": node.get(CONSENT_AS_FHIR.path(consent=each), Json)} for each in ids]
         self._write_json("consents.fhir.json", {"resourceType": "Bundle", "type": "collection", "entry": resources})
@@ -277,7 +279,8 @@ class ChartExporter:
 # --- caretrace patient export -----------------------------------------------------------------------------------------
 
 
-_OFFLINE, _README = Path(__file__).parents[2] / "offline", "README.txt"
+_OFFLINE = Path(__file__).parents[2] / "offline"
+_README = "README.txt"
 
 
 @click.command(

@@ -158,7 +158,8 @@ def show_person(session: Session, who: str, *, with_name: bool = False) -> Comma
 
 
 def _person_summary(session: Session, person: Person) -> Summary:
-    shown, hospital = session.wallet.shown, person.present_member or person.member
+    shown = session.wallet.shown
+    hospital = person.present_member or person.member
     role = ROLES.get(person.role, person.role) if person.role else person.kind
     recovery = person.recovery or None
     about = {
@@ -209,7 +210,8 @@ def choose_hospital(session: Session, who: str | None, signer: str | None, late_
     if not session.waits:
         return moved
     session.set_member_of(patient, session.status.member)
-    before, name = session.present_name(moved.fields["before"]), session.wallet.shown(patient)
+    before = session.present_name(moved.fields["before"])
+    name = session.wallet.shown(patient)
     notes = [
         f"{session.status.member} does not know the patient's name yet: caretrace patient name",
         "passkeys work only on the old hospital's pages; sign in at the new one with the recovery code, and add one",
@@ -308,7 +310,9 @@ def _delegated(committed: Receipt) -> dict[str, Any]:
 @with_revocation_session
 def end_delegation(session: Session, patient_name: str, delegate_name: str, who: str) -> CommandResult:
     """End a delegation at once, and list the consents that the delegate has granted, because they stay in force."""
-    patient, delegate, key = find_did(session, patient_name), find_did(session, delegate_name), session.key(who)
+    patient = find_did(session, patient_name)
+    delegate = find_did(session, delegate_name)
+    key = session.key(who)
     ended = submit_payload(
         session,
         key,
@@ -416,7 +420,8 @@ def appoint_guardian(
         raise CareTraceError(
             "delegation.period_over", "--until is in the past", hint=hint_for("delegation.period_over")
         )
-    patient, delegate = parse_did(find_did(session, patient_name)), parse_did(find_did(session, guardian))
+    patient = parse_did(find_did(session, patient_name))
+    delegate = parse_did(find_did(session, guardian))
     for did in (patient, delegate):
         session.member_of(encode_did(did))
     arguments = AppointGuardian(patient, delegate, tuple(dict.fromkeys(scopes)), until_s)
@@ -458,7 +463,8 @@ def cosign_guardian_appointment(session: Session, file: Path, yes: bool) -> Comm
 def _ask_court(session: Session, transaction: Transaction) -> None:
     said: AppointGuardian = transaction.arguments
     names = session.wallet.names_by_did
-    patient, guardian = encode_did(said.patient), encode_did(said.delegate)
+    patient = encode_did(said.patient)
+    guardian = encode_did(said.delegate)
     told = {
         # Court decisions name no DID. The guardian shows it, and a name in the wallet helps to compare.
         "patient": [patient, *([names[patient]] if patient in names else [])],
@@ -493,7 +499,8 @@ def end_guardianship(session: Session, patient_name: str, guardian: str) -> Comm
     Once your EHR has reported a patient's death, this also ends the rights of a delegate whom the patient had chosen.
     That needs protocol version 6, and nobody can end that delegate's exclusions.
     """
-    patient, delegate = find_did(session, patient_name), find_did(session, guardian)
+    patient = find_did(session, patient_name)
+    delegate = find_did(session, guardian)
     ended = submit_payload(
         session,
         None,
@@ -526,7 +533,8 @@ def link_patient_dids(session: Session, who: str, other: str) -> CommandResult:
     """
     from caretrace.keys.encryption import Same, make_link
 
-    key, second = session.key(who), session.wallet.key(other)
+    key = session.key(who)
+    second = session.wallet.key(other)
     if key.did == second.did:
         raise usage_error(
             "--as and --with name the same keys", "--with the keys of another hospital, such as pia@south"
@@ -579,7 +587,8 @@ def list_linked_dids(session: Session, patient: str, who: str | None) -> Command
 @with_revocation_session
 def unlink_patient_dids(session: Session, who: str, other: str) -> CommandResult:
     """End a link: your hospital then treats the two DIDs as different people. It may remember what it has seen."""
-    key, second = session.key(who), encode_did(session.wallet.did(other))
+    key = session.key(who)
+    second = encode_did(session.wallet.did(other))
     standing = [
         each.link for each, linked in decrypt_patient_links(session, encode_did(key.did), who) if linked == second
     ]

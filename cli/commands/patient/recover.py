@@ -151,7 +151,9 @@ def format_unrecoverable_key_warning(recovery: Recovery | None) -> str:
 @with_transaction_session
 def start_recovery(session: Session, patient: str, new_key: str, who: str) -> CommandResult:
     """Start a recovery: name the new key of a patient who lost theirs. First make sure that the patient is asking."""
-    key, did, named = session.key(who), find_did(session, patient), find_did(session, new_key)
+    key = session.key(who)
+    did = find_did(session, patient)
+    named = find_did(session, new_key)
     arguments = StartRecovery(parse_did(did), parse_did(named))
     started = submit_payload(session, key, "identity.start_recovery", arguments, _patient_of(RecoveryStarted))
     if "patient" not in started.fields:
@@ -209,7 +211,8 @@ def attest_at_desk(
     The hospital that the patient has chosen cannot do it alone. One of the patient's chosen people confirms the new
     key. If there are none, another hospital does, with this command.
     """
-    chart, key = find_chart(session, patient), find_did(session, new_key)
+    chart = find_chart(session, patient)
+    key = find_did(session, new_key)
     is_second = key in (chart.keys_to_confirm or ())
     if not (chart.desk_recovery or is_second):
         code = "recovery.desk_not_chosen"

@@ -145,7 +145,8 @@ def record_identity_check(
 def refuse_if_cosigner_needed(chart: PatientFile) -> None:
     """Refuse, before any prompt, if handing over this chart requires a second hospital."""
     if chart.second_member_needed:
-        code, detail = "identity.second_member_needed", "another hospital has this patient's chart, or records of them"
+        code = "identity.second_member_needed"
+        detail = "another hospital has this patient's chart, or records of them"
         raise CareTraceError(code, detail, exit_code=Exit.REFUSED, hint=hint_for(code))
 
 
@@ -198,7 +199,8 @@ def claim_chart(
     it again. If another hospital has records of the patient, two sign: the patient goes on with patient confirm-claim.
     """
     require_second_signer_options(second, draft)
-    key, chart = session.key(who), find_chart(session, patient)
+    key = session.key(who)
+    chart = find_chart(session, patient)
     call = FinishRecovery(parse_did(chart.patient), key.file.public["sealing"])
 
     def check() -> None:
@@ -241,10 +243,8 @@ def cosign_chart_claim(
 
     Check the person's identity yourself: these two checks are the only guard against an impostor.
     """
-    key, (call, first) = (
-        session.key(who),
-        read_partly_signed(session, draft, FinishRecovery, "the claim of a chart", signer_index=1),
-    )
+    key = session.key(who)
+    call, first = read_partly_signed(session, draft, FinishRecovery, "the claim of a chart", signer_index=1)
     did = call.arguments.patient
     if call.body.payer != session.status.member:
         detail = f"{draft} is for {call.body.payer}, and this node belongs to {session.status.member}"

@@ -59,7 +59,8 @@ def parse_product_row(values: Mapping[str, str]) -> Product:
     Raises:
         InvalidAuditEventError: its GTIN or its name is missing, or a spreadsheet has damaged a value.
     """
-    gtin, name = _gtin(values["gtin"]), sanitise_text(values["name"], NAME_CHARS_MAX)
+    gtin = _gtin(values["gtin"])
+    name = sanitise_text(values["name"], NAME_CHARS_MAX)
     if not name:
         raise InvalidAuditEventError("name", "it is missing")
     strength, unit = (sanitise_text(values.get(field, ""), NAME_CHARS_MAX) for field in ("strength", "unit"))
@@ -128,7 +129,8 @@ class ProductTableReader:
         if missing := [title for field, title in self._named.items() if field not in columns]:
             raise TableHeaderError(f"the header has no column {missing[0]}")
         self.columns |= columns
-        first, disputed = dict[str, tuple[str, Product]](), set[str]()
+        first = dict[str, tuple[str, Product]]()
+        disputed = set[str]()
         for line, values in rows:
             where = ", ".join(filter(None, (name, part.sheet, line)))
             try:
@@ -175,7 +177,8 @@ def import_products(
     """
     tables = ProductTableReader(parse_column_options(columns, _TITLES))
     tables.read(file)
-    products, refusals = list(tables.products.values()), tables.refusals
+    products = list(tables.products.values())
+    refusals = tables.refusals
     refused = format_table(("REFUSED", "FIELD", "VALUE", "WHY"), map(list, refusals[:_REFUSALS_SHOWN_MAX]), "")
     if not products and not refusals:
         raise CareTraceError(UnreadableInputError.code, f"{file.name} has no products", exit_code=Exit.USAGE)

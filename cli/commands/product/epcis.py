@@ -47,7 +47,8 @@ def capture_epcis_document(session: Session, file: Path) -> CommandResult:
     refused = [
         [str(place), event.code, event.detail] for place, event in enumerate(job.events) if event.status == "refused"
     ]
-    head, text = ", ".join(f"{count} {status}" for status, count in counts.items()), ""
+    head = ", ".join(f"{count} {status}" for status, count in counts.items())
+    text = ""
     if not job.events:
         text += "\n\nThe file has no events. The node does not keep master data."
     if refused:
@@ -65,7 +66,8 @@ def capture_epcis_document(session: Session, file: Path) -> CommandResult:
 
 
 def _await_capture(session: Session, capture_id: str) -> CaptureJob:
-    deadline, done = time.monotonic() + session.timeout_s, 0
+    deadline = time.monotonic() + session.timeout_s
+    done = 0
     with Progress("captured", "events") as progress:
         while True:
             job = session.node.get(operations.CAPTURE_JOB.path(job=capture_id), CaptureJob)
@@ -74,7 +76,8 @@ def _await_capture(session: Session, capture_id: str) -> CaptureJob:
             progress.tell(job.done, job.total)
             if job.done > done:
                 # A file has many commits, and each may take that long.
-                deadline, done = time.monotonic() + session.timeout_s, job.done
+                deadline = time.monotonic() + session.timeout_s
+                done = job.done
             if time.monotonic() > deadline:
                 detail = f"{job.done} of {job.total} events are captured; the node goes on: capture {capture_id}"
                 raise CareTraceError("tx.not_committed", detail, exit_code=Exit.NOT_COMMITTED)

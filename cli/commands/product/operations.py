@@ -138,7 +138,8 @@ def receive_shipment(session: Session, shipment: str, refuse: bool, goods: dict[
     If only a part of it has arrived, name these packs and containers. The rest stays on its way, and --refuse sends it
     back.
     """
-    found, part = resolve_id_prefix(session, IdKind.HOLDING, shipment), _if_any(goods)
+    found = resolve_id_prefix(session, IdKind.HOLDING, shipment)
+    part = _if_any(goods)
     if refuse and part:
         raise usage_error("--refuse sends back everything that is still on its way", "--refuse without packs")
     return _run_operation(session, "receive", part | {"shipment": found, "accept": not refuse}, "shipment")
@@ -610,7 +611,8 @@ def _goods(
     quantity: int = 1,
     **_: object,
 ) -> str:
-    kind, numbers = f"{gtin} (lot {lot})" if lot else gtin, [serial] if serial else serials
+    kind = f"{gtin} (lot {lot})" if lot else gtin
+    numbers = [serial] if serial else serials
     if len(numbers) == 1:
         return f"pack {numbers[0]} of {kind}"
     if act == "recall" and not numbers:

@@ -290,7 +290,8 @@ def read_pack_list(path: Path, named: Mapping[str, Any], hidden_rows: str | None
     # Imported late: it loads the readers of the access log.
     from cli.import_files import files_in
 
-    joined, first = PackList([], []), dict[str, Path]()
+    joined = PackList([], [])
+    first = dict[str, Path]()
     for file in files_in(path):
         serials, warnings = _read_file(file, named, hidden_rows)
         if twice := [serial for serial in serials if first.setdefault(serial, file) != file]:

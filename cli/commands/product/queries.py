@@ -255,10 +255,8 @@ def list_open_quarantines(session: Session, overdue: bool) -> CommandResult:
         for each in found.quarantines
     ]
     columns = ["QUARANTINE", "STATUS", "DUE", "REASON", "GTIN", "LOT", "UNITS", "MAKER", "SERIALS"]
-    text, lowest = (
-        format_table(columns, rows, "no packs wait for a decision", minor=("MAKER", "GTIN", "SERIALS")),
-        found.from_,
-    )
+    text = format_table(columns, rows, "no packs wait for a decision", minor=("MAKER", "GTIN", "SERIALS"))
+    lowest = found.from_
     gap = f"\n\nthis node does not know quarantines from before block {lowest}: ask the node of another member"
     sentence = f"{format_count(len(rows), 'quarantine waits', 'quarantines wait')} for a decision."
     return CommandResult(fields, text).listing(rows, sentence).followed_by(gap * (lowest > 1))
@@ -276,7 +274,8 @@ def list_prefixes_and_regulators(session: Session) -> CommandResult:
     found, fields = call_operation(session, operations.RIGHTS, NoQuestion())
     rows = [[each.prefix, each.member] for each in found.prefixes]
     overseers = ", ".join(found.regulators) or "nobody"
-    prefixes, regulators = format_table(["PREFIX", "MEMBER"], rows, ""), f"regulators: {overseers}"
+    prefixes = format_table(["PREFIX", "MEMBER"], rows, "")
+    regulators = f"regulators: {overseers}"
     return CommandResult(fields, f"{prefixes or 'no prefixes'}\n\n{regulators}").with_sentence(
         f"The members have assigned {format_count(len(rows), 'company prefix', 'company prefixes')}.",
         regulators,
@@ -341,7 +340,8 @@ def fetch_pack_verdict(
     if proven is None:
         word = "no: no node can prove that a pack does not exist. Ask the node of another member too"
         return _verdict_output(told, fields, word, "", Exit.UNVERIFIED), None
-    warning, moment = stale_proof_warning(proven.time_ms, session.genesis), rfc3339_from_ms(proven.time_ms)
+    warning = stale_proof_warning(proven.time_ms, session.genesis)
+    moment = rfc3339_from_ms(proven.time_ms)
     fields |= {"height": proven.height, "time": moment, "current": not warning}
     is_sound = proven.verdict == told.verdict == "genuine" and not warning
     word = f"yes: the ledger said so at {moment}, after block {proven.height}"
@@ -372,7 +372,8 @@ def _fetch_lot_verdict(session: Session, pack: PackIdentifier, *, in_hand: bool)
         min(lot.expiry_s, _LAST_S),
     ):
         raise _unproven("the node's proof has another manufacturer or expiry than its response")
-    warning, time = stale_proof_warning(header.time_ms, session.genesis), rfc3339_from_ms(header.time_ms)
+    warning = stale_proof_warning(header.time_ms, session.genesis)
+    time = rfc3339_from_ms(header.time_ms)
     fields |= {"proven": True, "height": header.height, "time": time, "current": not warning}
     word = f"only the lot, as it was at {time}, after block {header.height}. No single pack was checked"
     failure = Exit.USAGE if told.verdict in ("scan-again", "serial-needed") else Exit.UNVERIFIED

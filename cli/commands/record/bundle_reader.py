@@ -129,7 +129,8 @@ class RawResource:
     @property
     def in_bundle(self) -> BundleEntry:
         """The resource with its names."""
-        url, own_id = self.url if isinstance(self.url, str) else None, self.id
+        url = self.url if isinstance(self.url, str) else None
+        own_id = self.id
         return BundleEntry(self.kind, self.content, url, f"{self.kind}/{own_id}" if own_id else "")
 
 
@@ -185,7 +186,8 @@ def _read_file(path: Path, read: ParsedFhirFiles, *, is_alone: bool) -> None:
     if is_markup(content):
         found, meta = _markup(path, content)
     elif starts_like_hl7v2(content):
-        found, meta = _hl7_messages(path, content), None
+        found = _hl7_messages(path, content)
+        meta = None
     else:
         data, guess = as_utf8(content)
         if guess:
@@ -303,7 +305,8 @@ def _without_bundles(
     entries: Sequence[RawResource | None], notes: list[str]
 ) -> tuple[list[RawResource | None], list[Any]]:
     """Replace each Bundle, such as one of the results of several searches, by its entries. Return its ``meta`` too."""
-    found, metas = list[RawResource | None](), list[Any]()
+    found = list[RawResource | None]()
+    metas = list[Any]()
     for each in entries:
         if each and each.kind == "Bundle" and each.resource.get("type") not in _WHOLE:
             answer, more = _bundle_or_resources(each.content, notes, is_alone=False)
@@ -576,7 +579,8 @@ def _classified(
     path: Path, records: Sequence[RawResource], names: PatientReferenceMatcher, more_labels: Sequence[str]
 ) -> list[ClassifiedResource]:
     """Classify all records. A record of another person refuses the whole file, because others may be mixed up too."""
-    found, refused = [], []
+    found = []
+    refused = []
     for each in records:
         resource = each.resource
         try:

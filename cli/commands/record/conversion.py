@@ -17,7 +17,8 @@ from cli.summary import format_count
 
 def await_conversions(session: Session, records: Iterable[str], *, reconvert: bool = False) -> list[RecordConversion]:
     """Have committed originals converted, one after the other."""
-    originals, done = [*dict.fromkeys(records)], list[RecordConversion]()
+    originals = [*dict.fromkeys(records)]
+    done = list[RecordConversion]()
     with Progress("converted", "records") as progress:
         for each in originals:
             done.append(call_operation(session, CONVERT, Converting(each, reconvert))[0])
@@ -34,10 +35,8 @@ def conversion_fields(conversions: Sequence[RecordConversion]) -> Json:
 
 def conversion_notes(conversions: Sequence[RecordConversion]) -> list[str]:
     """Count the derived records, and list what only the originals have."""
-    count, types = (
-        len({one.record for each in conversions for one in each.derived}),
-        defaultdict[tuple[str, str], list[str]](list),
-    )
+    count = len({one.record for each in conversions for one in each.derived})
+    types = defaultdict[tuple[str, str], list[str]](list)
     for each in conversions:
         for gap in each.gaps:
             types[each.record, gap.why].append(gap.type.replace("*", "any type"))

@@ -86,7 +86,8 @@ def erase_record(
     A record that was converted from a document or a message has originals that say the same. If they stay, their
     hospital serves them only to you. Erasing them also erases their other facts, unless another original has those.
     """
-    record, key = resolve_id_prefix(session, IdKind.RECORD, record_id), session.only_key(who)
+    record = resolve_id_prefix(session, IdKind.RECORD, record_id)
+    key = session.only_key(who)
     known = fetch_record_metadata(session, record)
     versions = [record] if only else known.versions
     # Scripts name the whole id, and may run at a terminal too.
@@ -95,7 +96,8 @@ def erase_record(
         _require_custodian(session, versions, "forget" if forget else "find the originals of")
     originals = _find_originals(session, versions)
     if with_originals or (originals and may_ask and _offer_originals(originals)):
-        versions, originals = [*versions, *originals], {}
+        versions = [*versions, *originals]
+        originals = {}
     asked = [each for each in versions if _fetch_erasure(session, each).status == "not-requested"]
     asked = asked or ([] if forget else [record])
     if asked and may_ask:
@@ -191,7 +193,8 @@ def list_pending_erasures(session: Session) -> CommandResult:
 
     The node erases them itself, unless a law delays it.
     """
-    member, found = session.status.member, list(iter_list_entries(session, ERASURES, NoQuestion(), Erasure))
+    member = session.status.member
+    found = list(iter_list_entries(session, ERASURES, NoQuestion(), Erasure))
     rows = []
     for each, _ in found:
         own = next(holder for holder in each.holders if member in (holder.member, holder.present_member))
@@ -276,7 +279,9 @@ def _too_large_error(shown: Erasure, limit: str) -> CareTraceError:
 
 def erasure_certificate_fields(proven: ErasureProven) -> dict[str, Any]:
     """Return what a certificate proves, in the same fields in which a node shows an erasure."""
-    header, entry, removals = proven.state.header, proven.entry, proven.removals
+    header = proven.state.header
+    entry = proven.entry
+    removals = proven.removals
     missing = [holder.member for holder in entry.holders if holder.is_missing]
     return {
         "valid": True,
@@ -348,7 +353,8 @@ def build_erasure_report(wallet: Wallet, shown: Json) -> CommandResult:
     lists = {"holders", "readers"}
     # A certificate names neither the patient nor the request.
     erasure = convert_response({"patient": "", "transaction": None} | shown, Erasure)
-    holders, readers = erasure.holders, erasure.readers or []
+    holders = erasure.holders
+    readers = erasure.readers or []
     answers = [
         [
             each.member,

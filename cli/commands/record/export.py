@@ -59,7 +59,8 @@ def export_records(
     Of a corrected record, you get the newest version. Up to 64 records of a hospital share one permit. The patient's
     trail shows each record. Clinicians also get the matched charts, each under its own permission.
     """
-    key, did = session.only_key(reader), find_did(session, who)
+    key = session.only_key(reader)
+    did = find_did(session, who)
     if code is None and case_id is None and did == encode_did(key.did):
         code = "PATRQT"
     if (code is None) is (case_id is None):

@@ -219,7 +219,8 @@ def list_records(session: Session, who: str, linked: bool) -> CommandResult:
         for each in records
     ]
     columns = ["RECORD", "CATEGORY", "YEAR", "CUSTODIAN", "REGISTERED", "STATUS"]
-    gaps, copies = [gap for each in lists for gap in each.gaps], [copy for each in lists for copy in each.ehr_copies]
+    gaps = [gap for each in lists for gap in each.gaps]
+    copies = [copy for each in lists for copy in each.ehr_copies]
     notes = [note for each in lists for note in each.notes()] + [each.words() for each in copies]
     is_withheld = any(each.is_withheld for each in lists)
     fields = {"records": found} | record_lists.gap_json_fields(gaps, copies, is_withheld=is_withheld)
@@ -342,7 +343,9 @@ def read_record_content(
 
     if out is None and wants_json():
         raise usage_error("--json requires --out FILE", "--out FILE")
-    key, place, views = session.only_key(who), out or _StandardOutput(), None
+    key = session.only_key(who)
+    place = out or _StandardOutput()
+    views = None
     if study_id or access:
         # Imported late: it loads the rules of research.
         from cli.commands.record.study_view import StudyExtractReader
@@ -355,7 +358,8 @@ def read_record_content(
         )
         reading = read_record(session, key, resolve_read_request(session, key, request))
         fields = _reading_fields(reading, out, views.fields if views else {})
-        text, notes = format_fields(fields.items()), [*warnings_about(reading), views.warning if views else ""]
+        text = format_fields(fields.items())
+        notes = [*warnings_about(reading), views.warning if views else ""]
         if out is None:
             # The content has taken standard output.
             text, notes = "", [_reading_summary(reading, out).text() if is_brief() else text, *notes]
@@ -458,7 +462,8 @@ def amend_record(
     Then the node's log shows who decided it. Consents and exclusions for the record also apply to the correction. The
     patient's trail shows it, and whether labels were removed.
     """
-    record, topics = resolve_id_prefix(session, IdKind.RECORD, record_id), tuple(map(_topic, denied))
+    record = resolve_id_prefix(session, IdKind.RECORD, record_id)
+    topics = tuple(map(_topic, denied))
     session.require_same_network()
     if path is None:
         if not topics or code or sensitivities or days:
@@ -537,7 +542,8 @@ def store_record_copy(session: Session, record_id: str) -> CommandResult:
     """
     from caretrace.client.fetching import ask_node_to_copy_record
 
-    record, member = resolve_id_prefix(session, IdKind.RECORD, record_id), session.status.member
+    record = resolve_id_prefix(session, IdKind.RECORD, record_id)
+    member = session.status.member
     fields: Json = {}
     known = fetch_record_metadata(session, record)
     if member not in known.holders or member in known.taken_back:
@@ -561,11 +567,9 @@ def revoke_record_copy(session: Session, record_id: str, member: str, who: str |
     offline now. If a law requires it to keep the copy, it says until when. To take back all copies at a hospital,
     revoke the consent for share instead.
     """
-    record, key, member = (
-        resolve_id_prefix(session, IdKind.RECORD, record_id),
-        session.only_key(who),
-        member.strip().lower(),
-    )
+    record = resolve_id_prefix(session, IdKind.RECORD, record_id)
+    key = session.only_key(who)
+    member = member.strip().lower()
     copies = [
         version
         for version in fetch_record_metadata(session, record).versions
@@ -597,7 +601,8 @@ def release_to_patient(session: Session, record_id: str, who: str | None) -> Com
 
     Without a release the patient can read it 72 hours after it was registered. Clinicians can always read it as usual.
     """
-    record, key = resolve_id_prefix(session, IdKind.RECORD, record_id), session.only_key(who)
+    record = resolve_id_prefix(session, IdKind.RECORD, record_id)
+    key = session.only_key(who)
     statement = release_preimage(session.genesis.chain_id, IdKind.RECORD.parse(record))
     signed = [key.signing_key, sign(session.open(key)["signing"], statement)]
     fields = session.node.post_msgpack(RELEASE_RECORD.path(record=record), signed, Json)
@@ -625,7 +630,8 @@ def request_correction(session: Session, record_id: str, reason: str, who: str |
 
     The request appears in your trail and waits at the hospital. record correction shows the answer.
     """
-    record, key = resolve_id_prefix(session, IdKind.RECORD, record_id), session.only_key(who)
+    record = resolve_id_prefix(session, IdKind.RECORD, record_id)
+    key = session.only_key(who)
     about = fetch_record_metadata(session, record)
     people = (about.patient, encode_did(key.did))
     words = _encrypt_reason(session, reason, about, people, speaker=key.did)
@@ -659,7 +665,8 @@ def _encrypt_reason(
     session: Session, text: str, about: Record | Correction, people: tuple[str, ...], *, speaker: bytes
 ) -> tuple[SealedWords, ...]:
     """Encrypt a reason to the custodian of a record and to these people."""
-    patient, members = parse_did(about.patient), (session.present_name(about.custodian),)
+    patient = parse_did(about.patient)
+    members = (session.present_name(about.custodian),)
     return encrypt_text_for_readers(
         session, text, "--reason", patient=patient, author=speaker, people=people, members=members
     )
@@ -731,7 +738,8 @@ def _reasons(session: Session, asked: Correction, who: str) -> Json:
     """Decrypt the reasons with a person's key, from the receipts that prove who gave them."""
     from caretrace.keys.encryption import Words, find_words
 
-    secrets, patient = [session.open(session.key(who))["sealing"]], parse_did(asked.patient)
+    secrets = [session.open(session.key(who))["sealing"]]
+    patient = parse_did(asked.patient)
     said = {"reason": (asked.transaction, parse_did(asked.requested_by))}
     if asked.refusal:
         said["refusal_reason"] = (asked.refusal, _organisation(session, asked.custodian))

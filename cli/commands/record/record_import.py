@@ -156,7 +156,8 @@ def import_bundle(
 
     The hospital remembers each patient's MRNs. It refuses a file with another patient's MRN.
     """
-    patient, bundle = find_did(session, who), read_patient_bundle(path)
+    patient = find_did(session, who)
+    bundle = read_patient_bundle(path)
     query: Json = {"patient": patient, "system": system, "by": by} | build_reingest_query(session, again, basis)
     sending = _Sending(
         query, dict(_parse_answer(session, each, len(bundle.resources) + len(bundle.withdrawn)) for each in answers)
@@ -189,7 +190,8 @@ def _report(session: Session, rows: Sequence[_Row], fields: Json, notes: list[st
     """Wait for the conversions, and list what has happened to each entry."""
     originals = (row.made.record for row in rows if row.made.converts and row.made.record and session.waits)
     converted = await_conversions(session, originals)
-    fields, notes = fields | conversion_fields(converted), notes + conversion_notes(converted)
+    fields = fields | conversion_fields(converted)
+    notes = notes + conversion_notes(converted)
     shown = [[row.made.record, row.resource.classification.categories, " ".join(row.now).strip()] for row in rows]
     questions = [row for row in rows if row.made.answer == "ask"]
     notes += [f"{row.name}: {NOT_COMPARED}" for row in rows if NOT_COMPARED in row.made.guesses]
@@ -203,8 +205,10 @@ def _report(session: Session, rows: Sequence[_Row], fields: Json, notes: list[st
 def _summary(patient: str, rows: Sequence[_Row]) -> Summary:
     """Count the entries by their main category, and by outcome."""
     results = [_COUNTED_AS.get(row.now[0], row.now[0]) for row in rows]
-    counts, totals = Counter(zip((row.resource.category for row in rows), results, strict=True)), Counter(results)
-    kinds, columns = sorted({kind for kind, _ in counts}), sorted(totals, key=lambda each: (each != "added", each))
+    counts = Counter(zip((row.resource.category for row in rows), results, strict=True))
+    totals = Counter(results)
+    kinds = sorted({kind for kind, _ in counts})
+    columns = sorted(totals, key=lambda each: (each != "added", each))
     lines = [[kind, *(counts[kind, each] or None for each in columns)] for kind in kinds]
     sentence = f"Added {totals['added']:,} of {format_count(len(rows), 'entry', 'entries')} to {patient}'s chart."
     mark = (
@@ -228,8 +232,11 @@ def _add(session: Session, bundle: PatientBundle, sending: _Sending, rows: list[
         return
     session.require_same_network()
     session.member_of(sending.query["patient"])  # For a stranger, the node would only name the missing right.
-    pairings, records, is_permitted = _pairings(session, resources, sending), dict[str, str](), False
-    by_content, is_joint = dict[bytes, _Row](), session.status.protocol.version >= 2
+    pairings = _pairings(session, resources, sending)
+    records = dict[str, str]()
+    is_permitted = False
+    by_content = dict[bytes, _Row]()
+    is_joint = session.status.protocol.version >= 2
 
     def count_max() -> int:
         # Before protocol version 2 each record has its own transaction. Try one before the ledger refuses many.
@@ -267,12 +274,14 @@ def _pairings(session: Session, resources: Sequence[ClassifiedResource], sending
 
 def _batches(resources: Sequence[ClassifiedResource], count_max: Callable[[], int]) -> Iterator[list[int]]:
     """Yield the positions of resources in batches, each resource after those that it refers to."""
-    parcel, size_bytes = list[int](), 0
+    parcel = list[int]()
+    size_bytes = 0
     for place in dependency_order(resources):
         size_bytes += len(resources[place].content)
         if parcel and (len(parcel) >= count_max() or size_bytes > _BATCH_BYTES_MAX):
             yield parcel
-            parcel, size_bytes = [], len(resources[place].content)
+            parcel = []
+            size_bytes = len(resources[place].content)
         parcel.append(place)
     yield parcel
 

@@ -117,10 +117,13 @@ def review_ingest_mistakes(
     join, split = (
         tuple(resolve_id_prefix(session, IdKind.RECORD, each) for each in records) for records in (join, split)
     )
-    unstated, patients = tuple(map(parse_category, unstated)), set[str]()
+    unstated = tuple(map(parse_category, unstated))
+    patients = set[str]()
     if correct:
         session.require_same_network()
-    found, unreadable, checked = list[_MisfiledRecord](), list[UnreadableRecord](), 0
+    found = list[_MisfiledRecord]()
+    unreadable = list[UnreadableRecord]()
+    checked = 0
     following: str | None = ""
     originals = list[str]()
     with Progress("checked", "records") as progress:
@@ -145,8 +148,10 @@ def review_ingest_mistakes(
     )
     notes = _review_notes(found, unreadable, correct, is_mixed_up=any(each.sure for each in mixups))
     converted = await_conversions(session, originals, reconvert=True) if convert else []
-    fields, notes = fields | conversion_fields(converted), "\n".join((notes, *conversion_notes(converted))).strip()
-    text, count = _review_text(found, mixups), len(found) + len(mixups)
+    fields = fields | conversion_fields(converted)
+    notes = "\n".join((notes, *conversion_notes(converted))).strip()
+    text = _review_text(found, mixups)
+    count = len(found) + len(mixups)
     return CommandResult(fields, text, notes, Exit.ERROR if failed else Exit.OK).with_sentence(
         f"Checked how {format_count(checked, 'record is', 'records are')} classified. Findings: {count or 'none'}.",
         body=text if count else "",

@@ -73,11 +73,13 @@ class StudyExtractReader:
             return StudyReadResult(served, _write(view, self.out))
         # From this version on, a custodian releases the key only if the study and the patient have both chosen names.
         if session.status.protocol.version >= EXPORT_SINCE:
-            self.fields, self.warning = {"view": False, "checked_by": "ledger"}, _WITH_NAMES
+            self.fields = {"view": False, "checked_by": "ledger"}
+            self.warning = _WITH_NAMES
             return StudyReadResult(
                 served, decrypt_and_verify_record(session.feedback, ciphertext, data_key, commitment, self.out)
             )
-        self.fields, self.warning = {"view": True, "checked_by": "ledger"}, _BUILT_HERE
+        self.fields = {"view": True, "checked_by": "ledger"}
+        self.warning = _BUILT_HERE
         return StudyReadResult(served, _write(_build_view(ciphertext, data_key, permitted, commitment), self.out))
 
 
@@ -119,7 +121,8 @@ def _fetch_view(
 def _build_view(ciphertext: IO[bytes], data_key: bytes, permitted: AccessPermitted, commitment: bytes) -> bytes:
     """Decrypt a record in memory, and return its view. Custodians of 0.5.0 and older build none."""
     ciphertext.seek(0)
-    sealed, source = ciphertext.read(RECORD_BYTES_MAX + 1), {}
+    sealed = ciphertext.read(RECORD_BYTES_MAX + 1)
+    source = {}
     try:
         if len(sealed) <= RECORD_BYTES_MAX:
             source = parse_source_resource(b"".join(decrypt_stream(data_key, [sealed], commitment)))

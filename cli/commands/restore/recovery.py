@@ -130,7 +130,8 @@ def recover_restored_node(
     with _running(home, node_passphrase) as node:
         report = _run(home, ("vault", "verify", "--fetch"), {})
         time.sleep(_SETTLE_S)
-        status, tasks = node.get(STATUS.path(), Status), _lost_mrns(node)
+        status = node.get(STATUS.path(), Status)
+        tasks = _lost_mrns(node)
     checked = convert_response(report, VaultReport)
     lost = {each.record: each.why for each in checked.damaged} | tasks
     for alert in status.duties or ():
@@ -164,7 +165,8 @@ def _started(
 ) -> Iterator["subprocess.Popen[bytes]"]:
     """Run a command for a home. Passphrases go through pipes, so that neither a disk nor ``ps`` sees them."""
     with ExitStack() as stack:
-        command, pipes = [*_COMMAND, *arguments, "--home", str(home.path), "--json"], []
+        command = [*_COMMAND, *arguments, "--home", str(home.path), "--json"]
+        pipes = []
         environment = os.environ | {"CARETRACE_WALLET": str(_wallet_folder(home))}
         for option, secret in secrets.items():
             if secret is not None:
@@ -205,14 +207,17 @@ def _running(home: Home, passphrase: bytes | None, *, must_be_alone: bool = Fals
 
     With ``must_be_alone``, it is stopped as soon as they report another machine with its key.
     """
-    config, log = load_config(home, os.environ), home.run_folder / "recovery.log"
+    config = load_config(home, os.environ)
+    log = home.run_folder / "recovery.log"
     home.run_folder.mkdir(mode=0o700, exist_ok=True)
     with (
         log.open("ab") as file,
         _started(home, ("start",), {"--passphrase-file": passphrase}, file.fileno(), file.fileno()) as process,
     ):
         node = NodeClient(config.name, home.socket(config), REACH_S)
-        progress, deadline, why = None, 0.0, "it does not answer"
+        progress = None
+        deadline = 0.0
+        why = "it does not answer"
         alone_from = math.inf if must_be_alone else 0.0
         while process.poll() is None:
             status: Status | None = None

@@ -73,7 +73,8 @@ def restore_from_backup(
 
     If the command is interrupted, run it again. If something is lost, it shows what, with exit code 6.
     """
-    place, backups = resolve_home(home), BackupFolder(folder)
+    place = resolve_home(home)
+    backups = BackupFolder(folder)
     if cold and file:
         raise usage_error("choose --file or --organisation-key")
     if (of_cold or own) and not cold:

@@ -152,7 +152,9 @@ def _find_restarts(run: SetupWizard, parts: Collection[str], in_force: Config) -
 
 def _apply(run: SetupWizard, restarts: list[str], *, force: bool) -> CommandResult:
     """Restart these processes, and check them. If the operator runs the node in another way, say what to type."""
-    home, name, url = run.home, run.config.name, run.config.gateway.url
+    home = run.home
+    name = run.config.name
+    url = run.config.gateway.url
     arguments = BackgroundProcess.of_node(home).running_arguments()
     is_managed = bool(run.service or arguments)
     fields: dict[str, object] = {"home": str(home.path), "url": url or None, "restarted": is_managed and bool(restarts)}

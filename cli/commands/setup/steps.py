@@ -47,7 +47,9 @@ class SetupWizard:
 
     def __init__(self, home: Home, service: SystemdService | None, options: Mapping[str, str | None]) -> None:
         """Read the current settings."""
-        self.home, self.service, self.config = home, service, load_config(home, os.environ)
+        self.home = home
+        self.service = service
+        self.config = load_config(home, os.environ)
         self.gateway = GatewayCommandOptions(home, service, home.gateway_socket(self.config))
         self.has_saved = False
         self._options = {f"--{name.replace('_', '-')}": value for name, value in options.items() if value is not None}
@@ -59,7 +61,8 @@ class SetupWizard:
 
     def ask_secret(self, question: str, option: str, read: Callable[[Path], str], kept: str = "") -> str:
         """Return the secret in an option's file the first time, and else ask. Enter keeps the previous one."""
-        given, kept = self._options.pop(option, None), self._earlier.get(option, kept)
+        given = self._options.pop(option, None)
+        kept = self._earlier.get(option, kept)
         if given is None:
             answer = prompt_user(f"{question} (Enter: {'keep it' if kept else NONE})", option, kept, is_secret=True)
         else:
@@ -98,10 +101,12 @@ class SetupWizard:
 
     def save(self, changes: Changes) -> None:
         """Write changed settings, and the gateway's command."""
-        config, text = self.preview_config(changes), self._text(changes)
+        config = self.preview_config(changes)
+        text = self._text(changes)
         with run_as_home_owner(self.home.path):
             write_private(self.home.config_file, text, replace=True)
-        self.config, self.has_saved = config, True
+        self.config = config
+        self.has_saved = True
         if config.gateway.url:
             self.gateway.save()
 
@@ -142,7 +147,8 @@ def _require_address(setup: SetupWizard) -> None:
 
 def _require_free(setup: SetupWizard, option: str, listen: str) -> None:
     """Refuse a new port on which another program answers. It would later pass for the gateway."""
-    place, own = parse_host_port(listen), parse_host_port(setup.gateway.get(option))
+    place = parse_host_port(listen)
+    own = parse_host_port(setup.gateway.get(option))
     if place is None:
         raise usage_error(f"{option} {listen} is not of the form HOST:PORT")
     if not (own and own[1] == place[1]) and is_port_open(*place):
@@ -161,7 +167,8 @@ def configure_gateway_address(setup: SetupWizard) -> str:
     url = without_default_port((typed if "://" in typed else f"https://{typed}").lower().rstrip("/"))
     changes = _in("gateway", url=url) | (_in("gateway", socket=gateway.get("--socket")) if gateway.service else {})
     setup.preview_config(changes)
-    parts, had_certificate = urlsplit(url), bool(gateway.get("--certificate"))
+    parts = urlsplit(url)
+    had_certificate = bool(gateway.get("--certificate"))
     question = f"Its certificate, as PEM or PFX ({NONE} if a proxy on this machine serves TLS)"
     usual = gateway.get("--certificate") or (NONE if setup.config.gateway.url else None)
     file = setup.ask(question, "--certificate", usual) if parts.scheme == "https" else ""
@@ -220,7 +227,8 @@ def configure_sso(setup: SetupWizard) -> str:
     changes |= _in("gateway", client_id=setup.ask("Client id", "--client-id", old.client_id or None))
     stored = Path(setup.gateway.get("--client-secret"))
     kept = read_client_secret(stored if stored.is_file() else None)
-    secret, uses_secret = setup.ask_secret("Client secret", "--client-secret", read_client_secret, kept), False
+    secret = setup.ask_secret("Client secret", "--client-secret", read_client_secret, kept)
+    uses_secret = False
 
     def complete(sample: Any) -> GatewaySettings:
         nonlocal uses_secret
@@ -270,7 +278,8 @@ def _provider(setup: SetupWizard, check_issuer: Callable[[Home, GatewaySettings]
 
 def _from_login(setup: SetupWizard, sample: Any) -> Changes:
     """Return the settings that a login shows to be necessary, and ask what its roles mean."""
-    old, changes = setup.config.gateway, _in("gateway", role_claim=sample.role_claim) if sample.role_claim else {}
+    old = setup.config.gateway
+    changes = _in("gateway", role_claim=sample.role_claim) if sample.role_claim else {}
     if 0 < sample.token_minutes <= _TOKEN_MINUTES_MAX:
         print_status(f"The provider's tokens last {sample.token_minutes} minutes.")
         changes |= _in("gateway", token_minutes=sample.token_minutes)
@@ -413,7 +422,8 @@ def _ask_about_discovery(setup: SetupWizard, earlier: Changes) -> Changes:
         question = "Hospitals to ask for the chart of each admitted patient. They learn who was admitted"
         partners = setup.ask(question, "--partners", ",".join(config.discovery_partners) or NONE)
         changes["discovery_partners",] = (*partners.lower().replace(",", " ").split(),)
-        question, system = "System of the national patient identifier", config.national_identifier_system
+        question = "System of the national patient identifier"
+        system = config.national_identifier_system
         changes["national_identifier_system",] = setup.ask(question, "--national-system", system or NONE)
     return changes
 

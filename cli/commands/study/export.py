@@ -71,7 +71,8 @@ class _ExportClient:
     """Asks the members through the researcher's node, and verifies their responses."""
 
     def __init__(self, session: Session, secrets: Mapping[str, bytes], study: str) -> None:
-        self._session, self._study = session, study
+        self._session = session
+        self._study = study
         self._sealing = secrets["sealing"]
         self._key_of = cache(partial(fetch_proven_service_key, session))
 
@@ -101,7 +102,8 @@ class _ExportClient:
 
     def pages(self, member: str, form: type[M]) -> Iterator[M]:
         """Yield the pages of a hospital's progress in writing trail entries, or of its participant list."""
-        nonce, start = token_bytes(16), 0
+        nonce = token_bytes(16)
+        start = 0
         while True:
             page = self.open(member, self.fetch(member, form, nonce, start=start), form, nonce, start)
             yield page
@@ -111,7 +113,8 @@ class _ExportClient:
 
     def roll(self, hospitals: list[str]) -> tuple[dict[str, int | None], list[str]]:
         """Return the time of each pseudonym's trail entry, and the members that have records."""
-        lines, custodians = dict[str, int | None](), set[str]()
+        lines = dict[str, int | None]()
+        custodians = set[str]()
         for page in (page for hospital in hospitals for page in self.pages(hospital, ParticipantRoster)):
             lines |= {line.pseudonym: line.line_ms for line in page.lines}
             custodians.update(page.custodians)
@@ -123,8 +126,10 @@ class _ChunkStore:
 
     def __init__(self, members: _ExportClient, folder: Path, lines: dict[str, int], time_ms: int) -> None:
         """Continue the export in the folder, if it is recent and its chunks cover all these trail entries."""
-        self._members, self._folder = members, folder
-        self.counts, self.names = Counter(fetched=0, kept=0), dict[str, str]()
+        self._members = members
+        self._folder = folder
+        self.counts = Counter(fetched=0, kept=0)
+        self.names = dict[str, str]()
         self._gaps = Counter[tuple[str, ...]]()
         run = self._stored_run()
         if run is None or not 0 <= time_ms - run.time_ms <= RESUME_MS or not lines.items() <= run.lines.items():
@@ -133,7 +138,8 @@ class _ChunkStore:
                 shutil.rmtree(folder)
             folder.mkdir(mode=0o700)
             write_private(folder / "run.json", msgspec.json.encode(run), replace=True)
-        self._nonce, self.time_ms = run.nonce, run.time_ms
+        self._nonce = run.nonce
+        self.time_ms = run.time_ms
 
     def _stored_run(self) -> _Run | None:
         try:
@@ -176,7 +182,8 @@ class _ChunkStore:
     def _of(self, member: str, counts: Counter[str]) -> Iterator[ExportChunk]:
         after: str | None = ""
         while after is not None:
-            path, part = self._folder / f"{member}-{after}", None
+            path = self._folder / f"{member}-{after}"
+            part = None
             # A chunk that was damaged on this disk is fetched again.
             with suppress(FileNotFoundError, CareTraceError):
                 part = self._members.open(member, path.read_bytes(), ExportChunk, self._nonce, after)

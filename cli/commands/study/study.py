@@ -320,7 +320,8 @@ def withdraw_from_study(session: Session, study_id: str, patient: str | None, wh
     If your rule is encrypted and the study has not read your records, the ledger does not show which study you leave.
     A guardian or delegate gives --patient and --as. That excludes the study, and the ledger shows which one it is.
     """
-    key, sealed = session.only_key(who or patient), None
+    key = session.only_key(who or patient)
+    sealed = None
     if ward := find_represented_patient(session, key, patient, who):
         return exclude_dependant_from_studies(
             session, key, ward, IdKind.STUDY.parse(resolve_id_prefix(session, IdKind.STUDY, study_id))
@@ -433,7 +434,8 @@ def _format_plan(plan: StudyPlan) -> str:
 
 
 def _summary(session: Session, found: Study) -> Summary:
-    shown, count = session.wallet.shown, found.participants
+    shown = session.wallet.shown
+    count = found.participants
     about = {
         "about": found.summary,
         "led by": f"{shown(found.researcher)} at {found.hospital or found.member}",
@@ -576,9 +578,11 @@ def list_participant_pseudonyms(session: Session, study_id: str, who: str | None
 
     Read single records with `record get --study`. For a data set, use `study export` instead.
     """
-    found, key = resolve_id_prefix(session, IdKind.STUDY, study_id), session.only_key(who)
+    found = resolve_id_prefix(session, IdKind.STUDY, study_id)
+    key = session.only_key(who)
     cohort = _pull(session, key, session.open(key), found)
-    pages, patients = cohort.pages, cohort.patients
+    pages = cohort.pages
+    patients = cohort.patients
     fields = {
         "study": found,
         "version": pages[0].event(CohortPulled).version,
@@ -667,8 +671,11 @@ def return_results(
 
     if len(place.encode()) > RESULTS_BYTES_MAX - _SEAL_BYTES:
         raise usage_error(f"--place has at most {RESULTS_BYTES_MAX - _SEAL_BYTES} bytes")
-    found, key, digest = resolve_id_prefix(session, IdKind.STUDY, study_id), session.only_key(who), _digest_of(path)
-    study, opened = IdKind.STUDY.parse(found), session.open(key)
+    found = resolve_id_prefix(session, IdKind.STUDY, study_id)
+    key = session.only_key(who)
+    digest = _digest_of(path)
+    study = IdKind.STUDY.parse(found)
+    opened = session.open(key)
     cohort = _chosen_cohort(session, key, found, to) if to else _pull(session, key, opened, found)
     calls = [
         ReturnResults(
@@ -735,10 +742,12 @@ def show_returned_results(session: Session, study_id: str, who: str | None) -> C
     """Show where to find the newest results that a study returned to you, and their SHA-256."""
     from caretrace.keys.encryption import SealError, open_results
 
-    found, key = resolve_id_prefix(session, IdKind.STUDY, study_id), session.only_key(who)
+    found = resolve_id_prefix(session, IdKind.STUDY, study_id)
+    key = session.only_key(who)
 
     def shown(returned: StudyResult) -> CommandResult:
-        digest, pointer = from_hex(returned.sha256), from_hex(returned.pointer)
+        digest = from_hex(returned.sha256)
+        pointer = from_hex(returned.pointer)
         place = open_results(session.open(key)["sealing"], pointer, IdKind.STUDY.parse(found), key.did, digest)
         fields: dict[str, Any] = {
             "study": found,

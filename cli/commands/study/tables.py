@@ -88,8 +88,10 @@ class StudyExportFolder:
         Raises:
             CareTraceError: it has other files.
         """
-        self.study, self._folder = study, folder
-        self._work, self._kept_file = folder / ".unfinished", folder / ".export.json"
+        self.study = study
+        self._folder = folder
+        self._work = folder / ".unfinished"
+        self._kept_file = folder / ".export.json"
         try:
             self._kept = msgspec.json.decode(self._kept_file.read_bytes(), type=_ExportState)
         except (FileNotFoundError, msgspec.DecodeError):
@@ -130,7 +132,9 @@ class StudyExportFolder:
         self, patients: Iterable[tuple[str, Mapping[str, PatientExtracts]]], names: Mapping[str, str], about: Json
     ) -> Json:
         """Replace the tables, and return the manifest. ``names`` are the hospitals' names for codes."""
-        new, left_out, pseudonyms = self._new_folder(), Counter[str](), list[str]()
+        new = self._new_folder()
+        left_out = Counter[str]()
+        pseudonyms = list[str]()
         try:
             with ExitStack() as files:
                 tables = _Tables(new, files)
@@ -245,23 +249,23 @@ class _Tables:
     """
 
     def __init__(self, folder: Path, files: ExitStack) -> None:
-        self._folder, self._files = folder, files
+        self._folder = folder
+        self._files = files
         self._open: dict[str, tuple[IO[bytes], Any]] = {}
         self.codes = set[str]()
         self._of("Patient")
 
     def add(self, pseudonym: str, by_hospital: Mapping[str, PatientExtracts]) -> None:
-        age, sex = (
-            _agreed(each.age for each in by_hospital.values()),
-            _agreed(each.sex for each in by_hospital.values()),
-        )
+        age = _agreed(each.age for each in by_hospital.values())
+        sex = _agreed(each.sex for each in by_hospital.values())
         band = {"extension": [{"url": "urn:caretrace:age-band", "valueString": age}]} if age else {}
         person = {"resourceType": "Patient", "id": pseudonym, **band, "gender": sex or "unknown"}
         self._write("Patient", person, [{"patient": pseudonym, "age": age, "sex": sex}])
         for hospital, views in by_hospital.items():
             for view in views.views:
                 try:
-                    kind, rows = TYPES[TYPES.index(view["resourceType"])], list(_rows(view, pseudonym, hospital))
+                    kind = TYPES[TYPES.index(view["resourceType"])]
+                    rows = list(_rows(view, pseudonym, hospital))
                 except (AttributeError, KeyError, TypeError, ValueError):
                     detail = f"{hospital} has sent a de-identified record that this release does not understand"
                     hint = "install the newest release"
@@ -318,7 +322,8 @@ def _rows(view: Resource, patient: str, hospital: str) -> Iterator[Json]:
 
 
 def _result(result: Resource) -> Json:
-    quantity, ranges = result.get("valueQuantity", {}), result.get("referenceRange", [])
+    quantity = result.get("valueQuantity", {})
+    ranges = result.get("referenceRange", [])
     unit = quantity.get("code", "")
     row = {
         "comparator": quantity.get("comparator", ""),

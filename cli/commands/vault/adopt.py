@@ -51,8 +51,10 @@ def take_over_member_backup(
     You can run the command again, after an interruption or with a newer backup. If the backup is incomplete, it shows
     what is missing, with exit code 6.
     """
-    place, backups = resolve_home(home), BackupFolder(folder)
-    config, chosen = load_config(place, os.environ), name or backups.newest()
+    place = resolve_home(home)
+    backups = BackupFolder(folder)
+    config = load_config(place, os.environ)
+    chosen = name or backups.newest()
     identities = load_backup_key(key_file, lambda: passphrases.of(key_file.name))
     own_keys = [load_key_file(place.key_file)]
     _, own_passphrase = CliPassphraseSource(own, "--node-passphrase-file").open_together(

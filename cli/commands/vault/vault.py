@@ -77,7 +77,8 @@ def verify_vault(session: Session, backup: Path | None, fetch: bool, discard: bo
             "vault.unreachable", f"the vault cannot be used: {convert_response(report, StoppedJob).stopped}"
         )
     found = convert_response(report, VaultReport)
-    damaged, restored = found.damaged, found.restored
+    damaged = found.damaged
+    restored = found.restored
     if fetch:
         damaged, fetched = _fetch(session, damaged)
         restored += fetched
@@ -100,9 +101,11 @@ def verify_vault(session: Session, backup: Path | None, fetch: bool, discard: bo
 
 def _fetch(session: Session, damaged: list[RecordDamage]) -> tuple[list[RecordDamage], list[str]]:
     """Fetch records again from other members; returns the missing ones with the reasons, and the restored ones."""
-    left, fetched = list[RecordDamage](), list[str]()
+    left = list[RecordDamage]()
+    fetched = list[str]()
     for number, each in enumerate(damaged, 1):
-        record, unit = each.record, f"MiB of record {number} of {len(damaged)}"
+        record = each.record
+        unit = f"MiB of record {number} of {len(damaged)}"
         try:
             ask_node_to_copy_record(session.node, record, session.timeout_s, replace_existing=True, unit=unit)
             fetched.append(record)

@@ -64,7 +64,9 @@ def inline_binaries_and_medications(entries: Sequence[ReferenceableResource]) ->
     Raises:
         FhirError: the resources would become too large.
     """
-    parts, done, added_bytes = _Parts(entries), InlinedResources({}, {}), 0
+    parts = _Parts(entries)
+    done = InlinedResources({}, {})
+    added_bytes = 0
     for place, entry in enumerate(entries if parts.places else ()):
         if entry.type in INLINED_TYPES or is_markup(entry.content) or not parts.may_be_named_in(entry):
             continue
@@ -137,7 +139,8 @@ class _Parts:
         taken = {str(each.get("id")) for each in contained if isinstance(each, dict)}
         # The ids must not depend on the Bundle, or the same prescription would look different each time.
         free = (each for each in map("medication-{}".format, count(1)) if each not in taken)
-        ids, waiting = dict[int, str](), [resource]
+        ids = dict[int, str]()
+        waiting = [resource]
         for each in waiting:
             for reference, name in [*_references(each)]:
                 place = self._find(name, entry)
@@ -207,7 +210,8 @@ def _as_contained(medicine: Json, own_id: str, reference: str) -> Json:
 
 def _tag(resource: Json, reference: str) -> None:
     """Record which reference was replaced. If the part is a record too, labels and exclusions still reach it."""
-    tags, tag = [*values_at(resource, "meta.tag")], _tag_of(reference)
+    tags = [*values_at(resource, "meta.tag")]
+    tag = _tag_of(reference)
     resource["meta"] = _meta_of(resource) | {"tag": tags if tag in tags else [*tags, tag]}
 
 

@@ -135,7 +135,8 @@ def classify_resource(
     contents = extract_embedded_contents(resource)
     documents = [convert_to_r4(each) for each in contents.documents]
     names, category_guess, is_default = _categories_of(resource)
-    within, attached = _clinical(contents.own[1:]), _clinical(contents.attached)
+    within = _clinical(contents.own[1:])
+    attached = _clinical(contents.attached)
     days = _dates_with_contents(resource, [] if contents.has_loose_files else documents, [*within, *attached], year_max)
     days = merge_date_ranges(days, hints.days) if hints.days else days
     if hints.categories:
@@ -153,10 +154,12 @@ def classify_resource(
     topics -= {*hints.not_about}
     is_genetics_guessed = GENETICS in topics and "genetics" not in names
     if is_genetics_guessed:
-        names, category_guess = (*names, "genetics"), "its words or codes are those of a genetic test"
+        names = (*names, "genetics")
+        category_guess = "its words or codes are those of a genetic test"
     labels = tuple(dict.fromkeys((*_labels_of(contents.own + contents.attached), *hints.labels)))
     if contents.faults:
-        names, days = (*names, *_categories_of(UNREADABLE).names), ClinicalDateRange(FIRST_DAY, LAST_DAY)
+        names = (*names, *_categories_of(UNREADABLE).names)
+        days = ClinicalDateRange(FIRST_DAY, LAST_DAY)
         strictest = security_labels(UNREADABLE)
         labels = (*strictest, *_missing_labels({*labels} - {*CONFIDENTIALITY}, strictest))
         guesses.append(UNREADABLE_DOCUMENT.format(contents.faults[0]))
@@ -356,9 +359,11 @@ def clinical_dates_of(resource: dict[str, Any], year_max: int) -> ClinicalDateRa
     if known is None:
         return UNDATED
     # Many types have no other date than that on which they were written.
-    found, guess = _span(resource, known.happened, year_max), ""
+    found = _span(resource, known.happened, year_max)
+    guess = ""
     if found is None:
-        found, guess = _span(resource, known.written, year_max), WRITTEN if known.happened else ""
+        found = _span(resource, known.written, year_max)
+        guess = WRITTEN if known.happened else ""
     if found is None:
         return UNDATED
     if any(_is_told_without_date(resource, path) for path in known.happened[:1]):
@@ -508,7 +513,8 @@ _GENETIC_WORDS = re.compile(
     re.IGNORECASE | re.DOTALL,
 )
 _GENOTYPE, _VIRUS = (re.compile(each, re.IGNORECASE) for each in (r"g[ée]not[iy]p", r"vir[ue]s|\bH[BCIP]V"))
-_PIECE, _OVERLAP = 16 * 1024, 128
+_PIECE = 16 * 1024
+_OVERLAP = 128
 """A search blocks all other threads, so long texts are searched in pieces. No word is longer than the overlap."""
 # Names of imaging studies. "CT" alone is no such word: in a laboratory it is a bacterium.
 _IMAGING_WORDS = re.compile(

@@ -132,7 +132,9 @@ class _Reader:
         self._found = EmbeddedContents(own=list(walk_objects(resource)), is_partial=PARTIAL in resource)
         self._is_whole_file = isinstance(resource.get("data"), bytes) and PARTIAL not in resource
         self._waiting = deque[tuple[bytes, _Place]]()
-        self._files_left, self._pdfs_left, self._bytes_left = FILES_MAX, PDFS_MAX, UNPACKED_BYTES_MAX
+        self._files_left = FILES_MAX
+        self._pdfs_left = PDFS_MAX
+        self._bytes_left = UNPACKED_BYTES_MAX
 
     def read(self) -> EmbeddedContents:
         try:
@@ -157,7 +159,8 @@ class _Reader:
 
     def _add_attachments(self, objects: list[tuple[str, Json]], place: _Place) -> None:
         for _, each in objects:
-            data, url = each.get("data"), each.get("url")
+            data = each.get("data")
+            url = each.get("url")
             if isinstance(data, str | bytes):
                 self._add(data if isinstance(data, bytes) else from_base64(data), place)
             if isinstance(url, str) and url.startswith("data:"):
@@ -269,7 +272,8 @@ def _documents(content: bytes, text: str) -> list[Json]:
 
 def _resources_in_json(text: str) -> Iterator[Json]:
     """Yield the outermost resources of JSON, also of several values in a row as in NDJSON."""
-    within, place = list[Any](), 0
+    within = list[Any]()
+    place = 0
     while (following := _VALUE.search(text, place)) is not None:
         value, place = _JSON.raw_decode(text, following.start())
         within.append(value)

@@ -109,7 +109,8 @@ def add_display_names(content: bytes, names: Mapping[str, str]) -> bytes:
         return link[0] + b", " + json.dumps({"display": name, "_display": ADDED_NAME[0]})[1:-1].encode()
 
     def named_in_xml(link: re.Match[bytes]) -> bytes:
-        name, prefix = names.get(without_version(link[2].decode(errors="replace"))), link[1].decode()
+        name = names.get(without_version(link[2].decode(errors="replace")))
+        prefix = link[1].decode()
         if name is None:
             return link[0]
         mark = f'<{prefix}extension url="{_MARK}"><{prefix}valueBoolean value="true"/></{prefix}extension>'
@@ -448,7 +449,8 @@ def deduplication_keys_of_content(
 
 def deduplication_keys_of(resource: Json, system: str = "", url: str = "") -> DeduplicationKeys:
     """Return the identity keys of a resource, whatever its elements contain."""
-    kind, meta = str(resource["resourceType"]), _object(resource.get("meta"))
+    kind = str(resource["resourceType"])
+    meta = _object(resource.get("meta"))
     own_id = resource["id"] if isinstance(resource.get("id"), str) else ""
     address = ResourceOrigin(f"{kind}/{own_id}" if own_id else "", _server(kind, own_id, url), system)
     content, references = _digest(_content(resource))
@@ -458,8 +460,11 @@ def deduplication_keys_of(resource: Json, system: str = "", url: str = "") -> De
         format_identifier_queries(kind, values_at(resource, name)) for name in ("identifier", "masterIdentifier")
     )
     claims = _set(*(RECORD_URN + each.rpartition("|")[2] for each in listed if f"={RECORD_SYSTEM}|" in each))
-    statuses, withdrawn, number = _statuses(resource), is_entered_in_error(resource), str(meta.get("versionId", ""))
-    updated, time = _moment(meta.get("lastUpdated")), _time(resource)
+    statuses = _statuses(resource)
+    withdrawn = is_entered_in_error(resource)
+    number = str(meta.get("versionId", ""))
+    updated = _moment(meta.get("lastUpdated"))
+    time = _time(resource)
     concept, medicine = _concept(resource)
     inserted = next(_inserted_for(_contained_medicine(resource)), "")
     codings = [each for each in values_at(concept, "coding") if isinstance(each, dict)][:NAMES_MAX]
@@ -643,7 +648,8 @@ def _digest(value: Json) -> tuple[str, tuple[str, ...]]:
     The digest does not depend on JSON or XML, the order of codings, or the ids of contained resources. The list grows
     while it is read, because a sender may nest elements to any depth.
     """
-    said, references = list[Any](), list[str]()
+    said = list[Any]()
+    references = list[str]()
     places = {f"#{each.get('id')}": place for place, each in enumerate(_contained(value))}
     within: list[tuple[str, Any]] = [("", value)]
     for name, listed in within:

@@ -38,7 +38,9 @@ def collect_text_and_codes(
     objects: Iterable[tuple[str, dict[str, Any]]], attachment_texts: Iterable[str]
 ) -> TextAndCodes:
     """Return what a resource says, from its objects with the names of their elements, and the texts of its files."""
-    names, texts, codes = list[str](), list(attachment_texts), list[tuple[str, str]]()
+    names = list[str]()
+    texts = list(attachment_texts)
+    codes = list[tuple[str, str]]()
     for place, each in objects:
         code = each.get("code")
         if isinstance(code, str):

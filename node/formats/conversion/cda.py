@@ -47,15 +47,19 @@ _STATEMENTS = (
     "supply",
 )
 _RELATED = "entryRelationship/observation"
-_CHILDREN_MAX, _RELATED_MAX, _ALLERGENS_MAX = 2000, 64, 16
-_COMMENT, _RISK = "48767-8", "281694009"
+_CHILDREN_MAX = 2000
+_RELATED_MAX = 64
+_ALLERGENS_MAX = 16
+_COMMENT = "48767-8"
+_RISK = "281694009"
 _ANNOTATIONS = (_COMMENT, "33999-4", "225773000", "SEV")
 """Comment, status, priority and severity describe another entry."""
 _REFERENCE_TEMPLATE = "templateId[@root='2.16.840.1.113883.10.20.22.4.122']"
 _PROBLEM_TEMPLATE = "templateId[@root='2.16.840.1.113883.10.20.22.4.4']"
 _PREGNANCY_TEMPLATE = "templateId[@root='2.16.840.1.113883.10.20.15.3.8']"
 _POSSIBLE_PREGNANCY = ("102874004", "146799005")
-_ANY_PROBLEM, _ANY_DRUG = ("55607006", "64572001"), "410942007"
+_ANY_PROBLEM = ("55607006", "64572001")
+_ANY_DRUG = "410942007"
 _ANY_ALLERGEN = {
     **dict.fromkeys(("105590001", "160244002", "716186003"), ""),
     **dict.fromkeys((_ANY_DRUG, "373873005", "409137002"), "medication"),
@@ -99,7 +103,9 @@ def convert_cda(document: Element) -> Conversion:
 
 class _CdaMapper:
     def __init__(self, document: Element) -> None:
-        self._document, self._values, self._written = document, CdaValueReader(document), read_time(document)
+        self._document = document
+        self._values = CdaValueReader(document)
+        self._written = read_time(document)
         custodian = "custodian/assignedCustodian/representedCustodianOrganization"
         sender = f"{read_id(document, f'{custodian}/id')} {document.findtext(f'{custodian}/name', '').strip()}"
         self._found = Conversion(format="ccda", sender=sender, issued_s=self._written.seconds)
@@ -232,15 +238,18 @@ class _CdaMapper:
     def _map_allergy(self, entry: Element, concern: Element) -> None:
         _require_tag(entry, "observation")
         allergens = self._read_allergens(entry)
-        value, is_refuted = read_attribute(entry, "value", "code"), is_negated(entry)
+        value = read_attribute(entry, "value", "code")
+        is_refuted = is_negated(entry)
         kind, category = _ALLERGY_TYPES.get(value, ("", ""))
         if is_refuted and len(allergens) == 1 and concept_key(allergens[0]) in _ANY_ALLERGEN:
-            category, allergens = category or _ANY_ALLERGEN[concept_key(allergens[0])], []
+            category = category or _ANY_ALLERGEN[concept_key(allergens[0])]
+            allergens = []
         if is_refuted and not any("coding" in each for each in allergens):
             is_unknown = entry.get("nullFlavor") or entry.find("participant/*/*/code[@nullFlavor='OTH']") is not None
             if allergens or is_unknown or value not in _ALLERGY_TYPES or kind == "intolerance":
                 raise UnconvertibleError("it is unclear what a negated allergy denies")
-            allergens, is_refuted = [build_no_known_allergy(category)], False
+            allergens = [build_no_known_allergy(category)]
+            is_refuted = False
         elif not allergens and value and value not in _ALLERGY_TYPES:
             allergens = self._concepts(entry, "value")
         reactions: list[Json] = [
@@ -286,7 +295,8 @@ class _CdaMapper:
 
     def _map_problem(self, entry: Element, concern: Element, category: str = "problem-list-item") -> None:
         _require_tag(entry, "observation")
-        code, is_refuted = self._name(entry, "value"), is_negated(entry)
+        code = self._name(entry, "value")
+        is_refuted = is_negated(entry)
         if is_refuted and concept_key(code) in _ANY_PROBLEM:
             return  # "No known problems" is what an empty list says.
         if is_refuted and "coding" not in code:
@@ -325,7 +335,8 @@ class _CdaMapper:
         )
 
     def _map_medicine(self, entry: Element, _act: Element) -> None:
-        drug, is_refused = self._product(entry), is_negated(entry)
+        drug = self._product(entry)
+        is_refused = is_negated(entry)
         if is_refused and concept_key(drug) == _ANY_DRUG:
             return
         # Many vendors call every entry completed, and the chart folds completed medicines away.
@@ -333,7 +344,8 @@ class _CdaMapper:
         marked = _related_value(entry, _STATUS_NOTES)
         status = "completed" if is_over else _MEDICINE_STATUSES.get(_status(entry), "unknown")
         status = "unknown" if marked and status == "active" else status
-        start, dosage = read_time(entry), read_dosage(self._values, entry)
+        start = read_time(entry)
+        dosage = read_dosage(self._values, entry)
         period = build_period(start, read_time(entry, "effectiveTime/high"))
         reasons = [
             each for each in entry.iterfind("entryRelationship[@typeCode='RSON']/observation") if not is_negated(each)
@@ -358,7 +370,8 @@ class _CdaMapper:
         self._add(entry, drug, resource)
 
     def _map_immunization(self, entry: Element, _act: Element) -> None:
-        vaccine, time = self._product(entry), read_time(entry)
+        vaccine = self._product(entry)
+        time = read_time(entry)
         is_given = entry.get("moodCode") == "EVN" and _status(entry) in ("completed", "nullified")
         if entry.get("nullFlavor") or not (is_given or is_negated(entry)):
             raise UnconvertibleError("a vaccine is neither given nor refused")
@@ -379,7 +392,8 @@ class _CdaMapper:
 
     def _map_procedure(self, entry: Element, _organizer: Element) -> None:
         _require_tag(entry, "procedure", "act", "observation")
-        code, time = self._name(entry, "code"), read_time(entry)
+        code = self._name(entry, "code")
+        time = read_time(entry)
         if any(not each.get("nullFlavor") and (len(each.attrib) > 1 or each.text) for each in entry.findall("value")):
             self._found.add_gap("a procedure has a result", "Observation")
         resource = {
@@ -424,7 +438,8 @@ class _CdaMapper:
         _require_tag(entry, "observation")
         if is_negated(entry):
             raise UnconvertibleError("an observation is negated")
-        code, values = self._name(entry, "code"), [*filter(None, map(self._values.read_value, entry.findall("value")))]
+        code = self._name(entry, "code")
+        values = [*filter(None, map(self._values.read_value, entry.findall("value")))]
         if len(values) > 1:
             raise UnconvertibleError("an observation has several values")
         if _code(entry) == "ASSERTION" and entry.find(_PREGNANCY_TEMPLATE) is not None:
@@ -432,7 +447,8 @@ class _CdaMapper:
         coded = values[0].get("valueCodeableConcept") if values else None
         if coded and concept_key(coded) in _POSSIBLE_PREGNANCY and self._is_pregnancy_unknown:
             coded["text"] = f"Unknown (coded as: {concept_name(coded)})"
-        time, status = read_time(entry), _RESULT_STATUSES.get(_status(entry), "unknown")
+        time = read_time(entry)
+        status = _RESULT_STATUSES.get(_status(entry), "unknown")
         time = time if time.value else read_time(organizer)
         period = build_period(time, read_time(entry, "effectiveTime/high"))
         ranges = entry.iterfind("referenceRange/observationRange")

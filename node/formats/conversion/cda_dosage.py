@@ -36,7 +36,8 @@ def read_dosage(values: CdaValueReader, entry: Element) -> Json:
         if not found["text"]:
             raise UnconvertibleError("a medicine has a split or tapered dose without a text")
         return found
-    repeat, dose = _read_repeat(values, entry), _read_dose(values, entry)
+    repeat = _read_repeat(values, entry)
+    dose = _read_dose(values, entry)
     unread = [] if dose else [_as_written(entry, path, name) for path, name in _DOSES.items()]
     unread += [] if "period" in repeat else [_as_written(entry, "effectiveTime/period", "period")]
     unread += [_as_written(entry, "effectiveTime/width", "duration")]
@@ -86,12 +87,16 @@ def _as_written(entry: Element, path: str, name: str) -> str:
 def _read_repeat(values: CdaValueReader, entry: Element) -> Json:
     events = {"when": [code for each in entry.iterfind("effectiveTime/event") if (code := each.get("code")) in _EVENTS]}
     period = entry.find("effectiveTime/period")
-    exact, ends = values.read_quantity(period), values.read_range(period)
-    low, high = ends.get("low", exact), ends.get("high", exact)
+    exact = values.read_quantity(period)
+    ends = values.read_range(period)
+    low = ends.get("low", exact)
+    high = ends.get("high", exact)
     spread = values.read_quantity(entry.find("effectiveTime/period/standardDeviation")) or low | {"value": 0}
     if not (low and high and low["unit"] == high["unit"] == spread["unit"] and low["unit"] in _PERIOD_UNITS):
         return events
-    shortest, longest, unit = low["value"] - spread["value"], high["value"] + spread["value"], low["unit"]
+    shortest = low["value"] - spread["value"]
+    longest = high["value"] + spread["value"]
+    unit = low["unit"]
     if not 0 < shortest <= longest:
         return events
     # C-CDA writes "three times a day" as a period of 8 hours whose exact times the institution chooses.

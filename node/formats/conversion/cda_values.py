@@ -73,7 +73,8 @@ class CdaValueReader:
     def __init__(self, document: Element) -> None:
         """Index the narrative. An ID that is used twice refers to nothing. Struck-out text is removed."""
         for each in document.findall(".//content[@revised='delete']"):
-            each.text, each[:] = "", []
+            each.text = ""
+            each[:] = []
         self._targets: dict[str, Element | None] = {}
         for each in [each for each in document.iter() if each.get("ID")]:
             self._targets[each.attrib["ID"]] = None if each.attrib["ID"] in self._targets else each
@@ -105,7 +106,8 @@ class CdaValueReader:
         if target.tag != "tr":
             return render_text(target)
         # A cell means nothing without its column: 10 units in the morning, or at night?
-        cells, headings = [*map(render_text, target)], self._headings.get(target, [])
+        cells = [*map(render_text, target)]
+        headings = self._headings.get(target, [])
         if len(headings) != len(cells):
             return " | ".join(cells)
         return "; ".join(
@@ -154,7 +156,8 @@ class CdaValueReader:
         """Return a Quantity. A unit that UCUM lacks stands in a translation."""
         if element is None:
             return {}
-        unit, other = element.get("unit", "").strip(), element.find("translation")
+        unit = element.get("unit", "").strip()
+        other = element.find("translation")
         found = build_quantity(read_attribute(element, ".", "value"), "" if unit == "1" else unit)
         if other is None or found.get("unit"):
             return found
@@ -175,7 +178,8 @@ class CdaValueReader:
         Raises:
             UnconvertibleError: it is a file, or has a structure that FHIR lacks.
         """
-        kind, literal = value.get(_XSI_TYPE, "").rpartition(":")[2], read_attribute(value, ".", "value")
+        kind = value.get(_XSI_TYPE, "").rpartition(":")[2]
+        literal = read_attribute(value, ".", "value")
         if kind == "TS" and (time := parse_time(literal).value):
             return {"valueDateTime": time}
         if kind == "BL" and literal in ("true", "false"):
@@ -213,7 +217,9 @@ class CdaValueReader:
 
 def find_rows_with_headings(table: Element) -> list[tuple[Element, list[str]]]:
     """Return a table's rows of data, each with the headings above it. Rows with joined cells are left out."""
-    rows, headings, found = [*table.iterfind("*/tr"), *table.findall("tr")], list[str](), []
+    rows = [*table.iterfind("*/tr"), *table.findall("tr")]
+    headings = list[str]()
+    found = []
     for row in rows:
         if any(cell.get("colspan", "1") != "1" for cell in row):
             continue

@@ -73,7 +73,8 @@ def parse_time(text: str, zone: str = "") -> Hl7Time:
     """Parse ``20240502101500+0200`` or its beginning. ``zone`` applies if it has none. An invalid time is empty."""
     if not (found := _TIME.fullmatch(text.strip())):
         return Hl7Time()
-    digits, zone = found[1], found[2] or zone
+    digits = found[1]
+    zone = found[2] or zone
     whole = digits + "00000101000000"[len(digits) :]
     try:
         moment = datetime.fromisoformat(f"{whole[:8]}T{whole[8:]}{zone}")
@@ -81,7 +82,8 @@ def parse_time(text: str, zone: str = "") -> Hl7Time:
         return Hl7Time()
     if moment.year not in _YEARS:
         return Hl7Time()
-    written, seconds = moment.isoformat(), int((moment if zone else moment.replace(tzinfo=UTC)).timestamp())
+    written = moment.isoformat()
+    seconds = int((moment if zone else moment.replace(tzinfo=UTC)).timestamp())
     if len(digits) <= 8:
         return Hl7Time(written[: len(digits) * 3 // 2 - 2], "", int(moment.replace(tzinfo=UTC).timestamp()), zone)
     if zone:
@@ -102,7 +104,8 @@ def build_quantity(number: str, unit: str) -> Json:
 
 def is_valid_range(ends: Json) -> bool:
     """Tell whether the known ends of a Range have one unit, and are in order."""
-    low, high = ends.get("low"), ends.get("high")
+    low = ends.get("low")
+    high = ends.get("high")
     return not (low and high) or (low["unit"] == high["unit"] and low["value"] <= high["value"])
 
 

@@ -30,7 +30,8 @@ def find_facts_beside_genetics(content: bytes, conversions: Sequence[Conversion]
 
     There are none if the content shows nothing genetic: then somebody has said so, and may have meant any fact.
     """
-    facts, resource = [fact for each in conversions for fact in each.facts], read_file_as_resource(content) or {}
+    facts = [fact for each in conversions for fact in each.facts]
+    resource = read_file_as_resource(content) or {}
     if not facts or not _is_genetic(resource):
         return set()
     found = {*filter(_is_never_genetic_result, facts)}
@@ -114,7 +115,8 @@ def _names_of(entry: Element, paths: Iterable[str]) -> set[str]:
 
 
 def _tells_of_genetics(elements: Iterable[Element]) -> bool:
-    texts, codings = list[str](), list[Json]()
+    texts = list[str]()
+    codings = list[Json]()
     for element in elements:
         texts += (render_text(element), " ".join(element.itertext()))
         texts += (each.attrib["displayName"] for each in element.iter() if each.get("displayName"))

@@ -48,7 +48,8 @@ _ORDER_STATUSES = {
     "IP": "active",
 }
 _DOCUMENT_STATUSES = {"AU": "final", "LA": "final", **dict.fromkeys(("DI", "IP", "IN", "PA"), "preliminary")}
-_UNKNOWN_AMOUNT, _NO_VACCINE = "999", "998"
+_UNKNOWN_AMOUNT = "999"
+_NO_VACCINE = "998"
 _VACCINE_FINDINGS = ("31044-1", "30945-0", "59784-9", "75505-8")
 """A reaction, a contraindication, and presumed or proven immunity."""
 _FREE_TEXT_CODE = re.compile(r"0+|9+|-1|OTH(ER)?|UNK(NOWN)?|MISC|N/?A|FT|(FREE.?)?TEXT", re.IGNORECASE)
@@ -66,8 +67,10 @@ _UNMAPPED = {
 def convert_hl7_message(message: Hl7Message) -> Conversion:
     """Convert one message about one patient."""
     segments = read_segments(message)
-    header, visit = segments[0], find_segment(segments, "PV1").value(19)
-    sent_s, sender = header.time(7).seconds, "|".join(header.value(each) or header.value(each, 2) for each in (3, 4))
+    header = segments[0]
+    visit = find_segment(segments, "PV1").value(19)
+    sent_s = header.time(7).seconds
+    sender = "|".join(header.value(each) or header.value(each, 2) for each in (3, 4))
     issued_s = find_segment(segments, "EVN").time(2).seconds or sent_s
     found = Conversion(format="hl7v2", sender=sender, issued_s=issued_s, sent_s=sent_s)
     for segment in segments:
@@ -106,8 +109,10 @@ def _identify_concept(concept: Json) -> str:
 
 
 def _map_allergy(segment: Hl7Segment, _visit: str) -> ClinicalFact:
-    allergen, is_iam = normalise_no_known_allergy(require_concept(segment.concept(3))), segment.name == "IAM"
-    severity, signs = _SEVERITIES.get(segment.code(4), ""), segment.concepts(5)
+    allergen = normalise_no_known_allergy(require_concept(segment.concept(3)))
+    is_iam = segment.name == "IAM"
+    severity = _SEVERITIES.get(segment.code(4), "")
+    signs = segment.concepts(5)
     if not (signs or severity) and is_placeholder(concept_name(allergen)):
         raise UnconvertibleError("an allergy names no substance")
     degree = "" if severity and signs else severity or concept_name(segment.concept(4))
@@ -141,7 +146,8 @@ def _described_concept(segment: Hl7Segment) -> Json:
 
 
 def _map_diagnosis(segment: Hl7Segment, visit: str) -> ClinicalFact:
-    code, is_provisional = _described_concept(segment), segment.code(6) in ("A", "W")
+    code = _described_concept(segment)
+    is_provisional = segment.code(6) in ("A", "W")
     resource = {
         "resourceType": "Condition",
         "verificationStatus": build_hl7_concept("condition-ver-status", "provisional" if is_provisional else ""),
@@ -154,7 +160,8 @@ def _map_diagnosis(segment: Hl7Segment, visit: str) -> ClinicalFact:
 
 
 def _map_problem(segment: Hl7Segment, _visit: str) -> ClinicalFact:
-    code, end = require_concept(segment.concept(3)), segment.time(9).value
+    code = require_concept(segment.concept(3))
+    end = segment.time(9).value
     # The tables of these statuses are local, so only plain words count.
     statuses = [concept_name(each) for number in (13, 14) for each in segment.concepts(number)]
     words = {*map(str.casefold, statuses)}
@@ -175,7 +182,8 @@ def _map_problem(segment: Hl7Segment, _visit: str) -> ClinicalFact:
 
 
 def _map_procedure(segment: Hl7Segment, visit: str) -> ClinicalFact:
-    code, time = _described_concept(segment), segment.time(5)
+    code = _described_concept(segment)
+    time = segment.time(5)
     resource = {
         "resourceType": "Procedure",
         "status": "unknown",
@@ -197,7 +205,8 @@ def _map_vaccinations(segments: Sequence[Hl7Segment], found: Conversion) -> None
 
 
 def _map_vaccination(given: Hl7Segment, route: Hl7Segment, control: Hl7Segment) -> ClinicalFact:
-    vaccine, time = require_concept(given.concept(5)), given.time(3)
+    vaccine = require_concept(given.concept(5))
+    time = given.time(3)
     if concept_key(vaccine) == _NO_VACCINE or given.code(20) not in ("", "CP", "PA", "RE", "NA"):
         raise UnconvertibleError("a vaccine is neither given nor refused")
     is_refused = given.code(20) in ("RE", "NA") or bool(given.concept(18) and not given.code(20))
@@ -220,7 +229,8 @@ def _map_vaccination(given: Hl7Segment, route: Hl7Segment, control: Hl7Segment) 
 
 def _map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> None:
     for order in group_segments(segments, "ORC"):
-        control, (ordered, *groups) = find_segment(order, "ORC"), group_segments(order, "RXE")
+        control = find_segment(order, "ORC")
+        ordered, *groups = group_segments(order, "RXE")
         if not any(each[0].text(2) for each in groups) and (change := _read_status_change(control)):
             found.status_changes.append(change)
             found.gaps.append(UNKNOWN_ORDER)
@@ -236,7 +246,8 @@ def _map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> Non
 
 def _read_status_change(control: Hl7Segment) -> OrderEvent | None:
     """Return what an ORC says by itself. A new or changed order needs its RXE."""
-    code, stated = control.code(1), _ORDER_STATUSES.get(control.code(5), "")
+    code = control.code(1)
+    stated = _ORDER_STATUSES.get(control.code(5), "")
     if stated in ("", "active") and code != "SC":
         stated = "active" if code in _RELEASES else ""
     status = _ORDER_CONTROLS.get(code, stated)
@@ -251,7 +262,8 @@ def _read_order_event(control: Hl7Segment, status: str = "") -> OrderEvent:
 
 
 def _map_prescription(group: Sequence[Hl7Segment], control: Hl7Segment) -> ClinicalFact:
-    order, drug = group[0], require_concept(group[0].concept(2))
+    order = group[0]
+    drug = require_concept(group[0].concept(2))
     status = _ORDER_CONTROLS.get(control.code(1)) or _ORDER_STATUSES.get(control.code(5))
     comments = (comment for each in (control, *group) if each.name != "OBX" for comment in each.comments)
     parts = (
@@ -278,14 +290,19 @@ def _map_prescription(group: Sequence[Hl7Segment], control: Hl7Segment) -> Clini
 
 def _read_dosage(group: Sequence[Hl7Segment], control: Hl7Segment) -> Json:
     """Return the Dosage of an RXE. Before version 2.5, the schedule was in RXE-1 or ORC-7 instead of TQ1."""
-    order, route, steps = group[0], find_segment(group, "RXR"), [each for each in group if each.name == "TQ1"]
+    order = group[0]
+    route = find_segment(group, "RXR")
+    steps = [each for each in group if each.name == "TQ1"]
     if steps:
         schedule = [_describe_timing(each, has_dates=len(steps) > 1) for each in steps]
-        count, codes = steps[0].value(2), f"{steps[0].text(3)} {steps[0].text(9)}"
+        count = steps[0].value(2)
+        codes = f"{steps[0].text(3)} {steps[0].text(9)}"
         period = build_period(steps[0].time(7), steps[-1].time(8))
     else:
         old = order.repetitions(1) or control.repetitions(7) or [[""] * 6]
-        schedule, count, codes = [*map(_describe_old_timing, old)], old[0][0], f"{old[0][1]} {old[0][5]}"
+        schedule = [*map(_describe_old_timing, old)]
+        count = old[0][0]
+        codes = f"{old[0][1]} {old[0][5]}"
         period = build_period(parse_time(old[0][3], order.zone), parse_time(old[-1][4], order.zone))
     amount, dose = _read_amount(order)
     routes = [concept_name(each.concept(1)) for each in group if each.name == "RXR"]
@@ -311,8 +328,11 @@ def _read_dosage(group: Sequence[Hl7Segment], control: Hl7Segment) -> Json:
 
 def _read_amount(order: Hl7Segment) -> tuple[str, Json]:
     """Return the amount to give as text, and as a dose if it is beyond doubt. A maximum of zero means none."""
-    low, high, unit = order.quantity(3, 5), order.quantity(4, 5), order.unit(5)
-    least, most = low.get("value", 0), high.get("value", 0)
+    low = order.quantity(3, 5)
+    high = order.quantity(4, 5)
+    unit = order.unit(5)
+    least = low.get("value", 0)
+    most = high.get("value", 0)
     if not order.value(4) or (high and most in (0, least)):
         return order.value(3) and f"{order.value(3)} {unit}", {"doseQuantity": low} if least > 0 else {}
     text = f"{order.value(3)}-{order.value(4)} {unit}" if order.value(3) else f"up to {order.value(4)} {unit}"
@@ -355,9 +375,13 @@ def _describe_old_timing(parts: list[str]) -> str:
 
 
 def _map_document(segments: Sequence[Hl7Segment], found: Conversion) -> None:
-    header, event = find_segment(segments, "TXA"), segments[0].value(9, 2).upper()
-    own, parent, time = header.text(12), header.text(13), header.time(4, 6, 7)
-    is_addendum, status = event in ("T05", "T06"), _DOCUMENT_STATUSES.get(header.code(17))
+    header = find_segment(segments, "TXA")
+    event = segments[0].value(9, 2).upper()
+    own = header.text(12)
+    parent = header.text(13)
+    time = header.time(4, 6, 7)
+    is_addendum = event in ("T05", "T06")
+    status = _DOCUMENT_STATUSES.get(header.code(17))
     bare: Json = {"resourceType": "DocumentReference"}
     with found.gap_on_failure("DocumentReference"):
         if event == "T11" or header.code(19) == "CA":

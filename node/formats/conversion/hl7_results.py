@@ -67,7 +67,8 @@ def build_attachments(segments: Sequence[Hl7Segment]) -> list[Json]:
     Raises:
         UnconvertibleError: one only points to a file.
     """
-    files, lines = list[bytearray](), list[str]()
+    files = list[bytearray]()
+    lines = list[str]()
     for each in segments:
         if each.code(2) == "RP":
             raise UnconvertibleError("a segment only points to a file")
@@ -95,9 +96,13 @@ class _OrderMapper:
     """Maps one OBR with its OBX segments. ``organisms`` has the message's earlier values, by test and sub-id."""
 
     def __init__(self, group: Sequence[Hl7Segment], found: Conversion, organisms: dict[tuple[str, str], str]) -> None:
-        self._group, self._found, self._organisms = group, found, organisms
+        self._group = group
+        self._found = found
+        self._organisms = organisms
         self._order = order = find_segment(group, "OBR")
-        self._number, self._test, self._time = order.value(3) or order.value(2), order.concept(4), order.time(7)
+        self._number = order.value(3) or order.value(2)
+        self._test = order.concept(4)
+        self._time = order.time(7)
         parent = order.value(26).partition("&")[0], order.value(26, 2).replace("&", "^").strip("^")
         self._parent = order.value(26, 3) or (organisms.get(parent, " ".join(parent)) if any(parent) else "")
         self._key = (self._number, concept_key(self._test), self._time.key, *parent) if self._number else ()
@@ -244,7 +249,9 @@ def _build_flag(flag: str) -> Json:
 
 def _read_value(lines: Sequence[Hl7Segment]) -> Json:
     first = lines[0]
-    kind, unit, repetitions = first.code(2), first.unit(6), first.repetitions(5)
+    kind = first.code(2)
+    unit = first.unit(6)
+    repetitions = first.repetitions(5)
     if not (text := "\n".join(each.text(5) for each in lines).strip()):
         return {}
     if kind in _CODED_TYPES:
@@ -270,7 +277,8 @@ def _format_structured_number(parts: list[str]) -> str:
 
 
 def _read_range(result: Hl7Segment) -> Json:
-    text, unit = result.text(7), result.unit(6)
+    text = result.text(7)
+    unit = result.unit(6)
     ends = _RANGE.fullmatch(text)
     numbers = {"low": build_quantity(ends[1], unit), "high": build_quantity(ends[2], unit)} if ends else {}
     return numbers | {"text": text if text.strip("[] ") else ""}

@@ -67,7 +67,8 @@ class Hl7Segment:
 
 def read_segments(message: Hl7Message) -> list[Hl7Segment]:
     """Return the segments in their order. Each NTE becomes a comment of the segment that it is about."""
-    zone, found = parse_time(message.first("MSH", 7)).zone, list[Hl7Segment]()
+    zone = parse_time(message.first("MSH", 7)).zone
+    found = list[Hl7Segment]()
     for name, read_field in message.segments():
         segment = Hl7Segment(name, read_field, zone)
         if name == "NTE":

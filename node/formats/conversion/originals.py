@@ -70,7 +70,8 @@ def _parse_hl7v2(content: bytes) -> ParsedOriginal:
     # Imported late: few nodes need the library.
     from node.formats.hl7v2.parser import Hl7Message, decode_hl7, split_messages
 
-    data, text = content, decode_hl7(content)
+    data = content
+    text = decode_hl7(content)
     messages = [*map(Hl7Message, split_messages(text))]
     if text == decode_text(content).lstrip():  # Classification ignores the character set in MSH-18.
         data = ParsedFile(content)
@@ -157,7 +158,8 @@ def assign_fact_ids(conversion: Conversion, scope: str) -> Iterator[tuple[Clinic
 
     A fact without a key of its own is identified by its content, so it overwrites no other.
     """
-    uses, seen = Counter((each.type, each.key) for each in conversion.facts), Counter[bytes]()
+    uses = Counter((each.type, each.key) for each in conversion.facts)
+    seen = Counter[bytes]()
     for fact in conversion.facts:
         name = encode_resource((scope, conversion.sender, fact.type, fact.key))
         if not fact.key or uses[fact.type, fact.key] > 1:

@@ -20,8 +20,10 @@ PROFILE = "https://profiles.ihe.net/ITI/BALP/StructureDefinition/IHE.BasicAudit.
 _BALP_ENTITIES = "https://profiles.ihe.net/ITI/BALP/CodeSystem/BasicAuditEntityType"
 _DICOM = "http://dicom.nema.org/resources/ontology/DCM"
 _TERMINOLOGY = "http://terminology.hl7.org/CodeSystem/"
-_SOURCE, _DESTINATION = ("110153", "Source Role ID"), ("110152", "Destination Role ID")
-_SUCCESS, _FAILURE = "0", "4"
+_SOURCE = ("110153", "Source Role ID")
+_DESTINATION = ("110152", "Destination Role ID")
+_SUCCESS = "0"
+_FAILURE = "4"
 # For each action of a trail entry: the FHIR interaction, the action code, and the BALP profile.
 _INTERACTIONS: dict[str, tuple[str, str, str | None]] = {
     "read": ("read", "R", "PatientRead"),
@@ -116,7 +118,8 @@ class _Writer:
 
     def _agents(self, entry: Line, *, is_reading: bool) -> list[Resource]:
         """Return the members' nodes that exchanged data, and the person for whom."""
-        ours, theirs = str(entry["member"]), str(entry.get("custodian") or entry["member"])
+        ours = str(entry["member"])
+        theirs = str(entry.get("custodian") or entry["member"])
         ends = (_DESTINATION, _SOURCE) if is_reading else (_SOURCE, _DESTINATION)
         nodes = [
             {

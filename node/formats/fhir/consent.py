@@ -147,7 +147,8 @@ def parse_fhir_consent(resource: Any, names: LedgerNameMapper, purposes: tuple[s
 def build_fhir_consent(parsed: ParsedConsent, names: LedgerNameMapper) -> dict[str, Any]:
     """Write a Consent with everything that the payload says."""
     payload = parsed.call
-    patient, performer = encode_did(parsed.patient), encode_did(parsed.performer)
+    patient = encode_did(parsed.patient)
+    performer = encode_did(parsed.performer)
     paused = [
         {"url": f"{LIMITS}paused-for", "valueReference": names.write_reference(encode_did(each), "Practitioner")}
         for each in parsed.paused_for
@@ -221,7 +222,8 @@ def _read_policy_rule(consent: StrictElementReader, provision: Any) -> Effect | 
     if rule is None:
         return None
     system, code = _read_concept(rule)
-    opted, root = _OPTED.get((system or _ACT_CODES, code)), provision if isinstance(provision, dict) else {}
+    opted = _OPTED.get((system or _ACT_CODES, code))
+    root = provision if isinstance(provision, dict) else {}
     if opted and root.keys() <= {"id", "period", "provision"}:
         return opted
     # The rule says nothing new if the root has the same type. The other codes name a law or a form.
@@ -257,7 +259,8 @@ def _read_root(
 
 
 def _read_kind(consent: StrictElementReader) -> None:
-    scope, categories = consent.element("scope"), consent.elements("category")
+    scope = consent.element("scope")
+    categories = consent.elements("category")
     if scope is None or _read_concept(scope) != SCOPE:
         raise FhirError("fhir.not_enforced", "Consent.scope", f"privacy consents only: {'|'.join(SCOPE)}")
     # The category does not affect access. R4 requires at least one, and we write that of IHE.
@@ -456,7 +459,8 @@ def _limit_permits(provision: Provision, days: Period, *, has_actions: bool = Fa
     An undated record matches every denial with days, but no permit with days. A permit that names no action, and stands
     in no provision that does, is to read.
     """
-    days, has_actions = _overlap(days, provision.days), has_actions or bool(provision.actions)
+    days = _overlap(days, provision.days)
+    has_actions = has_actions or bool(provision.actions)
     if provision.effect == "permit":
         return replace(provision, days=days, actions=provision.actions if has_actions else ("read",))
     inner = tuple(_limit_permits(each, days, has_actions=has_actions) for each in provision.provisions)
@@ -520,7 +524,8 @@ _OF_MANY_CATEGORIES = frozenset({"laboratory", "note", "document"})
 
 def _read_coding(element: StrictElementReader) -> tuple[str, str]:
     """Return system and code of a Coding; a version or a choice by the user is refused."""
-    system, code = element.text("system") or "", element.text("code") or ""
+    system = element.text("system") or ""
+    code = element.text("code") or ""
     element.end()
     return system, code
 
@@ -712,7 +717,8 @@ def _read_actor(element: StrictElementReader, names: LedgerNameMapper) -> str:
 
 
 def _read_data(element: StrictElementReader, names: LedgerNameMapper) -> bytes:
-    meaning, reference = element.text("meaning"), element.element("reference")
+    meaning = element.text("meaning")
+    reference = element.element("reference")
     element.end()
     if meaning != "instance":
         raise FhirError(
@@ -772,7 +778,8 @@ def extract_consent(resource: Any) -> tuple[Any, list[str]]:
         return resource, []
     if resource.get("type") not in _LISTS:
         raise FhirError("fhir.not_enforced", "Bundle.type", f"must be one of {', '.join(_LISTS)}")
-    links, entries = resource.get("link", []), resource.get("entry", [])
+    links = resource.get("link", [])
+    entries = resource.get("entry", [])
     if not isinstance(links, list) or not isinstance(entries, list):
         raise FhirError("fhir.invalid", "Bundle", "link and entry must be lists")
     if any(isinstance(link, dict) and link.get("relation") == "next" for link in links):

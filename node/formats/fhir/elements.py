@@ -54,7 +54,8 @@ def values_at(resource: dict[str, Any], path: str) -> Iterator[Any]:
     """Return the values at a path of FHIR's definitions, such as ``reaction.onset``. ``[x]`` means any type of date."""
     found: list[Any] = [resource]
     for names in _steps(path):
-        objects, found = found, []
+        objects = found
+        found = []
         for each in objects:
             for name in names if isinstance(each, dict) else ():
                 if isinstance(value := each.get(name), list):
@@ -270,7 +271,8 @@ def make_codeable_concept(system: str, code: str) -> dict[str, Any]:
 # --- Dates and times --------------------------------------------------------------------------------------------------
 
 
-FIRST_DAY, LAST_DAY = f"{YEAR_MIN}-01-01", "9999-12-31"
+FIRST_DAY = f"{YEAR_MIN}-01-01"
+LAST_DAY = "9999-12-31"
 """Stand for the open start and the open end of a period."""
 _DATE = re.compile(r"(\d{4})(?:-(\d\d)(?:-(\d\d))?)?", re.ASCII)
 _EXACT = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d)(:\d\d)?(?:\.(\d{1,9}))?(Z|[+-]\d\d:\d\d)", re.ASCII)
@@ -376,13 +378,15 @@ class LedgerNameMapper:
         Raises:
             FhirError: the reference is not mapped.
         """
-        reference, identifier = element.text("reference"), element.element("identifier")
+        reference = element.text("reference")
+        identifier = element.element("identifier")
         element.text("type")
         element.end()
         if reference is not None and reference in self.references:
             return self.references[reference]
         if identifier is not None:
-            system, value = identifier.text("system"), identifier.text("value")
+            system = identifier.text("system")
+            value = identifier.text("value")
             identifier.end()
             if value and (system == self.system or (system == URI_SYSTEM and is_did(value))):
                 return value
@@ -407,7 +411,8 @@ class LedgerNameMapper:
         Raises:
             FhirError: no label that records carry, or one whose tag is not known here.
         """
-        system, code = element.text("system"), element.text("code") or ""
+        system = element.text("system")
+        code = element.text("code") or ""
         element.end()
         if system == f"{self.system}:tag":
             return _tag(code, element.path)
@@ -502,7 +507,8 @@ def type_definition_of(name: str) -> _Type | None:
     definitions = _definitions()
     if name not in definitions.types:
         return None
-    elements, required = dict[str, _ElementDefinition](), set[str]()
+    elements = dict[str, _ElementDefinition]()
+    required = set[str]()
     for group, described in definitions.types[name].items():
         size, types, *codes = described.split(" ")
         if size.startswith("1"):

@@ -100,7 +100,8 @@ def read_file_as_resource(content: bytes) -> dict[str, Any] | None:
 
 def read_stream_as_resource(chunks: Iterable[bytes]) -> dict[str, Any] | None:
     """Like ``read_file_as_resource``, for a file of any size. It consumes no more chunks than it needs."""
-    rest, content = iter(chunks), bytearray()
+    rest = iter(chunks)
+    content = bytearray()
     for piece in rest:
         content += piece
         if len(content) >= BEGINNING_BYTES and not is_classifiable(bytes(content[:BEGINNING_BYTES])):
@@ -141,10 +142,12 @@ def _is_resource(found: object) -> bool:
 # HL7 CDA is read as a Composition that says the same, and FHIR in XML like FHIR in JSON.
 
 
-CDA_ID, RENDERED_TEXT = "_cdaId", "_renderedText"
+CDA_ID = "_cdaId"
+RENDERED_TEXT = "_renderedText"
 """Elements that FHIR does not have: a CDA document's ``id``, and narratives in the order in which they are read."""
 CDA_NAMESPACE = "{urn:hl7-org:v3}"
-_FHIR, _XHTML = "{http://hl7.org/fhir}", "{http://www.w3.org/1999/xhtml}"
+_FHIR = "{http://hl7.org/fhir}"
+_XHTML = "{http://www.w3.org/1999/xhtml}"
 _OID = re.compile(r"[0-9.]*")
 _GENDERS = {"F": "female", "M": "male", "UN": "other"}
 _CONTACTS = ("NOK", "ECON", "GUARD", "CAREGIVER")
@@ -181,7 +184,8 @@ def documents_in_xml(content: bytes) -> list[dict[str, Any]]:
     Raises:
         ValueError: it is no XML, or not safe to read.
     """
-    found, within = [], [parse_xml(content)]
+    found = []
+    within = [parse_xml(content)]
     for each in within:
         if local_name(each) == "ClinicalDocument":
             found.append(_composition(each))
@@ -407,7 +411,8 @@ def _is_mrn(identifier: Element) -> bool:
 
 def _identifier(element: Element) -> dict[str, str]:
     """Return an identifier as FHIR has it: its OID is a URI, and a root alone is the value."""
-    root, extension = element.get("root", ""), element.get("extension")
+    root = element.get("root", "")
+    extension = element.get("extension")
     return {"value": root} if extension is None else {"system": f"urn:oid:{root}", "value": extension}
 
 
@@ -503,7 +508,8 @@ class LargeFileOutline:
         Raises:
             FhirError: it has a duplicate JSON key, which parsers would read differently.
         """
-        content, head = bytes(self._kept), bytes(self._head)
+        content = bytes(self._kept)
+        head = bytes(self._head)
         if b'"resourceType"' not in content:
             return {"resourceType": "Binary", "data": head, PARTIAL: True} if is_classifiable(head) else None
         found = _resource_in_json(content) if len(content) <= RESOURCE_BYTES_MAX else None

@@ -66,7 +66,10 @@ class PatientReferenceMatcher:
 
     def within(self, bundle: dict[str, Any]) -> "PatientReferenceMatcher":
         """Return what a Bundle calls the patient beside that: it may have a Patient entry of its own."""
-        ids, urls, identifiers, entries = set(self.ids), set(self.urls), set(self.identifiers), dict(self.entries)
+        ids = set(self.ids)
+        urls = set(self.urls)
+        identifiers = set(self.identifiers)
+        entries = dict(self.entries)
         for entry in values_at(bundle, "entry"):
             resource = entry.get("resource") if isinstance(entry, dict) else None
             if not isinstance(resource, dict):
@@ -356,9 +359,11 @@ class IdentityTraits(msgspec.Struct, frozen=True):
 
     def joined(self, other: "IdentityTraits") -> "IdentityTraits":
         """Return the traits of both. A whole date replaces its year or month."""
-        names, births = dict.fromkeys((*self.names, *other.names)), dict.fromkeys((*self.births, *other.births))
+        names = dict.fromkeys((*self.names, *other.names))
+        births = dict.fromkeys((*self.births, *other.births))
         vague = {birth[:length] for birth in births for length in range(len(birth))}
-        exact, orders = (each for each in births if each not in vague), dict.fromkeys((*self.orders, *other.orders))
+        exact = (each for each in births if each not in vague)
+        orders = dict.fromkeys((*self.orders, *other.orders))
         return IdentityTraits(tuple(names)[-KEPT_MAX:], tuple(exact)[-KEPT_MAX:], tuple(orders)[-KEPT_MAX:])
 
     def blinded(self, digest: Callable[[str], str]) -> "IdentityTraits":
@@ -623,7 +628,8 @@ def parse_birth_dates(text: str, today: date) -> list[str]:
     """Return the birth dates that a typed date can mean. 2/9/1951 has two meanings, and 30.2.1951 has none."""
     plain = unicodedata.normalize("NFKC", text).casefold().replace("ä", "ae").strip()
     plain = re.sub(r"(?<=\d)(st|nd|rd|th)\b|t\d\d:.*", "", plain)
-    numbers, words = re.findall(r"[0-9]+", plain), re.findall(r"[a-z]{3,}", plain)
+    numbers = re.findall(r"[0-9]+", plain)
+    words = re.findall(r"[a-z]{3,}", plain)
     readings: list[Sequence[str]] = []
     if words and len(numbers) == 2:
         # A passport names the month in two languages.
@@ -653,7 +659,8 @@ def name_edit_distance(typed: str, person: Demographics, *, needs_given: bool = 
     ``needs_given``.
     """
     words = name_tokens(typed)
-    given, family = name_tokens(person.given), name_tokens(person.family)
+    given = name_tokens(person.given)
+    family = name_tokens(person.family)
     if words and "".join(words) in ("".join(given + family), "".join(family + given)):
         return 0
     # Anne-Marie is also written Annemarie.
@@ -661,7 +668,8 @@ def name_edit_distance(typed: str, person: Demographics, *, needs_given: bool = 
         range(start, end) for start in range(len(words)) for end in range(start + 1, min(start + 4, len(words) + 1))
     ]
     spelled = {run: "".join(words[run.start : run.stop]) for run in runs}
-    firsts, lasts = {*given, *map("".join, pairwise(given))} if given else {*family}, person.family_tokens
+    firsts = {*given, *map("".join, pairwise(given))} if given else {*family}
+    lasts = person.family_tokens
     found = []
     for run, last in spelled.items():
         if (wrong := _nearest(last, lasts)) is None:
@@ -694,7 +702,8 @@ def _is_within(one: str, other: str, errors: int) -> bool:
     same = next((place for place, pair in enumerate(zip(one, other, strict=False)) if pair[0] != pair[1]), None)
     if same is None:
         return True
-    one, other = one[same:], other[same:]
+    one = one[same:]
+    other = other[same:]
     rests = [(one[1:], other), (one, other[1:]), (one[1:], other[1:])]
     rests += [(one[2:], other[2:])] if one[:2] == other[1::-1] else []
     return any(_is_within(*rest, errors - 1) for rest in rests)

@@ -115,7 +115,8 @@ def _format_table(entries: Sequence[SummaryEntry]) -> str:
 
 
 def _format_cells(entry: SummaryEntry) -> tuple[str, ...]:
-    resource, elements = entry.resource, R4_TYPES[entry.resource["resourceType"]]
+    resource = entry.resource
+    elements = R4_TYPES[entry.resource["resourceType"]]
     dosages = (*values_at(resource, "dosageInstruction"), *values_at(resource, "dosage"))
     details = [*map(_format_dosage, dosages), _format_values(resource, *_DETAILS)]
     details += [f"criticality {each}" for each in values_at(resource, "criticality")]
@@ -135,7 +136,8 @@ def _format_dosage(element: Any) -> str:
     """Format every element of a Dosage, or of a part of it. Its text alone often lacks the dose or the maximum."""
     if not isinstance(element, dict):
         return str(element)
-    parts, done = [_format_values(element, "text")], {"id", "text"}
+    parts = [_format_values(element, "text")]
+    done = {"id", "text"}
     if "period" in element:
         times, period = (_format_span(element, name) for name in ("frequency", "period"))
         unit = _format_values(element, "periodUnit")
@@ -155,7 +157,8 @@ def _format_dosage(element: Any) -> str:
 
 
 def _format_span(repeat: Json, name: str) -> str:
-    least, most = _format_values(repeat, name), _format_values(repeat, f"{name}Max")
+    least = _format_values(repeat, name)
+    most = _format_values(repeat, f"{name}Max")
     return f"{least or 'up'} to {most}" if most else least
 
 

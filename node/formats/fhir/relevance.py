@@ -43,7 +43,8 @@ _ENDED = frozenset({"inactive", "resolved", "revoked", "rejected", "entered-in-e
 
 def clinical_relevance_of(resource: dict[str, Any]) -> Relevance | None:
     """Return a resource's relevance; None for all that a chart opens if they are among the newest."""
-    kind, codes = str(resource.get("resourceType")), _texts(resource, "code.coding.code")
+    kind = str(resource.get("resourceType"))
+    codes = _texts(resource, "code.coding.code")
     if _is_lasting(kind, resource):
         return "lasting"
     if kind not in ("Observation", "DiagnosticReport"):

@@ -85,7 +85,8 @@ def parse_date_filters_ms(dates: Sequence[str]) -> tuple[int, int | None]:
     Raises:
         FhirError: no such time, or compared otherwise than R4 compares moments.
     """
-    begin, end = 0, None
+    begin = 0
+    end = None
     # Many clients do not encode the + of a time zone, and it arrives as a space.
     for text in (each.replace(" ", "+") for each in dates):
         how, time = (text[:2], text[2:]) if text[:2].isalpha() else ("eq", text)
@@ -302,7 +303,8 @@ class DateComparison(NamedTuple):
         found = _span(period, is_local=self.is_local)
         if found is None:
             return False
-        (first, last), (start, end) = self.span, found
+        first, last = self.span
+        start, end = found
         is_within = first <= start and end <= last
         return {
             "eq": is_within,

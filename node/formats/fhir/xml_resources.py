@@ -10,7 +10,8 @@ from node.formats.fhir.elements import element_type
 from node.formats.fhir.file_formats import is_markup, xml_to_resource
 from node.formats.xml_tree import xml_in_utf8
 
-_FHIR, _XHTML = "{http://hl7.org/fhir}", "http://www.w3.org/1999/xhtml"
+_FHIR = "{http://hl7.org/fhir}"
+_XHTML = "http://www.w3.org/1999/xhtml"
 _INTEGERS = frozenset({"integer", "positiveInt", "unsignedInt"})
 _DECIMAL = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]{1,4})?")
 

@@ -8,7 +8,8 @@ from node.formats.hl7v2.events import msh_fields_of
 
 _ERROR = ("207", "Application internal error", "HL70357")
 """The general entry of HL7's table of errors. The reason has a code of its own."""
-_MSA_TEXT_MAX, _USER_TEXT_MAX = 80, 250
+_MSA_TEXT_MAX = 80
+_USER_TEXT_MAX = 250
 
 
 class Hl7Rejection(NamedTuple):
@@ -27,7 +28,8 @@ def build_ack(message: bytes, rejection: Hl7Rejection | None, now_ms: int) -> by
     if not (level := _level(fields[14].strip().upper(), fields[15].strip().upper(), is_success=rejection is None)):
         return b""
     bar = message.lstrip()[3:4].decode("latin-1") if is_valid else "|"
-    caret, stated = fields[1][:1] or "^", fields[11] or "2.5"
+    caret = fields[1][:1] or "^"
+    stated = fields[11] or "2.5"
     version = tuple(map(int, re.findall(r"[0-9]{1,3}", stated.partition(caret)[0])))
     event = "".join(fields[8].split(caret)[1:2])
     kind = caret.join(("ACK", event, "ACK" if version >= (2, 3, 1) else "")).rstrip(caret)

@@ -177,7 +177,8 @@ def _patient_resource(message: "Hl7Message") -> dict[str, Any]:
     def repetitions(field: int) -> list[list[str]]:
         return [[each.strip('"') for each in (*parts, "")] for parts in message.all("PID", field)]
 
-    patient, order = message.patients()[0], message.first("PID", 25)
+    patient = message.patients()[0]
+    order = message.first("PID", 25)
     return patient | {
         "identifier": [*patient["identifier"], *({"system": _US_SSN, "value": each[0]} for each in repetitions(19))],
         "name": [

@@ -177,9 +177,11 @@ class Hl7Message:
 
     def _files(self) -> list[bytes]:
         """Return the encapsulated documents. A long one may continue in the following segments."""
-        files, before = list[bytearray](), None
+        files = list[bytearray]()
+        before = None
         for segment in self._named("OBX"):
-            is_file, code = self._value(segment, 2) == "ED", self._value(segment, 3)
+            is_file = self._value(segment, 2) == "ED"
+            code = self._value(segment, 3)
             for parts in self._field(segment, 5):
                 # Some senders put base64 into a field for text.
                 if not is_file and not any(len(each) > _WORD_MAX and " " not in each for each in parts):
@@ -251,7 +253,8 @@ class Hl7Message:
 
 def decode_encapsulated_data(components: list[str]) -> bytes:
     """Return the data of an ED field. Senders differ in where they put the encoding and the data."""
-    data, said = components[4] or max(components, key=len), {each.upper() for each in components if len(each) < 4}
+    data = components[4] or max(components, key=len)
+    said = {each.upper() for each in components if len(each) < 4}
     if "HEX" in said:
         with suppress(ValueError):
             return bytes.fromhex(data)

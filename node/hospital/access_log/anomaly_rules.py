@@ -88,7 +88,8 @@ class AnomalyReviewScope(msgspec.Struct, frozen=True):
 
 
 DAY_MS = 86_400_000
-BEFORE_MS, AFTER_MS = 7 * DAY_MS, 30 * DAY_MS
+BEFORE_MS = 7 * DAY_MS
+AFTER_MS = 30 * DAY_MS
 """A treatment also explains accesses that prepare it, and those for the letter and the bill."""
 POINTS = {"oneself": 8, "address": 6, "surname": 3, "street": 3, "colleague": 3, "no-treatment": 1}
 
@@ -189,7 +190,8 @@ def parse_postal_address(address: str) -> NormalisedAddress | None:
     if first.strip().isdigit():  # "12, rue Victor Hugo"
         street, _, rest = rest.partition(",")
         first += f" {street}"
-    house, code = _HOUSE.search(first), _POSTAL_CODE.search(rest)
+    house = _HOUSE.search(first)
+    code = _POSTAL_CODE.search(rest)
     street = re.sub(r"[\W_]+", "", _HOUSE.sub("", first))
     # The hospital may know only the town.
     if (
@@ -252,7 +254,8 @@ class StaffDirectory:
     def staffer(self, account: UserAccount) -> StaffMember:
         """Return who has an account. Without a row in the table, the name in the log is compared."""
         if (found := self._by_account.get(account)) is None:
-            who, logged = normalise_user_id(account.id), normalise_demographics(split_name(account.name))
+            who = normalise_user_id(account.id)
+            logged = normalise_demographics(split_name(account.name))
             found = self._by_id.get(who) or self._by_id.get(who.partition("@")[0]) or StaffMember(who, logged)
             if not found.traits.family:
                 found = found._replace(traits=found.traits._replace(family=logged.family, given=logged.given))
@@ -297,7 +300,8 @@ def traits_shared_with_patient(
     staff_member: StaffMember, patient: NormalisedDemographics, mrns: Collection[str], *, is_employed: bool
 ) -> list[str]:
     """Return what somebody has in common with a patient, as keys of ``POINTS``."""
-    own, reasons = staff_member.traits, []
+    own = staff_member.traits
+    reasons = []
     if staff_member.patient in mrns or own.is_same_person(patient):
         return ["oneself"]
     if own.address and patient.address and own.address.is_in_street_of(patient.address):

@@ -60,7 +60,9 @@ def _stated_act(general: str, specific: Iterable[str]) -> str:
 
 
 _RESOURCE = re.compile(r"(?:.*/)?([A-Z][A-Za-z]+/[^/?#\s]+)(?:/_history/[^/]*)?")
-_PATIENT_ROLE, _USER_ROLE, _QUERY_ROLE = "1", "6", "24"
+_PATIENT_ROLE = "1"
+_USER_ROLE = "6"
+_QUERY_ROLE = "24"
 """The roles of the things that an event names. FHIR and ATNA share these codes."""
 _APPLICATION = "110150"
 _WHAT = "AuditEvent.entity.what"
@@ -107,7 +109,8 @@ def _entities(resource: Any) -> tuple[list[Any], list[str], list[str]]:
     # FHIR R5 has an element for the patient. Profiles of R4, such as Norway's, have an extension.
     extended = (_first(each, "valueReference") for each in _all(resource, "extension"))
     patients = [*_all(resource, "patient"), *(each for each in extended if _is_patient(_resolved(each, resource)))]
-    things, records = [], []
+    things = []
+    records = []
     for entity in _all(resource, "entity"):
         role = _text(entity, "role", "code") or _text(entity, "role", "coding", "code")
         what = _first(entity, "what") or _of_stu3(entity, "identifier")
@@ -123,7 +126,8 @@ def _entities(resource: Any) -> tuple[list[Any], list[str], list[str]]:
 
 def _of_stu3(element: Any, identifier: str) -> dict[str, Any]:
     """Return the Reference that later versions have where STU3 has a reference and an identifier side by side."""
-    reference, stated = _first(element, "reference"), _first(element, identifier)
+    reference = _first(element, "reference")
+    stated = _first(element, identifier)
     return ({"identifier": stated} if stated else {}) | (reference if isinstance(reference, dict) else {})
 
 
@@ -177,11 +181,9 @@ def _patient(reference: Any, resource: Any, source: LogSourceSettings) -> str:
         mrns = [(_text(each, "system"), _text(each, "value")) for each in stated]
         system, value = choose_local_mrn(mrns, source)
         return parse_patient_id(value, source, _WHAT, system)
-    system, value, text = (
-        _text(what, "identifier", "system"),
-        _text(what, "identifier", "value"),
-        _text(what, "reference"),
-    )
+    system = _text(what, "identifier", "system")
+    value = _text(what, "identifier", "value")
+    text = _text(what, "reference")
     if is_patient_reference(text[:1000]) and not (system and value):
         return parse_patient_id(text, source, _WHAT)
     if not value:
@@ -191,10 +193,12 @@ def _patient(reference: Any, resource: Any, source: LogSourceSettings) -> str:
 
 def _agent(resource: Any) -> tuple[Any, str, str, str]:
     """Return the agent who acted, with id, name and role. A person is preferred to a program."""
-    observer, found = _first(resource, "source", "observer"), list[tuple[tuple[int, ...], Any, str, str]]()
+    observer = _first(resource, "source", "observer")
+    found = list[tuple[tuple[int, ...], Any, str, str]]()
     for agent in _all(resource, "agent"):
         named = _first(agent, "who") or _of_stu3(agent, "userId")
-        who, is_requestor = _resolved(named, resource), _text(agent, "requestor") == "true"
+        who = _resolved(named, resource)
+        is_requestor = _text(agent, "requestor") == "true"
         # A PractitionerRole is a post. The entry names the person who holds it.
         who = _resolved(_first(who, "practitioner"), resource) or who
         reference = _text(named, "reference")
@@ -221,7 +225,8 @@ def _name(name: Any) -> str:
 
 
 def _fhir_act(resource: Any) -> str:
-    subtype, action = _text(resource, "subtype", "code"), _text(resource, "action")
+    subtype = _text(resource, "subtype", "code")
+    action = _text(resource, "action")
     specific = [*_all(resource, "subtype"), *_all(_first(resource, "code"), "coding")]
     if act := _stated_act(_text(resource, "type", "code"), (_text(each, "code") for each in specific)):
         return act
@@ -233,7 +238,8 @@ def _fhir_act(resource: Any) -> str:
 # --- ATNA audit messages, in the XML of RFC 3881 or of DICOM PS3.15 ---------------------------------------------------
 
 
-_ID, _ROLE = "ParticipantObjectID", "ParticipantObjectTypeCodeRole"
+_ID = "ParticipantObjectID"
+_ROLE = "ParticipantObjectTypeCodeRole"
 _TOKEN_NAME = re.compile(r"<[^<>]*@[^<>]*>")
 """How IHE XUA names the subject of a token. Another participant may have the person's name."""
 _MACHINE_ROLES = frozenset(str(code) for code in range(110150, 110156))
@@ -251,7 +257,8 @@ def read_audit_message(message: Element, source: LogSourceSettings, duplicate_ke
     mrns = [each.get(_ID, "").strip() for each in objects if each.get(_ROLE) == _PATIENT_ROLE]
     patients = tuple(parse_patient_id(each, source, _ID) for each in mrns if not is_placeholder_mrn(each))
     event = _child(message, "EventIdentification")
-    kind, purpose = _child(event, "EventID"), _child(event, "PurposeOfUse")
+    kind = _child(event, "EventID")
+    purpose = _child(event, "PurposeOfUse")
     # A message that says "no patient" is believed. One that only names other things is not understood.
     has_data = any(each.get(_ROLE) not in (_PATIENT_ROLE, _USER_ROLE) for each in objects)
     if not patients and (mrns or not has_data or _code(kind) in _ABOUT_SYSTEM):

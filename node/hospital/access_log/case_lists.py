@@ -56,8 +56,11 @@ class PrivacyCaseCache:
             return next(filter(fits, self._kept), None)
 
     def _make(self, cache_key: Hashable, scope: AnomalyReviewScope) -> PrivacyCaseList:
-        queries, tally = self._queries, AnomalySearchCounts()
-        time_ms, additions, removals = self._wall_ms(), queries.additions, queries.removals
+        queries = self._queries
+        tally = AnomalySearchCounts()
+        time_ms = self._wall_ms()
+        additions = queries.additions
+        removals = queries.removals
         cases, services = queries.cases(scope, tally)
         made = PrivacyCaseList(
             cache_key=cache_key,

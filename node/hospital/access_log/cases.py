@@ -21,7 +21,8 @@ BY_CHANCE_MAX = 25
 """An access is listed if, at its rarity, at most this many of a day's accesses would be like it by chance."""
 PEERS_MIN = 5
 """Fewer active people than this are compared with a wider circle."""
-SERVICE_PEOPLE_MIN, SERVICE_PATIENTS_MIN = 3, 10
+SERVICE_PEOPLE_MIN = 3
+SERVICE_PATIENTS_MIN = 10
 _SPREADS = 6
 _SPREAD_MIN = 0.7
 _CLEAR = 1.5
@@ -163,7 +164,8 @@ def _places(cases: Iterable[PrivacyCase]) -> frozenset[int]:
 
 def _usual_ties(features: Sequence[AccessFeatures]) -> dict[str, CareRelationship]:
     """Return each group's usual care relationship. Each person has one vote, so nobody sets the norm alone."""
-    ties, patients = defaultdict[str, dict[str, list[CareRelationship]]](dict), defaultdict[str, set[str]](set)
+    ties = defaultdict[str, dict[str, list[CareRelationship]]](dict)
+    patients = defaultdict[str, set[str]](set)
     for each in features:
         ties[each.group].setdefault(each.staff_member.id, []).append(each.relationship)
         patients[each.group].add(each.patient)
@@ -227,16 +229,19 @@ def _outliers(
     Each choice of accesses is counted by itself, with factors for those who may have more. The first that stands out
     makes the case.
     """
-    by_person, cases = kind == "many-patients", dict[str, PrivacyCase]()
+    by_person = kind == "many-patients"
+    cases = dict[str, PrivacyCase]()
     jobs = (
         {c.staff_member.id: (c.group, c.role) for c in features}
         if by_person
         else {c.patient: ("", "") for c in features}
     )
     for places, factors in choices if jobs else ():
-        access_events, others = defaultdict[str, list[int]](list), defaultdict[str, set[str]](set)
+        access_events = defaultdict[str, list[int]](list)
+        others = defaultdict[str, set[str]](set)
         for at in (each for each in places if each not in without):
-            person, patient = features[at].staff_member.id, features[at].patient
+            person = features[at].staff_member.id
+            patient = features[at].patient
             access_events[person if by_person else patient].append(at)
             others[person if by_person else patient].add(patient if by_person else person)
         norms = _norms([(job, len(others.get(key, ()))) for key, job in jobs.items()])
@@ -264,7 +269,8 @@ class _CoincidenceModel:
         self._accesses_a_day = max(Counter(each.day for each in features).values(), default=0)
         self._habits = Counter[tuple[str, str]]()
         self._unlisted = Counter(each.staff_member.id for each in features if each.is_unlisted)
-        self._unlisted_accesses, self._accesses = self._unlisted.total(), len(features)
+        self._unlisted_accesses = self._unlisted.total()
+        self._accesses = len(features)
         kinds = Counter(
             (
                 each.group,
@@ -312,7 +318,9 @@ class _CoincidenceModel:
 
     def _of_peers(self, contact: AccessFeatures, habit: str) -> float:
         """Return the share of the peers' accesses that have a habit. Without any, it is a half."""
-        group, person, habits = f"group {contact.group}", f"person {contact.staff_member.id}", self._habits
+        group = f"group {contact.group}"
+        person = f"person {contact.staff_member.id}"
+        habits = self._habits
         alike, every = (max(0, habits[group, each] - habits[person, each]) for each in (habit, "any"))
         return (alike + 1) / (every + 2)
 

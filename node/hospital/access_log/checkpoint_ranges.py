@@ -45,10 +45,13 @@ class _MonthSummary(NamedTuple):
 
 def _summarise(files: LogDatabases) -> list[_MonthSummary]:
     """The patient database caches the ranges of those past months whose entries are all confirmed."""
-    cached, months = _load_cache(files), files.months()
-    summaries, valid = list[_MonthSummary](), _RangesByFingerprint()
+    cached = _load_cache(files)
+    months = files.months()
+    summaries = list[_MonthSummary]()
+    valid = _RangesByFingerprint()
     for month in months:
-        fingerprint, has_unsettled = "" if month == months[-1] else _fingerprint(files.folder / month), False
+        fingerprint = "" if month == months[-1] else _fingerprint(files.folder / month)
+        has_unsettled = False
         if (found := cached.get(fingerprint)) is None:
             with files.month(month) as file:
                 found = file.execute(_RANGES).fetchall()

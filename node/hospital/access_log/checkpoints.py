@@ -157,7 +157,8 @@ class AccessLog(LogImportStore):
         if checkpoint := self.find_checkpoint(sequence):
             return checkpoint
         with self._using():
-            waiting, is_closing = self._take_waiting(sequence), _day_of(now_ms) > self._note("closed_day", -1)
+            waiting = self._take_waiting(sequence)
+            is_closing = _day_of(now_ms) > self._note("closed_day", -1)
         # Hashing takes seconds for a large hospital, so new entries must not wait for it.
         hour = [*self._hourly_leaves(sequence, waiting)]
         newest_root = self._build_daily_tree(sequence, waiting) if is_closing else None
@@ -173,7 +174,8 @@ class AccessLog(LogImportStore):
         """Yield a leaf for each patient with new entries, unless they are forgotten."""
         for patient in waiting:
             with self._using():
-                mask, previous = self._mask_of(patient), self._newest_checkpoint_of(patient)
+                mask = self._mask_of(patient)
+                previous = self._newest_checkpoint_of(patient)
             if mask:
                 masked = [*map(mask, self._taken_entries(sequence, waiting, patient))]
                 value = hourly_tree_value(mask.secret, sequence, masked, previous)
@@ -209,7 +211,8 @@ class AccessLog(LogImportStore):
     def _newest_checkpoints(self, sequence: int, waiting: Collection[int]) -> Iterator[tuple[int, int]]:
         """Yield each patient with the checkpoint of their newest entries, which is ``sequence`` if some are waiting."""
         yield from ((patient, sequence) for patient in waiting)
-        query, after = "SELECT patient, seal FROM newest WHERE patient > ? ORDER BY patient LIMIT ?", -1
+        query = "SELECT patient, seal FROM newest WHERE patient > ? ORDER BY patient LIMIT ?"
+        after = -1
         while True:
             with self._using():
                 rows = self._files.people.execute(query, (after, LEAVES_PER_TURN)).fetchall()
@@ -346,13 +349,16 @@ class AccessLog(LogImportStore):
         Raises:
             AccessLogStorageError: the files cannot be read.
         """
-        member, is_first = self._custodian.member, start is None
+        member = self._custodian.member
+        is_first = start is None
         with self._using():
-            row_id, expired = self._patients.find(patient), self._note("expired", -1)
+            row_id = self._patients.find(patient)
+            expired = self._note("expired", -1)
             lost = self._lost() if is_first else ()
             if row_id is None or (mask := self._mask_of(row_id)) is None:
                 return LogPage(member=member, lost=lost)
-            entries, checkpointed = self._entries_by_checkpoint(row_id, mask), list[SealedLines]()
+            entries = self._entries_by_checkpoint(row_id, mask)
+            checkpointed = list[SealedLines]()
             closing = self._closing(mask.secret) if is_first else None
             kept_from = self._first_checkpoint_after(expired) if is_first and expired >= 0 else None
             newest = self._newest_checkpoint_of(row_id)
@@ -438,7 +444,8 @@ class AccessLog(LogImportStore):
 
     def _entries_by_checkpoint(self, patient: int, mask: LogEntryMasker) -> defaultdict[int | None, list[Line]]:
         """Return a patient's masked entries by checkpoint, in leaf order. Pending entries are under None."""
-        entries, settled = defaultdict[int | None, list[Line]](list), self._note("settled", -1)
+        entries = defaultdict[int | None, list[Line]](list)
+        settled = self._note("settled", -1)
         for month in self._files.months():
             with self._files.month(month) as file:
                 for _, checkpoint, *entry in file.execute(_PATIENT_LINES, (patient,)):
@@ -450,7 +457,8 @@ class AccessLog(LogImportStore):
     def _checkpointed_entries(self, secret: bytes, sequence: int, entries: Sequence[Line]) -> SealedLines | None:
         if (found := self._locate_checkpoint(sequence)) is None:
             return None
-        checkpoint, key = found[1], hourly_tree_key(secret, sequence)
+        checkpoint = found[1]
+        key = hourly_tree_key(secret, sequence)
         with self._files.month(found[0]) as file:
             # With the top of the tree, only the key's sixteenth must be built again.
             top = self._tops.get(checkpoint.hour_root)
@@ -465,7 +473,8 @@ class AccessLog(LogImportStore):
             return None
         if self._newest_tree is None or self._newest_tree[0] != sequence:
             self._newest_tree = sequence, self._load_daily_tree(found[1])
-        key, people = daily_tree_key(secret, sequence), self._files.people
+        key = daily_tree_key(secret, sequence)
+        people = self._files.people
         part = _entries(people, sequence, sha256(key).hexdigest()[:PART_DEPTH])
         families = (bucket_hashes(leaf[:2] for leaf in part), *_families(self._newest_tree[1], key))
         return Closing(found[1], *_prove(people, sequence, families, key))
@@ -561,11 +570,13 @@ class CheckpointWorker(SingleJobWorker):
         Raises:
             AccessLogStorageError: the log cannot be read or written.
         """
-        state, member = self._context.state, MEMBERS.get(self._context.state, self._context.member)
+        state = self._context.state
+        member = MEMBERS.get(self._context.state, self._context.member)
         if version_in_force(state) < DECLARED[SealLog].since or not (member and member.roles and self._is_ready()):
             return
         newest = LOG_CHECKPOINTS.get(state, self._context.member)
-        sequence, now_ms = 0 if newest is None else newest.number + 1, self._context.wall_ms()
+        sequence = 0 if newest is None else newest.number + 1
+        now_ms = self._context.wall_ms()
         # If the log has settled more checkpoints than the ledger has, this node is still fetching blocks.
         if await in_thread(self._settle, sequence) != sequence or not self._is_due(newest, now_ms):
             return
@@ -602,7 +613,8 @@ class CheckpointWorker(SingleJobWorker):
 
     def _receipt_of(self, checkpoint: Seal) -> bytes | None:
         """Return a checkpoint's receipt; None if the ledger has another root, or this node lacks the block."""
-        ledger, member = self._context.ledger, self._context.member
+        ledger = self._context.ledger
+        member = self._context.member
         try:
             for place in ledger.trail(seal_id(member, checkpoint.number), from_height=ledger.history_from):
                 outcome = ledger.outcome(*place)

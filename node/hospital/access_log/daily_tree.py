@@ -70,6 +70,7 @@ def tree_above(parts: object) -> StateTree:
     hashes: Mapping[int, bytes] = {}
     if isinstance(parts, bytes) and len(parts) % _PART.size == 0:
         hashes = dict(_PART.iter_unpack(parts))
-    tree, empty = StateTree(PART_DEPTH), node_hash(bucket_hashes(()))
+    tree = StateTree(PART_DEPTH)
+    empty = node_hash(bucket_hashes(()))
     tree.restore((index, hashes.get(index, empty)) for index in range(tree.bucket_count))
     return tree

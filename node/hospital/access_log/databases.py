@@ -214,7 +214,8 @@ class LogDatabases:
     @property
     def cipher(self) -> LogCipher:
         """The log's keys. The patient database has them, wrapped for the member's current encryption key."""
-        file, custodian = self.people, self._custodian
+        file = self.people
+        custodian = self._custodian
         if self._cipher is None:
             (encrypted,) = file.execute("SELECT value FROM notes WHERE name = 'key'").fetchone() or (None,)
             key = open_at_rest(custodian.encryption_secrets, encrypted, _KEY) if encrypted else random(Aead.KEY_SIZE)

@@ -92,7 +92,8 @@ class LogImportStore(PrivacyOfficerStore):
 
     def coverage(self, zone: Zone) -> list[SourceDays]:
         """Return the local days of which each source has delivered entries. Mistaken deliveries leave gaps."""
-        days, usable = defaultdict[str, set[date]](set), defaultdict[str, set[date]](set)
+        days = defaultdict[str, set[date]](set)
+        usable = defaultdict[str, set[date]](set)
         if rows := self._days():
             with self._using():
                 mistaken = self._mistaken_deliveries()
@@ -151,14 +152,18 @@ class LogImportStore(PrivacyOfficerStore):
                     row_ids = {mark.patient: key[0] for key, mark in marks.items()}
                     self._insert([*marks.values()], row_ids, request.now_ms)
                     self.removals += 1
-                marked, own, after = marked + len(marks), own + own_here, (rows[-1][0], rows[-1][2], rows[-1][1])
+                marked = marked + len(marks)
+                own = own + own_here
+                after = (rows[-1][0], rows[-1][2], rows[-1][1])
         return MarkedMistakenCounts(marked, own)
 
     def _marks(
         self, rows: Sequence[Any], request: MarkMistakenRequest, wanted: str | None
     ) -> tuple[dict[tuple[int, ...], Access], int]:
         """Return the marks for some rows by their keys, and the number of the officer's own entries among them."""
-        cipher, marks, own = self._files.cipher, dict[tuple[int, ...], Access](), 0
+        cipher = self._files.cipher
+        marks = dict[tuple[int, ...], Access]()
+        own = 0
         patients = {row_id: self._patients.get(row_id) for row_id in {row[0] for row in rows}}
         masks = {row_id: LogEntryMasker(cipher.key, *found) for row_id, found in patients.items() if found}
         for row_id, place, *stored in (row for row in rows if row[0] in masks):

@@ -21,7 +21,8 @@ from caretrace.protocol.receipt import STATE_PROOF, Proven, ReceiptError, verify
 # --- Entries and their hashes -----------------------------------------------------------------------------------------
 
 
-HOUR_DEPTH, NEWEST_DEPTH = 3, 4
+HOUR_DEPTH = 3
+NEWEST_DEPTH = 4
 """The depths of the two trees of a checkpoint: over the patients with new entries, and over all patients."""
 OWN_SOURCE = "caretrace"
 OFFICES_SOURCE = "caretrace-offices"
@@ -32,7 +33,8 @@ PROGRAM = "program"
 """The role of a program that acted without a person."""
 MARK = "mark-mistaken"
 """The action of an officer's entry that marks another as mistaken. Its purpose has that entry's id, and the day."""
-MISFILED_READ, OTHER_FILE = "read-misfiled", "other-file"
+MISFILED_READ = "read-misfiled"
+OTHER_FILE = "other-file"
 """The acts of the entries in ``node.hospital.access_log.notices``."""
 AHEAD_MAX_MS = 26 * 3_600_000
 """How far a reported time may be in the future. A wrong time zone explains no more than this."""
@@ -388,8 +390,10 @@ def verify_log_pages(pages: Sequence[LogPage], verify: Callable[[bytes], Proven]
     Raises:
         LogMismatchError: an entry was changed, added or left out after its checkpoint, or a proof is invalid.
     """
-    first, sealed = pages[0], [checkpointed for page in pages for checkpointed in page.sealed]
-    secret, numbers = first.secret, [checkpointed.seal.number for checkpointed in sealed]
+    first = pages[0]
+    sealed = [checkpointed for page in pages for checkpointed in page.sealed]
+    secret = first.secret
+    numbers = [checkpointed.seal.number for checkpointed in sealed]
     if secret is None:
         if sealed:
             raise LogMismatchError("the checkpointed entries came without the patient's secret")
@@ -403,7 +407,8 @@ def verify_log_pages(pages: Sequence[LogPage], verify: Callable[[bytes], Proven]
         _require_listed(first, number, checkpointed.previous, following)
     if (closing := first.closing) is None:
         return VerifiedLog(sealed, None, kept_ms)
-    checkpoint, closed_ms = closing.seal, verify_checkpoint(first.member, closing.seal, verify)
+    checkpoint = closing.seal
+    closed_ms = verify_checkpoint(first.member, closing.seal, verify)
     newest = None if closing.newest is None else daily_tree_value(closing.newest)
     _verify_entry(
         checkpoint.number,
@@ -435,7 +440,8 @@ def build_entry_proof(
     patient: DigestText | None,
 ) -> EntryProof:
     """Return the proof of one of a patient's entries in a checkpoint."""
-    checkpoint, leaves = checkpointed.seal, _entry_leaves(secret, checkpointed.seal.number, checkpointed.lines)
+    checkpoint = checkpointed.seal
+    leaves = _entry_leaves(secret, checkpointed.seal.number, checkpointed.lines)
     line = ("look", 0, member, msgspec.structs.astuple(checkpointed.lines[index]), name, patient)
     place = (_entry_salt(secret, checkpoint.number, index), index, len(leaves), list_tree.inclusion_path(leaves, index))
     entry = (hourly_tree_key(secret, checkpoint.number), checkpointed.previous, checkpointed.proof)
@@ -500,7 +506,9 @@ def _named(checkpoint: int | None) -> str:
 # (docs/spec/access-log.md). node/web/js/looks.js groups items in the same way.
 
 
-LEDGER, EHR, REPEAT = "ledger", "ehr", "repeat"
+LEDGER = "ledger"
+EHR = "ehr"
+REPEAT = "repeat"
 ACTIONS_SEEN = ("list-records", "hold-record", "declare-treatment", "end-treatment", "export-for-study")
 """The actions on the ledger that the list has beside reads and emergencies."""
 SAME_READ = timedelta(minutes=5)
@@ -569,7 +577,8 @@ def group_by_person_and_day(entries: Iterable[AccessItem], day_of: Callable[[str
 
 def flag_mistaken_entries(entries: Iterable[AccessItem]) -> list[AccessItem]:
     """Move each mark into the entry that it calls mistaken, as ``mistaken``. One mark covers one of equal entries."""
-    marks, others = defaultdict[tuple[str, str], list[AccessItem]](list), list[AccessItem]()
+    marks = defaultdict[tuple[str, str], list[AccessItem]](list)
+    others = list[AccessItem]()
     for each in entries:
         if each["origin"] == EHR and each["action"] == MARK and each["source"].endswith(OFFICES_SOURCE):
             marks[each["member"], (each["purpose"] or "").partition(" ")[0]].append(each)

@@ -79,10 +79,12 @@ class AuditFileReader:
         """
         texts = self._texts()
         head = next(texts, "")
-        texts, start = chain([head], texts), head.lstrip()[:1]
+        texts = chain([head], texts)
+        start = head.lstrip()[:1]
         if not start:
             raise UnreadableInputError("the input is empty")
-        is_table, has_xml = bool(self._source.columns), _OPENING.search(head)
+        is_table = bool(self._source.columns)
+        has_xml = _OPENING.search(head)
         if start in "{[" and (_JSON.search(head) or not (is_table or has_xml)):
             yield from self._json_lines(_lines(texts)) if _is_ndjson(head) else self._json(_JsonText(texts))
         elif has_xml or (start == "<" and not is_table):
@@ -118,7 +120,8 @@ class AuditFileReader:
                 if encoding != "utf-8-sig":
                     raise UnreadableInputError(f"it is not a text in {encoding}", "save it as UTF-8") from None
                 # Files that were joined may have both encodings.
-                decoder, self.guess = codecs.getincrementaldecoder(encoding)("caretrace-1252"), NOT_UTF8
+                decoder = codecs.getincrementaldecoder(encoding)("caretrace-1252")
+                self.guess = NOT_UTF8
                 text = decoder.decode(pending + chunk, final=not chunk)
             yield text
 
@@ -136,7 +139,8 @@ class AuditFileReader:
         if not isinstance(value, dict) or value.get("resourceType") != "Bundle":
             yield where, _attempt(read_audit_event, value, self._source)
             return
-        self.bundle_type, entries = str(value.get("type", "")), value.get("entry", [])
+        self.bundle_type = str(value.get("type", ""))
+        entries = value.get("entry", [])
         for number, entry in enumerate(entries if isinstance(entries, list) else [entries], 1):
             yield f"{where}, entry {number}", self._entry(entry)
 
@@ -176,7 +180,8 @@ class AuditFileReader:
 
     def _xml_event(self, piece: str) -> ParsedAuditEvent:
         # A piece begins with its element, so it cannot declare entities.
-        builder, parser = TreeBuilder(), expat.ParserCreate()
+        builder = TreeBuilder()
+        parser = expat.ParserCreate()
         parser.StartElementHandler = lambda name, attributes: builder.start(name.rpartition(":")[2], attributes)
         parser.EndElementHandler = lambda name: builder.end(name.rpartition(":")[2])
         parser.CharacterDataHandler = builder.data
@@ -250,7 +255,8 @@ class _JsonText:
         if (more := next(self._texts, None)) is None:
             return False
         self._lines_before += self._text.count("\n", 0, self._at)
-        self._text, self._at = self._text[self._at :] + more, 0
+        self._text = self._text[self._at :] + more
+        self._at = 0
         return True
 
     def _malformed(self, at: int) -> UnreadableInputError:
@@ -299,7 +305,8 @@ def _xml_pieces(texts: Iterator[str]) -> Iterator[str | InvalidAuditEventError]:
     text = ""
     for more in chain(texts, [None]):
         text += more or ""
-        opening, done = _OPENING.search(text), 0
+        opening = _OPENING.search(text)
+        done = 0
         while opening:
             inside = opening.end()
             following = _OPENING.search(text, inside)
@@ -312,7 +319,8 @@ def _xml_pieces(texts: Iterator[str]) -> Iterator[str | InvalidAuditEventError]:
                 yield InvalidAuditEventError("XML", "the event is cut short")
             else:
                 break
-            opening, done = following, inside
+            opening = following
+            done = inside
         text = text[opening.start() if opening else max(done, len(text) - _OPENING_CHARS_MAX) :]
         if len(text) > EVENT_CHARS_MAX:
             raise _too_long()
@@ -406,7 +414,8 @@ def read_table_fields(
     Raises:
         UnreadableInputError: no header has the required fields.
     """
-    head, tried = list(islice(lines, _HEADER_LINES_MAX)), []
+    head = list(islice(lines, _HEADER_LINES_MAX))
+    tried = []
     for start, line in enumerate(head):
         for delimiter in _DELIMITERS:
             header = _split(line[:100_000], delimiter)
@@ -450,7 +459,8 @@ def _fields_of_rows(
     rows: Iterator[tuple[int, list[str]]], header: Sequence[str], places: _Places, required: Sequence[str]
 ) -> Iterator[Values]:
     """Yield the fields of each row, except those of fillers and repeated headers."""
-    names, needed = [_plain_title(cell) for cell in header], max(max(each) for each in places.values())
+    names = [_plain_title(cell) for cell in header]
+    needed = max(max(each) for each in places.values())
     width = 0
     for number, cells in rows:
         is_filler = _FILLER.fullmatch(" ".join(cells).strip()) and not _has_all(cells, places, required)
@@ -515,9 +525,11 @@ def _rows(lines: Iterator[str], delimiter: str, first: int, width: int) -> Itera
 
     Many databases write quotation marks as they are. So a row spans several lines only if that gives a correct row.
     """
-    ahead, number = list[str](), first
+    ahead = list[str]()
+    number = first
     while line := ahead.pop(0) if ahead else next(lines, ""):
-        cells, count = line.rstrip("\r\n").split(delimiter), 1
+        cells = line.rstrip("\r\n").split(delimiter)
+        count = 1
         if '"' in line:
             ahead += islice(lines, _ROW_LINES_MAX - len(ahead))
             for is_strict in (True, False):
@@ -529,7 +541,8 @@ def _rows(lines: Iterator[str], delimiter: str, first: int, width: int) -> Itera
                     continue
                 is_whole = len(quoted) == width and (reader.line_num == 1 or len(cells) < width or line.count('"') % 2)
                 if is_whole or (reader.line_num == 1 and len(cells) != width):
-                    cells, count = quoted, reader.line_num
+                    cells = quoted
+                    count = reader.line_num
                     break
             del ahead[: count - 1]
         yield number, cells
@@ -560,7 +573,8 @@ def _event_of_row(values: Mapping[str, str], titles: Mapping[str, str], source: 
     time_ms, warning = parse_event_time(values["time"], source, titles["time"])
     if not values["who"]:
         raise InvalidAuditEventError(titles["who"], "the user id is missing")
-    stated, outcome = values.get("act", ""), values.get("outcome", "").casefold()
+    stated = values.get("act", "")
+    outcome = values.get("outcome", "").casefold()
     act = _act_of_word(stated) if stated else "read"
     if not source.failed and outcome not in _OK | _FAILED:
         raise InvalidAuditEventError(
@@ -659,17 +673,20 @@ def _employee(values: Cells, source: LogSourceSettings, today: date) -> Employee
 
 
 def _listed_patient(values: Cells, source: LogSourceSettings, today: date) -> ListedPatient:
-    mrn, person = _number(values, "number", source), _person(values, source, today)
+    mrn = _number(values, "number", source)
+    person = _person(values, source, today)
     if not person.name or "|" not in mrn:
         raise InvalidAuditEventError("name", "the row needs an MRN and a name")
     return ListedPatient(mrn, person)
 
 
 def _encounter(values: Cells, source: LogSourceSettings, _: date) -> Encounter:
-    department, who = sanitise_text(values.get("department", "")), sanitise_text(values.get("staff", ""))
+    department = sanitise_text(values.get("department", ""))
+    who = sanitise_text(values.get("staff", ""))
     if not (department or who):
         raise InvalidAuditEventError("department", "the row names neither a department nor a member of staff")
-    start_ms, end = _time(_filled(values, "start"), source, "start", "00:00"), values.get("end")
+    start_ms = _time(_filled(values, "start"), source, "start", "00:00")
+    end = values.get("end")
     # A table without ends lists visits. Some systems end an open stay in the year 4000 or 9999.
     is_open = end is not None and (not end or re.search(r"(?<![0-9.,])(?:2999|4000|9999)|[./](?:4000|9999)$", end))
     end_ms = None if is_open else _time(end or values["start"], source, "end", "23:59:59")

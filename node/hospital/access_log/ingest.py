@@ -193,7 +193,8 @@ _SINCE_1970 = re.compile(r"([0-9]{10})(?:([0-9]{3})(?:[0-9]{3}){0,2}|[.,]([0-9]{
 _SPREADSHEET = re.compile(r"[3-7][0-9]{4}[.,][0-9]{5,}")
 _MONTH_NAMES = "jan jän,feb,mar mär mrz,apr,may mai,jun,jul,aug,sep,oct okt,nov,dec dez"
 _MONTHS = {name: month for month, names in enumerate(_MONTH_NAMES.split(","), 1) for name in names.split()}
-_EPOCH, _MS = datetime(1970, 1, 1, tzinfo=UTC), timedelta(milliseconds=1)
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_MS = timedelta(milliseconds=1)
 
 
 class _UnclearError(ValueError):
@@ -210,7 +211,9 @@ def parse_event_time(text: str, source: LogSourceSettings, element: str) -> tupl
         raise InvalidAuditEventError(element, "the time is missing")
     try:
         if _ISO.fullmatch(text):
-            time, zone_name, zone = datetime.fromisoformat(text), "", source.zone
+            time = datetime.fromisoformat(text)
+            zone_name = ""
+            zone = source.zone
         else:
             rest, zone = _without_zone_name(text, source.zone)
             time, zone_name = _parse_time(rest, source.date_order)
@@ -309,8 +312,12 @@ def _in_zone(time: datetime, stated: str, zone: str) -> tuple[datetime, str]:
 # --- From events to entries -------------------------------------------------------------------------------------------
 
 
-LINES, EVENTS, MESSAGES = "/v1/audit/lines", "/v1/audit/events", "/v1/audit/messages"
-SOURCES, FORGET, OWNERS = "/v1/audit/sources", "/v1/audit/forget", "/v1/audit/owners"
+LINES = "/v1/audit/lines"
+EVENTS = "/v1/audit/events"
+MESSAGES = "/v1/audit/messages"
+SOURCES = "/v1/audit/sources"
+FORGET = "/v1/audit/forget"
+OWNERS = "/v1/audit/owners"
 BODY_BYTES_MAX = 32 << 20
 BATCH_LINES = 2000
 PATIENTS_MAX = 5000
@@ -393,7 +400,8 @@ class OwnersQuestion(msgspec.Struct, forbid_unknown_fields=True):
     names: Annotated[list[str], msgspec.Meta(max_length=BATCH_LINES * _NAMES_MAX)]
 
 
-QUEUE_KEY, GAPS = "/v1/audit/queue-key", "/v1/audit/gaps"
+QUEUE_KEY = "/v1/audit/queue-key"
+GAPS = "/v1/audit/gaps"
 QUEUED = b"atna"
 """The subject of a message that the gateway has encrypted to the member's encryption key."""
 
@@ -457,7 +465,8 @@ class AuditEventIngester:
             self._take_pending()
 
     def _take_pending(self) -> None:
-        pending, self._pending = self._pending, []
+        pending = self._pending
+        self._pending = []
         names = {
             name for _, event in pending if isinstance(event, ParsedAuditEvent) for name in _names_to_look_up(event)
         }
@@ -475,7 +484,8 @@ class AuditEventIngester:
         if isinstance(event, InvalidAuditEventError):
             raise event
         if not event.patients:
-            unplaced, kind = self.report.unplaced, sanitise_text(event.kind, 40)
+            unplaced = self.report.unplaced
+            kind = sanitise_text(event.kind, 40)
             if kind:
                 kind = kind if kind in unplaced or len(unplaced) < _KINDS_MAX else "other"
                 unplaced[kind] = unplaced.get(kind, 0) + 1
@@ -489,7 +499,8 @@ class AuditEventIngester:
 
     def _accesses(self, event: ParsedAuditEvent) -> list[Access]:
         """Return the event's access to each of its patients; none if this delivery had the event already."""
-        patients, ahead_ms = dict.fromkeys(event.patients), event.time_ms - self._now_ms()
+        patients = dict.fromkeys(event.patients)
+        ahead_ms = event.time_ms - self._now_ms()
         if ahead_ms > AHEAD_MAX_MS:
             raise InvalidAuditEventError("time", f"it is more than {AHEAD_MAX_MS // 3_600_000} hours in the future")
         if len(patients) > PATIENTS_MAX:
@@ -504,7 +515,8 @@ class AuditEventIngester:
             self._marks.add(hash(event.mark))
         # What the event says about its data may be about the other patients.
         what = LIST if len(patients) > 1 else sanitise_text(event.what)
-        purpose, outcome = sanitise_text(event.purpose), "ok" if event.is_ok else "failed"
+        purpose = sanitise_text(event.purpose)
+        outcome = "ok" if event.is_ok else "failed"
         entry = Line(
             time_ms=event.time_ms,
             who=who,
@@ -515,7 +527,8 @@ class AuditEventIngester:
             outcome=outcome,
             source=self._source,
         )
-        role, same = sanitise_text(event.role), (event.act, what, purpose, outcome)
+        role = sanitise_text(event.role)
+        same = (event.act, what, purpose, outcome)
         keys = [hash((patient, event.time_ms, who, same)) for patient in patients]
         self._same.update(keys)
         return [Access(patient, entry, role, self._same[key]) for patient, key in zip(patients, keys, strict=True)]
@@ -534,7 +547,9 @@ class AuditEventIngester:
         self.report.refusals.append(Refusal(error.element, error.reason, where, error.value))
 
     def _flush(self) -> None:
-        batch, self._batch, self._batch_lines = self._batch, [], 0
+        batch = self._batch
+        self._batch = []
+        self._batch_lines = 0
         accesses = [access for _, some in batch for access in some]
         are_new = iter(self._store(accesses) if accesses else ())
         for place, some in batch:

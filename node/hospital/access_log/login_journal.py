@@ -102,7 +102,8 @@ def staff_signing_entries_since(
 
     One that does not decrypt keeps its place and time, and its texts are ``DAMAGED``.
     """
-    found, first = list[StaffSigningEntry](), journal_path(folder, JOURNAL, since_s)
+    found = list[StaffSigningEntry]()
+    first = journal_path(folder, JOURNAL, since_s)
     for path in sorted(path for path in folder.glob(f"{JOURNAL}-*.jsonl") if path >= first):
         for line in path.read_bytes().splitlines():
             # A full disk or a power cut may have cut off a line. Its signature was never handed out.

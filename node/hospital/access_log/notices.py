@@ -26,20 +26,26 @@ class PatientNoticeLogger:
         self._context = context
         self._own_log = access_log
         self._staff = staff
-        self._day, self._lookups = 0, set[tuple[bytes, str]]()
+        self._day = 0
+        self._lookups = set[tuple[bytes, str]]()
 
     def log_recall_lookups(self, pharmacist: bytes, patients: Iterable[str]) -> None:
         """Tell patients, once a day, that a pharmacist or else the operator was shown their telephone numbers.
 
         A listing on the ledger would show all members who got the recalled lot.
         """
-        now_ms, member = self._context.wall_ms(), self._context.member
+        now_ms = self._context.wall_ms()
+        member = self._context.member
         if self._day != now_ms // _DAY_MS:
-            self._day, self._lookups = now_ms // _DAY_MS, set()
+            self._day = now_ms // _DAY_MS
+            self._lookups = set()
         if new := sorted({each for each in patients if (pharmacist, each) not in self._lookups}):
-            who, name, role = "operator", "operator", ""
+            who = "operator"
+            name = "operator"
+            role = ""
             if pharmacist:
-                who, role = encode_did(pharmacist), "pharmacist"
+                who = encode_did(pharmacist)
+                role = "pharmacist"
                 name = self._staff.name_of(pharmacist, member) or f"staff of {member}"
             entry = _line(now_ms, who, name, "read", "telephone numbers for a recall", "")
             self._own_log.ingest([Access(each, entry, role) for each in new], now_ms, is_delivery=False)
@@ -47,15 +53,18 @@ class PatientNoticeLogger:
 
     def log_discovery(self, patient: bytes, member: str, clinician: bytes | None) -> None:
         """Tell a patient that another member has found them: for its clinician's consent request, or for a visit."""
-        who, name = member, self._staff.of(member).hospital or member
+        who = member
+        name = self._staff.of(member).hospital or member
         if clinician:
-            who, name = encode_did(clinician), f"{self._staff.name_of(clinician, member) or 'staff'} of {name}"
+            who = encode_did(clinician)
+            name = f"{self._staff.name_of(clinician, member) or 'staff'} of {name}"
         what = "name, in a search by another hospital"
         self._add(patient, [(_line(self._context.wall_ms(), who, name, "read", what, ""), "")])
 
     def log_possible_match(self, patient: bytes, member: str) -> None:
         """Tell a patient that a member has an unclaimed chart that matches their name and birth date."""
-        name, what = self._staff.of(member).hospital or member, "name on a file without a key, which may be yours"
+        name = self._staff.of(member).hospital or member
+        what = "name on a file without a key, which may be yours"
         self._add(patient, [(_line(self._context.wall_ms(), member, name, OTHER_FILE, what, ""), "")])
 
     def log_misfiled_reads(self, patient: bytes, versions: Sequence[bytes]) -> None:
@@ -64,12 +73,15 @@ class PatientNoticeLogger:
 
     def _reads(self, record: bytes) -> Iterator[tuple[Line, str]]:
         """Yield an entry for each time that a record was served, with the reader's role."""
-        ledger, what = self._context.ledger, "record, while it was in another file"
+        ledger = self._context.ledger
+        what = "record, while it was in another file"
         after = ledger.history_from + 1 if ledger.history_from > 1 else 0
         for _, _, time_ms, outcome in trail_outcomes(ledger, record, ledger.head.height, after=after):
             for event in single_events(outcome):
                 if isinstance(event, AccessServed) and event.record == record:
-                    reader, name, role = PEOPLE.get(ledger.state, event.requester), "a user of that file", ""
+                    reader = PEOPLE.get(ledger.state, event.requester)
+                    name = "a user of that file"
+                    role = ""
                     if isinstance(reader, Practitioner):
                         name = self._staff.name_of(event.requester, event.member) or f"staff of {event.member}"
                         role = reader.role

@@ -169,7 +169,8 @@ class AffectedPatient:
 
     def add(self, visit: DailyChartAccess) -> None:
         """Add one day's successful accesses."""
-        self.first_ms, self.last_ms = min(self.first_ms, visit.first_ms), max(self.last_ms, visit.last_ms)
+        self.first_ms = min(self.first_ms, visit.first_ms)
+        self.last_ms = max(self.last_ms, visit.last_ms)
         self.accesses += visit.count - visit.failed
         self.acts |= visit.acts
         self.kinds |= visit.whats - {""}
@@ -229,7 +230,8 @@ class PrivacyOfficerQueries:
 
     def _patients_in(self, tx_id_text: str) -> list[str]:
         """Return the patients of a transaction that concerns this member. Their page shows its first digits."""
-        ledger, patients = self._ledger, list[str]()
+        ledger = self._ledger
+        patients = list[str]()
         for tx_id in ledger.transactions_matching(tx_id_text, FOUND_MAX) if _TRANSACTION.fullmatch(tx_id_text) else ():
             if place := ledger.locate(tx_id):
                 seen = visible_outcomes(LedgerViewer(self._member), ledger, *place, ledger.outcome(*place))
@@ -265,7 +267,8 @@ class PrivacyOfficerQueries:
 
     def find_accounts(self, text: str) -> list[UserAccount]:
         """Return the accounts with an id or a name, and those of the same name. A key finds only its account."""
-        known, tokens = self.accounts(), _name_tokens(text)
+        known = self.accounts()
+        tokens = _name_tokens(text)
         exact = self.account(text, known)
         if exact and exact.key == text:
             return [exact]
@@ -339,12 +342,14 @@ class PrivacyOfficerQueries:
         yield from ((patient, group_daily_accesses(rows, self._zone)) for patient, rows in on_ledger.items())
 
     def _reads(self, account: UserAccount, scope: AnomalyReviewScope) -> Iterator[tuple[str, AccessRow]]:
-        ledger, until_ms = self._ledger, None if scope.until_ms is None else scope.until_ms - 1
+        ledger = self._ledger
+        until_ms = None if scope.until_ms is None else scope.until_ms - 1
         trail = (LedgerViewer(self._member), ledger, parse_did(account.id), ledger.head.header.height)
         for height, entry in audit_trail_for_viewer(*trail, from_ms=scope.from_ms, until_ms=until_ms):
             if not entry or entry.actor != account.id or entry.action not in _ON_LEDGER or not entry.patient:
                 continue
-            act, is_ok = entry.action, entry.outcome == "ok"
+            act = entry.action
+            is_ok = entry.outcome == "ok"
             if act != "read" or entry.served or not is_ok:
                 what = _ON_LEDGER[act] or entry.category or ""
                 yield entry.patient, (0, ledger.header(height).time_ms, account, act, what, is_ok)
@@ -362,15 +367,18 @@ class PrivacyOfficerQueries:
 
         It stops after one patient more than ``most``.
         """
-        directory, has_encounters = StaffDirectory(self._log.employees()), self._log.encounter_state() is not None
-        found, failed = dict[object, AffectedPatient](), 0
+        directory = StaffDirectory(self._log.employees())
+        has_encounters = self._log.encounter_state() is not None
+        found = dict[object, AffectedPatient]()
+        failed = 0
         with self._log.reading(scope) as reader:
             for patient_id, visits in self.visits(accounts, scope):
                 failed += sum(each.failed for each in visits)
                 # An emergency alone shows nothing.
                 if not (reached := [each for each in visits if each.whats and each.acts != {"emergency"}]):
                     continue
-                patient, first_ms = self.patient(patient_id), reached[0].first_ms
+                patient = self.patient(patient_id)
+                first_ms = reached[0].first_ms
                 new = AffectedPatient(
                     patient=patient, first_ms=first_ms, last_ms=first_ms, is_explained=has_encounters or None
                 )
@@ -429,7 +437,9 @@ class _Comparison:
         self, row_id: int, patient: PatientIdentity, stays: list[EncounterPeriod], visits: list[DailyChartAccess]
     ) -> Iterator[AssessedAccess]:
         """Assess each daily access to one patient."""
-        directory, tally, traits = self.directory, self._tally, normalise_demographics(patient.person)
+        directory = self.directory
+        tally = self._tally
+        traits = normalise_demographics(patient.person)
         employee = directory.employee(traits, patient.ids)
         shown = [each._replace(department=directory.title(each.department)) for each in stays]
         for visit in visits:
@@ -471,7 +481,9 @@ class _Comparison:
         stays: Sequence[EncounterPeriod],
     ) -> CareRelationship:
         """Return what connects somebody with a patient, and count what is missing to compare them."""
-        tie, gaps, encounters = CareRelationship.UNKNOWN, missing_comparison_data(staffer, patient), self._encounters
+        tie = CareRelationship.UNKNOWN
+        gaps = missing_comparison_data(staffer, patient)
+        encounters = self._encounters
         if _is_treated(visit, staffer, stays):
             tie = CareRelationship.TREATS
         elif visit.account.source.endswith(OFFICES_SOURCE):
@@ -593,7 +605,8 @@ class AccessReviewLog:
 
     def record_activity(self, act: str, note: OfficerQueryDetails) -> str:
         """Log an officer's query before the node responds. Return the entry's id."""
-        now_ms, who = self._wall_ms(), note.officer
+        now_ms = self._wall_ms()
+        who = note.officer
         entry = Line(
             time_ms=now_ms,
             who=who.id,
@@ -641,11 +654,14 @@ class AccessReviewLog:
         found: Sequence[tuple[int, StoredAccessVerdict]],
     ) -> LoggedReview:
         """Sign a review of a list, with each verdict's patient. The same review, sent again, is not signed twice."""
-        (listed, note), contents = seen, [(patient, msgspec.json.encode(each)) for patient, each in found]
+        listed, note = seen
+        contents = [(patient, msgspec.json.encode(each)) for patient, each in found]
         assert note.scope, "the note of a list has its scope"
         digests = [sha256(content).hexdigest() for _, content in contents]
         with self._signing:
-            before, now_ms, period = self.all(), self._wall_ms(), self._log.ehr_period()
+            before = self.all()
+            now_ms = self._wall_ms()
+            period = self._log.ehr_period()
             last = before[-1].review if before else None
             if last and (last.list_id, last.officer, last.note, last.scope) == (
                 log_entry_id(listed),

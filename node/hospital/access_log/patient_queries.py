@@ -40,7 +40,8 @@ from node.ledger.contracts.signers import is_unclaimed_patient, may_read_as_pati
 log = logging.getLogger("caretrace.own_log")
 
 
-LINES_TIMEOUT_S, PROOFS_TIMEOUT_S = 3.0, 20.0
+LINES_TIMEOUT_S = 3.0
+PROOFS_TIMEOUT_S = 20.0
 PASS_S_MAX = 2 * 3600
 PAGE_LINES_MAX = 1000
 MATCHES_MAX = 64
@@ -169,7 +170,9 @@ class PatientLogService:
         """Return the patient whose entries a member may fetch with a pass; None if the pass is not valid for it now."""
         try:
             patient_did, signer_did, until, signature = signed_pass.split(".")
-            patient, signer, now_s = parse_did(patient_did), parse_did(signer_did), self._context.wall_ms() // 1000
+            patient = parse_did(patient_did)
+            signer = parse_did(signer_did)
+            now_s = self._context.wall_ms() // 1000
             person = PEOPLE.get(self._context.state, signer)
             if person is None or not now_s <= int(until) <= now_s + PASS_S_MAX:
                 return None
@@ -264,7 +267,8 @@ class PatientLogService:
         return page.lines + same.lines, bool(older.lines)
 
     def _shown(self, stored: StoredLogEntry, mask: LogEntryMasker) -> DisclosedEntry:
-        entry, names = mask(stored.line), self.policy.names
+        entry = mask(stored.line)
+        names = self.policy.names
         name = mask.people.get(entry.who) if names == "name" else None
         role = stored.role if names != "withheld" or stored.role == PROGRAM else ""
         return DisclosedEntry(mask.log, entry, stored.seal, name.text if name else None, role)

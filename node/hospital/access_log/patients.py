@@ -52,7 +52,8 @@ class LogPatientIndex:
 
     def ensure_row_ids(self, patients: Collection[str]) -> dict[str, int]:
         """Return the row ids of some ids, and add those that are new."""
-        found, new = dict[str, int](), dict[int, LoggedPatient]()
+        found = dict[str, int]()
+        new = dict[int, LoggedPatient]()
         for patient in patients:
             if (row_id := self.find(patient)) is None:
                 row_id = self._unused_row_id(new)
@@ -90,7 +91,8 @@ class LogPatientIndex:
             rows.erase(*(name for name, _ in rows.items()))
 
     def _plain(self, condition: str, value: int) -> dict[int, LoggedPatient]:
-        query, secrets = f"SELECT number, id, secret FROM plain_people WHERE {condition}", self._files.cipher.secrets  # noqa: S608
+        query = f"SELECT number, id, secret FROM plain_people WHERE {condition}"  # noqa: S608
+        secrets = self._files.cipher.secrets
         return {
             row_id: LoggedPatient(patient, secrets.decrypt(secret, patient.encode()))
             for row_id, patient, secret in self._files.people.execute(query, (value,)).fetchall()

@@ -253,10 +253,12 @@ class LogEntryStore:
         self, accesses: Sequence[Access], row_ids: dict[str, int], delivery: int | None
     ) -> tuple[list[bool], list[_Twin]]:
         """Return which accesses are new, and the stored entries that the others repeat."""
-        keys, cipher = [_key_of(row_ids[each.patient], each.line) for each in accesses], self._files.cipher
+        keys = [_key_of(row_ids[each.patient], each.line) for each in accesses]
+        cipher = self._files.cipher
         times = {(row_ids[each.patient], each.line.time_ms) for each in accesses}
         # A corrected extract must bring back the right entries of a mistaken one.
-        stored, void = defaultdict[object, list[_Twin | None]](list), self._mistaken_deliveries() - {delivery}
+        stored = defaultdict[object, list[_Twin | None]](list)
+        void = self._mistaken_deliveries() - {delivery}
         first = month_file_name(min(each.line.time_ms for each in accesses) - AHEAD_MAX_MS)
         for month in (each for each in self._files.months() if each >= first):
             with self._files.month(month) as file:
@@ -266,7 +268,8 @@ class LogEntryStore:
                             stored[_key_of(at[0], cipher.decrypt_entry(row))].append(
                                 _Twin(month, (*at, place), came_in)
                             )
-        are_new, twins = [], []
+        are_new = []
+        twins = []
         for access, key in zip(accesses, keys, strict=True):
             are_new.append(len(stored[key]) < access.nth)
             if are_new[-1]:
@@ -300,7 +303,8 @@ class LogEntryStore:
             patients = [*filter(None, map(old._id_of, old._all_row_ids()))]
         accesses = list[Access]()
         for patient in patients:
-            own_id, seen = renamed(patient), Counter[tuple[int | str, ...]]()
+            own_id = renamed(patient)
+            seen = Counter[tuple[int | str, ...]]()
             for stored in old._all_entries_of(patient):
                 entry = stored.line
                 if entry.source != OWN_SOURCE:
@@ -361,7 +365,8 @@ class LogEntryStore:
             people = {(entry.who, entry.name, entry.source, role): 0 for _, entry, role, _ in accesses}
             staff = {person[:3]: _staff_row_id(file, cipher, *person) for person in people}
             for patient, entry, _, _ in accesses:
-                key, who = (row_ids[patient], entry.time_ms), staff[entry.who, entry.name, entry.source]
+                key = (row_ids[patient], entry.time_ms)
+                who = staff[entry.who, entry.name, entry.source]
                 details = cipher.encrypt_details(entry.act, entry.what, entry.purpose, entry.outcome)
                 file.execute(_INSERT, (*key, who, details, delivery))
                 file.execute(_INSERT_KEY, key)
@@ -420,7 +425,8 @@ class LogEntryStore:
             found = sorted(found, reverse=True)[: limit + 1]
             if len(found) > limit:
                 values["from_ms"] = found[-1][0].time_ms
-        settled, cipher = self._note("settled", -1), self._files.cipher
+        settled = self._note("settled", -1)
+        cipher = self._files.cipher
         ids = {row_id: self._id_of(row_id) for row_id in {position.patient for position, _ in found}}
         entries = [
             StoredLogEntry(
@@ -539,7 +545,8 @@ def _staff_row_id(
 # --- For the officer: reading the log patient by patient --------------------------------------------------------------
 
 
-REVIEWS, NOTES = "reviews", "notes"
+REVIEWS = "reviews"
+NOTES = "notes"
 """The ids under which the log has the officers' own entries. No patient has such an id."""
 
 _ACCOUNTS = "SELECT number, id, source, name, coalesce(role, '') FROM staff LEFT JOIN roles ON who = number"
@@ -578,7 +585,8 @@ def group_daily_accesses(rows: Iterable[AccessRow], zone: Zone) -> list[DailyCha
         if (visit := visits.get(key)) is None:
             visit = visits[key] = DailyChartAccess(account=account, first_ms=time_ms, last_ms=time_ms)
         else:
-            visit.first_ms, visit.last_ms = min(visit.first_ms, time_ms), max(visit.last_ms, time_ms)
+            visit.first_ms = min(visit.first_ms, time_ms)
+            visit.last_ms = max(visit.last_ms, time_ms)
         visit.count += 1
         visit.acts.add(act)
         if is_ok:
@@ -618,7 +626,9 @@ class LogReader:
                 yield row_id, patient, rows
 
     def _rows(self, connection: sqlite3.Connection, is_wanted: Callable[[UserAccount], bool]) -> Iterator[AccessRow]:
-        scope, show, details = self._scope, self._cipher.decrypt_text, self._cipher.decrypt_details
+        scope = self._scope
+        show = self._cipher.decrypt_text
+        details = self._cipher.decrypt_details
         every = {row_id: UserAccount(*map(show, row)) for row_id, *row in connection.execute(_ACCOUNTS)}
         wanted = json.dumps([row_id for row_id, account in every.items() if is_wanted(account)])
         mistaken = {*connection.execute("SELECT patient, time_ms, place FROM mistakes")}
@@ -636,7 +646,8 @@ class LogReader:
 
     def treatments(self, patients: Iterable[str]) -> list[EncounterPeriod]:
         """Return the encounters under some DIDs and MRNs."""
-        show, (current, row_id) = self._cipher.decrypt_text, self._current
+        show = self._cipher.decrypt_text
+        current, row_id = self._current
         row_ids = [row_id if each == current else self._store.row_id_of(each) for each in patients]
         rows = (row for each in row_ids for row in self._people.execute(_TREATMENTS, (each,)))
         return [
@@ -680,7 +691,8 @@ class PrivacyOfficerStore(LogEntryStore):
     def keep_tables(self, tables: Tables, now_ms: int) -> None:
         """Store staff and encounters. A row replaces one with the same id, or with the same start and parties."""
         with self._using():
-            hide, secrets = cache(self._files.cipher.encrypt_text), self._files.cipher.secrets
+            hide = cache(self._files.cipher.encrypt_text)
+            secrets = self._files.cipher.secrets
             staff = [
                 (hide(normalise_user_id(each.id)), bytes(secrets.encrypt(msgspec.json.encode(each), OFFICER)))
                 for each in tables.staff
@@ -739,7 +751,8 @@ class PrivacyOfficerStore(LogEntryStore):
     def keep_complaint(self, patient: str, complaint: Complaint) -> None:
         """Store a complaint about a patient. It replaces one with the same number."""
         with self._using():
-            row_id, key = self._patients.ensure_row_ids([patient])[patient], _complaint_key(complaint.number)
+            row_id = self._patients.ensure_row_ids([patient])[patient]
+            key = _complaint_key(complaint.number)
             content = self._encrypt(msgspec.json.encode(complaint), row_id)
             with self._files.people as file:
                 row = (self._files.cipher.encrypt_text(key), row_id, complaint.time_ms, content)
@@ -850,7 +863,9 @@ class PrivacyOfficerStore(LogEntryStore):
     def reading(self, scope: AnomalyReviewScope) -> Iterator[LogReader]:
         """Read the entries of a scope, without holding up other users of the log."""
         with self._using():
-            cipher, folder, names = self._files.cipher, self._files.folder, self._months_of(scope)
+            cipher = self._files.cipher
+            folder = self._files.folder
+            names = self._months_of(scope)
             for name in names:
                 self._files.migrate(name)
         try:

@@ -195,7 +195,8 @@ def _read_archive(file: IO[bytes], paths_for: PathsFor, only: str) -> tuple[byte
             place = paths_for(parse_config(settings, {}))
             # An iterator would yield the first entry again.
             while (entry := archive.next()) is not None:
-                name, chunks = entry.name.removeprefix(_PARTS), []
+                name = entry.name.removeprefix(_PARTS)
+                chunks = []
                 source = archive.extractfile(entry) if entry.isreg() and _is_known(name) else None
                 if source is None:
                     raise BackupError(

@@ -159,7 +159,8 @@ def create_backup(
         if name in backups.names():
             raise BackupError("backup.busy", f"there is already a backup from this second: {name}")
         gone: tuple[str, ...] = ()
-        made, overwritten = None, find_damage_in_recent_files(backups)
+        made = None
+        overwritten = find_damage_in_recent_files(backups)
         while made is None:
             try:
                 made = _write_set(
@@ -192,7 +193,8 @@ def _write_set(
     *,
     is_frequent: bool,
 ) -> CreatedBackup:
-    name, place = now.strftime(TIME_FORMAT), StorePaths.of(home, config)
+    name = now.strftime(TIME_FORMAT)
+    place = StorePaths.of(home, config)
     logs = IncrementalChunkWriter(
         backups, name, recipients, now.timestamp(), home.key_file.read_bytes() if is_frequent else None, overwritten
     )
@@ -214,7 +216,8 @@ def _write_set(
         content = replace(content, schema="caretrace.backup-set/2", store=stored.copy)
         if stored.has_derived_records:
             content = replace(content, schema="caretrace.backup-set/3")
-        copied, damaged = copied + stored.copied, damaged | stored.damaged
+        copied = copied + stored.copied
+        damaged = damaged | stored.damaged
     damaged |= {archive_name_to_home_path(entry): why for entry, why in gaps.items()}
     if missing := read_record_ids(home.path / MISSING_RECORDS) - read_record_ids(home.path / LOST_RECORDS):
         damaged[MISSING_RECORDS] = f"the node has lost the records in this list: {len(missing)}"
@@ -237,7 +240,8 @@ def _write_set(
 
 def _copy_tombstones(home: Home, backups: BackupFolder, *, only_new: bool) -> dict[str, str]:
     """Copy the tombstones that the backups lack. Return the damage of the home's file, if that was found."""
-    source, target = TombstoneFile(home.path), TombstoneFile(backups.folder)
+    source = TombstoneFile(home.path)
+    target = TombstoneFile(backups.folder)
     if only_new and target.try_add_new(source):
         return {}
     if (home.path / TOMBSTONES).exists() and (why := find_corruption(home.path / TOMBSTONES)):
@@ -294,14 +298,17 @@ def _copy_vault(
     """Copy new files of ciphertext; returns every blob with its length, how many are new, and which are damaged."""
     if isinstance(config.vault, BucketSettings):
         return {}, 0, {}
-    path, place = home.resolve(config.vault), StorePaths.of(home, config)
+    path = home.resolve(config.vault)
+    place = StorePaths.of(home, config)
     # An unmounted disk must not look like a hospital without records.
     if not os.access(path, os.R_OK | os.X_OK):
         raise VaultUnreachableError(f"{path} is missing, or cannot be read")
     folder = BlobFolder(PrivateFolder.open_read_only(path))
     keyed = _key_files(place)
-    source, target = Vault(folder), Vault(PrivateFolder(backups.folder / "vault"))
-    names, saved = folder.lengths(), BlobFolder(PrivateFolder.open_read_only(backups.folder / "vault")).lengths()
+    source = Vault(folder)
+    target = Vault(PrivateFolder(backups.folder / "vault"))
+    names = folder.lengths()
+    saved = BlobFolder(PrivateFolder.open_read_only(backups.folder / "vault")).lengths()
     for name in overwritten:
         saved.pop(name.removeprefix("vault/"), None)
     blobs = {name: size_without_checksums(length) for name, length in names.items() if saved.get(name) == length}
@@ -310,7 +317,8 @@ def _copy_vault(
     for count, name in enumerate(sorted(names.keys() - blobs.keys()), len(blobs) + 1):
         blob = bytes.fromhex(name)
         try:
-            size_bytes, before = source.size_bytes(blob), size_without_checksums(saved.get(name, 0))
+            size_bytes = source.size_bytes(blob)
+            before = size_without_checksums(saved.get(name, 0))
             blobs[name] = max(size_bytes, before)
             if size_bytes < before:
                 damaged[name] = "it is shorter than its backup"
@@ -363,7 +371,8 @@ def _remove_oldest(backups: BackupFolder, *, may: bool) -> tuple[str, ...]:
 
 def _dispensable(backups: BackupFolder) -> list[str]:
     """Return all sets except the newest readable one, and those with the last copy of a file that it lacks."""
-    names, unreadable = backups.names(), find_unreadable_sets(backups)
+    names = backups.names()
+    unreadable = find_unreadable_sets(backups)
     if (newest := next((name for name in reversed(names) if name not in unreadable), None)) is None:
         return []
     needed = {newest, *(backups.last_with(entry, newest) for entry in backups.missing_files(newest))}
@@ -378,7 +387,8 @@ def _expire(backups: BackupFolder, surplus: Container[str]) -> tuple[str, ...]:
     if find_unreadable_sets(backups):
         return expired  # Such a set may still be repaired, and may need any file.
     outlines = [backups.outline(name) for name in reversed(backups.names())]
-    unneeded, folder = set(backups.blobs()), PrivateFolder(backups.folder / "vault")
+    unneeded = set(backups.blobs())
+    folder = PrivateFolder(backups.folder / "vault")
     for outline in outlines:
         # Usually the newest set needs them all.
         if unneeded:
@@ -420,7 +430,8 @@ def verify_backups(backups: BackupFolder, progress: Progress) -> BackupVerificat
     bad = find_unreadable_sets(backups)
     sizes: dict[str, int] = {}
     rows = 0
-    names, readable = backups.names(), []
+    names = backups.names()
+    readable = []
     for name in [each for each in names if each not in bad]:
         try:
             content = backups.load(name)
@@ -460,13 +471,16 @@ def verify_decryption(
         bad: dict[str, str] = {}
         unpack_backup_set_with_fallback(backups, name, identities, lambda _: home.path.joinpath, bad)
         files = [load_key_file(path) for path in (home.key_file, *home.retired_key_files)]
-        secrets, content, place = open_keys(files), backups.load(name), StorePaths.unpacked_in(home.path)
+        secrets = open_keys(files)
+        content = backups.load(name)
+        place = StorePaths.unpacked_in(home.path)
         bad |= {path.name: why for path in home.path.glob("*/*.db") if (why := find_corruption(path))}
         if content.store:
             bad |= restore_store(backups, content.store, identities, place)
         with closing(CustodyStore(place)) as store:
             data_keys = DataKeyStore(store, files[0].public["encryption"], secrets)
-            records, vault = {*data_keys.records()} - data_keys.half_erased(), Vault(backups.vault.files, store)
+            records = {*data_keys.records()} - data_keys.half_erased()
+            vault = Vault(backups.vault.files, store)
             for count, record in enumerate(records, 1):
                 try:
                     data_key = data_keys.get(record)
@@ -531,7 +545,9 @@ def restore_home(
     # Also those that came with newer sets.
     TombstoneFile(home.path).add_all(TombstoneFile(backups.folder))
     config = parse_config(settings, {})
-    missing, lost, place = {}, {}, StorePaths.of(home, config)
+    missing = {}
+    lost = {}
+    place = StorePaths.of(home, config)
     if isinstance(config.vault, str):
         # The node's migration then makes rows of the small ones, and moves the others into subfolders.
         missing = _fill_vault(Vault(PrivateFolder(home.resolve(config.vault))), backups.vault, content, progress)
@@ -563,10 +579,12 @@ def restore_file(
     Raises:
         BackupError: no set has such a file, or the backups are of another member.
     """
-    content, entry = backups.load(newest), home_path_to_archive_name(name)
+    content = backups.load(newest)
+    entry = home_path_to_archive_name(name)
     if content.member != config.name:
         raise BackupError("backup.other_home", f"{backups.folder} has the backups of {content.member}")
-    path, chosen = FileInventory(home, config).path_of(name), backups.last_with(entry, newest)
+    path = FileInventory(home, config).path_of(name)
+    chosen = backups.last_with(entry, newest)
     if kind_of_file(name) is None or ".." in name or chosen is None:
         raise BackupError("backup.not_found", f"no backup has a file {name}: type a name that caretrace health shows")
     if path == home.key_file and path.exists() and not FileInventory(home, config).damaged([name]):
@@ -576,7 +594,8 @@ def restore_file(
     _check_mounted(home, config)
     make_folder(path.parent)
     with TemporaryDirectory(prefix=SCRATCH, dir=path.parent) as scratch:
-        unpacked, missing = Path(scratch, path.name), dict[str, str]()
+        unpacked = Path(scratch, path.name)
+        missing = dict[str, str]()
         unpack_backup_set(backups, chosen, identities, lambda _: lambda _: unpacked, missing=missing, only=entry)
         if not unpacked.exists():
             why = "".join(missing.values()) or f"the backup {chosen} has no file {name}"

@@ -78,11 +78,14 @@ class UnchangedChunkCache:
         changed = {*range(last_slot // self._chunk_slots + 1)} - self._unchanged.keys()
         records, erasing, blobs = (self._count_rows(kind, changed) for kind in (RECORD, ERASING, BLOB))
         for number in changed:
-            self._records[number], self._blobs[number] = records[number] - erasing[number], blobs[number]
+            self._records[number] = records[number] - erasing[number]
+            self._blobs[number] = blobs[number]
         return max(self._records.total(), 0), self._blobs.total()
 
     def _count_rows(self, kind: str, chunks: set[int]) -> Counter[int]:
-        slots, tags, select = self._chunk_slots, lookup_tag_range(kind), self._database.execute
+        slots = self._chunk_slots
+        tags = lookup_tag_range(kind)
+        select = self._database.execute
         if not self._unchanged:  # All rows are counted faster in the index, which lacks their contents.
             query = "SELECT slot / ? FROM items WHERE tag > ? AND tag < ?"
             return Counter(number for (number,) in select(query, (slots, *tags)))

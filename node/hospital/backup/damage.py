@@ -50,7 +50,8 @@ def is_file_intact(backups: BackupFolder, name: str) -> bool:
             case "datakeys" | "vault/rows", _:
                 return file_sha256(path) == path.name
             case "vault", _:
-                vault, blob = backups.vault, bytes.fromhex(path.name)
+                vault = backups.vault
+                blob = bytes.fromhex(path.name)
                 return sum(map(len, vault.chunks(blob, vault.size_bytes(blob)))) > 0
             case "log", _:
                 return is_chunk_intact(path.with_suffix(".age"))

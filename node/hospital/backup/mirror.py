@@ -48,7 +48,8 @@ def upload_backups(backups: BackupFolder, bucket: "S3Bucket", progress: Progress
         VaultError: the object store refuses, or does not answer. The next call continues.
     """
     with backups.writing(), _transfer_journal(backups) as note:
-        here, there = backup_file_change_stamps(backups), _objects(bucket)
+        here = backup_file_change_stamps(backups)
+        there = _objects(bucket)
         if foreign := sorted(filter(is_set_manifest, there.keys() - here.keys() - note.keys())):
             detail = f"the bucket has backups that {backups.folder} lacks, such as {foreign[-1]}"
             advice = "stop any other node that uses it, and fetch them into that folder: caretrace backup download"
@@ -115,7 +116,8 @@ def _objects(bucket: "S3Bucket") -> dict[str, int]:
 @contextmanager
 def _transfer_journal(backups: BackupFolder) -> Iterator[dict[str, FileState]]:
     """Yield the transfer journal, and save it even after an error. Without it, all files are sent again."""
-    path, note = backups.folder / _JOURNAL, dict[str, FileState]()
+    path = backups.folder / _JOURNAL
+    note = dict[str, FileState]()
     with suppress(FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError):
         note = msgspec.json.decode(path.read_bytes(), type=dict[str, FileState])
     try:

@@ -26,7 +26,8 @@ def file_length(file: IO[bytes]) -> int:
 def add_tar_entry(archive: tarfile.TarFile, name: str, content: IO[bytes], size_bytes: int | None = None) -> None:
     """Add a private file to an archive: all of ``content``, or its first ``size_bytes``."""
     entry = tarfile.TarInfo(name)
-    entry.size, entry.mode = file_length(content) if size_bytes is None else size_bytes, 0o600
+    entry.size = file_length(content) if size_bytes is None else size_bytes
+    entry.mode = 0o600
     content.seek(0)
     archive.addfile(entry, content)
 

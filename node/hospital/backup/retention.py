@@ -11,7 +11,8 @@ from statistics import median_low
 
 from node.hospital.backup.sets import TIME_FORMAT, backup_set_start_time
 
-_NO_TIME, _DAY = timedelta(0), timedelta(days=1)
+_NO_TIME = timedelta(0)
+_DAY = timedelta(days=1)
 
 
 def expired_backup_sets(names: Sequence[str], keep: timedelta) -> set[str]:

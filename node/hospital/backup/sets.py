@@ -36,7 +36,9 @@ from storage.files import make_folder
 
 T = TypeVar("T")
 
-DATA_KEYS, TRADE, OWN_LOG = "datakeys", "trade", "own_log"
+DATA_KEYS = "datakeys"
+TRADE = "trade"
+OWN_LOG = "own_log"
 """Folders in the encrypted archive of a set."""
 LOG_PREFIX = "own_log."
 """A set has the access log's files in ``keys/``, with this prefix. Releases up to 0.4.0 refuse another folder."""

@@ -167,7 +167,8 @@ class IncrementalChunkWriter:
             noted = self._digests_file(name).read_bytes()
         except FileNotFoundError:
             return b""
-        tag, joined = noted[:DIGEST_BYTES], noted[DIGEST_BYTES:]
+        tag = noted[:DIGEST_BYTES]
+        joined = noted[DIGEST_BYTES:]
         return joined if tag == self._tag(joined) else b""
 
     def _tag(self, joined: bytes) -> bytes:

@@ -100,7 +100,8 @@ def back_up_custody_store(
     """
     with translate_store_errors(), closing(StoreFiles(paths, writable=False)) as files:
         earlier = _set_to_continue(files.reader, backups, {Path(name).name for name in overwritten})
-        database, rows = files.reader, _Rows(files, backups, earlier)
+        database = files.reader
+        rows = _Rows(files, backups, earlier)
         copied = {piece.content: piece for piece in earlier.keys} if earlier else {}
         chunk_slots = PIECE_BYTES // KEY_BYTES
         if files.keys.slots > REREAD_CHUNKS * chunk_slots and not has_chunk_change_tracking(database):
@@ -169,7 +170,8 @@ class _Rows:
 
     def copy_segment(self, *, only_full: bool) -> bool:
         """Copy the next rows. Return False if there are none, or with ``only_full`` too few."""
-        rows, size_bytes = [], 0
+        rows = []
+        size_bytes = 0
         query = "SELECT slot, sealed FROM items WHERE slot > ? ORDER BY slot"
         with closing(self._files.reader.execute(query, (self.last,))) as cursor:
             for row in cursor:
@@ -193,7 +195,8 @@ class _Rows:
 
     def _explains_new_slots(self, dead: Iterable[int]) -> bool:
         """Tell whether each new slot is a listed or a removed row. That spares the search of the whole index."""
-        database, keys = self._files.reader, self._files.keys
+        database = self._files.reader
+        keys = self._files.keys
         commits, _, last = str(read_store_metadata(database, "last slot")).partition(" ")
         if commits != str(read_store_metadata(database, "commits")) or not last.isdecimal():
             return False
@@ -206,7 +209,8 @@ class _Rows:
     def check_keys(self, pieces: Sequence[KeyFileChunk]) -> None:
         """Decrypt the rows of earlier sets whose chunk of the key file has changed. The change may be damage."""
         checked = {piece.content for piece in self._continued.keys} if self._continued else set()
-        slots, query = PIECE_BYTES // KEY_BYTES, "SELECT slot, sealed FROM items WHERE slot BETWEEN ? AND ?"
+        slots = PIECE_BYTES // KEY_BYTES
+        query = "SELECT slot, sealed FROM items WHERE slot BETWEEN ? AND ?"
         for number, piece in enumerate(pieces):
             if piece.content not in checked:
                 last = min((number + 1) * slots - 1, self._last_before)
@@ -245,7 +249,8 @@ def _copy_keys(
     for slot in (*range(FIRST_SLOT), *dead):
         number, paths = divmod(slot * KEY_BYTES, PIECE_BYTES)
         blanks.setdefault(number, []).append(paths)
-    pieces, end = [], (last + 1) * KEY_BYTES
+    pieces = []
+    end = (last + 1) * KEY_BYTES
     buffer = memoryview(bytearray(PIECE_BYTES))
     for number, begin in enumerate(range(0, end, PIECE_BYTES)):
         if number in skipped and begin + PIECE_BYTES <= end and _is_there(backups.keys_folder, known[skipped[number]]):

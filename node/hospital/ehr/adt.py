@@ -40,9 +40,13 @@ ADMISSIONS = ("A01", "A04", "A06", "A07", "A13")
 """Admitted, registered for a visit, changed between inpatient and outpatient, or the discharge was cancelled."""
 DISCHARGES = ("A03", "A11", "A23")
 """Discharged, or the visit was cancelled or deleted."""
-MERGES, RENUMBERINGS = ("A18", "A30", "A34", "A36", "A39", "A40"), ("A46", "A47")
+MERGES = ("A18", "A30", "A34", "A36", "A39", "A40")
+RENUMBERINGS = ("A46", "A47")
 VISIT_MOVES = ("A44", "A45")
-DISCHARGE, CANCELLED_DISCHARGE, LINK, UNLINK = "A03", "A13", "A24", "A37"
+DISCHARGE = "A03"
+CANCELLED_DISCHARGE = "A13"
+LINK = "A24"
+UNLINK = "A37"
 MERGED = "source.merged"
 _INVALID = "source.message_invalid"
 MESSAGES_KEPT_MS = 7 * 86_400_000
@@ -82,21 +86,23 @@ class AdtHandler:
         store: Hl7MessageStore,
     ) -> None:
         """``enqueue_sync`` enqueues a chart for synchronisation."""
-        self._context, self._settings, self._system = context, config.source, config.patient_number_system
-        self._national_system, self._registrar = config.national_identifier_system, index.store.registrar
-        self._index, self._synchroniser, self._progress, self._enqueue_sync = (
-            index,
-            synchroniser,
-            progress,
-            enqueue_sync,
-        )
+        self._context = context
+        self._settings = config.source
+        self._system = config.patient_number_system
+        self._national_system = config.national_identifier_system
+        self._registrar = index.store.registrar
+        self._index = index
+        self._synchroniser = synchroniser
+        self._progress = progress
+        self._enqueue_sync = enqueue_sync
         self._store = store
         self._locks = WeakValueDictionary[str, trio.Lock]()
         self.received_ms: int | None = None
 
     async def handle_message(self, message: bytes, fault: str = "") -> bytes:
         """Carry out a message, unless it came with a ``fault``. Return its acknowledgement; empty if none is wanted."""
-        self.received_ms, rejection = self._context.wall_ms(), None
+        self.received_ms = self._context.wall_ms()
+        rejection = None
         name = f"Message/{control_id(message)}"
         try:
             await self._carry_out(await in_thread(_read, message, fault), message)
@@ -143,7 +149,8 @@ class AdtHandler:
 
     async def _read_subject(self, notice: Hl7Event, event: str, stated: Hl7Patient) -> _Subject:
         charts = {each: await self._index.chart_of(each) for each in self._own(stated.identifiers, "PID-3")}
-        mrns, former = sorted(charts, key=lambda each: not charts[each]), []
+        mrns = sorted(charts, key=lambda each: not charts[each])
+        former = []
         if event in (*MERGES, *RENUMBERINGS, *VISIT_MOVES):
             former = self._own(stated.merged, "MRG-1")
             # Some senders repeat the retired MRN in PID-3.
@@ -194,7 +201,8 @@ class AdtHandler:
 
     async def _act_once(self, notice: Hl7Event, subject: _Subject, subjects: Sequence[_Subject]) -> None:
         """Carry out an event for one patient, unless this message was carried out before."""
-        (own, merged), histories = await self._mrns_of_person(subject.mrns), self._progress.histories
+        own, merged = await self._mrns_of_person(subject.mrns)
+        histories = self._progress.histories
         texts = (f"{notice.fingerprint} {subjects.index(subject)}", notice.visit, notice.former_visit)
         history = await in_thread(histories.of, [*own, *merged], texts)
         message, visit, former_visit = await in_thread(lambda: [*map(histories.key, texts)])
@@ -213,7 +221,9 @@ class AdtHandler:
         await in_thread(histories.store, [*own, *merged], history)
 
     async def _follow_visit(self, notice: Hl7Event, subject: _Subject, history: VisitHistory, key: str) -> None:
-        index, registrar, digest = self._index, self._registrar, self._progress.histories.key
+        index = self._index
+        registrar = self._registrar
+        digest = self._progress.histories.key
         is_back = notice.event == CANCELLED_DISCHARGE
         is_admission = notice.event in ADMISSIONS and (is_back or not history.has_ended(key, notice.event_s))
         may_be_protected = is_admission and registrar.is_on and registrar.protections.policy != "open"
@@ -266,7 +276,8 @@ class AdtHandler:
 
     def _own(self, identifiers: Sequence[Hl7Identifier], field: str) -> list[str]:
         """Return the hospital's MRNs. An identifier without an assigning authority counts only if it is alone."""
-        names, kinds = {self._system, self._settings.mllp_authority} - {""}, self._settings.mllp_number_types
+        names = {self._system, self._settings.mllp_authority} - {""}
+        kinds = self._settings.mllp_number_types
         is_alone = len(identifiers) == 1 and not identifiers[0].authorities
         own = [each for each in identifiers if is_alone or names & each.authorities]
         found = [each for each in own if each.kind in ("", *map(str.upper, kinds))]
@@ -282,14 +293,17 @@ class AdtHandler:
         raise Hl7MessageError("source.message_no_number", f"{field} has no MRN of this hospital. {advice}")
 
     async def _merge(self, subject: _Subject, how: Literal["merge", "renumber"]) -> None:
-        index, mrn, report = self._index, subject.mrns[0], subject.report
+        index = self._index
+        mrn = subject.mrns[0]
+        report = subject.report
         for old in subject.former:
             # A restore may have lost these MRNs' charts, and after the merge nothing would look them up.
             for each in (old, mrn) if how == "merge" else (old,):
                 if await index.chart_of(each) is None:
                     is_forgotten = await in_thread(self._registrar.is_forgotten, [each])
                     await self._registrar.recover(each, report.person, stores_name=not is_forgotten)
-            before, survivor = await index.chart_of(old), await index.chart_of(mrn)
+            before = await index.chart_of(old)
+            survivor = await index.chart_of(mrn)
             await index.apply(replace(report, may_hold=how == "merge" and before != survivor))
             await index.apply(mpi.MrnRelationReported(mrn, old, how, report.event_s))
             if await in_thread(_awaits_review, index, [old, mrn]) and survivor:
@@ -309,7 +323,8 @@ class AdtHandler:
 
     async def _unlink(self, subject: _Subject, subjects: Sequence[_Subject]) -> None:
         """Separate a patient from those that follow in the message. One who loses the chart takes their visit along."""
-        index, misfits = self._index, [mrn for each in subjects if await self._is_misfit(each) for mrn in each.mrns]
+        index = self._index
+        misfits = [mrn for each in subjects if await self._is_misfit(each) for mrn in each.mrns]
         others = [mrn for each in subjects[subjects.index(subject) + 1 :] for mrn in each.mrns]
         try:
             for one, other in product(subject.mrns, others):
@@ -325,7 +340,8 @@ class AdtHandler:
     async def _is_misfit(self, subject: _Subject) -> bool:
         if (chart := await self._index.chart_of(*subject.mrns)) is None:
             return False
-        mrns, traits = await self._synchroniser.mrns_of(chart), traits_of([subject.stated.resource])
+        mrns = await self._synchroniser.mrns_of(chart)
+        traits = traits_of([subject.stated.resource])
         return bool(await self._index.store.mrn_index.differences(chart, mrns, traits))
 
 
@@ -345,7 +361,9 @@ class AdtCleanupWorker(SingleJobWorker):
     ) -> None:
         """Problems with a code of ``permanent_codes`` never expire."""
         super().__init__(context)
-        self._progress, self._index, self._permanent_codes = progress, index, permanent_codes
+        self._progress = progress
+        self._index = index
+        self._permanent_codes = permanent_codes
 
     @override
     async def do(self) -> bool:

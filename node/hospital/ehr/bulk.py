@@ -80,7 +80,8 @@ def fetch_export(
     Raises:
         EhrError: the export has failed.
     """
-    job, level = folder / JOB, f"Group/{quote(request.group, safe='')}" if request.group else "Patient"
+    job = folder / JOB
+    level = f"Group/{quote(request.group, safe='')}" if request.group else "Patient"
     query = urlencode(
         {"_type": ",".join(request.kinds)} | ({"_since": request.since} if request.since else {}), safe=","
     )
@@ -113,11 +114,13 @@ def fetch_export(
 
 def _finished(ehr: EhrClient, url: str, sleep: Callable[[float], object]) -> EhrResponse:
     """Wait for the manifest. By Bulk Data, a transient error concerns only the request, not the export."""
-    pause_s, failures = 0.5, 0
+    pause_s = 0.5
+    failures = 0
     while True:
         pause_s = min(pause_s * 2, POLL_S_MAX)
         try:
-            reply, failures = ehr.request(url, {"Accept": "application/json"}), 0
+            reply = ehr.request(url, {"Accept": "application/json"})
+            failures = 0
         except (EhrTransientError, EhrDownError):
             if (failures := failures + 1) == FAILED_POLLS_MAX:
                 raise
@@ -198,8 +201,11 @@ class BulkExportFileIndex:
             raise InvalidExportError(f"{path} has only a part of an export; run caretrace source export again")
         if path / MANIFEST not in listed and (not self._paths or self._paths[0].is_dir()):
             raise InvalidExportError(f"{path} contains no .ndjson file")
-        self.faults, self.fault_count, self.skipped = list[str](), 0, Counter[str]()
-        self.failures, self._kinds = dict[str, str](), set[str]()
+        self.faults = list[str]()
+        self.fault_count = 0
+        self.skipped = Counter[str]()
+        self.failures = dict[str, str]()
+        self._kinds = set[str]()
         has_manifest = path / MANIFEST in listed
         self.extent = _extent_in(path / MANIFEST) if has_manifest else ExportScope(min(map(_changed_ms, self._paths)))
         self._database = _SCHEMA.open(index_file)
@@ -252,12 +258,14 @@ class BulkExportFileIndex:
 
     def batches(self, patient: str) -> Iterator[dict[str, bytes]]:
         """Yield a patient's resources in groups, each with the Binaries and Medications that it refers to."""
-        parcel, size_bytes = dict[str, bytes](), 0
+        parcel = dict[str, bytes]()
+        size_bytes = 0
         query = "SELECT name FROM lines WHERE patient = ? ORDER BY rank, file, start"
         for (name,) in self._rows(query, patient).fetchall():
             if len(parcel) >= PARCEL_RESOURCES_MAX or size_bytes > PARCEL_BYTES_MAX:
                 yield parcel
-                parcel, size_bytes = {}, 0
+                parcel = {}
+                size_bytes = 0
             waiting = [name]
             for each in waiting:
                 if each not in parcel and (content := self.content(each)):
@@ -279,7 +287,8 @@ class BulkExportFileIndex:
                 raise InvalidExportError(f"{path} is a compressed file; unpack it first")
             if file.peek(4).startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
                 raise InvalidExportError(f"{path} is saved as UTF-16; save it as UTF-8")
-            start, place = 0, 0
+            start = 0
+            place = 0
             while line := file.readline(RESOURCE_BYTES_MAX + 1):
                 if len(line) > RESOURCE_BYTES_MAX:
                     raise InvalidExportError(f"{path} has a line of more than {RESOURCE_BYTES_MAX} bytes")
@@ -307,7 +316,8 @@ class BulkExportFileIndex:
         Raises:
             ValueError: it cannot be used, or reports an error of the EHR.
         """
-        kind, name = str(resource.get("resourceType")), f"{resource.get('resourceType')}/{resource.get('id', '')}"
+        kind = str(resource.get("resourceType"))
+        name = f"{resource.get('resourceType')}/{resource.get('id', '')}"
         self._kinds |= {kind} & {*_KINDS, "Patient", "Bundle"}
         if kind == "OperationOutcome":
             if issue := next(filter(may_have_missing_results, issues_of(resource)), None):
@@ -339,7 +349,8 @@ class BulkExportFileIndex:
 def _extent_in(path: Path) -> ExportScope:
     try:
         manifest = decode_ehr_response(path.read_bytes(), _Manifest, "the manifest of an export")
-        time_ms, request = _time_ms(manifest.transaction_time), urlsplit(manifest.request)
+        time_ms = _time_ms(manifest.transaction_time)
+        request = urlsplit(manifest.request)
         if not manifest.request:
             return ExportScope(time_ms)
         query = parse_qsl(request.query.replace("+", "%2B"))

@@ -34,8 +34,12 @@ class ChartLocks:
         former: InheritedSyncIndexMerger,
     ) -> None:
         """``system`` is the hospital's MRN system."""
-        self._context, self._system, self._mrn_index = context, system, mrn_index
-        self._intake, self._progress, self._former = ingester, progress, former
+        self._context = context
+        self._system = system
+        self._mrn_index = mrn_index
+        self._intake = ingester
+        self._progress = progress
+        self._former = former
         self._locks = WeakValueDictionary[bytes, trio.Lock]()
 
     async def mrns_of(self, patient: bytes) -> tuple[str, ...]:
@@ -49,7 +53,8 @@ class ChartLocks:
     async def lock(self, patient: bytes, person: EhrPerson, *, is_live: bool) -> AsyncIterator[ChartSyncTarget]:
         """Lock a chart, and store its index afterwards. Unmerged EHR patients are removed from ``person``."""
         async with self._locks.setdefault(patient, trio.Lock()):
-            stored, mrns = await self._progress.copies(patient), await self.mrns_of(patient)
+            stored = await self._progress.copies(patient)
+            mrns = await self.mrns_of(patient)
             copies = self._current(patient, stored, mrns)
             await in_thread(self._former.add_to, patient, copies)
             labels = {each: person.mrn_of(each, self._system) for each in person.ids}

@@ -86,7 +86,8 @@ class EhrRefusedError(EhrError):
     def __init__(self, detail: str, status: int = 0, issues: frozenset[str] = frozenset()) -> None:
         """Give the reason, and the HTTP status and the codes of the EHR's issues if there are any."""
         super().__init__(detail)
-        self.status, self.issues = status, issues
+        self.status = status
+        self.issues = issues
 
 
 class EhrResponse(NamedTuple):
@@ -211,14 +212,20 @@ class EhrClient:
         self.plan = EhrSearchPlan(settings)
         self.answered_ms = 0
         self.outage = ""
-        self._home, self._settings, self._wall_ms, self._sleep = home, settings, wall_ms, sleep
+        self._home = home
+        self._settings = settings
+        self._wall_ms = wall_ms
+        self._sleep = sleep
         self._logging_in = Lock()
-        self._token, self._token_until_s = "", 0.0
-        self._granted, self._last_login = "", ("", "")
+        self._token = ""
+        self._token_until_s = 0.0
+        self._granted = ""
+        self._last_login = ("", "")
         self._paused_until_s = 0.0
         self._finds_bare_ids = False
         self._offered: frozenset[str] | None = None
-        self._working_search, self._unauthorised = "", set[str]()
+        self._working_search = ""
+        self._unauthorised = set[str]()
         self._probe_url = f"{self.base}/metadata"
 
     def search(self, query: str) -> EhrSearchResult:
@@ -227,9 +234,15 @@ class EhrClient:
         Raises:
             EhrError: the first page is missing, or the EHR is down.
         """
-        kind, found, warnings = query.partition("?")[0], dict[str, bytes](), list[str]()
-        url, issues, others, total = f"{self.base}/{query}{self.plan.parameters}", list[dict[str, Any]](), 0, 0
-        errors, is_by_mrn = list[EhrError](), query.startswith("Patient?identifier=")
+        kind = query.partition("?")[0]
+        found = dict[str, bytes]()
+        warnings = list[str]()
+        url = f"{self.base}/{query}{self.plan.parameters}"
+        issues = list[dict[str, Any]]()
+        others = 0
+        total = 0
+        errors = list[EhrError]()
+        is_by_mrn = query.startswith("Patient?identifier=")
         if is_by_mrn:
             self._probe_url = f"{self.base}/{query.partition('%7C')[0]}%7C{PROBE_MRN}{self.plan.parameters}"
         for page in self._pages(url, errors):
@@ -381,13 +394,15 @@ class EhrClient:
 
     def _pages(self, url: str, errors: list[EhrError]) -> Iterator[_Page]:
         """Yield the pages of a search. If a later one is missing, add the reason to ``errors``."""
-        seen, size_bytes = set[str](), 0
+        seen = set[str]()
+        size_bytes = 0
         try:
             while url:
                 if url in seen or len(seen) == PAGES_MAX or size_bytes > SEARCH_BYTES_MAX:
                     raise EhrRefusedError(f"the search's pages form a loop, or exceed {SEARCH_BYTES_MAX} bytes")
                 body = self.request(url).body
-                page, size_bytes = decode_ehr_response(body, _Page, "a Bundle"), size_bytes + len(body)
+                page = decode_ehr_response(body, _Page, "a Bundle")
+                size_bytes = size_bytes + len(body)
                 if page.resource_type != "Bundle":
                     raise EhrError(
                         f"the EHR answers a search with a {sanitise_text(page.resource_type)}{_reason_in(body)}"
@@ -413,7 +428,8 @@ class EhrClient:
 
     def _with_token(self, url: str, headers: dict[str, str], method: str, into: IO[bytes] | None) -> EhrResponse:
         """Renew a token that the EHR refuses. If the token still finds patients, the 401 concerns only this request."""
-        kind, token = re.split("[/?]", url.removeprefix(f"{self.base}/"))[0], self._current_token("")
+        kind = re.split("[/?]", url.removeprefix(f"{self.base}/"))[0]
+        token = self._current_token("")
         reply = self._send_with_retries(url, headers | _auth_header(token), method, into=into)
         if reply.status != 401 or (kind in self._unauthorised and self._accepts(token)):
             return reply
@@ -434,8 +450,10 @@ class EhrClient:
     def _current_token(self, refused: str) -> str:
         with self._logging_in:
             if self._settings.client_id and (self._token == refused or self._now_s() >= self._token_until_s):
-                began_s, token = self._now_s(), self._log_in()
-                self._token, self._token_until_s = token.access_token, began_s + token.expires_in * 0.9
+                began_s = self._now_s()
+                token = self._log_in()
+                self._token = token.access_token
+                self._token_until_s = began_s + token.expires_in * 0.9
                 # A response without scopes grants those that were asked for (RFC 6749, 5.1).
                 granted = token.scope or self._last_login[1]
                 self._granted = granted if isinstance(granted, str) else " ".join(granted)
@@ -446,14 +464,16 @@ class EhrClient:
         # Imported late: most nodes never sign an assertion.
         from node.hospital.ehr.smart import build_token_request, load_keys
 
-        client, path = self._settings.client_id, self._home.ehr_key_file
+        client = self._settings.client_id
+        path = self._home.ehr_key_file
         try:
             keys = load_keys(path)
         except (OSError, ValueError) as error:
             why = "create it with: caretrace source key" if isinstance(error, FileNotFoundError) else error
             raise EhrDownError(f"the key {path} cannot be used: {why}") from None
         server = _Discovery(self._settings.token_url) if self._settings.token_url else self._discover()
-        url, supported = server.token_endpoint, server.token_endpoint_auth_signing_alg_values_supported
+        url = server.token_endpoint
+        supported = server.token_endpoint_auth_signing_alg_values_supported
         algorithms = [each for each in keys if each in (supported or keys)] or [*keys]
         headers = {"Accept": "application/json", "Content-Type": "application/x-www-form-urlencoded"}
 
@@ -491,7 +511,8 @@ class EhrClient:
         into: IO[bytes] | None = None,
     ) -> EhrResponse:
         """Repeat a request if a gateway fails, and while the EHR says that it is busy. All threads keep that pause."""
-        attempt, pauses_s = 0, [] if self.outage else [*GATEWAY_PAUSES_S]
+        attempt = 0
+        pauses_s = [] if self.outage else [*GATEWAY_PAUSES_S]
         while True:
             if (pause_s := self._paused_until_s - self._now_s()) > PAUSE_S_MAX:
                 raise EhrDownError(f"the EHR is busy, and asks the node to wait {pause_s:.0f} s")

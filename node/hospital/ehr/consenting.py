@@ -31,7 +31,8 @@ from node.ledger.views.people import all_patients
 from node.ledger.views.rendering import walk_linked_list
 
 _SCANNED = b"the consents of earlier releases are indexed"
-_UNNAMED_PER_RESCAN, _UNNAMED_PER_VISIT = 256, 4
+_UNNAMED_PER_RESCAN = 256
+_UNNAMED_PER_VISIT = 4
 
 
 def has_treatment_consent_for_member(state: StateReader, patient: bytes, member: str, now_ms: int) -> bool:
@@ -72,8 +73,10 @@ class ConsentingPatientIndex(PersistentPatientWorker):
     ) -> None:
         """``on_possible_match`` gets this hospital's charts with the name and birth date of a consenting patient."""
         super().__init__(context, data_keys)
-        self._names, self._on_possible_match = names, on_possible_match
-        self._unnamed, self._newest_unnamed = data_keys.rows("unnamed"), deque[bytes](maxlen=_UNNAMED_PER_VISIT)
+        self._names = names
+        self._on_possible_match = on_possible_match
+        self._unnamed = data_keys.rows("unnamed")
+        self._newest_unnamed = deque[bytes](maxlen=_UNNAMED_PER_VISIT)
         self._turns: Iterator[bytes] = iter(())
 
     def retry_newest_unnamed(self) -> None:
@@ -103,7 +106,8 @@ class ConsentingPatientIndex(PersistentPatientWorker):
     @override
     async def work_for(self, patients: Sequence[bytes]) -> list[bytes]:
         """Index these patients. Return those whose hospital has not answered."""
-        silent, left = set[str](), []
+        silent = set[str]()
+        left = []
         for patient in patients:
             member = self._hospital_of(patient)
             if not member:
@@ -157,7 +161,8 @@ class ConsentingPatientIndex(PersistentPatientWorker):
 
     def _hospital_of(self, patient: bytes) -> str:
         """Return the hospital of a patient who has consented to this one; empty for any other patient."""
-        context, person = self._context, PEOPLE.get(self._context.state, patient)
+        context = self._context
+        person = PEOPLE.get(self._context.state, patient)
         member = (active_member_or_successor(person.member, context.state) if person else "") or ""
         is_other = member not in ("", context.member)
         return (

@@ -71,14 +71,14 @@ class SyncGapReporter:
         inventories: BulkExportReconciler,
     ) -> None:
         """``priority_sync`` and ``full_sync`` copy what is missing."""
-        self._context, self._settings, self._ehr, self._synchroniser, self._progress = (
-            context,
-            settings,
-            ehr,
-            synchroniser,
-            progress,
-        )
-        self._priority_sync, self._full_sync, self._inventories = priority_sync, full_sync, inventories
+        self._context = context
+        self._settings = settings
+        self._ehr = ehr
+        self._synchroniser = synchroniser
+        self._progress = progress
+        self._priority_sync = priority_sync
+        self._full_sync = full_sync
+        self._inventories = inventories
         self.rereads = OnReadRefresher(context, synchroniser, settings.fresh_seconds)
         self._age_checks = BoundedCache[bytes, _AgeCheck](AGE_CHECKS_KEPT)
 
@@ -139,7 +139,8 @@ class SyncGapReporter:
             log.error("cannot tell whether a patient's chart must be copied from the EHR again: %s", error)
 
     async def _check_age(self, patient: bytes) -> _AgeCheck:
-        progress, stale = await self._progress.of(patient), list[str]()
+        progress = await self._progress.of(patient)
+        stale = list[str]()
         if progress.outdated(progress.readings, 0, self._synchroniser.fresh_since_ms()):
             wanted = await self._synchroniser.wanted_types(patient)
             await self._request_sync(patient, wanted, progress)
@@ -222,10 +223,8 @@ class SyncGapReporter:
 
         Empty ``categories`` means all. The sync continues after ``timeout_s``, so a later export gets more.
         """
-        kinds, since_ms = (
-            types_in_categories(categories or None, self._synchroniser.triggers.kinds),
-            self._just_now_ms(),
-        )
+        kinds = types_in_categories(categories or None, self._synchroniser.triggers.kinds)
+        since_ms = self._just_now_ms()
         if not self._settings.fhir:
             exported = {each: await self.of_exports(each, SyncCoverageQuery(is_own=True)) for each in patients}
             return self._record_gaps({patient: each.lacks for patient, each in exported.items() if each}, kinds)

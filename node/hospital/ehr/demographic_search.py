@@ -36,7 +36,8 @@ def search_ehr_by_birth_date(ehr: EhrClient, day: str, name: str) -> BirthDateMa
     Raises:
         EhrError: it does not answer.
     """
-    query, ways = f"Patient?birthdate={day}", ehr.plan.preset.births
+    query = f"Patient?birthdate={day}"
+    ways = ehr.plan.preset.births
     found = EhrSearchResult({}, "the EHR requires the given name and the family name")
     if "birthdate" in ways:
         result = _search(ehr, query)

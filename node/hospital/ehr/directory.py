@@ -41,7 +41,10 @@ class EhrPatientDirectory:
 
     def __init__(self, context: MemberContext, ehr: EhrClient, index: MasterPatientIndex) -> None:
         """Ask nothing yet."""
-        self._context, self._ehr, self._index, self._system = context, ehr, index, index.store.system
+        self._context = context
+        self._ehr = ehr
+        self._index = index
+        self._system = index.store.system
         self._effects: list[IndexEffect] = []
 
     async def look_up(self, query: PatientQuery) -> bool:
@@ -60,7 +63,8 @@ class EhrPatientDirectory:
         is_complete = False
         with trio.move_on_after(timeout_s):
             is_complete = await run_ehr_request(search)
-        effects, self._effects = self._effects, []
+        effects = self._effects
+        self._effects = []
         try:
             await self._index.run_effects(effects)
         except PatientRegistrationError as error:
@@ -90,7 +94,8 @@ class EhrPatientDirectory:
         return datetime.fromtimestamp(self._context.wall_ms() / 1000, UTC).date()
 
     def _learn(self, query: PatientQuery) -> bool:
-        today, is_complete = self._today(), True
+        today = self._today()
+        is_complete = True
         try:
             for day in parse_birth_dates(query.birth_date, today) if query.name else ():
                 born, warning = search_ehr_by_birth_date(self._ehr, day, query.name)
@@ -112,17 +117,16 @@ class EhrPatientDirectory:
 
     def _keep(self, person: EhrPerson) -> bool:
         """Report a patient to the index. Return False if they have no MRN, or their MRN is held."""
-        store, mrns = self._index.store, person.mrns(self._system)
+        store = self._index.store
+        mrns = person.mrns(self._system)
         # Each search reads the labels again, so the other members need not be told at once.
         store.registrar.protections.set_flags(mrns, protection_flags_from_ehr(person.resources))
         if not mrns:
             log.warning("a search skipped an EHR patient who has no MRN in patient_number_system")
             return False
         entries = [*map(store.load, mrns)]
-        entry, patient = (
-            next((each for each in entries if each.chart), entries[0]),
-            min(person.resources, key=is_replaced),
-        )
+        entry = next((each for each in entries if each.chart), entries[0])
+        patient = min(person.resources, key=is_replaced)
         is_retired = is_replaced(patient) and bool(entry.person.name)
         if not is_retired and (entry.chart or all(each.may_store for each in entries)):
             is_merged = len(store.mrns_of(entry.chart) if entry.chart else ()) > 1 or len(mrns) > 1

@@ -100,8 +100,12 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
     ) -> None:
         """``notices`` tells patients of another chart."""
         super().__init__(context, data_keys)
-        self._config, self._index, self._treatments, self._notices = config, store, treatments, notices
-        self._relations, self._tombstones = ChartRelationStore(data_keys), tombstones
+        self._config = config
+        self._index = store
+        self._treatments = treatments
+        self._notices = notices
+        self._relations = ChartRelationStore(data_keys)
+        self._tombstones = tombstones
         self._outdated = set[str]()
         self.consenting = ConsentingPatientIndex(context, data_keys, store.names, partial(self.request, is_visit=True))
 
@@ -111,7 +115,8 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         These are the hospitals of its links and of consenting namesakes, and for a visit also the partners.
         With ``is_first``, leave out those that have compared it before.
         """
-        state, relations = self._context.state, await in_thread(self._relations.relations, chart)
+        state = self._context.state
+        relations = await in_thread(self._relations.relations, chart)
         members = {sponsor_of_chart(state, each.chart) for each in relations.graded}
         if is_visit and not is_first:
             self.consenting.retry_newest_unnamed()
@@ -130,8 +135,10 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         Raises:
             PatientDiscoveryError: it cannot be asked for this patient.
         """
-        state, own = self._context.state, self._context.member
-        member, hospitals = latest_successor_or_self(member, state), other_treating_members(state, own)
+        state = self._context.state
+        own = self._context.member
+        member = latest_successor_or_self(member, state)
+        hospitals = other_treating_members(state, own)
         if member not in hospitals:
             raise PatientDiscoveryError(f"name another hospital that treats patients: {', '.join(hospitals)}")
         if not (self._index.system and is_sponsor_or_custodian(state, own, chart)):
@@ -167,7 +174,8 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
 
     async def store_link(self, chart: bytes, link: ChartLink) -> None:
         """Store a link, have the members keep its restrictions, and tell this hospital's patient of it."""
-        state, member = self._context.state, self._context.member
+        state = self._context.state
+        member = self._context.member
         for pair in await in_thread(self._relations.set_link, state, chart, link):
             await self._tombstones.record_possible_match(*pair)
         if link.grade in ("match", "possible"):
@@ -183,7 +191,8 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         """
         if (known := self._index.names.by_did(chart)) is None or not known.person.birth_date:
             return False
-        person, same = known.person, {None, chart, *self._relations.relations(chart).matched}
+        person = known.person
+        same = {None, chart, *self._relations.relations(chart).matched}
         rivals = (each for each in self._index.names.by_national_id(person.national_id) if each.did not in same)
         if any(grade_match(person, each.person).grade == "match" for each in rivals):
             return True
@@ -192,7 +201,8 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
 
     def warning(self) -> str:
         """Name the configured partners that cannot be asked; empty if there is none."""
-        state, member = self._context.state, self._context.member
+        state = self._context.state
+        member = self._context.member
         hospitals = {member, *other_treating_members(state, member)}
         unknown = [
             each for each in self._config.discovery_partners if latest_successor_or_self(each, state) not in hospitals
@@ -254,7 +264,8 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
             return member not in silent
         links = (each for each in relations.graded if is_sponsor_or_custodian(context.state, member, each.chart))
         decided = tuple((each.chart, each.grade) for each in links if each.by or each.grade == "ended")
-        traits, needs_desk = await self._traits_of(chart), await in_thread(self.needs_desk, chart)
+        traits = await self._traits_of(chart)
+        needs_desk = await in_thread(self.needs_desk, chart)
         request = DiscoveryRequest(chart, context.ledger.head.height, traits, decided[-LINKS_MAX:], needs_desk)
         if not (traits or decided):
             return True
@@ -288,7 +299,8 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
 
     async def _traits_of(self, chart: bytes) -> PatientTraits | None:
         """Return what other hospitals compare; None if the patient is unidentified, or must not be named."""
-        person, system = await discoverable_demographics(self._index, chart), self._config.national_identifier_system
+        person = await discoverable_demographics(self._index, chart)
+        system = self._config.national_identifier_system
         if person is None or not (person.family and person.birth_date):
             return None
         return replace(

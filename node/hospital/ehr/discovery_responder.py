@@ -54,16 +54,23 @@ class DiscoveryResponder:
         directory: EhrPatientDirectory | None,
     ) -> None:
         """There is no ``directory`` without an EHR connection."""
-        self._context, self._config, self._discovery, self._directory = context, config, discovery, directory
-        self._store, self._relations, self._search = index.store, index.relations, search
-        self._day, self._asked = search.today, defaultdict[str, set[int]](set)
+        self._context = context
+        self._config = config
+        self._discovery = discovery
+        self._directory = directory
+        self._store = index.store
+        self._relations = index.relations
+        self._search = search
+        self._day = search.today
+        self._asked = defaultdict[str, set[int]](set)
 
     @TRAITS_SERVICE.handler
     async def on_traits_request(self, peer: str, request: ChartIdentityRequest) -> PatientTraits | None:
         """Tell a patient's name. The traits are empty if the peer may not learn it, and None if this node is behind."""
         if not await self._context.catch_up(request.height):
             return None
-        state, links = self._context.state, (await in_thread(self._relations.relations, request.chart)).graded
+        state = self._context.state
+        links = (await in_thread(self._relations.relations, request.chart)).graded
         # A peer can state a link by itself. Only one with compared traits shows that it knows the person.
         is_linked = any(is_sponsor_or_custodian(state, peer, each.chart) and each.traits for each in links)
         may_learn = is_linked or has_treatment_consent_for_member(state, request.chart, peer, self._context.wall_ms())
@@ -84,7 +91,8 @@ class DiscoveryResponder:
             return None
         asked = request.traits.to_demographics(self._config.national_identifier_system) if request.traits else None
         found, is_complete = await self._find_charts(asked) if asked else ([], True)
-        before, decided = await in_thread(self._relations.relations, request.chart), dict(request.decided)
+        before = await in_thread(self._relations.relations, request.chart)
+        decided = dict(request.decided)
         links = list[ChartLink]()
         for chart in dict.fromkeys((*decided, *(each.chart for each in before.graded), *found)):
             if self._may_link(chart, request.chart):
@@ -99,8 +107,10 @@ class DiscoveryResponder:
 
     def _is_within_quota(self, peer: str, request: DiscoveryRequest) -> bool:
         if self._day != self._search.today:
-            self._day, self._asked = self._search.today, defaultdict(set)
-        asked, person = self._asked[peer], hash((request.traits, request.decided))
+            self._day = self._search.today
+            self._asked = defaultdict(set)
+        asked = self._asked[peer]
+        person = hash((request.traits, request.decided))
         if len(asked) < PEOPLE_PER_DAY:
             asked.add(person)
             if len(asked) == PEOPLE_PER_DAY:
@@ -120,7 +130,9 @@ class DiscoveryResponder:
 
     async def _find_charts(self, queried: Demographics) -> tuple[list[bytes], bool]:
         """Return the charts that may be a person's, and whether that is all. Register those who have none."""
-        mrns, registrar, charts = self._own_mrns_in(queried), self._store.registrar, []
+        mrns = self._own_mrns_in(queried)
+        registrar = self._store.registrar
+        charts = []
         spellings = {queried.national_id, normalise_identifier(queried.national_id).upper()} - {""}
         national = [f"{self._config.national_identifier_system}|{each}" for each in sorted(spellings)]
         is_complete = await self._directory.look_up_person(queried, [*national, *mrns]) if self._directory else True
@@ -149,7 +161,8 @@ class DiscoveryResponder:
     ) -> ChartLink | None:
         """Return the link to one of this hospital's charts. A match that stops fitting becomes possible."""
         if decided in ("distinct", "ended"):
-            before, decided = before if not before or before.grade == "distinct" else ChartLink(chart, decided), None
+            before = before if not before or before.grade == "distinct" else ChartLink(chart, decided)
+            decided = None
         if before and before.grade == "distinct" and (before.by or not decided):
             return before
         is_confirmed = decided == "match" or bool(before and before.grade == "match" and before.is_confirmed)

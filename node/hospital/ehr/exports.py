@@ -52,13 +52,13 @@ class BulkImporter:
         inventories: BulkExportReconciler,
     ) -> None:
         """``system`` is the hospital's MRN system."""
-        self._ehr, self._system, self._data_keys = ehr, system, data_keys
-        self._mrn_index, self._registrar, self._ingester, self._synchroniser = (
-            mrn_index,
-            registrar,
-            ingester,
-            synchroniser,
-        )
+        self._ehr = ehr
+        self._system = system
+        self._data_keys = data_keys
+        self._mrn_index = mrn_index
+        self._registrar = registrar
+        self._ingester = ingester
+        self._synchroniser = synchroniser
         self._merges = merges
         self.inventories = inventories
 
@@ -127,7 +127,8 @@ class BulkImporter:
         Raises:
             FilingError, LabelKeyUnavailableError, VaultError: try again later.
         """
-        origins, count = [(each, EHR_SYSTEM) for each in (self._ehr.base, UNKNOWN_SERVER) if each], 0
+        origins = [(each, EHR_SYSTEM) for each in (self._ehr.base, UNKNOWN_SERVER) if each]
+        count = 0
         for name in names:
             for server, sender in (*origins, *([("", system)] if system else ())):
                 for patient, record in await self._ingester.find(name, server, sender):

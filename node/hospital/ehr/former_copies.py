@@ -55,7 +55,10 @@ class InheritedSyncIndexMerger:
 
     def __init__(self, context: MemberContext, data_keys: DataKeyStore, mrn_index: MrnIndex, server: str) -> None:
         """``server`` is the address of this hospital's EHR."""
-        self._context, self._data_keys, self._mrn_index, self._server = context, data_keys, mrn_index, server
+        self._context = context
+        self._data_keys = data_keys
+        self._mrn_index = mrn_index
+        self._server = server
 
     def add_to(self, patient: bytes, copies: SyncedResourceIndex) -> None:
         """Add the records that a chart has inherited from other indexes, and their data on the EHR's patients."""
@@ -86,7 +89,9 @@ class InheritedSyncIndexMerger:
 
     def _record_in(self, patient: bytes, record_id: str) -> str:
         """Follow a record's moves into a chart. Return its id there; empty if it has not arrived."""
-        state, record, seen = self._context.state, IdKind.RECORD.parse(record_id) if record_id else b"", set[bytes]()
+        state = self._context.state
+        record = IdKind.RECORD.parse(record_id) if record_id else b""
+        seen = set[bytes]()
         while record and record not in seen and (entry := RECORDS.get(state, record)):
             if entry.patient == patient:
                 return IdKind.RECORD.id(record)

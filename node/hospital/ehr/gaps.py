@@ -123,7 +123,8 @@ class ChartGapExchange:
 
     def __init__(self, context: MemberContext, data_keys: DataKeyStore) -> None:
         """Begin without an EHR connection."""
-        self._context, self._data_keys = context, data_keys
+        self._context = context
+        self._data_keys = data_keys
         self.own: Callable[[bytes, SyncCoverageQuery], Awaitable[ChartSyncCoverage | None]] | None = None
         self._sources: set[str] | None = None
         self._without_ehr: set[str] = set()
@@ -139,10 +140,13 @@ class ChartGapExchange:
         if self._sources is None:
             stored = await in_thread(self._data_keys.get_value, _SOURCES, reads_only=True)
             self._sources = {*_MEMBERS.decode(stored)} if stored else set()
-        found, sources, now = dict[str, ChartSyncCoverage](), self._sources, trio.current_time()
+        found = dict[str, ChartSyncCoverage]()
+        sources = self._sources
+        now = trio.current_time()
         # A hospital can import its first export without a restart, so those of the patient are always asked.
         skipped = {member for member, until in self._skipped_until.items() if now < until}
-        before, unasked = {*sources}, (self._without_ehr | skipped) - self._hospitals_of(patient)
+        before = {*sources}
+        unasked = (self._without_ehr | skipped) - self._hospitals_of(patient)
 
         async def ask(member: str) -> None:
             found[member] = await self._coverage_at(member, patient, query, sources)
@@ -195,10 +199,12 @@ class ChartGapExchange:
 
     async def _ask(self, member: str, request: ChartCoverageRequest) -> ChartCoverageResponse | None:
         """Return a member's response, even from release 0.6.0. Earlier releases have no EHR connection."""
-        peers, deadline = self._context.peers, trio.current_time() + REQUEST_TIMEOUT_S
+        peers = self._context.peers
+        deadline = trio.current_time() + REQUEST_TIMEOUT_S
         if response := await GAPS_SERVICE.try_request(peers, member, request):
             return response
-        left_s, asked = deadline - trio.current_time(), ChartCoverageRequestV1(request.patient, request.height)
+        left_s = deadline - trio.current_time()
+        asked = ChartCoverageRequestV1(request.patient, request.height)
         if left_s <= 0:
             return None
         try:
@@ -233,7 +239,9 @@ class ChartGapExchange:
     async def _answer(self, peer: str, request: ChartCoverageRequest) -> ChartCoverageResponse:
         if self.own is None:
             return ChartCoverageResponse(0, None)
-        context, patient, is_current = self._context, request.patient, False
+        context = self._context
+        patient = request.patient
+        is_current = False
         # Without the asker's blocks, this node may not know of the emergency yet.
         with trio.move_on_after(REQUEST_TIMEOUT_S / 2):
             is_current = await context.catch_up(request.height)
@@ -248,7 +256,8 @@ class ChartGapExchange:
         return ChartCoverageResponse(context.ledger.head.height, coverage)
 
     def _sponsors_patient_or_delegate(self, member: str, patient: bytes) -> bool:
-        state, now_s = self._context.state, self._context.now_s()
+        state = self._context.state
+        now_s = self._context.now_s()
         delegates = (
             each
             for each in DELEGATES.get(state, patient)

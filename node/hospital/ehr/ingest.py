@@ -94,7 +94,8 @@ class EhrIngester:
     def __init__(self, components: IngestComponents) -> None:
         """Use the node's ingest components."""
         self._components = components
-        self._ingest_service, self._storing = IngestService(components), IngestExecutor(components)
+        self._ingest_service = IngestService(components)
+        self._storing = IngestExecutor(components)
 
     async def ingest(self, target: ChartSyncTarget, resources: Mapping[str, bytes]) -> SyncResult:
         """Ingest resources by ``Type/id``, wait for the commit, and add them to the target's ``copies``.
@@ -140,8 +141,10 @@ class EhrIngester:
         """Return the records that were delivered under one of these MRNs, and under no other MRN of the chart."""
 
         def find() -> list[str]:
-            known, chart_records = self._components.mrn_index, IngestRecordLookup(self._components.fact_store, patient)
-            named, others = known.digests(mrns), known.digests({*known.mrns_of(patient)} - {*mrns})
+            known = self._components.mrn_index
+            chart_records = IngestRecordLookup(self._components.fact_store, patient)
+            named = known.digests(mrns)
+            others = known.digests({*known.mrns_of(patient)} - {*mrns})
             records = [each.record for each in chart_records.documents()]
             deliveries = known.deliveries([version for each in records for version in chart_records.ids(each)])
             came_by = {each: deliveries.get(IdKind.RECORD.parse(each), frozenset()) for each in records}
@@ -163,10 +166,8 @@ class EhrIngester:
         """Decrypt the current records of some copied resources. Return those whose record is lost or damaged."""
 
         def find() -> list[str]:
-            chart_records, lost = (
-                IngestRecordLookup(self._components.fact_store, target.patient),
-                self._components.fact_store.lost,
-            )
+            chart_records = IngestRecordLookup(self._components.fact_store, target.patient)
+            lost = self._components.fact_store.lost
             return [
                 name
                 for name in names
@@ -177,7 +178,8 @@ class EhrIngester:
 
     async def find(self, name: str, server: str, system: str) -> list[tuple[bytes, str]]:
         """Return patient and record of a resource that came from a server, or without one from a system."""
-        known, (kind, _, own_id) = self._components.fact_store, name.partition("/")
+        known = self._components.fact_store
+        kind, _, own_id = name.partition("/")
         facts = deduplication_keys_of(
             {"resourceType": kind, "id": own_id}, system, f"{server}/{name}" if server else ""
         )
@@ -195,7 +197,9 @@ class EhrIngester:
         self, target: ChartSyncTarget, resources: Mapping[str, bytes], sync_result: SyncResult
     ) -> list[_Resource]:
         """Inline Binaries and Medications, and classify each resource. Blocking."""
-        server, names, ready = target.person.server, target.person.names, list[_Resource]()
+        server = target.person.server
+        names = target.person.names
+        ready = list[_Resource]()
         entries = [
             BundleEntry(name.partition("/")[0], content, f"{server}/{name}", name)
             for name, content in resources.items()
@@ -311,11 +315,13 @@ def _count_spare_formats(resource: dict[str, Any]) -> int:
 
 def _batches(resources: Sequence[_Resource]) -> Iterator[list[_Resource]]:
     """Yield resources in groups for one transaction each. A resource follows those that it refers to."""
-    batch, size_bytes = list[_Resource](), 0
+    batch = list[_Resource]()
+    size_bytes = 0
     for each in (resources[place] for place in dependency_order(resources)):
         if batch and (len(batch) == REGISTERED_MAX or size_bytes + len(each.content) > PARCEL_BYTES_MAX):
             yield batch
-            batch, size_bytes = [], 0
+            batch = []
+            size_bytes = 0
         batch.append(each)
         size_bytes += len(each.content)
     if batch:
@@ -324,7 +330,8 @@ def _batches(resources: Sequence[_Resource]) -> Iterator[list[_Resource]]:
 
 def _entry(target: ChartSyncTarget, resource: _Resource, erased: Collection[str], unknown: set[str]) -> IngestEntry:
     """``erased`` are the chart's lost erasures. The ``unknown`` ones are missing from its copy index too."""
-    filed, answer = resource.classification, target.answers.get(resource.name, "")
+    filed = resource.classification
+    answer = target.answers.get(resource.name, "")
     first, last = (int(day.replace("-", "") or 0) for day in (filed.first_day, filed.last_day))
     about = RecordMetadata(
         patient=target.patient,

@@ -65,7 +65,9 @@ class BulkExportReconciler:
 
     def __init__(self, data_keys: DataKeyStore, chart_locks: ChartLocks, progress: SyncStateStore) -> None:
         """Compare nothing yet."""
-        self._data_keys, self._chart_locks, self._progress = data_keys, chart_locks, progress
+        self._data_keys = data_keys
+        self._chart_locks = chart_locks
+        self._progress = progress
         self._has_any: bool | None = None
 
     async def has_any(self) -> bool:
@@ -76,7 +78,8 @@ class BulkExportReconciler:
 
     async def coverage(self, patient: bytes, kinds: Collection[str]) -> ChartSyncCoverage:
         """Return the gaps that exports have left in a chart, and the export time of each of ``kinds``."""
-        own, exported = (await self._progress.of(patient)).problems, (await self._progress.copies(patient)).exported
+        own = (await self._progress.of(patient)).problems
+        exported = (await self._progress.copies(patient)).exported
         problems = (*own, *(await self._progress.of(HOSPITAL)).problems)
         gaps = gaps_from_problems(each for each in own if each.code != NOT_EXPORTED)
         for code, cause in ((EXPORT_FAILED, "refused"), (NOT_EXPORTED, "withheld")):
@@ -122,7 +125,8 @@ class BulkExportReconciler:
             self._has_any = True
 
     async def _compare(self, target: ChartSyncTarget, inventory: ExportedResourceList) -> SyncResult:
-        tally, copies = SyncResult({}, []), target.copies
+        tally = SyncResult({}, [])
+        copies = target.copies
         skipped = {*inventory.failed, *(kind for kind, each in copies.exported.items() if each > inventory.time_ms)}
         if WHOLE_CHART not in inventory.failed:
             copies.exported = copies.exported | dict.fromkeys(sorted({*inventory.covered} - skipped), inventory.time_ms)

@@ -20,7 +20,8 @@ from node.hospital.people.patient_search import is_clinician
 from node.ledger.contracts.entries import PEOPLE, Practitioner, is_member_or_successor
 from node.ledger.views.access import PractitionerChartRights
 
-LINKED, OLD_PARTNER = "linked", "old_partner"
+LINKED = "linked"
+OLD_PARTNER = "old_partner"
 
 Coverage = Callable[[bytes, SyncCoverageQuery], Awaitable[ChartSyncCoverage | None]]
 
@@ -30,16 +31,20 @@ class MatchedChartFinder:
 
     def __init__(self, context: MemberContext, index: MasterPatientIndex, triggers: SyncTriggers) -> None:
         """``triggers`` tells whether anybody may read a chart."""
-        self._context, self._index, self._triggers = context, index, triggers
+        self._context = context
+        self._index = index
+        self._triggers = triggers
 
     def known_matches(self, chart: bytes) -> list[bytes]:
         """Return the matches that this hospital has stored, unless either side is held. This blocks."""
-        matched, is_held = self._index.relations.relations(chart).matched, self._index.store.is_held
+        matched = self._index.relations.relations(chart).matched
+        is_held = self._index.store.is_held
         return [each for each in matched if not is_held(each) and not is_held(chart)][:LINKS_MAX]
 
     def may_read(self, reader: bytes, chart: bytes) -> bool:
         """Tell whether somebody is a clinician who may read a chart now."""
-        state, person = self._context.state, PEOPLE.get(self._context.state, reader)
+        state = self._context.state
+        person = PEOPLE.get(self._context.state, reader)
         if not isinstance(person, Practitioner) or not is_clinician(person):
             return False
         return PractitionerChartRights(state, reader, person, chart, self._context.wall_ms()).is_under_way
@@ -63,7 +68,8 @@ class MatchedChartFinder:
         """Answer for a clinician of the asking member who may read the chart."""
         if request.reader is None or not await self._context.catch_up(request.height):
             return None
-        state, person = self._context.state, PEOPLE.get(self._context.state, request.reader)
+        state = self._context.state
+        person = PEOPLE.get(self._context.state, request.reader)
         if (
             not person
             or not is_member_or_successor(peer, person.member, state)
@@ -86,11 +92,14 @@ class MatchedChartFinder:
         return replace(found, lacks=(*dict.fromkeys((*found.lacks, *(CoverageGap(each, ()) for each in causes))),))
 
     def _gap_causes(self, chart: bytes, is_own: bool) -> list[str]:
-        context, store = self._context, self._index.store
-        relations, mrns = self._index.relations.relations(chart), store.mrns_of(chart)
+        context = self._context
+        store = self._index.store
+        relations = self._index.relations.relations(chart)
+        mrns = store.mrns_of(chart)
         if not mrns and not (relations.graded and is_sponsor_or_custodian(context.state, context.member, chart)):
             return []
-        states, matches = [*filter(None, map(store.state_of, mrns))], self.known_matches(chart)
+        states = [*filter(None, map(store.state_of, mrns))]
+        matches = self.known_matches(chart)
         is_reviewed = any(each.hold or any(review.kind != "link" for review in each.reviews) for each in states)
         is_treated = bool(mrns) and self._index.treatments.current(chart) is not None
         causes = {

@@ -14,7 +14,9 @@ class MrnRestrictionCopier:
 
     def __init__(self, registrar: PatientRegistrar, erasure: PatientErasureService) -> None:
         """``erasure`` has the other members keep each change."""
-        self._objections, self._protections, self._erasure = registrar.objections, registrar.protections, erasure
+        self._objections = registrar.objections
+        self._protections = registrar.protections
+        self._erasure = erasure
 
     async def copy_restrictions(self, old: str, new: str, *, is_merge: bool) -> None:
         """Copy the restrictions of MRN ``old`` to ``new``. Without ``is_merge``, one patient has only changed MRN."""

@@ -24,7 +24,8 @@ from node.hospital.people.mrn_index import DESK_SYSTEM
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.ingest_planner import IngestError, IngestErrorKind
 
-STRANGER, UNMERGED = "source.stranger", "source.unmerged"
+STRANGER = "source.stranger"
+UNMERGED = "source.unmerged"
 _ANYBODY_ELSE = IdentityTraits((NameTokens(frozenset("?"), frozenset("?")),), (("?",),), ("?",))
 """Differs in each trait that is known of a patient."""
 _JOIN = "If they are one person, join them with: caretrace patient move-number"
@@ -47,9 +48,14 @@ class PatientMergeReconciler:
         restrictions: MrnRestrictionCopier,
     ) -> None:
         """Use a node's components."""
-        self._index, store = index, index.store
-        self._system, self._mrn_index, self._names = store.system, store.mrn_index, store.names
-        self._ingester, self._chart_locks, self._progress = ingester, chart_locks, progress
+        self._index = index
+        store = index.store
+        self._system = store.system
+        self._mrn_index = store.mrn_index
+        self._names = store.names
+        self._ingester = ingester
+        self._chart_locks = chart_locks
+        self._progress = progress
         self.restrictions = restrictions
 
     async def identify(self, patient: bytes, found: EhrPerson) -> tuple[EhrPerson, list[SyncProblem]]:
@@ -90,7 +96,8 @@ class PatientMergeReconciler:
 
     async def _report_to_index(self, patient: bytes, found: EhrPerson) -> None:
         """Report the demographics of a chart's current patient, and the merges of two charts that are new."""
-        index, own = self._index, await self._chart_locks.mrns_of(patient)
+        index = self._index
+        own = await self._chart_locks.mrns_of(patient)
         current = {
             found.mrn_of(str(each["id"]), self._system): each for each in found.resources if not is_replaced(each)
         }
@@ -135,7 +142,8 @@ class PatientMergeReconciler:
 
     async def report_export(self, chart: bytes, person: EhrPerson) -> None:
         """Let the index take the real name of an exported patient whom it knows by a placeholder."""
-        mrns, people = person.mrns(self._system), person.resources
+        mrns = person.mrns(self._system)
+        people = person.resources
         is_changed = await self._mrn_index.differences(chart, mrns, traits_of(people))
         if is_changed and not await self._index.check_delivery(chart, mrns, people, is_update=False):
             await self._index.store_delivery(chart, mrns, people, is_confirmed=False)
@@ -177,7 +185,9 @@ class PatientMergeReconciler:
 
     async def _sort(self, target: ChartSyncTarget) -> tuple[list[EhrPerson], list[EhrPerson]]:
         """Return the groups of merged patients who match a chart, and the others. Separate former merges."""
-        own, strangers, mrns = list[EhrPerson](), list[EhrPerson](), target.copies.numbers
+        own = list[EhrPerson]()
+        strangers = list[EhrPerson]()
+        mrns = target.copies.numbers
         groups = sorted(target.person.groups(), key=lambda each: each.rank(self._system, mrns))
         for group in groups:
             first = traits_of(own[0].resources) if own else IdentityTraits()
@@ -198,7 +208,8 @@ class PatientMergeReconciler:
     async def _differences(self, patient: bytes, group: EhrPerson, first: IdentityTraits) -> list[str]:
         """Return why nobody in a group matches a chart. ``first`` supplies the traits that the chart lacks."""
         mrns = await in_thread(self._mrn_index.mrns_of, patient, reads_only=True)
-        known, differences = await self._mrn_index.differences(patient, mrns, _ANYBODY_ELSE), list[str]()
+        known = await self._mrn_index.differences(patient, mrns, _ANYBODY_ELSE)
+        differences = list[str]()
         for traits in group.fullest_traits():
             differences = await self._mrn_index.differences(patient, mrns, traits)
             differences += [each for each in first.differences(traits) if each not in known]
@@ -210,7 +221,8 @@ class PatientMergeReconciler:
         self, target: ChartSyncTarget, person: EhrPerson
     ) -> tuple[EhrPerson, list[SyncProblem]]:
         """Skip duplicates that still have their own chart. Only staff can merge two charts."""
-        rest, problems = [], []
+        rest = []
+        problems = []
         for each in person.resources:
             mrns = EhrPerson((each,), person.server).mrns(self._system)
             is_duplicate = is_replaced(each) and {*mrns}.isdisjoint(target.copies.numbers)
@@ -257,7 +269,8 @@ class PatientMergeReconciler:
 
     def _with_companions(self, patient: bytes, mrns: Collection[str]) -> list[str]:
         """Return a chart's spellings of these MRNs, and the identifiers that came only with them. Blocking."""
-        listed, spellings = self._mrn_index.mrns_of(patient), {f"{DESK_SYSTEM}|{_value(each)}" for each in mrns}
+        listed = self._mrn_index.mrns_of(patient)
+        spellings = {f"{DESK_SYSTEM}|{_value(each)}" for each in mrns}
         leaving = [each for each in listed if each in mrns or each in spellings]
         staying = [
             each for each in listed if each.startswith((f"{self._system}|", DESK_SYSTEM)) and each not in leaving
@@ -283,7 +296,8 @@ class PatientMergeReconciler:
 
     def _unchecked(self, target: ChartSyncTarget) -> list[SyncProblem]:
         """Return a problem for each separated patient. Its candidates are the records that were withdrawn."""
-        copies, problems = target.copies, []
+        copies = target.copies
+        problems = []
         for mrn in (each for each, is_checked in copies.separated.items() if not is_checked):
             theirs = (each for each in copies.entries.values() if copies.patients.get(each.patient) == mrn)
             records = [each.record for each in theirs if each.is_withdrawn]

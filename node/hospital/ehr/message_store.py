@@ -63,12 +63,13 @@ class Hl7MessageStore:
         progress: SyncStateStore,
     ) -> None:
         """Store the types in ``settings.mllp_store``."""
-        self._settings, self._components, self._index, self._synchroniser = settings, components, index, synchroniser
-        self._progress, self._data_keys, self._ingest = (
-            progress,
-            components.fact_store.data_keys,
-            IngestService(components),
-        )
+        self._settings = settings
+        self._components = components
+        self._index = index
+        self._synchroniser = synchroniser
+        self._progress = progress
+        self._data_keys = components.fact_store.data_keys
+        self._ingest = IngestService(components)
         self._noting = trio.Lock()
         self.counts = Counter[str]()
 
@@ -84,10 +85,8 @@ class Hl7MessageStore:
         types, original = await in_thread(_read_clinical_content, message)
         if not types:
             return
-        mrns, name = (
-            {each for some, _ in patients for each in some},
-            f"urn:caretrace:message:{message_content_digest(message)}",
-        )
+        mrns = {each for some, _ in patients for each in some}
+        name = f"urn:caretrace:message:{message_content_digest(message)}"
         try:
             outcome = await (self._store(message, original, name, kind, patients) if is_wanted else self._discard(kind))
         except Hl7MessageError:
@@ -210,10 +209,8 @@ class Hl7MessageStore:
         )
         if not is_read:
             return found
-        found, gap = (
-            found or ChartSyncCoverage(),
-            CoverageGap("refused", () if ANY_TYPE in types else (*sorted(types),)),
-        )
+        found = found or ChartSyncCoverage()
+        gap = CoverageGap("refused", () if ANY_TYPE in types else (*sorted(types),))
         return replace(found, lacks=(*found.lacks, gap))
 
     def _missing(self, mrn: str) -> dict[str, list[str]]:
@@ -224,7 +221,8 @@ class Hl7MessageStore:
         """List a message as missing by its MRNs: the chart may come later. Without ``types``, take it off."""
 
         def note(mrn: str) -> None:
-            missing, key = self._missing(mrn), self._data_keys.digest(name)
+            missing = self._missing(mrn)
+            key = self._data_keys.digest(name)
             if types:
                 key = key if key in missing or len(missing) < UNSTORED_MAX else ""
                 missing[key] = sorted({*missing.get(key, ()), *types})

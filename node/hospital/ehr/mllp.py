@@ -12,7 +12,8 @@ from typing import NamedTuple
 
 import trio
 
-START, END = b"\x0b", b"\x1c\r"
+START = b"\x0b"
+END = b"\x1c\r"
 MESSAGE_BYTES_MAX = 16 << 20
 HEAD_BYTES = 64 << 10
 CONNECTIONS_MAX = 16
@@ -30,7 +31,8 @@ class Hl7MessageError(Exception):
     def __init__(self, code: str, detail: str, *, is_transient: bool = False) -> None:
         """Give the stable code and the reason."""
         super().__init__(detail)
-        self.code, self.is_transient = code, is_transient
+        self.code = code
+        self.is_transient = is_transient
 
 
 class MllpFrame(NamedTuple):
@@ -55,7 +57,8 @@ class MllpListener:
         disconnected.
         """
         self._senders = [ipaddress.ip_network(each, strict=False) for each in senders or ("127.0.0.0/8", "::1")]
-        self._handle_message, self._report = handle_message, report
+        self._handle_message = handle_message
+        self._report = report
         self._connections = 0
 
     async def run(self, listener: socket.socket, sustain: Callable[..., Awaitable[None]]) -> None:
@@ -97,16 +100,22 @@ async def read_mllp_frames(stream: trio.abc.ReceiveStream) -> AsyncGenerator[Mll
     Raises:
         FramingError: says what is wrong.
     """
-    waiting, searched, deadline, fault = bytearray(), 0, 0.0, ""
+    waiting = bytearray()
+    searched = 0
+    deadline = 0.0
+    fault = ""
     too_large = f"the message has more than {MESSAGE_BYTES_MAX} bytes; send it without its attachments"
     while True:
         if not searched:
-            waiting, deadline = waiting.lstrip(b"\r\n\0 "), trio.current_time() + MESSAGE_S
+            waiting = waiting.lstrip(b"\r\n\0 ")
+            deadline = trio.current_time() + MESSAGE_S
         if waiting and not waiting.startswith(START):
             raise FramingError("a message does not begin with the byte 0x0b of MLLP; TLS is not supported here")
         if (end := waiting.find(END[:1], searched)) >= 0:
             yield MllpFrame(bytes(waiting[1:end]), too_large if end - 1 > MESSAGE_BYTES_MAX else fault)
-            waiting, searched, fault = waiting[end + 1 :], 0, ""
+            waiting = waiting[end + 1 :]
+            searched = 0
+            fault = ""
             continue
         if fault or len(waiting) - 1 > MESSAGE_BYTES_MAX:
             # Read on to its end: a sender that gets no ACK repeats the message, and sends no other.

@@ -52,9 +52,15 @@ class MasterPatientIndex:
         visits: VisitHistoryStore,
     ) -> None:
         """Use a node's components."""
-        self._context, self._registrar, self._mrn_index = context, store.registrar, store.mrn_index
-        self.store, self.relations, self.treatments = store, relations, treatments
-        self._restrictions, self.discovery, self._visits = restrictions, discovery, visits
+        self._context = context
+        self._registrar = store.registrar
+        self._mrn_index = store.mrn_index
+        self.store = store
+        self.relations = relations
+        self.treatments = treatments
+        self._restrictions = restrictions
+        self.discovery = discovery
+        self._visits = visits
 
     async def apply(self, event: mpi.IndexEvent) -> None:
         """Store an event, and carry out its effects."""
@@ -100,7 +106,8 @@ class MasterPatientIndex:
         self, chart: bytes, mrns: Sequence[str], people: Sequence[dict[str, Any]], *, is_confirmed: bool
     ) -> None:
         """Store Patients that have passed ``check_delivery``, or that somebody has confirmed."""
-        names, traits = self.store.names, traits_of(people)
+        names = self.store.names
+        traits = traits_of(people)
         report = await in_thread(self.store.report_of_delivery, chart, mrns, people)
         if flags := protection_flags_from_delivery(people):
             await self._registrar.protections.learn(await in_thread(self._mrn_index.mrns_of, chart), flags)
@@ -151,7 +158,8 @@ class MasterPatientIndex:
 
     async def review_old_merge(self, duplicate: str, survivor: str) -> None:
         """Give the desk a merge of two charts that release 0.7.0 only noted. The EHR may have undone it since."""
-        chart, other = await self.chart_of(duplicate), await self.chart_of(survivor)
+        chart = await self.chart_of(duplicate)
+        other = await self.chart_of(survivor)
         if chart and other and chart != other and not (await in_thread(self.relations.relations, chart)).link_to(other):
             await self.link_charts(chart, other, "possible")
 
@@ -172,7 +180,8 @@ class MasterPatientIndex:
 
         This hospital's own patients claim it instead, unless a restore has lost their MRN.
         """
-        state, person = self._context.state, PEOPLE.get(self._context.state, shown)
+        state = self._context.state
+        person = PEOPLE.get(self._context.state, shown)
         own, theirs = [await in_thread(self.store.mrns_of, each) for each in (chart, shown)]
         if person is None or theirs or not own:
             return False
@@ -201,7 +210,8 @@ class MasterPatientIndex:
             return
         for mrn in mrns:
             await in_thread(self.store.reset_state, mrn)
-        is_empty, treatment = not await in_thread(self.store.mrns_of, source), self.treatments.current(source)
+        is_empty = not await in_thread(self.store.mrns_of, source)
+        treatment = self.treatments.current(source)
         relations = await in_thread(self.relations.relations, source)
         if treatment and (relations.grade_of(target) in ("match", "possible") or await self.open_visit_reason(mrns)):
             await self._open_visit(mpi.PatientAdmitted(mrns[0], treatment.reason))
@@ -218,7 +228,8 @@ class MasterPatientIndex:
 
     async def _open_visit(self, admission: mpi.PatientAdmitted) -> None:
         """Register the patient and declare the treatment, unless the hospital or the patient has decided otherwise."""
-        entry, stated = await in_thread(self.store.load, admission.mrn), [admission.mrn, *admission.aliases]
+        entry = await in_thread(self.store.load, admission.mrn)
+        stated = [admission.mrn, *admission.aliases]
         person = admission.person if entry.person == mpi.NOBODY else entry.person
         mrns = [*stated, *(await in_thread(self.store.mrns_of, entry.chart) if entry.chart else ())]
         if await in_thread(self._registrar.protections.policy_for, mrns) != "open":
@@ -239,14 +250,17 @@ class MasterPatientIndex:
 
         A patient who has let this hospital add records, and has withdrawn that, gets none.
         """
-        state, member, registrar = self._context.state, self._context.member, self._registrar
+        state = self._context.state
+        member = self._context.member
+        registrar = self._registrar
         if may_add_records(state, chart, member, self._context.wall_ms()) or registrar.why_unavailable():
             return chart
         has_withdrawn = any(is_member_or_successor(member, each, state) for each in CUSTODIANS.get(state, chart))
         objection = await in_thread(registrar.objections.find, [mrn])
         if has_withdrawn or objection or await registrar.is_closed(chart):
             return chart
-        own, mrns = await registrar.register_second_chart(mrn, person), await in_thread(self._mrn_index.mrns_of, chart)
+        own = await registrar.register_second_chart(mrn, person)
+        mrns = await in_thread(self._mrn_index.mrns_of, chart)
         await self.discovery.store_link(own, ChartLink(chart, "match", by="the registration desk"))
         await in_thread(self.store.names.learn, chart, mrns, person)
         cause = ChangeAttribution(self._context.wall_ms(), "admission", "this hospital writes a chart of its own")
@@ -267,7 +281,8 @@ class MasterPatientIndex:
 
     async def _link_merged(self, effect: mpi.LinkCharts) -> None:
         """Link the charts of a merge. A merge that contradicts the desk opens a review."""
-        chart, other = effect.duplicate, effect.survivor
+        chart = effect.duplicate
+        other = effect.survivor
         before = (await in_thread(self.relations.relations, chart)).link_to(other)
         if before and before.by and before.grade == "match":
             return
@@ -280,7 +295,8 @@ class MasterPatientIndex:
         one, other, misfits = effect
         await self._restrictions.undo_merge([one], [other])
         for chart in filter(None, dict.fromkeys([await self.chart_of(one), await self.chart_of(other)])):
-            own, treatment = await in_thread(self.store.mrns_of, chart), self.treatments.current(chart)
+            own = await in_thread(self.store.mrns_of, chart)
+            treatment = self.treatments.current(chart)
             staying = min((each for each in own if each in (one, other)), key=misfits.__contains__, default=one)
             leaving = other if staying == one else one
             for each in (chart, *await in_thread(self._charts_staying_with, chart, await self.chart_of(leaving))):

@@ -90,7 +90,8 @@ class EhrPerson(NamedTuple):
         A patient who is still in use, and has no link, is not merged just because another one claims to replace them.
         """
         replaced = [each for each in self.resources if is_replaced(each)]
-        ids, mrns = {*chain(*map(merged_ids, replaced))}, {*chain(*map(merged_identifiers, replaced))}
+        ids = {*chain(*map(merged_ids, replaced))}
+        mrns = {*chain(*map(merged_identifiers, replaced))}
         unlinked = (each for each in self.resources if _is_unmerged(each))
         alone = [each for each in unlinked if str(each["id"]) not in ids and mrns.isdisjoint(identifier_pairs_of(each))]
         linked = [each for each in self.resources if each not in alone]

@@ -118,7 +118,8 @@ class EhrSearchPlan:
 
     def __init__(self, settings: EhrSettings) -> None:
         """Apply the preset of the settings."""
-        self._settings, self.preset = settings, PRESETS[settings.preset]
+        self._settings = settings
+        self.preset = PRESETS[settings.preset]
         self.absent = self.preset.absent
         self.conditions = dict[str, list[str]]()
         for kind, _, condition in (each.partition("?") for each in settings.searches):
@@ -126,7 +127,8 @@ class EhrSearchPlan:
                 self.conditions.setdefault(kind, []).append(condition)
         self.kinds = [*self.conditions]
         self.narrowed = [kind for kind, each in self.conditions.items() if all(map(_narrows, each))]
-        count, practice = self.preset.page_length, settings.practice
+        count = self.preset.page_length
+        practice = settings.practice
         self.parameters = f"&_count={count}" if count else ""
         self.parameters += f"&ah-practice=Organization/a-1.Practice-{practice}" if practice else ""
 

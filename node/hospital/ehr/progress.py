@@ -139,7 +139,8 @@ class ChartSyncState(msgspec.Struct, kw_only=True, omit_defaults=True):
 
     def replace_problems(self, subjects: Iterable[str], problems: Iterable[SyncProblem]) -> None:
         """Replace the problems of some types or entries. One that is still there keeps its time."""
-        replaced, before = {*subjects}, {(each.entry, each.code): each.time_ms for each in self.problems}
+        replaced = {*subjects}
+        before = {(each.entry, each.code): each.time_ms for each in self.problems}
         new = {(each.entry, each.code): each for each in problems}
         kept = [
             each
@@ -208,8 +209,10 @@ class SyncStateStore:
     def __init__(self, data_keys: DataKeyStore) -> None:
         """Read nothing yet."""
         self.files: dict[bytes, ChartSyncState] = {}
-        self._rows, self._copies = data_keys.rows("source"), data_keys.rows(COPIES)
-        self._idle_rows, self.idle_count = data_keys.rows(_IDLE), 0
+        self._rows = data_keys.rows("source")
+        self._copies = data_keys.rows(COPIES)
+        self._idle_rows = data_keys.rows(_IDLE)
+        self.idle_count = 0
         self.on_change: Callable[[bytes], None] = lambda _: None
         self.histories = VisitHistoryStore(data_keys)
         self._is_loaded = False

@@ -45,7 +45,9 @@ class ReferencedResourceFetcher:
 
     def __init__(self, ehr: EhrClient, wall_ms: Callable[[], int], problems: list[SyncProblem]) -> None:
         """Add problems to ``problems``."""
-        self._ehr, self._wall_ms, self._problems = ehr, wall_ms, problems
+        self._ehr = ehr
+        self._wall_ms = wall_ms
+        self._problems = problems
         self.deferred: set[str] = set()
         self._errors: dict[str, EhrError] = {}
         self._failing_ms = 0
@@ -59,7 +61,8 @@ class ReferencedResourceFetcher:
         """
         if name in self._errors or self._why_stopped:
             raise self._errors.get(name) or EhrTransientError(self._why_stopped)
-        began_ms, (kind, is_search, number) = self._wall_ms(), name.partition("?identifier=")
+        began_ms = self._wall_ms()
+        kind, is_search, number = name.partition("?identifier=")
         try:
             if is_search:
                 return self._ehr.search(identifier_query(kind, number)).resources
@@ -73,7 +76,8 @@ class ReferencedResourceFetcher:
 
     def read_parts(self, name: str, resources: Mapping[str, bytes], known: Mapping[str, bytes]) -> dict[str, bytes]:
         """Return the parts of one of ``resources``. Those that are ``known`` are not read again."""
-        found, waiting = dict[str, bytes](), [resources[name]]
+        found = dict[str, bytes]()
+        waiting = [resources[name]]
         for part in (part for each in waiting for part in referenced_resource_ids(self._ehr.base, each, INLINED_TYPES)):
             if part in found or len(found) == PARTS_MAX:
                 continue
@@ -92,8 +96,11 @@ class ReferencedResourceFetcher:
         self, patient_ids: Sequence[str], resources: Mapping[str, bytes], copied: Container[str]
     ) -> dict[str, bytes]:
         """Return the referenced stays that are not ``copied`` yet. Their labels apply to all their resources."""
-        everything, waiting, is_searched = {**resources}, [*resources], False
-        resolved, members = dict[str, list[str]](), dict[str, list[str]]()
+        everything = {**resources}
+        waiting = [*resources]
+        is_searched = False
+        resolved = dict[str, list[str]]()
+        members = dict[str, list[str]]()
 
         def add(stays: Mapping[str, bytes]) -> list[str]:
             waiting.extend(new := {name: each for name, each in stays.items() if name not in everything})

@@ -42,7 +42,8 @@ class OnReadRefresher(SingleJobWorker):
     def __init__(self, context: MemberContext, synchroniser: ChartSynchroniser, fresh_seconds: int) -> None:
         """A copy counts as current for ``fresh_seconds``."""
         super().__init__(context)
-        self._synchroniser, self._fresh_ms = synchroniser, fresh_seconds * 1000
+        self._synchroniser = synchroniser
+        self._fresh_ms = fresh_seconds * 1000
         self._rereads: dict[bytes, _Refresh] = {}
         self._unstarted: list[bytes] = []
         self._running = 0
@@ -51,7 +52,8 @@ class OnReadRefresher(SingleJobWorker):
 
     def outdated(self, patient: bytes, kinds: Sequence[str], progress: ChartSyncState) -> list[str]:
         """Return the types whose copy is stale. After a slow refresh, the age counts from its end."""
-        since_ms, last = self._context.wall_ms() - self._fresh_ms, self._rereads.get(patient)
+        since_ms = self._context.wall_ms() - self._fresh_ms
+        last = self._rereads.get(patient)
         if last and (self.is_worth_waiting(patient) or (not last.has_failed and last.ended_ms >= since_ms)):
             since_ms = min(since_ms, last.began_ms)
         return progress.outdated(kinds, 0, since_ms)
@@ -105,7 +107,8 @@ class OnReadRefresher(SingleJobWorker):
 
     def _start_tasks(self, nursery: trio.Nursery) -> None:
         while self._unstarted:
-            self._tasks, self._running = nursery, self._running + 1
+            self._tasks = nursery
+            self._running = self._running + 1
             nursery.start_soon(self._read, self._unstarted.pop(0))
 
     async def _read(self, patient: bytes) -> None:

@@ -45,7 +45,8 @@ def is_type_unsupported(ehr: EhrClient, kind: str) -> bool:
 
 
 def _search_each(ehr: EhrClient, kind: str, patient: str, conditions: ResourceTypeSearchFilters) -> EhrSearchResult:
-    results, refusals = list[EhrSearchResult](), list[EhrRefusedError]()
+    results = list[EhrSearchResult]()
+    refusals = list[EhrRefusedError]()
     for condition in (*conditions.usual, *conditions.rare):
         is_rare = condition in conditions.rare
         if is_rare and len(refusals) == len(conditions.usual):

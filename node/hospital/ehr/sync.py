@@ -94,9 +94,14 @@ class ChartSynchroniser:
         progress: SyncStateStore,
     ) -> None:
         """Copy nothing yet."""
-        self._context, self._ehr, self._registrar = context, ehr, registrar
+        self._context = context
+        self._ehr = ehr
+        self._registrar = registrar
         self.refresh_ms = settings.refresh_minutes * 60_000
-        self._ingester, self._chart_locks, self._merges, self._progress = ingester, chart_locks, merges, progress
+        self._ingester = ingester
+        self._chart_locks = chart_locks
+        self._merges = merges
+        self._progress = progress
         self.mrns_of = chart_locks.mrns_of
         stated = ehr.plan.kinds if settings.fhir else []
         self.kinds = [
@@ -123,8 +128,10 @@ class ChartSynchroniser:
 
         They are told only if the ledger shows that this hospital knows the patient.
         """
-        state, member = self._context.state, self._context.member
-        person, obstacle = PEOPLE.get(state, patient), await self.why_blocked(patient)
+        state = self._context.state
+        member = self._context.member
+        person = PEOPLE.get(state, patient)
+        obstacle = await self.why_blocked(patient)
         hospitals = (person.member, *former_hospitals(state, patient)) if person else ()
         is_own = any(is_member_or_successor(member, each, state) for each in hospitals)
         # A patient who has objected can read their chart after claiming it, and so can those they consent to.
@@ -160,7 +167,8 @@ class ChartSynchroniser:
         """Return the types to search now. Return None if the chart is not synchronised."""
         if not (wanted := self.triggers.with_rereads(patient, await self.wanted_types(patient))):
             return None
-        progress, now_ms = await self._progress.of(patient), self._context.wall_ms()
+        progress = await self._progress.of(patient)
+        now_ms = self._context.wall_ms()
         due = {kind for kind, retry_ms in progress.retry_times_ms().items() if kind in wanted and retry_ms <= now_ms}
         due.update(outdated_types(self.kinds, wanted, progress, self.fresh_since_ms()))
         return [kind for kind in self.kinds if kind in due]
@@ -180,7 +188,8 @@ class ChartSynchroniser:
             if await self._registrar.lacks_tombstones():
                 failure = "since its start, this node has not yet asked all members for objections and moved MRNs"
             else:
-                failure, outcome = await self._pull(patient, kinds), ChartSyncOutcome.SEARCH_FAILED
+                failure = await self._pull(patient, kinds)
+                outcome = ChartSyncOutcome.SEARCH_FAILED
         except (EhrError, IngestError, LabelKeyUnavailableError) as error:
             failure = str(error)
         if not failure:
@@ -242,7 +251,8 @@ class ChartSynchroniser:
         except EhrError as error:
             await self._record_failure(patient, kinds, [self._ingester.problem(WHOLE_CHART, FAILED, error)])
             return f"{WHOLE_CHART}: {error}"
-        failure, failed = "", (await self._progress.of(patient)).failed_searches()
+        failure = ""
+        failed = (await self._progress.of(patient)).failed_searches()
         # A search that has failed before may take until its timeout again.
         kinds = sorted(kinds, key=failed.__contains__)
         for group in dict.fromkeys(RESULTS if kind in RESULTS else (kind,) for kind in kinds):
@@ -251,14 +261,16 @@ class ChartSynchroniser:
 
     async def _identify(self, patient: bytes) -> EhrPerson | None:
         """Identify a chart's person in the EHR, and store any identity problems. None: nothing may be copied."""
-        readings, merged = await self._readings(patient, self.kinds), (await self._progress.copies(patient)).merged
+        readings = await self._readings(patient, self.kinds)
+        merged = (await self._progress.copies(patient)).merged
         try:
             found = await run_ehr_request(find_patient_candidates, self._ehr, await self.mrns_of(patient), merged)
             person, questions = await self._merges.identify(patient, found)
             await self._store_labels(await self.mrns_of(patient), person)
         except (PatientIdentityError, EhrRefusedError) as error:
             is_retired = error.code == "source.no_patient" and await self._merges.is_merged_away(patient)
-            person, questions = NOBODY, [] if is_retired else [self._ingester.problem(WHOLE_CHART, error.code, error)]
+            person = NOBODY
+            questions = [] if is_retired else [self._ingester.problem(WHOLE_CHART, error.code, error)]
         async with self._progress.change(patient) as progress:
             ids = tuple(sorted(person.ids))
             if ids and ids != progress.searched_ids:
@@ -274,7 +286,8 @@ class ChartSynchroniser:
             if {*group}.isdisjoint(await self.due_types(patient) or ()):
                 return ""
             kinds = [kind for kind in group if kind in self.kinds]
-            readings, sync_result = await self._readings(patient, kinds), SyncResult({}, [])
+            readings = await self._readings(patient, kinds)
+            sync_result = SyncResult({}, [])
             reader = ReferencedResourceFetcher(self._ehr, self._context.wall_ms, sync_result.problems)
             found = await self._search_group(target, kinds, sync_result)
             failures = {each.kind: each for each in sync_result.problems if each.is_failed_search}
@@ -331,7 +344,8 @@ class ChartSynchroniser:
         given: Mapping[str, bytes],
     ) -> None:
         """Ingest an unchanged resource again if one of its Binaries or Medications has changed."""
-        before, named = target.copies.entries[name], self._part_names(content)
+        before = target.copies.entries[name]
+        named = self._part_names(content)
         if before.is_withdrawn or not named:
             return
         parts = await run_ehr_request(reader.read_parts, name, {name: content}, given)
@@ -364,7 +378,8 @@ class ChartSynchroniser:
         return found
 
     async def _search(self, target: ChartSyncTarget, kind: str, sync_result: SyncResult) -> dict[str, bytes]:
-        found, is_restricted = dict[str, bytes](), False
+        found = dict[str, bytes]()
+        is_restricted = False
         conditions = self._ehr.plan.conditions.get(kind, [""])
         for own_id, condition in ((one, other) for one in target.person.ids for other in conditions):
             try:
@@ -425,7 +440,8 @@ class ChartSynchroniser:
         if resources and self._ehr.base:
             stays = await run_ehr_request(reader.read_stays, target.person.ids, resources, target.copies.entries)
             resources = {name: each for name, each in stays.items() if _has_changed(target, name, each)} | resources
-        batch, size_bytes = dict[str, bytes](), 0
+        batch = dict[str, bytes]()
+        size_bytes = 0
         known = ChainMap(batch, {name: each for name, each in given.items() if resource_type_of(name) in INLINED_TYPES})
         for name, content in resources.items():
             new = {name: content}
@@ -452,7 +468,8 @@ class ChartSynchroniser:
             target.copies.entries[name] = replace(target.copies.entries[name], parts=digest)
 
     async def _readings(self, patient: bytes, kinds: Iterable[str]) -> dict[str, SyncWatermark]:
-        notices, height = (await self._progress.of(patient)).notices, self._context.ledger.head.height
+        notices = (await self._progress.of(patient)).notices
+        height = self._context.ledger.head.height
         return {kind: SyncWatermark(height, self._context.wall_ms(), notices.get(kind, 0)) for kind in kinds}
 
     async def _finish(
@@ -492,8 +509,12 @@ class ChartSynchroniser:
         async with self._progress.change(patient) as progress:
             # Without a search, they are those of an export.
             progress.problems = [] if progress.readings or progress.failed_ms else progress.problems
-            progress.readings, progress.notices, progress.is_requested, progress.searched_ids = {}, {}, False, ()
-            progress.parts_read_ms, progress.failed_ms = {}, {}
+            progress.readings = {}
+            progress.notices = {}
+            progress.is_requested = False
+            progress.searched_ids = ()
+            progress.parts_read_ms = {}
+            progress.failed_ms = {}
 
 
 def _in_order_of_attempt(resources: Mapping[str, bytes], failed_ms: Mapping[str, int]) -> dict[str, bytes]:

@@ -86,14 +86,16 @@ class SyncTriggers:
 
         Other members serve their copies while this one is down, when no read can cause a refresh.
         """
-        state, now_ms = self._context.state, self._context.wall_ms()
+        state = self._context.state
+        now_ms = self._context.wall_ms()
         return next(_heights(state, patient, now_ms), None) is not None or any(
             _lets_copy(each.provision, (), ()) for each in _consents(state, patient, now_ms)
         )
 
     def demand(self, patient: bytes, kinds: Iterable[str], since_ms: int) -> None:
         """Keep ``kinds`` synchronised for a while, and require a search of them no older than ``since_ms``."""
-        now_ms, demands = self._context.wall_ms(), self._demands
+        now_ms = self._context.wall_ms()
+        demands = self._demands
         while demands and demands[oldest := next(iter(demands))].until_ms <= now_ms:
             del demands[oldest]
         times = demands.pop(patient).since_ms if patient in demands else {}
@@ -153,7 +155,9 @@ def _opened_at(state: StateReader, patient: bytes, kinds: Sequence[str], member:
 
     A later consent that lets the member add records counts too: the ledger may have refused some before.
     """
-    found, names, adding_height = dict[str, int](), {*member_and_predecessors(member, state)}, 0
+    found = dict[str, int]()
+    names = {*member_and_predecessors(member, state)}
+    adding_height = 0
     for consent in _consents(state, patient, now_ms):
         if _lets_add(consent.provision, names, (), ()):
             adding_height = max(adding_height, consent.height)
@@ -191,7 +195,8 @@ def _denial_of(provision: Provision) -> Provision:
 
 def may_add_records(state: StateReader, patient: bytes, member: str, now_ms: int) -> bool:
     """Tell whether a member may add any records: it is the patient's hospital, or a consent lets it correct."""
-    person, names = PEOPLE.get(state, patient), {*member_and_predecessors(member, state)}
+    person = PEOPLE.get(state, patient)
+    names = {*member_and_predecessors(member, state)}
     if not isinstance(person, Patient) or person.member in names:
         return isinstance(person, Patient)
     granted = (each.provision for each in _consents(state, patient, now_ms))
@@ -200,7 +205,8 @@ def may_add_records(state: StateReader, patient: bytes, member: str, now_ms: int
 
 def _lets_add(provision: Provision, names: set[str], actions: tuple[str, ...], members: tuple[str, ...]) -> bool:
     """Tell whether a provision or one within it permits that. It has the ``actions`` and ``members`` around it."""
-    actions, members = provision.actions or actions, provision.members or members
+    actions = provision.actions or actions
+    members = provision.members or members
     if provision.effect == "permit" and "correct" in actions and not names.isdisjoint(members):
         return True
     return any(_lets_add(each, names, actions, members) for each in provision.provisions)
@@ -208,7 +214,8 @@ def _lets_add(provision: Provision, names: set[str], actions: tuple[str, ...], m
 
 def _lets_copy(provision: Provision, actions: tuple[str, ...], members: tuple[str, ...]) -> bool:
     """Tell whether a provision or one within it may let a member hold copies. The arguments are as in ``_lets_add``."""
-    actions, members = provision.actions or actions, provision.members or members
+    actions = provision.actions or actions
+    members = provision.members or members
     if provision.effect == "permit" and members and (not actions or "share" in actions):
         return True
     return any(_lets_copy(each, actions, members) for each in provision.provisions)

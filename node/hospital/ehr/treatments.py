@@ -26,7 +26,9 @@ class VisitTreatmentDeclarer:
 
     def __init__(self, context: MemberContext, relations: ChartRelationStore, days: int, follow_up_days: int) -> None:
         """An admission declares a treatment of some ``days``; none with 0. It outlasts its visit by the others."""
-        self._context, self._relations, self._length_s = context, relations, days * DAY_S
+        self._context = context
+        self._relations = relations
+        self._length_s = days * DAY_S
         self._follow_up_s = follow_up_days * DAY_S
         self._locks = WeakValueDictionary[bytes, trio.Lock]()
 
@@ -67,7 +69,8 @@ class VisitTreatmentDeclarer:
 
     async def end(self, chart: bytes, reason: Reason, *, after_s: int = 0) -> None:
         """End this hospital's treatments and those of its predecessors, unless one has another reason."""
-        state, now_s = self._context.state, self._context.now_s()
+        state = self._context.state
+        now_s = self._context.now_s()
         members = member_and_predecessors(self._context.member, state)
         async with self._lock_person(chart) as relations:
             for did in (chart, *relations.matched) if self._length_s else ():
@@ -113,7 +116,8 @@ class VisitTreatmentDeclarer:
         start_s = self._context.ledger.head.header.time_ms // 1000
         if before := self.current(chart):
             # A visit to a clinic during a stay neither shortens the stay, nor lets its discharge end the stay.
-            start_s, end_s = min(start_s, before.start_s), max(before.end_s, end_s)
+            start_s = min(start_s, before.start_s)
+            end_s = max(before.end_s, end_s)
             reason = before.reason if before.reason == "inpatient" else reason
             if before.reason == reason and end_s - before.end_s < 3600:
                 return

@@ -21,7 +21,8 @@ async def gaps_of_departed_members(
     """Return a gap for each hospital with such records, among those that the reader may know of."""
     if all(active_member_or_successor(name, state) for name in CUSTODIANS.get(state, patient)):
         return []
-    records, categories = defaultdict[str, list[str]](list), defaultdict[str, set[str]](set)
+    records = defaultdict[str, list[str]](list)
+    categories = defaultdict[str, set[str]](set)
     for record, member, names in await in_thread(_unserved, state, patient, reads_only=True):
         if await is_visible(record):
             records[member].append(IdKind.RECORD.id(record))

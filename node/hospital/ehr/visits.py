@@ -87,7 +87,8 @@ class VisitHistory(msgspec.Struct):
 
         Visits without a message ``since_ms`` do not count: many never get a discharge.
         """
-        known, keys = self.visits.get(key), [*self.visits]
+        known = self.visits.get(key)
+        keys = [*self.visits]
         # A cancellation has the time of the event that it cancels.
         if known and (known.state != "open" or (visit.state == "ended" and 0 < visit.event_s < known.began_s)):
             return None
@@ -114,11 +115,13 @@ class VisitHistoryStore:
     def __init__(self, data_keys: DataKeyStore) -> None:
         """Read nothing yet."""
         self._expired_ms = 0
-        self._rows, self._data_keys = data_keys.rows("visits"), data_keys
+        self._rows = data_keys.rows("visits")
+        self._data_keys = data_keys
 
     def adopt(self, old: DataKeyStore) -> None:
         """Add a predecessor's histories, with the keys of their digests."""
-        theirs, keys = VisitHistoryStore(old), self._former_keys()
+        theirs = VisitHistoryStore(old)
+        keys = self._former_keys()
         if rows := [*theirs._rows.items()]:
             keys += [each for each in (old.derived_key(_PURPOSE), *theirs._former_keys()) if each not in keys]
             self._data_keys.put_value(_FORMER_KEYS, msgspec.msgpack.encode(keys))
@@ -154,7 +157,8 @@ class VisitHistoryStore:
 
     def store(self, mrns: Sequence[str], history: VisitHistory) -> None:
         """Store a history under a person's MRNs."""
-        visits, messages = [*history.visits.items()][-KEPT_MAX:], [*history.messages.items()][-KEPT_MAX:]
+        visits = [*history.visits.items()][-KEPT_MAX:]
+        messages = [*history.messages.items()][-KEPT_MAX:]
         newest = VisitHistory(dict(visits), dict(messages), history.protected_s)
         with self._rows.store.transaction():
             for each in mrns:

@@ -70,7 +70,9 @@ class EhrConnector:
     ) -> None:
         """Connect the components, and let ``search`` and ``gaps`` ask them. Nothing runs yet."""
         self.settings, self.system = settings, system = config.source, config.patient_number_system
-        data_keys, numbers, intake = filing.fact_store.data_keys, filing.mrn_index, EhrIngester(filing)
+        data_keys = filing.fact_store.data_keys
+        numbers = filing.mrn_index
+        intake = EhrIngester(filing)
         self.ehr = ehr = EhrClient(home, settings, context.wall_ms, sleep)
         self.progress = progress = SyncStateStore(data_keys)
         former = InheritedSyncIndexMerger(context, data_keys, numbers, ehr.base or UNKNOWN_SERVER)
@@ -107,8 +109,10 @@ class EhrConnector:
         self, context: MemberContext, config: Config, search: PatientSearch, gaps: ChartGapExchange
     ) -> None:
         """Let the desk, readers and other hospitals use the master patient index."""
-        index, registrar = self.index, self.index.store.registrar
-        index.resync, index.separate_records = self._resync, self.merges.separate
+        index = self.index
+        registrar = self.index.store.registrar
+        index.resync = self._resync
+        index.separate_records = self.merges.separate
         directory = EhrPatientDirectory(context, self.ehr, index) if self.settings.fhir else None
         self.lost_mrns = ChartsMissingMrnScanner(context, registrar.lost_mrns)
         self.worklist = IdentityReviewWorklist(context, index, self.merges, self.progress, self.lost_mrns)

@@ -28,7 +28,9 @@ class SyncScheduler:
         self, worker: Worker[bytes], sync: Callable[[bytes], Awaitable[ChartSyncOutcome]], at_once: int
     ) -> None:
         """Schedule the jobs of one worker."""
-        self._worker, self._sync, self._at_once = worker, sync, at_once
+        self._worker = worker
+        self._sync = sync
+        self._at_once = at_once
         self.interruptions: dict[bytes, int] = {}
         """How often in a row the sync of each unfinished chart was interrupted."""
         self.urgent: set[bytes] = set()
@@ -86,7 +88,8 @@ class PrioritySyncWorker(Worker[bytes]):
     def __init__(self, context: MemberContext, synchroniser: ChartSynchroniser, full_sync: FullSyncWorker) -> None:
         """``full_sync`` does the rest of each chart."""
         super().__init__(context)
-        self._synchroniser, self._full_sync = synchroniser, full_sync
+        self._synchroniser = synchroniser
+        self._full_sync = full_sync
 
     @override
     def jobs_in_block(self, block: CommittedBlock) -> list[bytes]:
@@ -135,7 +138,10 @@ class PeriodicSyncWorker(Worker[bytes]):
     ) -> None:
         """``system`` is the hospital's MRN system."""
         super().__init__(context)
-        self._synchroniser, self._progress, self._ehr, self._system = synchroniser, progress, ehr, system
+        self._synchroniser = synchroniser
+        self._progress = progress
+        self._ehr = ehr
+        self._system = system
         self._turns = SyncScheduler(self, self._refresh, REFRESHES_AT_ONCE)
         self._due_ms: dict[bytes, int] = {}
         self._queue: list[tuple[int, bytes]] = []
@@ -174,8 +180,10 @@ class PeriodicSyncWorker(Worker[bytes]):
                 self._ehr.outage = str(error)
 
     async def _refresh(self, patient: bytes) -> ChartSyncOutcome:
-        state, is_kept_current = await self._progress.of(patient), self._synchroniser.triggers.is_kept_current(patient)
-        now_ms, due = self._context.wall_ms(), await self._synchroniser.due_types(patient)
+        state = await self._progress.of(patient)
+        is_kept_current = self._synchroniser.triggers.is_kept_current(patient)
+        now_ms = self._context.wall_ms()
+        due = await self._synchroniser.due_types(patient)
         since_ms = self._synchroniser.fresh_since_ms() if is_kept_current else 0
         kinds = [kind for kind in due or () if _needs_search(state, kind, since_ms, now_ms)]
         outcome = await self._synchroniser.pull(patient, kinds) if kinds or due is None else ChartSyncOutcome.DONE
@@ -187,7 +195,8 @@ class PeriodicSyncWorker(Worker[bytes]):
     def _schedule(self, patient: bytes, checked_ms: int = 0) -> None:
         """Plan the next check of a chart: when a copy gets old, or a failed request is to be repeated."""
         if (state := self._progress.files.get(patient)) and _is_followed(state):
-            checked_ms, period_ms = checked_ms or self._context.wall_ms(), self._synchroniser.refresh_ms
+            checked_ms = checked_ms or self._context.wall_ms()
+            period_ms = self._synchroniser.refresh_ms
             times = (
                 *(each.time_ms + period_ms + 1 for each in state.readings.values()),
                 *state.retry_times_ms().values(),
@@ -200,7 +209,8 @@ class PeriodicSyncWorker(Worker[bytes]):
             heapq.heappush(self._queue, (due_ms, patient))
 
     def _take_due(self) -> list[bytes]:
-        taken, now_ms = list[bytes](), self._context.wall_ms()
+        taken = list[bytes]()
+        now_ms = self._context.wall_ms()
         while self._queue and self._queue[0][0] <= now_ms and len(self.pending) + len(taken) < DUE_AT_ONCE:
             due_ms, patient = heapq.heappop(self._queue)
             if self._due_ms.get(patient) == due_ms:

@@ -63,12 +63,18 @@ class IdentityReviewWorklist:
         lost: ChartsMissingMrnScanner,
     ) -> None:
         """Use a node's components."""
-        self._context, self._index, self._store = context, index, index.store
-        self._merges, self._progress, self._lost = merges, progress, lost
+        self._context = context
+        self._index = index
+        self._store = index.store
+        self._merges = merges
+        self._progress = progress
+        self._lost = lost
 
     async def show_tasks(self) -> Worklist:
         """Return the open tasks. The names of other hospitals' patients are fetched, and not stored."""
-        tasks, silent, shown = await self._find_tasks(by=""), set[str](), []
+        tasks = await self._find_tasks(by="")
+        silent = set[str]()
+        shown = []
         for name, task in [*tasks.items()][:TASKS_SHOWN]:
             traits = task.traits or (compare_traits(task.first.person, task.second.person) if task.second else {})
             shown.append(
@@ -151,7 +157,8 @@ class IdentityReviewWorklist:
 
     def _link_tasks(self, by: str) -> Iterator[_Task]:
         for chart, link in self._index.relations.links_to_review():
-            first, second = self._entry_of(chart), self._entry_of(link.chart)
+            first = self._entry_of(chart)
+            second = self._entry_of(link.chart)
             if not first.mrn and (known := self._store.names.by_did(chart)):
                 first = self._store.load(known.number)  # Such as a national identifier.
             decide = partial(self._index.link_charts, chart, link.chart, by=by)
@@ -181,7 +188,8 @@ class IdentityReviewWorklist:
         return mpi.MpiEntry(mrn="", chart=chart, has_key=not is_unclaimed_patient(self._context.state, chart))
 
     async def _show_person(self, entry: mpi.MpiEntry, silent: set[str]) -> WorklistPerson:
-        context, person = self._context, entry.person
+        context = self._context
+        person = entry.person
         member = sponsor_of_chart(context.state, entry.chart) if entry.chart and not entry.mrn else context.member
         if entry.chart and member not in (context.member, *silent):
             request = ChartIdentityRequest(entry.chart, context.ledger.head.height)

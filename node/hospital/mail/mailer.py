@@ -464,7 +464,9 @@ class MailSubscriptions:
         Raises:
             MailError: the address is invalid, this node sends this person no mail, or they asked too often.
         """
-        key, address, now_ms = self._key_of(person), parse_email_address(typed), self._context.wall_ms()
+        key = self._key_of(person)
+        address = parse_email_address(typed)
+        now_ms = self._context.wall_ms()
         if not self.is_on:
             raise MailError("mail.not_set_up", f"{self.member} has not set up a mail server")
         async with self._lock:
@@ -502,7 +504,8 @@ class MailSubscriptions:
         code = "".join(str(unicodedata.decimal(each)) for each in typed if each.isdecimal())
         async with self._lock:
             entry = await self._current(person)
-            old, new = entry.confirmed, entry.pending
+            old = entry.confirmed
+            new = entry.pending
             if new is None or new.key != key:
                 if old and compare_digest(old.code, code):
                     return entry
@@ -572,7 +575,9 @@ class MailSubscriptions:
         if self._people is None:
             self._people, saved = await in_thread(self._store.load, reads_only=True)
             self._progress = self._saved = saved or BlockScanProgress(ledger.head.height)
-        head, lowest, oldest_ms = ledger.head.height, max(ledger.history_from, 1), self._context.wall_ms() - NEWS_MS
+        head = ledger.head.height
+        lowest = max(ledger.history_from, 1)
+        oldest_ms = self._context.wall_ms() - NEWS_MS
         if not (self._people and self.is_on):
             self._progress = BlockScanProgress(head)
             return
@@ -598,7 +603,8 @@ class MailSubscriptions:
         )
 
     async def _search(self, heights: range, progress: BlockScanProgress) -> None:
-        notifications, now_ms = [], self._context.wall_ms()
+        notifications = []
+        now_ms = self._context.wall_ms()
         entries: dict[bytes, Subscriber] = {}
         state = StateWithDisclosurePermits(self._context.ledger)
         for start in range(0, len(heights), BLOCKS_AT_ONCE):
@@ -798,7 +804,8 @@ class Mailer:
         """Send over one connection, and remove each message from the queue as soon as the server has it."""
         with self._server.connected() as send:
             for batch, message in messages:
-                notification, is_refused = batch.notifications[-1], False
+                notification = batch.notifications[-1]
+                is_refused = False
                 try:
                     send(message)
                     self._metrics.mail_sent.inc()
@@ -814,13 +821,15 @@ class Mailer:
 
     async def _message(self, batch: NotificationBatch) -> OutgoingMail | None:
         """Write the message for a mailbox; None if its code or its delegations have ended meanwhile."""
-        state, now_s = self._context.state, self._context.wall_ms() // 1000
+        state = self._context.state
+        now_s = self._context.wall_ms() // 1000
         notifications = [
             each for each in batch.notifications if _may_know(state, each.person, each.kind, each.patient, now_s)
         ]
         if not notifications:
             return None
-        to, entry = notifications[-1].to, await self.subscriptions.show(notifications[-1].person)
+        to = notifications[-1].to
+        entry = await self.subscriptions.show(notifications[-1].person)
         if notifications[-1].kind == "code":
             if entry.pending is None or entry.pending.id != to.id:
                 return None

@@ -141,7 +141,8 @@ def format_code_or_test_mail(language: Language, kind: Literal["code", "test"], 
 
 
 def _paragraph(language: Language, item: NotificationItem) -> str:
-    words, is_other = _WORDS[language], item.other is not None
+    words = _WORDS[language]
+    is_other = item.other is not None
     about = words["for"].format(code=f" (…{item.other})" if item.other else "") if is_other else ""
     sentence = words[item.kind].format(who=item.who or words["who"], **_PRONOUNS[language][is_other])
     return f"{datetime.fromtimestamp(item.time_ms // 1000, UTC):%Y-%m-%d %H:%M} UTC\n{about}{sentence}"
@@ -354,8 +355,11 @@ class SmtpMailSender:
 
 def _encode(sender: Address, message: OutgoingMail) -> bytes:
     mail = EmailMessage(SMTP)
-    mail["From"], mail["To"], mail["Subject"] = sender, message.to, message.subject
-    mail["Date"], mail["Message-ID"] = formatdate(usegmt=True), f"<{message.id}@{sender.domain}>"
+    mail["From"] = sender
+    mail["To"] = message.to
+    mail["Subject"] = message.subject
+    mail["Date"] = formatdate(usegmt=True)
+    mail["Message-ID"] = f"<{message.id}@{sender.domain}>"
     mail["Auto-Submitted"] = "auto-generated"
     mail.set_content(message.text, cte="quoted-printable")
     mail["Content-Language"] = message.language

@@ -23,7 +23,8 @@ async def run_concurrently(calls: Sequence[Callable[[], Awaitable[T]]]) -> list[
     """Run calls at the same time, and return their results in order. After all have ended, raise the first error."""
     if len(calls) == 1:
         return [await calls[0]()]
-    results, errors = dict[int, T](), dict[int, Exception]()
+    results = dict[int, T]()
+    errors = dict[int, Exception]()
 
     async def run(place: int) -> None:
         try:

@@ -60,7 +60,8 @@ class OutdatedClientCounter:
     def prepare_save(self, now_ms: int) -> Callable[[], None] | None:
         """Forget old callers, and return a blocking function that stores the others; None if nothing has changed."""
         self._writers = {name: each for name, each in self._writers.items() if _is_counted(each, now_ms)}
-        file, writers = self._file, dict(self._writers)
+        file = self._file
+        writers = dict(self._writers)
         if file is None or writers == self._saved:
             return None
 

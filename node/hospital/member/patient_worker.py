@@ -61,13 +61,15 @@ class PersistentPatientWorker(Worker[bytes]):
     @override
     async def pending_jobs(self) -> set[bytes]:
         """Return the stored patients, and those of the blocks that this node has missed. Store the new position."""
-        ledger, name = self._context.ledger, b"position of " + self.stored_as
+        ledger = self._context.ledger
+        name = b"position of " + self.stored_as
         position = stored = self._position
         if position is None:
             self._stored = {*await self._load(self.stored_as, _PATIENTS, ())}
             position = await self._load(name, _POSITION, _Position(self._start_height))
             position = _Position(self._start_height, (*position.unread, (position.height + 1, self._start_height)))
-        patients, unread = set[bytes](), []
+        patients = set[bytes]()
+        unread = []
         for first, last in position.unread:
             # After a restore, the blocks above the head are committed again.
             if first <= (last_unread := await self._read(first, min(last, ledger.head.height), patients)):
@@ -97,7 +99,8 @@ class PersistentPatientWorker(Worker[bytes]):
         return last
 
     def _patients_in(self, heights: range) -> set[bytes]:
-        ledger, patients = self._context.ledger, set[bytes]()
+        ledger = self._context.ledger
+        patients = set[bytes]()
         for height in heights:
             transactions = [decode_transaction(each) for each in ledger.block(height).envelopes]
             patients.update(

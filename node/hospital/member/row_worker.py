@@ -56,7 +56,8 @@ class RowFollowingWorker(PersistentPatientWorker):
         while batch := await in_thread(lambda: next(batches, None)):
             await self._store_jobs(await self.index_rows([name for name, _ in batch]))
         if (now := trio.current_time()) >= self._next_turn_at:
-            self._sweep_began_at, self._next_turn_at = min(self._sweep_began_at, now), now + 60
+            self._sweep_began_at = min(self._sweep_began_at, now)
+            self._next_turn_at = now + 60
             if not await self.sweep(ROWS_PER_MINUTE):
                 self._next_turn_at = max(self._next_turn_at, self._sweep_began_at + self.sweep_every_s)
                 self._sweep_began_at = math.inf
@@ -68,7 +69,8 @@ class RowFollowingWorker(PersistentPatientWorker):
 
     def _rewind_if_outdated(self) -> None:
         assert self._position is not None, "the missed blocks were read"
-        state, store = self._context.state, self._data_keys.store
+        state = self._context.state
+        store = self._data_keys.store
         counters = {
             "protocol version": version_in_force(state),
             "mergers": sum(len(PREDECESSORS.get(state, name)) for name in MEMBER_NAMES.get(state)),

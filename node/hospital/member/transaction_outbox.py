@@ -136,7 +136,8 @@ class TransactionOutbox(Worker[Path]):
                     log.error("%s %s has failed: this node no longer has its key", signed.method.name, signed.id.hex())
                     await in_thread(_remove, path)
                     return
-                expired, signed = signed, await self._sign(path, signed.arguments, seed)
+                expired = signed
+                signed = await self._sign(path, signed.arguments, seed)
                 log.info("%s %s has expired; it is now %s", signed.method.name, expired.id.hex(), signed.id.hex())
         (result,) = await self._context.submit([signed.envelope])
         # A key that was replaced meanwhile is refused too. On expiry, that transaction is signed with the new key.

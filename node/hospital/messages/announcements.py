@@ -203,7 +203,8 @@ class AnnouncementWorker(RowFollowingWorker):
             return False
 
     async def _announce_to(self, member: str, reader: bytes, patient: bytes, silent: set[str]) -> bool:
-        context, messages = self._context, await self._messages.shown_to(reader, patient)
+        context = self._context
+        messages = await self._messages.shown_to(reader, patient)
         if not messages:
             return True
         news_ms = max(each.news_ms(reader) for each in messages)
@@ -234,7 +235,8 @@ class AnnouncementWorker(RowFollowingWorker):
 
     async def record_announcement(self, member: str, announcement: MessageAnnouncement) -> None:
         """Store that a member has messages for a reader, and mail them if one is new."""
-        reader, patient = announcement.reader, announcement.patient
+        reader = announcement.reader
+        patient = announcement.patient
         async with self._changing:
             known = await self.senders(reader)
             old = next((each for each in known if (each.member, each.patient) == (member, patient)), None)

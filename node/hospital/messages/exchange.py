@@ -142,7 +142,8 @@ class PatientMessageExchange:
         return self._has_signed(query.reader, said.encode(), query.signature, query.until_s)
 
     def _has_signed(self, did: bytes, preimage: bytes, signature: bytes, until_s: int) -> bool:
-        person, now_s = PEOPLE.get(self._context.state, did), self._context.wall_ms() // 1000
+        person = PEOPLE.get(self._context.state, did)
+        now_s = self._context.wall_ms() // 1000
         if person is None or not now_s <= until_s <= now_s + SIGNED_FOR_S:
             return False
         try:
@@ -224,7 +225,8 @@ class PatientMessageExchange:
     async def _page(self, peer: str, query: MessageQuery) -> MessagePage | None:
         if not self.has_pass(peer, query):
             return None
-        reader, found = query.reader, list[tuple[bytes, StoredMessage]]()
+        reader = query.reader
+        found = list[tuple[bytes, StoredMessage]]()
         try:
             for patient in query.patients:
                 shown = await self._store.shown_to(reader, patient)
@@ -239,7 +241,8 @@ class PatientMessageExchange:
         return MessagePage(tuple(self._sealed(reader, *each) for each in found[:SHOWN_MAX]), len(found[SHOWN_MAX:]))
 
     def _sealed(self, reader: bytes, patient: bytes, message: StoredMessage) -> EncryptedMessage:
-        person, content = PEOPLE.get(self._context.state, reader), msgspec.json.encode(message.details)
+        person = PEOPLE.get(self._context.state, reader)
+        content = msgspec.json.encode(message.details)
         assert person is not None, "the reader has signed the pass"
         subject = self._context.custodian.chain_id + patient + reader + message.id
         return EncryptedMessage(

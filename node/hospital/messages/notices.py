@@ -55,20 +55,23 @@ class UnjustifiedAccessNoticeWorker(Worker[bytes]):
         state = self._context.state
         if (member := MEMBERS.get(state, self._context.member)) is None:
             return []
-        index, tables = LedgerIndex(self._context.ledger), (CASE_COUNTS, CASE_PLACES)
+        index = LedgerIndex(self._context.ledger)
+        tables = (CASE_COUNTS, CASE_PLACES)
         cases = index.list_unsettled("verdict notices", member.organisation_key, tables, self._is_settled)
         return [emergency_id for emergency_id in cases.values() if self._news(emergency_id)]
 
     def _is_settled(self, emergency_id: bytes) -> bool:
         """Tell whether an access can never cause a notice again."""
-        entry, now_ms = CASES.get(self._context.state, emergency_id), self._context.ledger.head.header.time_ms
+        entry = CASES.get(self._context.state, emergency_id)
+        now_ms = self._context.ledger.head.header.time_ms
         if entry is None or entry.reviewed_ms is None:
             return False
         return entry.verdict != "unjustified" or entry.reviewed_ms < now_ms - _VERDICT_NEWS_MS
 
     def _news(self, emergency_id: bytes) -> tuple[bytes, StoredMessage] | None:
         """Return the patient and the notice, if this member owes one."""
-        context, entry = self._context, CASES.get(self._context.state, emergency_id)
+        context = self._context
+        entry = CASES.get(self._context.state, emergency_id)
         if entry is None or (entry.verdict, entry.reviewer) != ("unjustified", context.member):
             return None
         if (entry.reviewed_ms or 0) < context.wall_ms() - _VERDICT_NEWS_MS:

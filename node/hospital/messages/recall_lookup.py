@@ -49,7 +49,8 @@ class PatientRecallNoticeLookup:
 
     async def find(self, patient: bytes, reader: bytes) -> RecalledProducts:
         """Return what the custodians tell a practitioner of this member."""
-        context, found = self._context, list[RecalledProduct]()
+        context = self._context
+        found = list[RecalledProduct]()
         request = RecordRelevanceRequest(patient, reader, context.ledger.head.height, ())
 
         async def ask(member: str) -> bool:

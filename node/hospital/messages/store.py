@@ -185,7 +185,8 @@ class MessageStore:
 
     def readers(self, patient: bytes) -> list[bytes]:
         """Return the patient, and the people who now read for them."""
-        state, now_s = self._context.state, self._context.now_s()
+        state = self._context.state
+        now_s = self._context.now_s()
         people = (patient, *DELEGATES.get(state, patient))
         return [each for each in people if may_read_as_patient_or_delegate(state, patient, each, now_s)]
 

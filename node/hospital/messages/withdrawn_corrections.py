@@ -40,7 +40,8 @@ class WithdrawnCorrectionLookup:
 
     async def find(self, records: Iterable[bytes]) -> set[bytes]:
         """Return those of some records whose dispute is withdrawn. If a custodian does not respond, it stands."""
-        context, found = self._context, set[bytes]()
+        context = self._context
+        found = set[bytes]()
         disputed = dict[tuple[str, bytes], set[bytes]]()
         for record in records:
             if entry := RECORDS.get(context.state, record):
@@ -70,7 +71,8 @@ class WithdrawnCorrectionLookup:
         except VaultError as error:
             log.error("a patient's requests cannot be read: %s", error)
             return None
-        withdrawn, standing = set[bytes](), set[bytes]()
+        withdrawn = set[bytes]()
+        standing = set[bytes]()
         for each in (each for each in messages if each.kind == "correction" and each.record):
             entry = CORRECTIONS.get(self._context.state, each.record)
             if entry and entry.refusal is None and (each.is_open or each.ended_ms >= entry.time_ms):

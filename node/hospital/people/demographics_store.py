@@ -183,7 +183,8 @@ class DemographicsStore:
     def _import(self, mrn: str, stated: Demographics) -> bool:
         self.require_current()
         # Most rows are of patients without a key, and new or unchanged. Two reads decide that.
-        before, is_keyless = self._stored(mrn), self._mrn_index.owner(mrn) is None
+        before = self._stored(mrn)
+        is_keyless = self._mrn_index.owner(mrn) is None
         if is_keyless and (before is None or before.typed_for):
             self._replace(mrn, before, _Entry(stated, 1))
         elif is_keyless and before and before.person == stated:
@@ -226,7 +227,8 @@ class DemographicsStore:
         system, _, value = mrn.rpartition("|")
         if system in ("", DESK_SYSTEM):
             return f"{DESK_SYSTEM}:{member}{'' if system else ':id'}|{value}"
-        here, there = self.by_mrn(mrn), old.by_mrn(mrn)
+        here = self.by_mrn(mrn)
+        there = old.by_mrn(mrn)
         is_same = here and there and (here.did == there.did if here.did and there.did else here.person == there.person)
         return mrn if here is None or is_same else f"{DESK_SYSTEM}:{member}:{mrn}"
 
@@ -309,7 +311,8 @@ class DemographicsStore:
     def _index_value(self, mrn: str) -> None:
         """Index an MRN for typed searches. A table's MRNs share a few patterns, which saves a row for each."""
         if self._batch.lists is not None and (found := _PATTERNED.fullmatch(mrn)):
-            pattern, known = found[1] + "0" * len(found[2]), self._listed(_PATTERNS)
+            pattern = found[1] + "0" * len(found[2])
+            known = self._listed(_PATTERNS)
             if pattern in known or len(known) < _PATTERNS_MAX:
                 self._list(_PATTERNS, pattern)
                 return

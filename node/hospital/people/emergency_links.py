@@ -68,7 +68,8 @@ class LinkedChartFinder:
         found = await self._known(entry.patient)
         patient = PEOPLE.get(self._context.state, entry.patient)
         assert patient is not None, "an emergency is about a patient"
-        member, hospital = self._context.member, latest_successor_or_self(patient.member, self._context.state)
+        member = self._context.member
+        hospital = latest_successor_or_self(patient.member, self._context.state)
         if hospital == member or not is_member_or_successor(member, entry.member, self._context.state):
             return found, []
         others = await LINKED_SERVICE.try_request(

@@ -38,7 +38,8 @@ def without_placeholders(person: Demographics, placeholder_names: Collection[str
 
 def _same_given_name(one: Demographics, other: Demographics) -> bool | None:
     """Compare the first given names. Anne-Marie is also written Annemarie."""
-    first, second = name_tokens(one.given), name_tokens(other.given)
+    first = name_tokens(one.given)
+    second = name_tokens(other.given)
     if not (first and second):
         return None
     return not {first[0], "".join(first[:2])}.isdisjoint({second[0], "".join(second[:2])})
@@ -77,13 +78,15 @@ def mistyped_date_variants(date: str) -> list[str]:
     if len(parts := date.split("-")) != 3:
         return [date]
     year, month, day = parts
-    days, months = (f"{month}-{each:02}" for each in range(1, 32)), (f"{each:02}-{day}" for each in range(1, 13))
+    days = (f"{month}-{each:02}" for each in range(1, 32))
+    months = (f"{each:02}-{day}" for each in range(1, 13))
     return [date, *(f"{year}-{each}" for each in (f"{day}-{month}", *days, *months))]
 
 
 def is_mistyped_date(one: str, other: str) -> bool:
     """Tell whether two dates differ in one component, or in swapped day and month."""
-    first, second = one.split("-"), other.split("-")
+    first = one.split("-")
+    second = other.split("-")
     if not len(first) == len(second) == 3:
         return False
     return sum(a != b for a, b in zip(first, second, strict=True)) == 1 or first == [second[0], second[2], second[1]]
@@ -124,7 +127,8 @@ def grade_match(
     ``has_mrn``: one hospital has the other's MRN. ``is_confirmed``: a registration desk has identified the person,
     which waives one difference, unless it is in the national identifier.
     """
-    traits, conflicts = compare_traits(one, other), conflicting_traits(one, other)
+    traits = compare_traits(one, other)
+    conflicts = conflicting_traits(one, other)
     if has_mrn:
         traits["MRN"] = True
     if is_confirmed:

@@ -422,7 +422,8 @@ class KeyBackupService(Worker[str]):
         super().__init__(context)
         self.address = ""
         """The address of this node's pages. Without one, no other hospital chooses it for a second copy."""
-        self._member, self._chain_id = context.member, context.custodian.chain_id
+        self._member = context.member
+        self._chain_id = context.custodian.chain_id
         self._store = store
         self._addresses: dict[str, str] = {}
         self._once_equal: set[str] = set()
@@ -496,7 +497,8 @@ class KeyBackupService(Worker[str]):
     async def _compared(self, patient: bytes, *, may_ask: bool) -> KeyBackupStatus:
         if may_ask and await self._load(patient) is None:
             await self.take_over(patient)
-        entry, kept = self._patient(patient), await self._load(patient)
+        entry = self._patient(patient)
+        kept = await self._load(patient)
         partner = kept.partner_of(self._member) if kept else None
         # After a restore, the hospital that would be chosen again may have a list that is missing here.
         asked = partner or (self._keeper(patient, None) if entry.member == self._member else None)
@@ -520,7 +522,8 @@ class KeyBackupService(Worker[str]):
                 is_copied=False,
                 uses={},
             )
-        content, other = kept.content, kept.partner_of(self._member) or None
+        content = kept.content
+        other = kept.partner_of(self._member) or None
         return KeyBackupStatus(
             time_ms=content.time_ms,
             boxes=await self._boxes(content),
@@ -540,7 +543,8 @@ class KeyBackupService(Worker[str]):
             KeyBackupError: the list is invalid, is not based on the stored one, or belongs to other hospitals.
             VaultError: the disk failed, and nothing changed.
         """
-        entry, offered = self._patient(patient), self._checked(patient, signed)
+        entry = self._patient(patient)
+        offered = self._checked(patient, signed)
         content = offered.content
         if offered.age:
             raise KeyBackupError("key_box.invalid", "the key backup list is signed with a replaced key")
@@ -635,7 +639,8 @@ class KeyBackupService(Worker[str]):
 
     async def _compare_page(self, peer: str, after: bytes) -> tuple[bytes | None, bool]:
         """Exchange the lists that differ on one page. Return where the next page begins, and whether all are equal."""
-        theirs, is_equal = await INVENTORY_SERVICE.request(self._context.peers, peer, after), True
+        theirs = await INVENTORY_SERVICE.request(self._context.peers, peer, after)
+        is_equal = True
         if theirs is None:
             return None, False
         self._addresses[peer] = theirs.address
@@ -691,7 +696,8 @@ class KeyBackupService(Worker[str]):
         return _merged(content.boxes, await self._missed(content.patient))
 
     async def _keep(self, offered: _VerifiedList, changes: Sequence[WrappedKeyBackup]) -> None:
-        patient, partner = offered.content.patient, offered.partner_of(self._member)
+        patient = offered.content.patient
+        partner = offered.partner_of(self._member)
         if partner is None:
             await in_thread(self._store.remove, patient)
             return
@@ -713,7 +719,8 @@ class KeyBackupService(Worker[str]):
 
     def _checked(self, patient: bytes, signed: bytes) -> _VerifiedList:
         """Check that a current or replaced key of the patient has signed a list, for this network."""
-        hospital, keys = self._patient(patient).member, load_signing_keys(self._context.state, patient)
+        hospital = self._patient(patient).member
+        keys = load_signing_keys(self._context.state, patient)
         try:
             statement = _SIGNED.decode(signed)
             content = _LIST.decode(statement.content)
@@ -751,7 +758,8 @@ class KeyBackupService(Worker[str]):
     def _has_request_left(self, patient: Patient) -> bool:
         """Count a write or a request to a peer. A thief cannot use up the share of the key that replaces theirs."""
         if (hour := self._context.wall_ms() // _HOUR_MS) != self._hour:
-            self._hour, self._requests = hour, Counter()
+            self._hour = hour
+            self._requests = Counter()
         self._requests[patient.signing_key] += 1
         return self._requests[patient.signing_key] <= REQUESTS_PER_HOUR
 

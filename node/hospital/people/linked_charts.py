@@ -197,11 +197,13 @@ class ChartRelationStore:
 
     def __init__(self, data_keys: DataKeyStore) -> None:
         """Store them with the data keys, so that every backup has them."""
-        self._rows, self._unsettled = data_keys.rows("otherfiles"), data_keys.rows("unsettled")
+        self._rows = data_keys.rows("otherfiles")
+        self._unsettled = data_keys.rows("unsettled")
         # Most admitted patients have no other chart. Their rows are kept apart, so that ``all`` stays short.
         self._unrelated = data_keys.rows("unrelated")
         # Two indexes. They lag behind, so each query also reads the rows that are not indexed yet.
-        self._matched_by, self._peer_work = data_keys.rows("matchedby"), data_keys.rows(_PEER_WORK)
+        self._matched_by = data_keys.rows("matchedby")
+        self._peer_work = data_keys.rows(_PEER_WORK)
         self._unindexed = ChangeFeed(self._rows, _INDEXES)
 
     def relations(self, patient: bytes) -> StoredChartRelations:
@@ -298,7 +300,8 @@ class ChartRelationStore:
 
         Return each chart that has come under the other one's exclusions, with that other one.
         """
-        back, restricted = msgspec.structs.replace(link, chart=chart, is_review=False), []
+        back = msgspec.structs.replace(link, chart=chart, is_review=False)
+        restricted = []
         with _CHANGING, self._rows.store.transaction():
             for did, each in ((chart, link), (link.chart, back)):
                 restricts = each.grade in ("match", "possible") and was_registered_without_key(state, did)
@@ -356,7 +359,8 @@ class ChartRelationStore:
 
     def linked(self, state: StateReader, patient: bytes) -> tuple[list[bytes], list[SignedChartLink]]:
         """Return a chart and then all that active links join with it, directly or not; and these links."""
-        charts, links = [patient], dict[SignedChartLink, None]()
+        charts = [patient]
+        links = dict[SignedChartLink, None]()
         for did in charts:
             for link in (each for each in self.relations(did).links if each.is_active(state)):
                 links[link] = None

@@ -167,7 +167,8 @@ def _keeps_links(state: StateReader, member: str, patient: bytes) -> bool:
 def _holders_to_tell(state: StateReader, charts: Sequence[bytes]) -> set[str]:
     """Return the members that hold records of one chart, or may soon, while another chart has an exclusion."""
     people = {did: person for did in charts if isinstance(person := PEOPLE.get(state, did), Patient)}
-    excluding, members = {did for did in people if has_active_exclusion(state, did)}, set[str]()
+    excluding = {did for did in people if has_active_exclusion(state, did)}
+    members = set[str]()
     for did, person in people.items():
         if excluding - {did}:
             members.update(active_members_or_successors((person.member, *CUSTODIANS.get(state, did)), state))

@@ -41,11 +41,9 @@ class ChartsMissingMrnStore:
 
     def __init__(self, data_keys: DataKeyStore) -> None:
         """Store it with the data keys, so that the next backup has it."""
-        self._data_keys, self._mrn_index, self._relations = (
-            data_keys,
-            MrnIndex(data_keys),
-            ChartRelationStore(data_keys),
-        )
+        self._data_keys = data_keys
+        self._mrn_index = MrnIndex(data_keys)
+        self._relations = ChartRelationStore(data_keys)
 
     def patients(self) -> list[bytes]:
         """Return those for whom the desk has not answered."""
@@ -101,7 +99,9 @@ class ChartsMissingMrnScanner(SingleJobWorker):
     def __init__(self, context: MemberContext, store: ChartsMissingMrnStore) -> None:
         """Do nothing before ``run``."""
         super().__init__(context)
-        self._store, self._count, self.backup_ms = store, 0, 0
+        self._store = store
+        self._count = 0
+        self.backup_ms = 0
 
     @override
     async def do(self) -> bool:
@@ -120,7 +120,8 @@ class ChartsMissingMrnScanner(SingleJobWorker):
 
     def _find_patients(self, backup_ms: int) -> Iterator[bytes]:
         """An older patient may have come to the desk after the backup. That matters if they have an exclusion."""
-        state, member = self._context.state, self._context.member
+        state = self._context.state
+        member = self._context.member
         for did, patient in all_patients(self._context.ledger):
             is_own = is_member_or_successor(member, patient.member, state) and not is_unclaimed_patient(state, did)
             lacks_mrn = is_own and not self._store.has_mrn(did)

@@ -252,7 +252,8 @@ def apply_mpi_event(entries: Mapping[str, MpiEntry], event: IndexEvent) -> MpiTr
 
 
 def _report_patient(entry: MpiEntry, event: DemographicsReceived) -> MpiTransition:
-    state, real = entry.state, event.real
+    state = entry.state
+    real = event.real
     if not entry.may_store or event.person == NOBODY or 0 < event.event_s < state.updated_s:
         return MpiTransition()
     is_overlay = _is_overlay(entry, event)
@@ -262,11 +263,13 @@ def _report_patient(entry: MpiEntry, event: DemographicsReceived) -> MpiTransiti
     if has_no_baseline or (state.hold and not (state.hold.is_read and event.is_read)):
         return _hold_mrn(entry, event) if _updates_held_person(entry, event) else MpiTransition()
     if entry.person == NOBODY or (is_overlay and not entry.chart):
-        person, baseline = event.person, NOBODY
+        person = event.person
+        baseline = NOBODY
     elif is_overlay or (event.is_read and event.person.version in entry.person.earlier):
         return _release_mrn(entry)
     else:
-        person, baseline = apply_demographics_update(entry.person, real), state.baseline
+        person = apply_demographics_update(entry.person, real)
+        baseline = state.baseline
     # Without a birth date, a name may be an alias that no list has.
     baseline = fill_missing_traits(
         baseline, real if real.birth_date or baseline.birth_date else replace(real, given="")
@@ -286,7 +289,8 @@ def _updates_held_person(entry: MpiEntry, event: DemographicsReceived) -> bool:
 
 def _is_overlay(entry: MpiEntry, event: DemographicsReceived) -> bool:
     """Tell whether a report describes another person than the entry. An overlay keeps the EHR's Patient id."""
-    baseline, real = entry.state.baseline, event.real
+    baseline = entry.state.baseline
+    real = event.real
     if event.on_file == "contradicted" and not (entry.person.given or entry.state.is_reported):
         return True
     if (conflicts := conflicting_traits(baseline, real)) != ["birth date"]:
@@ -307,7 +311,8 @@ def find_demographic_conflicts(
     ``unfamiliar`` are the traits that fit no earlier delivery, in any spelling or order of names. They are accepted if
     they replace placeholders. A Patient that ``is_update`` may also correct what an A08 may.
     """
-    known, real = entry.person, event.real
+    known = entry.person
+    real = event.real
     traits = compare_traits(known, real)
     if traits.get("national identifier") is False:
         return ["national identifier"]
@@ -332,7 +337,8 @@ def _hold_mrn(entry: MpiEntry, event: DemographicsReceived) -> MpiTransition:
 
 
 def _release_mrn(entry: MpiEntry, *, has_changed: bool = False) -> MpiTransition:
-    hold, effects = entry.state.hold, list[IndexEffect]()
+    hold = entry.state.hold
+    effects = list[IndexEffect]()
     if hold and hold.admission:
         effects.append(StartTreatmentEffect(PatientAdmitted(entry.mrn, hold.admission)))
     if entry.chart and (hold or has_changed):
@@ -351,7 +357,8 @@ def _confirm_patient(entry: MpiEntry, event: IdentityConfirmedAtDesk) -> MpiTran
 
 
 def _follow_visit(entry: MpiEntry, event: PatientAdmitted | PatientDischarged) -> MpiTransition:
-    hold, is_admission = entry.state.hold, isinstance(event, PatientAdmitted)
+    hold = entry.state.hold
+    is_admission = isinstance(event, PatientAdmitted)
     if hold and (is_admission or hold.admission):
         return MpiTransition((entry.changed(hold=replace(hold, admission=event.reason if is_admission else None)),))
     if isinstance(event, PatientAdmitted):

@@ -72,8 +72,12 @@ class MpiStore:
         registrar: PatientRegistrar,
     ) -> None:
         """Store them with the data keys, so that every backup has them."""
-        self._context, self._config, self._data_keys = context, config, data_keys
-        self.mrn_index, self.names, self.registrar = mrn_index, names, registrar
+        self._context = context
+        self._config = config
+        self._data_keys = data_keys
+        self.mrn_index = mrn_index
+        self.names = names
+        self.registrar = registrar
         self.system = config.patient_number_system
         self._with_tasks = data_keys.rows("mrntasks")
 
@@ -210,7 +214,8 @@ class MpiStore:
     def _save(self, before: MpiEntry, entry: MpiEntry) -> None:
         if entry == before:
             return
-        spelling, state = self._stored_spelling(entry.mrn), entry.state
+        spelling = self._stored_spelling(entry.mrn)
+        state = entry.state
         if entry.person != before.person:
             self.names.store_reported(spelling, entry.person)
             if entry.chart:

@@ -40,8 +40,12 @@ MrnMatch = Literal["known", "first", "unfamiliar", "another"]
 DESK_SYSTEM = "urn:caretrace:patient-number"
 """The system of an MRN that somebody has typed, if the settings name none."""
 
-_CONFIRMED, _ID, _ID_OF = b"confirmed ", b"patient by id ", b"id of patient "
-_ABOUT, _DELIVERY, _MOVE = b"about ", b"delivery of ", b"move of "
+_CONFIRMED = b"confirmed "
+_ID = b"patient by id "
+_ID_OF = b"id of patient "
+_ABOUT = b"about "
+_DELIVERY = b"delivery of "
+_MOVE = b"move of "
 _NO_TRAITS = IdentityTraits()
 
 
@@ -209,7 +213,8 @@ class MrnIndex:
 
     def check_traits(self, patient: bytes, mrn: str, traits: IdentityTraits) -> Literal["", "known", "contradicted"]:
         """Tell whether exactly this name and birth date came with an MRN before, or contradict all that did."""
-        stored, stated = self._traits(patient, [mrn]), self._hidden(traits)
+        stored = self._traits(patient, [mrn])
+        stated = self._hidden(traits)
         if stored.differences(stated):
             return "contradicted"
         return "known" if {*stated.names} & {*stored.names} and {*stated.births} & {*stored.births} else ""
@@ -322,7 +327,8 @@ class MrnIndex:
 
         A duplicate follows its survivor, but not the other way round: moving it may undo a wrong merge.
         """
-        own, found = self.mrns_of(patient), [*mrns]
+        own = self.mrns_of(patient)
+        found = [*mrns]
         about = {each: self._about(each) for each in (*own, *mrns)}
 
         def follows(one: str, other: str) -> bool:
@@ -360,7 +366,8 @@ class MrnIndex:
         """
         found = []
         for mrn in mrns:
-            owner, (system, _, value) = self.owner(mrn), mrn.rpartition("|")
+            owner = self.owner(mrn)
+            system, _, value = mrn.rpartition("|")
             for other in self.mrns_of(owner) if owner else ():
                 other_system = other.rpartition("|")[0]
                 is_wanted = not other_system or (other_system != system and not only_ids)
@@ -419,9 +426,11 @@ class MrnIndex:
 
     def _remember(self, patient: bytes, mrns: Sequence[str], confirmation: ChangeAttribution | None) -> None:
         with self._changing:
-            deciding, own = self.identifying_mrns(mrns), list[str]()
+            deciding = self.identifying_mrns(mrns)
+            own = list[str]()
             for mrn in filter(self.may_identify, mrns):
-                about, owner = self._about(mrn), self.owner(mrn)
+                about = self._about(mrn)
+                owner = self.owner(mrn)
                 if mrn not in deciding and owner not in (None, patient):
                     self._keep(_ABOUT + _number(mrn), msgspec.structs.replace(about, is_shared=True))
                     for prefix in (_CONFIRMED, b""):

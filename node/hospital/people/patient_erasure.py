@@ -42,7 +42,8 @@ NOTES_WAIT_S = 3.0
 """How long a request works on the search log. The rest is done in the background."""
 ROUTINE_BYTES_MAX = MEMBER_BYTES_MAX * 3 // 4
 """Above this, matches and registrations get no tombstone, so that the other members have space for erasures."""
-EARLIER_ROUTINE_BYTES_MAX, LARGE_QUOTA_VERSION = 48 << 20, 6
+EARLIER_ROUTINE_BYTES_MAX = 48 << 20
+LARGE_QUOTA_VERSION = 6
 """The limit before this protocol version: a member may still run release 0.7.0, which keeps only 64 MiB."""
 _FEW_TOMBSTONES = 20
 """If more are missing, the file may be lost. The members are asked first, because duplicates would fill the quota."""
@@ -51,7 +52,9 @@ _UNDECRYPTABLE = "%d tombstones cannot be decrypted with this home's keys, and a
 _REDACTION_MS = 3600 * 1000
 """A backup that follows an erasure by less than this may have a search log that was not redacted yet."""
 _DAY_MS = 24 * 3600 * 1000
-_REPLAY, _CHANGES, _SWEEP = "replay", "changes", "sweep"
+_REPLAY = "replay"
+_CHANGES = "changes"
+_SWEEP = "sweep"
 
 
 log = logging.getLogger("caretrace.custody")
@@ -118,7 +121,8 @@ class _Eraser:
 
     async def remove(self, name: bytes, tombstone: Tombstone) -> int:
         """Remove everything but the search log's entries. Return how many addresses or ids there were."""
-        data, found = self._data, 0
+        data = self._data
+        found = 0
         mrns = await in_thread(data.names.mrns_to_forget, tombstone.did, tombstone.numbers)
         if tombstone.subject == "names":
             await in_thread(self._protections.mark_forgotten, mrns)
@@ -219,7 +223,8 @@ class PatientErasureService(Worker[str]):
         self._names = data.names
         # Attack: somebody has a replaced encryption key, and makes tombstones with it.
         self._cipher = TombstoneCipher(data.data_keys, context.custodian.encryption_secrets[:1])
-        self._eraser, self._relations = _Eraser(data), ChartRelationStore(data.data_keys)
+        self._eraser = _Eraser(data)
+        self._relations = ChartRelationStore(data.data_keys)
         self._replay = TombstoneReplay(context.member, tombstone_file, self._cipher, data.data_keys, data.mrn_index)
         self._removing = trio.Lock()
         self._unannounced: list[bytes] = []
@@ -238,10 +243,12 @@ class PatientErasureService(Worker[str]):
         Raises:
             VaultError: a disk is full or missing. If the tombstone is stored, the node finishes the work later.
         """
-        now_ms, starts = self._context.wall_ms(), range(0, len(mrns) or 1, _NUMBERS_MAX)
+        now_ms = self._context.wall_ms()
+        starts = range(0, len(mrns) or 1, _NUMBERS_MAX)
         made = [Tombstone(subject, now_ms, did, tuple(mrns[at : at + _NUMBERS_MAX])) for at in starts]
         encrypted = await in_thread(lambda: [*map(self._cipher.encrypt, made)])
-        tombstones, are_notes_done = dict(zip(map(tombstone_id, encrypted), made, strict=True)), False
+        tombstones = dict(zip(map(tombstone_id, encrypted), made, strict=True))
+        are_notes_done = False
         try:
             async with self._removing:
                 await in_thread(self._tombstone_file.add, self._context.member, encrypted)
@@ -331,7 +338,8 @@ class PatientErasureService(Worker[str]):
 
     async def replay_in(self, predecessor: str, data: PatientDataStores) -> None:
         """Carry out a predecessor's tombstones in its backup, before that is imported."""
-        eraser, cipher = _Eraser(data), TombstoneCipher(data.data_keys, self._context.custodian.encryption_secrets)
+        eraser = _Eraser(data)
+        cipher = TombstoneCipher(data.data_keys, self._context.custodian.encryption_secrets)
         encrypted = await self.exchange.fetch(predecessor)
         decrypted = await in_thread(lambda: {tombstone_id(each): cipher.decrypt(each) for each in encrypted})
         if count := [*decrypted.values()].count(None):
@@ -401,7 +409,8 @@ class PatientErasureService(Worker[str]):
 
     async def _replay_unfinished(self, *, sweeps: bool) -> bool:
         """Apply the new and the unfinished tombstones. Return False if that must be retried soon."""
-        has_asked_all, failures = self.exchange.has_asked_all, dict[TombstoneKind, VaultError]()
+        has_asked_all = self.exchange.has_asked_all
+        failures = dict[TombstoneKind, VaultError]()
         try:
             async with self._removing:
                 unfinished = await in_thread(partial(self._replay.catch_up, retries=True, sweeps=sweeps))

@@ -103,7 +103,8 @@ class PatientSearchError(Exception):
     def __init__(self, code: str, detail: str, field: str) -> None:
         """Give the code, the reason, and the field to correct."""
         super().__init__(detail)
-        self.code, self.field = code, field
+        self.code = code
+        self.field = field
 
 
 class _Request(Value, frozen=True):
@@ -199,7 +200,8 @@ class PatientSearch:
         if everywhere and isinstance(who, bytes):
             found, silent = await self._find_everywhere(query, who)
         else:
-            found, silent = await in_thread(self._matches, query, False), []
+            found = await in_thread(self._matches, query, False)
+            silent = []
         found.sort(key=lambda each: not each.is_exact)
         await self._note(who, self._context.member, found, everywhere=everywhere, **msgspec.structs.asdict(query))
         if isinstance(who, bytes):
@@ -224,7 +226,8 @@ class PatientSearch:
 
     async def _find_everywhere(self, query: PatientQuery, who: bytes) -> tuple[list[MatchedPatient], list[str]]:
         found, is_finished = await self._in_emergency(query, who, is_for_others=False)
-        others, silent = list[MatchedPatient](), list[str]()
+        others = list[MatchedPatient]()
+        silent = list[str]()
         if query.name and query.birth_date:
             request = _Request(who, self._context.ledger.head.header.height, query.name, query.birth_date, ())
             others, silent = await self._ask(dict.fromkeys(self.hospitals(), request))
@@ -268,7 +271,9 @@ class PatientSearch:
 
     def _renew_quotas(self) -> None:
         if self._hour != (hour := self._context.wall_ms() // _HOUR_MS):
-            self._hour, self._tried, self._discoveries = hour, defaultdict(set), Counter()
+            self._hour = hour
+            self._tried = defaultdict(set)
+            self._discoveries = Counter()
 
     def close_matches(self, query: PatientQuery) -> list[MatchedPatient]:
         """Return the patients who fit a search as closely as another hospital requires. This blocks on the disk."""
@@ -325,7 +330,8 @@ class PatientSearch:
 
     def _requests(self, who: bytes, patients: Iterable[bytes]) -> dict[str, _Request]:
         """Return a request to each other hospital that has registered one of some patients, or keeps records."""
-        state, wanted = self._context.state, defaultdict[str, list[bytes]](list)
+        state = self._context.state
+        wanted = defaultdict[str, list[bytes]](list)
         for did in patients:
             sponsor = PEOPLE.get(state, did)
             names = (*CUSTODIANS.get(state, did), sponsor.member if sponsor else self._context.member)
@@ -372,7 +378,8 @@ class PatientSearch:
 
     async def with_details(self, matches: Sequence[MatchedPatient], who: bytes) -> list[MatchedPatient]:
         """Add sex and MRN to the matches of other hospitals, as far as these tell them to a clinician."""
-        height, known = self._context.ledger.head.header.height, dict[tuple[str, bytes | None], tuple[str, str]]()
+        height = self._context.ledger.head.header.height
+        known = dict[tuple[str, bytes | None], tuple[str, str]]()
 
         async def ask(member: str) -> None:
             dids = tuple(each.did for each in matches if each.did and each.member == member)
@@ -392,7 +399,8 @@ class PatientSearch:
         return [self._match(each) for each in map(self.names.by_did, patients) if each and each.person.name]
 
     def _treated(self, who: bytes, patients: Iterable[bytes]) -> set[bytes]:
-        state, now_ms = self._context.state, self._context.wall_ms()
+        state = self._context.state
+        now_ms = self._context.wall_ms()
         person = PEOPLE.get(state, who)
         assert isinstance(person, Practitioner), "the caller has checked the practitioner"
         return {each for each in patients if self._treats(state, who, person, each, now_ms)}
@@ -412,7 +420,8 @@ class PatientSearch:
 
     def _can_answer_requests(self, patient: bytes) -> bool:
         """Tell whether a patient has a key, or a guardian who may consent."""
-        state, now_s = self._context.state, self._context.now_s()
+        state = self._context.state
+        now_s = self._context.now_s()
         return not is_unclaimed_patient(state, patient) or any(
             may_act_for_patient(state, patient, each, "consent", now_s) for each in DELEGATES.get(state, patient)
         )
@@ -449,7 +458,8 @@ class PatientSearch:
         state = self._context.state
 
         def treats(name: str) -> bool:
-            entry, voted = MEMBERS.get(state, name), TREATING.get(state, name)
+            entry = MEMBERS.get(state, name)
+            voted = TREATING.get(state, name)
             is_validator = entry is not None and "validator" in entry.roles
             return voted if voted is not None else is_validator or has_enrolled_practitioners(name, state)
 
@@ -550,7 +560,8 @@ class PatientSearch:
         if not self._take_discovery_quota(request.practitioner):
             log.warning("a clinician of %s has exceeded %d patient searches an hour", peer, DISCOVERIES_PER_HOUR)
             return None
-        name, born = sanitise_text(request.name), sanitise_text(request.birth_date)
+        name = sanitise_text(request.name)
+        born = sanitise_text(request.birth_date)
         try:
             found = {
                 each.did: each
@@ -583,10 +594,8 @@ class PatientSearch:
         if request.patients:
             return await in_thread(lambda: self._own(self._treated(request.practitioner, request.patients)))
         is_asked = TREATING.get(self._context.state, peer) is not False
-        query, who = (
-            PatientQuery("", sanitise_text(request.name), sanitise_text(request.birth_date)),
-            request.practitioner,
-        )
+        query = PatientQuery("", sanitise_text(request.name), sanitise_text(request.birth_date))
+        who = request.practitioner
         found, is_finished = await self._in_emergency(query, who, is_for_others=True) if is_asked else ([], True)
         # Without one of the patients, the answer would say that this hospital does not know them.
         found = _once(each for each in found if each.did and is_finished)

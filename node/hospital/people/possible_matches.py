@@ -102,7 +102,8 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
         self._notify_patient = notify_patient
         self.send_notice: Callable[[bytes, str], Awaitable[None]] | None = None
         self.on_found: Callable[[], None] = lambda: None
-        search.on_emergency, search.on_move = self.on_emergency, self._on_move
+        search.on_emergency = self.on_emergency
+        search.on_move = self._on_move
 
     def _on_move(self, patient: bytes) -> None:
         self.enqueue(patient)
@@ -113,10 +114,8 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
         keyless = {each.did for each in found if each.did and is_unclaimed_patient(self._context.state, each.did)}
         if not (keyless and query.name and query.birth_date):
             return
-        typed, members = (
-            PatientQuery("", query.name, query.birth_date),
-            {self._context.member, *self._search.hospitals()},
-        )
+        typed = PatientQuery("", query.name, query.birth_date)
+        members = {self._context.member, *self._search.hospitals()}
         search = PendingEmergencyMatchSearch(typed, practitioner, frozenset(members))
 
         def note() -> list[bytes]:
@@ -150,13 +149,12 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
 
     async def _announce(self, patient: bytes) -> bool:
         """Announce the chart that replaces a possible match. Return whether all hospitals have stored that."""
-        context, relations = self._context, await in_thread(self._relation_store.relations, patient, reads_only=True)
+        context = self._context
+        relations = await in_thread(self._relation_store.relations, patient, reads_only=True)
 
         async def tell(former: tuple[bytes, str]) -> bool:
-            member, notice = (
-                active_member_or_successor(former[1], context.state),
-                MrnMoveNotice(former[0], patient, context.ledger.head.height),
-            )
+            member = active_member_or_successor(former[1], context.state)
+            notice = MrnMoveNotice(former[0], patient, context.ledger.head.height)
             if member == context.member:
                 return await self._note_move(notice)
             return not member or bool(await MOVES_SERVICE.try_request(context.peers, member, notice))

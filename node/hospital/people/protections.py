@@ -17,11 +17,14 @@ from node.hospital.people.demographics_store import normalise_mrn
 from node.hospital.people.mrn_index import DESK_SYSTEM
 from node.hospital.vault.data_keys import DataKeyStore
 
-PROTECTED, FORGOTTEN = "patient.protected", "patient.forgotten"
+PROTECTED = "patient.protected"
+FORGOTTEN = "patient.forgotten"
 LABELS = frozenset({"R", "V", "VIP", "CEL", "EMP"})
 """HL7's security labels of a Patient: restricted, very restricted, VIP, celebrity and employee."""
 _ORDINARY_LABELS = frozenset({"N", "M", "L", "U"})
-_LABELLED, _DELIVERED, _FORGOTTEN = "label", "delivery", "forgotten"
+_LABELLED = "label"
+_DELIVERED = "delivery"
+_FORGOTTEN = "forgotten"
 _MOVED_OBJECTION = "moved objection"
 _NO_PROTECTIONS = {_FORGOTTEN, _MOVED_OBJECTION}
 _FROM = " from "
@@ -66,7 +69,9 @@ class PatientProtections:
         self, data_keys: DataKeyStore, policy: ProtectionPolicy = "closed", wall_ms: Callable[[], int] = lambda: 0
     ) -> None:
         """Store them with the data keys, so that every backup has them."""
-        self._digest, self._rows, self._wall_ms = data_keys.digest, data_keys.rows("protected"), wall_ms
+        self._digest = data_keys.digest
+        self._rows = data_keys.rows("protected")
+        self._wall_ms = wall_ms
         self.policy = policy
         self.on_change: Callable[[], None] = lambda: None
 

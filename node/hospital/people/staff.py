@@ -170,7 +170,8 @@ class StaffListService(Worker[str]):
             StaffListError: a person is not a practitioner of this member, or the list is too long.
             VaultFullError: the disk is full, and nothing changed.
         """
-        member, state = self._custodian.member, self._context.state
+        member = self._custodian.member
+        state = self._context.state
         for did in names:
             person = PEOPLE.get(state, did)
             if not isinstance(person, Practitioner):
@@ -231,11 +232,13 @@ class StaffListService(Worker[str]):
     @override
     async def work(self, keys: Sequence[str]) -> list[str]:
         """Ask these members at once. Give up on those that have left the network."""
-        state, silent = self._context.state, await run_jobs_concurrently(keys, self._ask)
+        state = self._context.state
+        silent = await run_jobs_concurrently(keys, self._ask)
         return [peer for peer in silent if peer in MEMBER_NAMES.get(state) or MEMBERS.get(state, peer) is None]
 
     async def _ask(self, peer: str) -> bool:
-        held, own = self.of(peer), self.of(self._custodian.member)
+        held = self.of(peer)
+        own = self.of(self._custodian.member)
         try:
             response = await STAFF_SERVICE.request(self._context.peers, peer, _Exchange(held.time_ms, own.time_ms))
             if not response:
@@ -255,7 +258,8 @@ class StaffListService(Worker[str]):
 
     def _checked(self, member: str, signed: bytes) -> StoredStaffList:
         """Check that another member's current service key has signed a list, for this network and this member."""
-        statement, entry = _SIGNED.decode(signed), MEMBERS.get(self._context.state, member)
+        statement = _SIGNED.decode(signed)
+        entry = MEMBERS.get(self._context.state, member)
         if entry is None:
             raise SignatureError(f"the ledger has no member {member}")
         verify_signature(entry.service_key, _preimage(statement.content), statement.signature)

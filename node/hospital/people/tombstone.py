@@ -67,7 +67,8 @@ class TombstoneCipher:
 
     def __init__(self, data_keys: DataKeyStore, encryption_secrets: Sequence[bytes]) -> None:
         """Encrypt with the first secret, and decrypt with any. The first use blocks on the disk."""
-        self._data_keys, self._secrets = data_keys, encryption_secrets
+        self._data_keys = data_keys
+        self._secrets = encryption_secrets
 
     @cached_property
     def _ciphers(self) -> list[Aead]:
@@ -82,7 +83,8 @@ class TombstoneCipher:
 
     def decrypt(self, encrypted: bytes) -> Tombstone | None:
         """Return a tombstone; None unless this member has made it."""
-        (first, *others), half = self._ciphers, len(encrypted) // 2
+        first, *others = self._ciphers
+        half = len(encrypted) // 2
         for cipher, part in ((first, encrypted[:half]), *((each, encrypted[half:]) for each in others)):
             with suppress(CryptoError):
                 return msgspec.json.decode(cipher.decrypt(part), type=Tombstone)

@@ -23,15 +23,18 @@ class TombstoneEffects:
 
     def __init__(self, data_keys: DataKeyStore, mrn_index: MrnIndex) -> None:
         """Use the store of ``data_keys``."""
-        self._mrn_index, self._relations = mrn_index, ChartRelationStore(data_keys)
-        self._objections, self._protections = ChartOptOutStore(data_keys), PatientProtections(data_keys)
+        self._mrn_index = mrn_index
+        self._relations = ChartRelationStore(data_keys)
+        self._objections = ChartOptOutStore(data_keys)
+        self._protections = PatientProtections(data_keys)
 
     def apply(self, tombstones: Iterable[Tombstone]) -> set[str]:
         """Apply all but erasures. With each one, give the others of its ``history_key``, in any order.
 
         Return the keys that a damaged row blocks. That must not cost other patients their restrictions.
         """
-        histories, blocked = defaultdict[str, list[Tombstone]](list), set[str]()
+        histories = defaultdict[str, list[Tombstone]](list)
+        blocked = set[str]()
         # One chart can get several MRNs, so all moves are repeated in the order of their times.
         ordered = sorted((each for each in tombstones if not each.is_erasure), key=lambda each: each.time_ms)
         for each in ordered:

@@ -38,7 +38,8 @@ _TOMBSTONE_BYTES_MIN = 512
 MEMBER_BYTES_MAX = 320 << 20
 """How much a node keeps for another member: about 560,000 tombstones."""
 PAGE = 50
-FETCH_S, PAGE_S = 120.0, 0.05
+FETCH_S = 120.0
+PAGE_S = 0.05
 """How long a fetch may take, and how much each full page adds to that."""
 
 _Page = Annotated[
@@ -113,8 +114,10 @@ class TombstoneExchange(Worker[str]):
     @override
     async def work(self, keys: Sequence[str]) -> Iterable[str]:
         """Compare with these members at once."""
-        member, returned = self._context.member, set[bytes]()
-        digests, shared = await in_thread(self._tombstone_file.bucket_digests, member), dict[bytes, bytes]()
+        member = self._context.member
+        returned = set[bytes]()
+        digests = await in_thread(self._tombstone_file.bucket_digests, member)
+        shared = dict[bytes, bytes]()
 
         def read_own(buckets: Sequence[int]) -> set[bytes]:
             stored = (
@@ -246,7 +249,10 @@ class TombstoneExchange(Worker[str]):
 
         Through ``shared``, a tombstone that many peers send is in memory once.
         """
-        found, size_bytes, wanted, after = list[bytes](), 0, {*buckets}, bucket_start(buckets[0])
+        found = list[bytes]()
+        size_bytes = 0
+        wanted = {*buckets}
+        after = bucket_start(buckets[0])
         # Attack: a member sends pages without end, or slowly, so that this node never serves names again.
         with trio.move_on_after(FETCH_S) as fetching:
             while size_bytes <= MEMBER_BYTES_MAX + _BYTES_MAX:

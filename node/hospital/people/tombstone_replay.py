@@ -18,7 +18,8 @@ from node.hospital.vault.tombstones import UNSAVED_ROWS_MAX, ReplayCheckpoint, T
 
 SWEEP_ROWS = 250
 """How many tombstones, and how many rows of each kind, one round of the background check reads."""
-_CHECKPOINT, _SWEPT = "tombstone checkpoint", "swept tombstones"
+_CHECKPOINT = "tombstone checkpoint"
+_SWEPT = "swept tombstones"
 _CURSOR_BYTES = 7
 
 log = logging.getLogger("caretrace.custody")
@@ -34,8 +35,11 @@ class TombstoneReplay:
         self, member: str, file: TombstoneFile, cipher: TombstoneCipher, data_keys: DataKeyStore, mrn_index: MrnIndex
     ) -> None:
         """Read nothing yet."""
-        self._member, self._file, self._cipher = member, file, cipher
-        self._store, self._digest = data_keys.store, data_keys.digest
+        self._member = member
+        self._file = file
+        self._cipher = cipher
+        self._store = data_keys.store
+        self._digest = data_keys.digest
         self.effects = TombstoneEffects(data_keys, mrn_index)
         self._feeds = {kind: ChangeFeed(data_keys.rows(kind), f"{kind} tombstones") for kind in TOMBSTONES_BY_ROW_KIND}
 
@@ -81,7 +85,8 @@ class TombstoneReplay:
 
     def _apply(self, pages: Iterable[Mapping[bytes, bytes]]) -> dict[bytes, Tombstone | None]:
         """Index and apply encrypted tombstones. Return the unfinished ones."""
-        unfinished, ordered = dict[bytes, Tombstone | None](), dict[bytes, Tombstone]()
+        unfinished = dict[bytes, Tombstone | None]()
+        ordered = dict[bytes, Tombstone]()
         for page in pages:
             decrypted = {name: self._cipher.decrypt(each) for name, each in page.items()}
             effective = {name: each for name, each in decrypted.items() if each and not each.is_erasure}

@@ -75,7 +75,8 @@ class PatientRegistrationError(Exception):
     def __init__(self, code: str, detail: str, *, is_transient: bool = False) -> None:
         """Give the code and the reason."""
         super().__init__(detail)
-        self.code, self.is_transient = code, is_transient
+        self.code = code
+        self.is_transient = is_transient
 
 
 class RegisteredChart(NamedTuple):
@@ -153,7 +154,8 @@ class ChartOptOutStore:
 
         The order in which they have arrived does not matter.
         """
-        ends, rows = defaultdict[str, list[RegistrationOptOut]](list), defaultdict[str, list[RegistrationOptOut]](list)
+        ends = defaultdict[str, list[RegistrationOptOut]](list)
+        rows = defaultdict[str, list[RegistrationOptOut]](list)
         for each in withdrawals:
             ends[normalise_mrn(each.number)].append(each)
         with self._changing:
@@ -164,7 +166,8 @@ class ChartOptOutStore:
                 {*stored, *noted}, key=lambda each: (bool(each.origin), each.cause.time_ms, each.number)
             ):
                 plain = normalise_mrn(each.number)
-                row, is_withdrawn = rows[plain], any(end.ends(each) for end in ends[plain])
+                row = rows[plain]
+                is_withdrawn = any(end.ends(each) for end in ends[plain])
                 if not is_withdrawn and all(other.number != each.number for other in row):
                     row.append(each)
             for plain, row in rows.items():
@@ -227,7 +230,9 @@ def _seed_keys(data_keys: DataKeyStore) -> list[bytes]:
 
 def inherit_opt_outs_and_id_checks(old: DataKeyStore, own: DataKeyStore, renamed: Callable[[str], str]) -> None:
     """Add a predecessor's objections, checks and flags. ``renamed`` returns what one of its MRNs is called."""
-    objections, old_checks, checks = ChartOptOutStore(own), IdentityCheckStore(old), IdentityCheckStore(own)
+    objections = ChartOptOutStore(own)
+    old_checks = IdentityCheckStore(old)
+    checks = IdentityCheckStore(own)
     for objection in ChartOptOutStore(old).all():
         objections.add(msgspec.structs.replace(objection, number=renamed(objection.number)))
     PatientProtections(own).adopt(old, renamed)
@@ -349,7 +354,8 @@ class PatientRegistrar:
 
         Raises the same errors as ``register``.
         """
-        name, pending = _IN_PLACE_OF + wrong, f"{_IN_PLACE_OF.decode()}{encode_did(wrong)}"
+        name = _IN_PLACE_OF + wrong
+        pending = f"{_IN_PLACE_OF.decode()}{encode_did(wrong)}"
         if (did := await in_thread(self._data_keys.get_value, name)) is None:
             if obstacle := self.why_unavailable():
                 raise obstacle
@@ -366,7 +372,8 @@ class PatientRegistrar:
 
         Those who have objected, are protected, or cannot be registered, are returned without a DID.
         """
-        found, errors = list(matches), list[PatientRegistrationError]()
+        found = list(matches)
+        errors = list[PatientRegistrationError]()
 
         async def register(place: int, match: MatchedPatient) -> None:
             did = match.did
@@ -411,7 +418,8 @@ class PatientRegistrar:
 
         That is a claim, a key recovery at the desk, or the appointment of a guardian by this hospital alone.
         """
-        arguments, signers = transaction.arguments, transaction.body.signers
+        arguments = transaction.arguments
+        signers = transaction.body.signers
         if isinstance(arguments, FinishRecovery):
             key = signers[0]
         elif isinstance(arguments, AppointGuardian) and len(signers) == 1:
@@ -425,7 +433,8 @@ class PatientRegistrar:
             or is_unclaimed_patient(self._context.state, arguments.patient)
         ):
             return False
-        checks, since_ms = await in_thread(self.checks.of, arguments.patient), self._context.wall_ms() - CHECK_LASTS_MS
+        checks = await in_thread(self.checks.of, arguments.patient)
+        since_ms = self._context.wall_ms() - CHECK_LASTS_MS
         return not any(each.key == key and each.cause.time_ms >= since_ms for each in checks)
 
     async def has_objected(self, did: bytes) -> bool:
@@ -495,7 +504,8 @@ class PatientRegistrar:
 
     def _with_spellings(self, mrns: Sequence[str], person: Demographics) -> list[str]:
         """Return the MRNs that identify the patient, and those under which the desk has typed the same person."""
-        own, traits = self._mrn_index.identifying_mrns(mrns), traits_of([person.resource()])
+        own = self._mrn_index.identifying_mrns(mrns)
+        traits = traits_of([person.resource()])
         if all(each.startswith("|") for each in own):
             raise PatientRegistrationError(
                 "registration.incomplete", "the patient has no MRN that identifies them here"
@@ -517,7 +527,8 @@ class PatientRegistrar:
         return next(iter(owners), None)
 
     def _require_no_objection(self, mrns: Sequence[str], did: bytes | None) -> None:
-        objections, state = self.objections, self._context.state
+        objections = self.objections
+        state = self._context.state
         if objections.for_chart(state, did, [*mrns, *self._mrn_index.mrns_of(did)]) if did else objections.find(mrns):
             raise PatientRegistrationError(OBJECTED, "the patient has objected to an unclaimed chart")
 
@@ -543,7 +554,8 @@ class PatientRegistrar:
         A successor finds its predecessors' charts in the same way.
         Return None if that chart has another MRN, or was claimed: the home may have lost that the claim was wrong.
         """
-        seeds, state = self._derive_seeds(_first_mrn(mrns), person), self._context.state
+        seeds = self._derive_seeds(_first_mrn(mrns), person)
+        state = self._context.state
         for seed in seeds:
             if is_unclaimed_patient(state, did := public_key_of(seed)) and not self._mrn_index.mrns_of(did):
                 return seed
@@ -555,11 +567,14 @@ class PatientRegistrar:
         return [hmac.digest(key, about, "sha256") for key in _seed_keys(self._data_keys)]
 
     async def _commit(self, seed: bytes, timeout_s: float) -> None:
-        context, custodian, did = self._context, self._context.custodian, public_key_of(seed)
+        context = self._context
+        custodian = self._context.custodian
+        did = public_key_of(seed)
         if PEOPLE.get(context.state, did) is not None:
             return
         # Requests of one period sign the same bytes, so that the patient's trail does not begin with a refused call.
-        nonce, until_s = sha256(did).digest()[:NONCE_BYTES], (context.now_s() // _PERIOD_S + 2) * _PERIOD_S
+        nonce = sha256(did).digest()[:NONCE_BYTES]
+        until_s = (context.now_s() // _PERIOD_S + 2) * _PERIOD_S
         about = (custodian.chain_id, nonce, until_s, custodian.member, (did, custodian.service_key))
         body = encode_body(*about, "identity.register_patient", RegisterPatient(custodian.encryption_key))
         signatures = [sign_body(body, each) for each in (seed, custodian.service_seed)]

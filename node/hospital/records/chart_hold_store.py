@@ -70,7 +70,9 @@ class ChartHoldStore:
         """``is_chart`` tells whether a subject may be a chart."""
         self.damage_count = 0
         self._damaged: set[bytes] = set()
-        self._data_keys, self._rows, self._is_chart = data_keys, data_keys.rows(_KIND), is_chart
+        self._data_keys = data_keys
+        self._rows = data_keys.rows(_KIND)
+        self._is_chart = is_chart
         self._lock = RLock()
         self._summary: _HoldSummary | None = None
         self._is_saved = False
@@ -98,7 +100,8 @@ class ChartHoldStore:
     def put(self, subject: bytes, holds: list[StoredHold]) -> None:
         """Replace the holds on a subject."""
         with self._lock:
-            before, summary = self._load_intact([subject]), self._summarise()
+            before = self._load_intact([subject])
+            summary = self._summarise()
             self._rows.put(subject, msgspec.msgpack.encode(holds))
             self._update(summary, subject, before, holds)
             self._damaged.discard(subject)
@@ -156,7 +159,8 @@ class ChartHoldStore:
         self._is_saved = False
         summary.row_count += not before
         for hold in (each.signed.closure for each in (*before, *after)):
-            old, own = summary.digests.get(hold.member, _EMPTY_DIGEST), tagged_digest(b"CARETRACE/hold/1", encode(hold))
+            old = summary.digests.get(hold.member, _EMPTY_DIGEST)
+            own = tagged_digest(b"CARETRACE/hold/1", encode(hold))
             summary.digests[hold.member] = (int.from_bytes(old) ^ int.from_bytes(own)).to_bytes(len(own))
         for subjects in (summary.frozen, *summary.undelivered.values()):
             subjects.discard(subject)

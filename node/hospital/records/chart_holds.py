@@ -87,7 +87,8 @@ class ChartHolds(Worker[str]):
         self._damaged_count = 0
         self._changing = trio.Lock()
         # The members whose holds this run has fetched, and those that have all of this member's.
-        self._fetched, self._informed = set[str](), set[str]()
+        self._fetched = set[str]()
+        self._informed = set[str]()
         self._has_asked = trio.Event()
 
     # The next methods block on the disk.
@@ -101,7 +102,8 @@ class ChartHolds(Worker[str]):
 
         Attack: a member that has added one record to a chart blocks those of all other hospitals.
         """
-        state, holders = self._context.state, {custodian or self._context.member, self._context.member}
+        state = self._context.state
+        holders = {custodian or self._context.member, self._context.member}
         return any(
             any(are_same_member(member, each, state) for each in holders)
             or freeze_covers_all_custodians(state, member, patient)
@@ -123,7 +125,8 @@ class ChartHolds(Worker[str]):
 
     def _keep(self, new: StoredHold) -> None:
         """Store a hold, unless a newer one from the same member is stored."""
-        hold, state = new.signed.closure, self._context.state
+        hold = new.signed.closure
+        state = self._context.state
         try:
             known = self._holds.load(hold.subject)
         except (RowDamagedError, DataKeyDamagedError) as error:
@@ -146,7 +149,9 @@ class ChartHolds(Worker[str]):
             await in_thread(self._notify_of_reads, right_patient, versions)
 
     async def _close(self, subject: bytes, count: int, cause: ChangeAttribution | None) -> None:
-        context, custodian, others = self._context, self._context.custodian, self._others()
+        context = self._context
+        custodian = self._context.custodian
+        others = self._others()
         async with self._changing:
             known = (each.signed.closure for each in await in_thread(self._holds.load, subject))
             own = next((each for each in known if are_same_member(each.member, context.member, context.state)), None)
@@ -278,7 +283,8 @@ class ChartHolds(Worker[str]):
 
     def _is_valid(self, signed: SignedHold) -> bool:
         """Attack: a member returns a hold that this one never made, or a false end of a freeze."""
-        state, hold = self._context.state, signed.closure
+        state = self._context.state
+        hold = signed.closure
         owner = MEMBER_KEYS.get(state, signed.key)
         if owner is None or (owner.kind, owner.member) != ("service", hold.member):
             return False

@@ -156,7 +156,8 @@ class _LabelPropagation:
             missing -= {*self._relations.denied(record)}
         after = RecordLabels(before.all | missing, before.lifted | missing if goes_up else before.lifted - given)
         if after != before:
-            self.found[record], self.pending[record] = after, None
+            self.found[record] = after
+            self.pending[record] = None
 
 
 # --- Corrected guesses ------------------------------------------------------------------------------------------------
@@ -315,5 +316,6 @@ class ClassificationReviewer:
     def _is_wrongly_labelled(self, entry: RecordEntry, right: RecordMetadata) -> bool:
         """Tell whether a record lacks a label, or has one that was denied."""
         key = self._data_keys.find_label_key(entry.patient) if entry.tags else None
-        labels, needed = {label.code for label in decode_label_tags(entry.tags, key).values()}, {*right.sensitivities}
+        labels = {label.code for label in decode_label_tags(entry.tags, key).values()}
+        needed = {*right.sensitivities}
         return not needed <= labels or not labels.isdisjoint({*right.not_about} - needed)

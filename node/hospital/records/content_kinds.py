@@ -19,7 +19,10 @@ _BEGINNINGS = {
     b"{\\rtf": "application/rtf",
 }
 _DICOM = slice(128, 132)
-_JSON, _XML, _TEXT, _OTHER = "application/json", "application/xml", "text/plain", "application/octet-stream"
+_JSON = "application/json"
+_XML = "application/xml"
+_TEXT = "text/plain"
+_OTHER = "application/octet-stream"
 
 
 class MediaTypeAndTitle(NamedTuple):

@@ -56,8 +56,10 @@ class RecordConverter:
 
     def __init__(self, components: IngestComponents) -> None:
         """Use a node's ingest components."""
-        self._components, self._table = components, DerivationTable(components.fact_store.data_keys)
-        self._ingest, self._executor = IngestService(components), IngestExecutor(components)
+        self._components = components
+        self._table = DerivationTable(components.fact_store.data_keys)
+        self._ingest = IngestService(components)
+        self._executor = IngestExecutor(components)
 
     async def convert(self, version: bytes, *, again: bool = False) -> SourceConversionState | None:
         """Convert a record unless that is done, and wait for the commits. Return None if it is no original.
@@ -72,7 +74,8 @@ class RecordConverter:
         waiting = [first := load_versions(state, version)[0]]
         async with self._components.patient_locks.wait(entry.patient):
             parsed = self._components.held.just_parsed.pop(version)
-            row, newest = await self._find(first), load_versions(state, first)[-1]
+            row = await self._find(first)
+            newest = load_versions(state, first)[-1]
             if (
                 row
                 and row.is_done
@@ -185,7 +188,8 @@ class RecordConverter:
 
     def _store_records(self, chart: IngestRecordLookup, first: bytes, plan: ConversionPlan) -> RecordMetadata | None:
         """Store an original's records. Return the categories and labels of its facts, if it lacks some."""
-        row, named = plan.converted, {name: plan.records.get(name) or chart.named(name) for name in plan.stated}
+        row = plan.converted
+        named = {name: plan.records.get(name) or chart.named(name) for name in plan.stated}
         row.records = {name: IdKind.RECORD.parse(record) for name, record in named.items() if record}
         self._table.store_original(first, row)
         may_lack_some = plan.deliveries or plan.categories or plan.labels
@@ -201,10 +205,8 @@ class RecordConverter:
     def derived_versions(self, version: bytes) -> list[bytes]:
         """Return the derived versions of all facts that an original has stated. This blocks."""
         state = self._components.ledger.state
-        entry, row = (
-            RECORDS.get(state, version),
-            read_row_unless_damaged(self._table.find_original, load_versions(state, version)[0]),
-        )
+        entry = RECORDS.get(state, version)
+        row = read_row_unless_damaged(self._table.find_original, load_versions(state, version)[0])
         if entry is None or row is None:
             return []
         chart = IngestRecordLookup(self._components.fact_store, entry.patient)
@@ -231,13 +233,17 @@ class ConversionWorker(PersistentPatientWorker):
     def __init__(self, context: MemberContext, components: IngestComponents, vault: Vault) -> None:
         """Work on the records of a node's member."""
         super().__init__(context, components.fact_store.data_keys)
-        self._components, self._vault, self._converter = components, vault, RecordConverter(components)
-        self._table, self._slots = DerivationTable(self._data_keys), trio.CapacityLimiter(CONVERSIONS_AT_ONCE)
+        self._components = components
+        self._vault = vault
+        self._converter = RecordConverter(components)
+        self._table = DerivationTable(self._data_keys)
+        self._slots = trio.CapacityLimiter(CONVERSIONS_AT_ONCE)
 
     @override
     def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
         """Yield this member's new originals, and its records that were corrected or erased."""
-        state, member = self._context.state, self._context.member
+        state = self._context.state
+        member = self._context.member
         for each in block.transactions:
             for record in registered_records(each) if each.body.payer == member else ():
                 if ConversionRoleFlags.ORIGINAL in self._table.role_of(RECORDS.get(state, record)):

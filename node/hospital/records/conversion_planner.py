@@ -162,19 +162,21 @@ class ConversionPlanner:
         self, components: IngestComponents, chart: IngestRecordLookup, first: bytes, cache: ConversionCache
     ) -> None:
         """Read the original's row and labels."""
-        self._components, self._chart, self._state = components, chart, components.ledger.state
-        self._table, self._versions = (
-            DerivationTable(components.fact_store.data_keys),
-            load_versions(self._state, first),
-        )
-        self._newest, self._is_erased = self._versions[-1], components.fact_store.is_erased(self._versions[-1])
+        self._components = components
+        self._chart = chart
+        self._state = components.ledger.state
+        self._table = DerivationTable(components.fact_store.data_keys)
+        self._versions = load_versions(self._state, first)
+        self._newest = self._versions[-1]
+        self._is_erased = components.fact_store.is_erased(self._versions[-1])
         self._plan = ConversionPlan(
             converted=read_row_unless_damaged(self._table.find_original, first) or SourceConversionState()
         )
         self._cache = cache
         self._rows = {first: self._plan.converted}
         topics = chart.topics(IdKind.RECORD.id(first)).all
-        self._labels, self._is_genetic = topics - NOT_STRICT - {GENETICS}, GENETICS in topics
+        self._labels = topics - NOT_STRICT - {GENETICS}
+        self._is_genetic = GENETICS in topics
         self._earlier_gaps = {each.why for each in self._plan.converted.gaps}
         self._names = dict[ClinicalFact, str]()
         self._order_statuses = dict[ClinicalFact, str]()
@@ -190,11 +192,14 @@ class ConversionPlanner:
         Raises:
             BlobError, SealError, VaultError, FhirError: the original cannot be read.
         """
-        row, (content, system) = self._plan.converted, self._read_original(self._newest)
+        row = self._plan.converted
+        content, system = self._read_original(self._newest)
         if not (content or row.version):
             return None
         last_done = row.version if row.is_done and row.version != self._newest else b""
-        row.version, row.is_done, row.gaps = self._newest, False, []
+        row.version = self._newest
+        row.is_done = False
+        row.gaps = []
         row.frees_allergies = self._has_only_inferred_labels(content) if content else row.frees_allergies
         with self._components.fact_store.data_keys.store.cached_reads():
             for name in sorted(row.facts):
@@ -230,11 +235,14 @@ class ConversionPlanner:
 
     def _read_original(self, version: bytes) -> tuple[bytes, str]:
         """Return content and sending system. The content is empty if the version states nothing."""
-        store, held = self._components.fact_store, self._components.held
-        entry, known = RECORDS.get(self._state, version), store.find(version)
+        store = self._components.fact_store
+        held = self._components.held
+        entry = RECORDS.get(self._state, version)
+        known = store.find(version)
         if entry is None or known is None or known.facts is None or known.facts.withdrawn or store.is_erased(version):
             return b"", ""
-        role, system = self._table.role_of(entry), known.facts.address.system
+        role = self._table.role_of(entry)
+        system = known.facts.address.system
         # An attachment without the role may have come from a client without scope.
         if (
             ConversionRoleFlags.ORIGINAL not in role
@@ -269,7 +277,8 @@ class ConversionPlanner:
     def _classify(self, resource: Json, denied: tuple[str, ...] = ()) -> tuple[set[str], set[str]]:
         """Return the categories and the guessed labels of a resource."""
         about = RecordMetadata(patient=self._chart.patient, categories=(), not_about=denied)
-        now_ms, version = self._components.wall_ms(), version_in_force(self._state)
+        now_ms = self._components.wall_ms()
+        version = version_in_force(self._state)
         about, found = classify_with_metadata(resource, about, now_ms, version)
         return {*about.categories}, {*found.guessed_labels}
 
@@ -297,7 +306,8 @@ class ConversionPlanner:
             conversion.mark_active_medications_unknown()
         scope = self._scope_of(system)
         names = {fact: f"{fact.type}/{own_id}" for fact, own_id in assign_fact_ids(conversion, scope)}
-        sender, facts = _digest_sender(conversion, scope), list[IngestItem]()
+        sender = _digest_sender(conversion, scope)
+        facts = list[IngestItem]()
         for fact in (each for each in conversion.facts if each.has_content):
             facts.append(self._build_delivery(conversion, fact, names))
             if conversion.format == "ccda" and not self._chart.named(names[fact]):
@@ -328,7 +338,8 @@ class ConversionPlanner:
             if name not in self._stored:
                 self._stored[name] = read_row_unless_damaged(self._table.find_history, name)
             history = self._stored[name] or ClinicalFactHistory(name, sender)
-            self._histories[name], self._before[name] = history, resolve_fact_statements(history.statements)
+            self._histories[name] = history
+            self._before[name] = resolve_fact_statements(history.statements)
             is_order = name.startswith("MedicationRequest/")
             for place, each in enumerate(history.statements):
                 # An erasure must bring back neither a corrected value nor a stopped prescription.
@@ -356,7 +367,8 @@ class ConversionPlanner:
             history = self._open_history(names[fact], sender)
             statement = self._build_statement(conversion, fact, delivery.facts)
             if fact.stage == ClinicalFactStatus.PRELIMINARY and self._is_confirmed(history, statement):
-                fact.resource["status"], fact.stage = "final", ClinicalFactStatus.FINAL
+                fact.resource["status"] = "final"
+                fact.stage = ClinicalFactStatus.FINAL
                 delivery = self._build_delivery(conversion, fact, names)
                 statement = self._build_statement(conversion, fact, delivery.facts)
             _add_statement(history, statement)
@@ -416,7 +428,8 @@ class ConversionPlanner:
         )
 
     def _build_delivery(self, conversion: Conversion, fact: ClinicalFact, names: dict[ClinicalFact, str]) -> IngestItem:
-        patient, source = self._chart.patient, RECORD_URN + IdKind.RECORD.id(self._newest)
+        patient = self._chart.patient
+        source = RECORD_URN + IdKind.RECORD.id(self._newest)
         results = [{"reference": names[each]} for each in fact.results if each.stage < ClinicalFactStatus.WITHDRAWN]
         content = encode_resource(
             {
@@ -432,7 +445,8 @@ class ConversionPlanner:
             }
         )
         is_free = fact.type == "AllergyIntolerance" and self._plan.converted.frees_allergies
-        labels, resource = () if is_free else tuple(sorted(self._labels)), parse_resource(content)
+        labels = () if is_free else tuple(sorted(self._labels))
+        resource = parse_resource(content)
         about = RecordMetadata(
             patient=patient,
             categories=(),
@@ -440,7 +454,8 @@ class ConversionPlanner:
             not_about=self._denied,
             role=ConversionRoleFlags.DERIVED,
         )
-        known, unsourced = self._cache.keys_by_content, content.replace(source.encode(), b"", 1)
+        known = self._cache.keys_by_content
+        unsourced = content.replace(source.encode(), b"", 1)
         keys = known[unsourced] = known.get(unsourced) or deduplication_keys_of(resource, DERIVED_SYSTEM)
         return IngestItem(
             content=content, resource=resource, facts=keys, about=about, pairing=Pairing(), is_unclassified=True
@@ -455,7 +470,8 @@ class ConversionPlanner:
         )
 
     def _fits_other_result(self, keys: DeduplicationKeys, sender: str, taken: set[str]) -> bool:
-        chart, tests = self._chart, {*map(self._chart.digest, keys.codes or keys.words)}
+        chart = self._chart
+        tests = {*map(self._chart.digest, keys.codes or keys.words)}
         of_order = (
             chart.document(each) for name in keys.names for each in chart.stored.records(("name", chart.digest(name)))
         )
@@ -545,11 +561,9 @@ class ConversionPlanner:
 
     def _reconcile(self, history: ClinicalFactHistory, resolution: FactResolution) -> None:
         """Plan what makes a fact's record show the statement that counts."""
-        record, current, is_erased = (
-            self._chart.named(history.name),
-            resolution.current,
-            self._components.fact_store.is_erased,
-        )
+        record = self._chart.named(history.name)
+        current = resolution.current
+        is_erased = self._components.fact_store.is_erased
         document = self._chart.document(record) if record else None
         if any(each.original == self._newest and each.is_current and each.content for each in history.statements):
             self._plan.stated += [history.name] if document or (current and current.content) else []

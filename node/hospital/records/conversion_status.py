@@ -30,7 +30,8 @@ from node.ledger.contracts.record_state import load_versions
 
 log = logging.getLogger("caretrace.custody")
 
-ORIGINALS_MAX, WITHHELD_MAX = 1024, 65_536
+ORIGINALS_MAX = 1024
+WITHHELD_MAX = 65_536
 TIMEOUT_S = 3.0
 _TYPES_OF_ORIGINALS = ("", "Composition", "DocumentReference")
 
@@ -89,7 +90,10 @@ class ConversionStatusReader:
 
     def __init__(self, context: MemberContext, table: DerivationTable, refusal: Callable[[bytes], str]) -> None:
         """``refusal`` returns why the practitioner may not read a record; empty if they may."""
-        self._state, self._member, self._table, self._refusal = context.state, context.member, table, refusal
+        self._state = context.state
+        self._member = context.member
+        self._table = table
+        self._refusal = refusal
 
     def narrow_unsearched(self, record: bytes, fields: SearchFields | None, kind: str) -> SearchFields | None:
         """Take a type out of an original's ``unsearched`` ones, if a search returns those facts as derived records."""
@@ -108,11 +112,9 @@ class ConversionStatusReader:
 
     def status_of(self, entries: Sequence[SearchIndexEntry]) -> ConversionStatus:
         """Return the status of this member's originals among a chart's records."""
-        names, originals, withheld = (
-            member_and_predecessors(self._member, self._state),
-            list[SourceDocumentStatus](),
-            set[bytes](),
-        )
+        names = member_and_predecessors(self._member, self._state)
+        originals = list[SourceDocumentStatus]()
+        withheld = set[bytes]()
         for each in reversed(entries):
             is_candidate = each.custodian in names and (each.facts is None or each.facts.kind in _TYPES_OF_ORIGINALS)
             if (row := self._find(each.record) if is_candidate else None) is None or row.version != each.record:
@@ -159,7 +161,8 @@ class ConversionStatusReader:
 
         A consent may name the original alone, and a repeated fact keeps the labels of the original that came first.
         """
-        found, checked = {each.type for each in row.all_gaps()}, set[str]()
+        found = {each.type for each in row.all_gaps()}
+        checked = set[str]()
         for name, first in row.records.items():
             if (kind := resource_type_of_fact(name)) in wanted:
                 entry = RECORDS.get(self._state, newest := self._newest(first))

@@ -276,14 +276,16 @@ class RecordCopyService:
             return PeerRefusal("record.not_held", "this member does not have the record's content or key")
 
     def _tell_role(self, peer: str, record: bytes) -> CiphertextChunk:
-        state, entry = self._context.state, RECORDS.get(self._context.state, record)
+        state = self._context.state
+        entry = RECORDS.get(self._context.state, record)
         is_permitted = entry is not None and is_copy_permitted(state, peer, record, entry, self._context.now_s())
         is_derived = is_permitted and ConversionRoleFlags.DERIVED in DerivationTable(self._data_keys).role_of(entry)
         return _IS_DERIVED if is_derived else CiphertextChunk(0, b"")
 
     async def is_derived_elsewhere(self, record: bytes) -> bool:
         """Tell whether another member says that its record is derived, and so gives no copy. False if it is silent."""
-        context, entry = self._context, RECORDS.get(self._context.state, record)
+        context = self._context
+        entry = RECORDS.get(self._context.state, record)
         if entry is None or (custodian := latest_successor_or_self(entry.custodian, context.state)) == context.member:
             return False
         request = RecordCopyRequest(record, context.ledger.head.header.height, ROLE_OFFSET)
@@ -371,7 +373,8 @@ class RecordCopyService:
             return False
         except VaultError as error:
             log.warning("the copy of record %s cannot be checked: %s", record.hex(), error)
-        entry, state = RECORDS.get(self._context.state, record), self._context.state
+        entry = RECORDS.get(self._context.state, record)
+        state = self._context.state
         assert entry is not None, "a copy is of a registered record"
         request = RecordCopyRequest(record, self._context.ledger.head.header.height, INTACT_OFFSET)
         for member in members_with_valid_copy(state, record, load_holders(state, record, entry)):
@@ -400,7 +403,8 @@ class RecordCopyService:
         arrival = self._arrivals.pop(record, None) or await self._start(record, held)
         # Put it at the end. So the first arrival is the one that was requested least recently.
         self._arrivals[record] = arrival
-        until, before_bytes = trio.current_time() + TURN_S, arrival.come_bytes
+        until = trio.current_time() + TURN_S
+        before_bytes = arrival.come_bytes
         while not arrival.is_complete:
             try:
                 chunk, arrival.source = await self._from_any(
@@ -498,7 +502,8 @@ class RecordCopyService:
     ) -> tuple[T, str]:
         """Ask one holder after the other, beginning with ``first``. Also return which one answered."""
         request = RecordCopyRequest(record, self._context.ledger.head.header.height, offset)
-        liars, errors = self._false_answers.get(record, {}), list[RecordCopyError]()
+        liars = self._false_answers.get(record, {})
+        errors = list[RecordCopyError]()
         for member in sorted(held.members, key=lambda member: member != first):
             if member == self._context.member or member in liars:
                 continue

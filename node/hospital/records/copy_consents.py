@@ -64,7 +64,8 @@ class CopyConsentWorker(RowFollowingWorker):
     async def pending_jobs(self) -> set[bytes]:
         """Add the patients whose time has come, and those whose copies, label keys or links have changed."""
         await super().pending_jobs()
-        time_s, changed = self._ledger_time_s(), {*self._changed}
+        time_s = self._ledger_time_s()
+        changed = {*self._changed}
         await in_thread(self._patients.update, changed)
         await self._store_jobs(changed | await in_thread(self._due.list_due, time_s))
         await in_thread(self._due.remove_due, time_s)
@@ -92,7 +93,8 @@ class CopyConsentWorker(RowFollowingWorker):
     @override
     async def work_for(self, patients: Sequence[bytes]) -> list[bytes]:
         """Destroy the copies that these patients no longer permit. Return those whose response is not committed."""
-        unfinished, silent = [], set[str]()
+        unfinished = []
+        silent = set[str]()
         for patient in await in_thread(lambda: [*filter(self._has_copies, patients)], reads_only=True):
             copies = await in_thread(self._list_copies_and_schedule, patient)
             if any([await self._erasures.give_back(record, silent) for record in copies]):
@@ -103,7 +105,8 @@ class CopyConsentWorker(RowFollowingWorker):
         return patient in self._changed or patient in self._patients
 
     def _patients_of(self, records: Iterable[bytes]) -> set[bytes]:
-        state, member = self._context.state, self._context.member
+        state = self._context.state
+        member = self._context.member
         entries = filter(None, (RECORDS.get(state, record) for record in records))
         return {each.patient for each in entries if not is_member_or_successor(member, each.custodian, state)}
 
@@ -112,7 +115,8 @@ class CopyConsentWorker(RowFollowingWorker):
 
     def _list_copies_and_schedule(self, patient: bytes) -> list[bytes]:
         """Return a patient's copies here. Queue the patient for the next second at which a decision may change."""
-        state, time_s = self._context.state, self._ledger_time_s()
+        state = self._context.state
+        time_s = self._ledger_time_s()
         person = PEOPLE.get(state, patient)
         if not isinstance(person, Patient) or not (copies := dict(self._copies_of(person))):
             self._patients.discard(patient)
@@ -127,7 +131,8 @@ class CopyConsentWorker(RowFollowingWorker):
 
     def _copies_of(self, patient: Patient) -> Iterator[tuple[bytes, int]]:
         """Yield each copy that the ledger lists at this member, with the last second for which a law keeps it, or 0."""
-        state, member = self._context.state, self._context.member
+        state = self._context.state
+        member = self._context.member
         for record, entry in walk_linked_list(patient.newest_record, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
             if not is_member_or_successor(member, entry.custodian, state):
                 own = holder_entries_of(state, load_holders(state, record, entry), member)

@@ -74,7 +74,8 @@ class DelayedReleases:
         return await in_thread(lambda: [self._until_ms(record, key_of) for record in records], reads_only=True)
 
     def _until_ms(self, record: bytes, key_of: Callable[[bytes], bytes | None]) -> int | None:
-        state, now_ms = self._context.state, max(self._context.ledger.head.header.time_ms, self._context.wall_ms())
+        state = self._context.state
+        now_ms = max(self._context.ledger.head.header.time_ms, self._context.wall_ms())
         entry = RECORDS.get(state, record)
         if entry is None or not entry.tags or now_ms >= entry.time_ms + WAIT_MS_MAX:
             return None
@@ -113,7 +114,8 @@ class DelayedReleases:
             raise DelayedReleaseError(
                 "release.not_waiting", f"{self._context.member} has no such record awaiting release"
             )
-        state, now_ms = self._context.state, max(self._context.ledger.head.header.time_ms, self._context.wall_ms())
+        state = self._context.state
+        now_ms = max(self._context.ledger.head.header.time_ms, self._context.wall_ms())
         did = clinician_by_key(state, self._context.member, signing_key, now_ms // 1000)
         if did is None:
             roles = ", ".join(sorted(EMERGENCY_ROLES))

@@ -51,14 +51,19 @@ class FactResolution(NamedTuple):
 def resolve_fact_statements(statements: Iterable[SourceFactStatement]) -> FactResolution:
     """Replay the current statements in the sender's order. Of two with equal rank, the first to arrive stays."""
     ordered = sorted((each for each in statements if each.is_current), key=lambda each: each.rank)
-    current, disputed, is_confirmed, wrong_count = None, set[bytes](), False, 0
+    current = None
+    disputed = set[bytes]()
+    is_confirmed = False
+    wrong_count = 0
     for count, each in enumerate(ordered, 1):
         wrong_count = count if each.stage == ClinicalFactStatus.WRONG_PATIENT else wrong_count
         if each.stage == ClinicalFactStatus.CONFIRMED:
             is_confirmed = True
         elif current is None or _replaces(each, current):
             is_settled = each.stage != ClinicalFactStatus.FINAL and not (current and each.rank == current.rank)
-            current, is_confirmed, disputed = each, False, set() if is_settled else disputed
+            current = each
+            is_confirmed = False
+            disputed = set() if is_settled else disputed
         elif each.stage >= min(current.stage, ClinicalFactStatus.STATED) and _differ(each, current):
             disputed.add(each.original)
     if current is None:  # The value that they confirm has not arrived.

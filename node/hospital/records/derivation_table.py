@@ -24,7 +24,9 @@ from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry
 from node.ledger.contracts.record_state import load_holders, load_versions
 from node.ledger.views.rendering import walk_linked_list
 
-_HISTORY, _ORIGINAL, _TOMBSTONE = b"statements about ", b"conversion of ", b"erased with its original "
+_HISTORY = b"statements about "
+_ORIGINAL = b"conversion of "
+_TOMBSTONE = b"erased with its original "
 _DISPUTED = "it contradicts another document or message, and is no correction; its sender must correct one of them"
 
 

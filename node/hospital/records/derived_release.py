@@ -20,7 +20,9 @@ from node.ledger.contracts.entries import RECORDS, RecordEntry, is_member_or_suc
 from node.ledger.contracts.policy import RecordFacts
 from node.ledger.contracts.record_state import load_versions, merge_record_facts
 
-ERASED, MISFILED, DAMAGED = "record.erased", "record.misfiled", "record.damaged"
+ERASED = "record.erased"
+MISFILED = "record.misfiled"
+DAMAGED = "record.damaged"
 IN_DOUBT = "record.in_doubt"
 _SUMMARY_CATEGORIES = {"allergy", "medication"}
 _REPORTS = ("DiagnosticReport", "DocumentReference")
@@ -50,8 +52,11 @@ class DerivedRestrictionReader:
         self, state: StateReader, member: str, data_keys: DataKeyStore, is_misfiled: Callable[[bytes], bool]
     ) -> None:
         """``is_misfiled`` tells whether a version is in another patient's chart."""
-        self._state, self._member, self._table = state, member, DerivationTable(data_keys)
-        self._is_misfiled, self._converted = cache(is_misfiled), cache(self._table.find_original)
+        self._state = state
+        self._member = member
+        self._table = DerivationTable(data_keys)
+        self._is_misfiled = cache(is_misfiled)
+        self._converted = cache(self._table.find_original)
         self._known = cache(OffLedgerRecordFactsReader(state, data_keys, member).known)
         self._hides_facts = dict[bytes, bool]()
         self._not_genetic = dict[bytes, set[bytes]]()

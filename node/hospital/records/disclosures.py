@@ -93,7 +93,8 @@ class DisclosureService:
 
     def _countersign(self, peer: str, request: DisclosureRequest) -> Transaction:
         """Return the transaction with both signatures. It must not leave this node before its records are checked."""
-        context, custodian = self._context, self._context.custodian
+        context = self._context
+        custodian = self._context.custodian
         envelope = encode_envelope(request.body, (request.signature, sign_body(request.body, custodian.service_seed)))
         try:
             transaction = decode_includable_transaction(envelope, custodian.chain_id, context.now_s(), verify=True)
@@ -108,14 +109,16 @@ class DisclosureService:
         return transaction
 
     async def _commit_and_release(self, peer: str, transaction: Transaction, room_bytes: int) -> DisclosureResponse:
-        context, state = self._context, self._pending_state()
+        context = self._context
+        state = self._pending_state()
         try:
             (event,) = simulate_transaction(context, state, transaction).events
         except ContractError as error:
             return self._explain_refusal(transaction, error.code)
         assert isinstance(event, RecordsDisclosed), "an accepted disclosure has this event"
         expected = Disclosure(transaction.id, context.ledger.head.height + 1, transaction.body.signers[0], event)
-        records, draft = dict(zip(expected.accesses, event.records, strict=True)), StateOverlay(state)
+        records = dict(zip(expected.accesses, event.records, strict=True))
+        draft = StateOverlay(state)
         draft.apply(expected.permit_writes())
         # A full page is worth a block. The reader then works on it while this node opens the next one.
         is_full = len(records) == DISCLOSED_MAX
@@ -138,7 +141,8 @@ class DisclosureService:
             ReleaseRefusedError: the refusal is not about single records.
         """
         asked: DiscloseRecords = transaction.arguments
-        state, refused = self._pending_state(), dict[bytes, str]()
+        state = self._pending_state()
+        refused = dict[bytes, str]()
         # With too many provisions, this would be the very work that the ledger has refused to do.
         if not code.startswith("access.") and (reader := load_key_owner(state, transaction.body.signers[0])):
             about = (asked.records, asked.purpose, self._context.wall_ms())

@@ -181,7 +181,8 @@ class RecordErasureWorker(SingleJobWorker):
     @override
     async def do(self) -> bool:
         """Erase records and respond on the ledger. The job is unfinished until all responses are committed."""
-        now_s, silent = self._context.now_s(), set[str]()
+        now_s = self._context.now_s()
+        silent = set[str]()
         self._answered_until_s = {
             record: until_s for record, until_s in self._answered_until_s.items() if now_s <= until_s
         }
@@ -211,7 +212,8 @@ class RecordErasureWorker(SingleJobWorker):
         if (entry := RECORDS.get(self._ledger.state, record)) is None:
             return False
         known = await in_thread(self._known, record, reads_only=True)
-        state, member = self._ledger.state, self._custodian.member
+        state = self._ledger.state
+        member = self._custodian.member
         return not is_erasure_pending(state, record, member) and must_destroy_copy(
             state, member, record, entry, self._ledger_time_s(), facts=known
         )
@@ -224,8 +226,11 @@ class RecordErasureWorker(SingleJobWorker):
 
     async def _answer_list(self, member: str, retained: _RetainedRecords, silent: set[str]) -> bool:
         """Respond to a member's list, until only retained records are left. Return True if a response is missing."""
-        count, skipped = ERASURE_COUNTS.get(self._ledger.state, member), retained.by_member[member]
-        open_count, seen, is_waiting = count - len(skipped), set[bytes](), False
+        count = ERASURE_COUNTS.get(self._ledger.state, member)
+        skipped = retained.by_member[member]
+        open_count = count - len(skipped)
+        seen = set[bytes]()
+        is_waiting = False
         # Go from the last to the first. If one is finished meanwhile, the last one takes its index, and was already
         # seen.
         for number in reversed(range(count)):
@@ -257,7 +262,8 @@ class RecordErasureWorker(SingleJobWorker):
             return True
         entry = RECORDS.get(self._ledger.state, record)
         assert entry is not None, "a record to erase is registered"
-        mine, now_s = self._holder(record, entry), self._ledger_time_s()
+        mine = self._holder(record, entry)
+        now_s = self._ledger_time_s()
         if self._owes_only_a_second_copy(record, entry):
             await self._submit_answer(DestroyedRecord(record))
             return True
@@ -286,7 +292,8 @@ class RecordErasureWorker(SingleJobWorker):
 
     def _owes_only_a_second_copy(self, record: bytes, entry: RecordEntry) -> bool:
         """Tell whether a merger has joined a copy that was taken back with one that stays. There is only one key."""
-        state, member = self._ledger.state, self._custodian.member
+        state = self._ledger.state
+        member = self._custodian.member
         holders = load_holders(state, record, entry)
         is_due = any(
             is_erasure_pending(state, record, each.member) for each in holder_entries_of(state, holders, member)

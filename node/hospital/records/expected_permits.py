@@ -66,7 +66,8 @@ def simulate_transaction(context: MemberContext, state: StateReader, request: Tr
     Raises:
         ContractError: the ledger would refuse it.
     """
-    header, body = context.ledger.head.header, request.body
+    header = context.ledger.head.header
+    body = request.body
     call = ExecutionContext(
         tx_id=request.id,
         signers=body.signers,

@@ -247,7 +247,8 @@ class DeduplicationFactStore:
 
     def forget(self, version: bytes, patient: bytes) -> None:
         """Remove the facts of an erased version. After that, a delivery can add it again."""
-        first, known = self.first_of(version), self.find(version)
+        first = self.first_of(version)
+        known = self.find(version)
         for name in _pointers(known.facts) if known and known.facts else ():
             if self.data_keys.get_value(name) == IdKind.RECORD.parse(first):
                 self.data_keys.erase_value(name)
@@ -300,7 +301,8 @@ class DeduplicationFactStore:
         Raises:
             VaultError: a disk is full or cannot be reached.
         """
-        records, patients = self._held.after(None), set[bytes]()
+        records = self._held.after(None)
+        patients = set[bytes]()
         while await in_thread(self._read_old, records, patients, reads_only=True):
             pass
         for patient in patients:
@@ -320,7 +322,8 @@ class DeduplicationFactStore:
         # Ask for pending ones first, because a block may register them meanwhile.
         pending = () if listed.is_current else self.uploads.undecided()
         listed.load_changed()
-        person, added = PEOPLE.get(self.ledger.state, patient), list[bytes]()
+        person = PEOPLE.get(self.ledger.state, patient)
+        added = list[bytes]()
         newest = person.newest_record if isinstance(person, Patient) else None
         for record, _ in walk_linked_list(newest, partial(RECORDS.get, self.ledger.state), _RECORDS_MAX):
             if record == listed.newest:
@@ -365,7 +368,8 @@ class DeduplicationFactStore:
     ) -> VersionDeduplicationFacts | None:
         size_bytes = self.data_keys.locate(record, entry.pointer, entry.commitment).size_bytes
         pieces = self._held.content(record, entry)
-        beginning, resource = next(filter(None, pieces), b""), None
+        beginning = next(filter(None, pieces), b"")
+        resource = None
         if size_bytes <= (RESOURCE_BYTES_MAX if is_classifiable(beginning[:64]) else SMALL_BYTES_MAX):
             content = b"".join((beginning, *pieces))
             with suppress(FhirError):  # An ambiguous resource is compared byte for byte.
@@ -389,7 +393,9 @@ def _digest_of(beginning: bytes, rest: Iterable[bytes]) -> str:
 
 def _pointers(facts: DeduplicationKeys) -> list[bytes]:
     """Return the names under which a resource is found among all patients. Each name costs a file."""
-    name, server, system = facts.address.name, facts.address.server, facts.address.system
+    name = facts.address.name
+    server = facts.address.server
+    system = facts.address.system
     names = [f"{name} {server or system}"] if name and not facts.has_position else []
     if facts.numbers:
         names.append(f"{min(facts.numbers)} {min(facts.codes or facts.words or {''})} {facts.moment or facts.day}")

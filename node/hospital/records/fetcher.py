@@ -154,7 +154,8 @@ class RecordFetcher:
 
         Submit a single request afterwards, because it can share a block with its serving. Submit a group before.
         """
-        context, service = self._context, ANNOUNCE_GROUP_SERVICE if is_group else ANNOUNCE_SERVICE
+        context = self._context
+        service = ANNOUNCE_GROUP_SERVICE if is_group else ANNOUNCE_SERVICE
         announced = ForwardedReadRequest(envelope, context.ledger.head.height)
         member = latest_successor_or_self(custodian, context.state)
         if member == context.member:

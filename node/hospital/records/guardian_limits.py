@@ -127,7 +127,8 @@ class GuardianRecordFilter:
 
     async def hidden_from(self, guardian: bytes, patient: bytes) -> HiddenRecords:
         """Return the records that any member hides from a person; none unless that is the patient's guardian."""
-        state, now_s = self._context.state, trio.current_time()
+        state = self._context.state
+        now_s = trio.current_time()
         person = PEOPLE.get(state, patient)
         if not isinstance(person, Patient) or not is_guardian(state, patient, guardian):
             return NOTHING_CLOSED
@@ -177,7 +178,8 @@ class GuardianRecordFilter:
 
     def _closed_here(self, guardian: bytes, patient: bytes) -> HiddenRecords:
         own = [(record, entry) for record, entry, holder in self._records_of(patient) if holder == self._context.member]
-        by_age, closed = bool(own) and self._has_age(patient, guardian), set[bytes]()
+        by_age = bool(own) and self._has_age(patient, guardian)
+        closed = set[bytes]()
         for record, entry in own:
             try:
                 if self._is_closed(record, entry, by_age=by_age):
@@ -188,7 +190,8 @@ class GuardianRecordFilter:
 
     def _has_age(self, patient: bytes, guardian: bytes) -> bool:
         """Tell whether sensitive topics are hidden from a guardian. One who was appointed for an adult reads them."""
-        state, known = self._context.state, self._names.by_did(patient)
+        state = self._context.state
+        known = self._names.by_did(patient)
         if known is None or not (born := known.person.birth_date):
             # Children get their charts without a key.
             return was_registered_without_key(state, patient)
@@ -201,7 +204,8 @@ class GuardianRecordFilter:
         return bool(entry.tags) or GENETICS in load_record_facts(self._context.state, record, entry).categories
 
     def _is_closed(self, record: bytes, entry: RecordEntry, *, by_age: bool) -> bool:
-        state, kept = self._context.state, self._held.kept(record)
+        state = self._context.state
+        kept = self._held.kept(record)
         known = kept.facts if kept else load_record_facts(state, record, entry)
         versions = load_versions(state, record)
         if by_age and GENETICS in known.categories:

@@ -165,7 +165,8 @@ class HeldRecords:
 
     def must_keep(self, record: bytes, time_s: int) -> bool:
         """Tell whether this member holds a record according to the ledger, and has no reason to destroy it."""
-        state, member = self._ledger.state, self._custodian.member
+        state = self._ledger.state
+        member = self._custodian.member
         if (entry := RECORDS.get(state, record)) is None or self.derivations.is_destroyed(record, entry):
             return False
         holders = holder_entries_of(state, load_holders(state, record, entry), member)
@@ -217,7 +218,8 @@ class OffLedgerRecordFactsReader:
     def lost_exclusions(self, patient: bytes) -> LostDeniedRecords:
         """Return the records that a patient has denied, and this member has lost."""
         if patient not in self._lost:
-            denied, has_links = explicitly_denied_record_ids(self._state, patient), self._links(patient).is_complete
+            denied = explicitly_denied_record_ids(self._state, patient)
+            has_links = self._links(patient).is_complete
             self._lost[patient] = LostDeniedRecords(
                 self._state, self._data_keys, denied, self.outline, has_links=has_links
             )
@@ -270,8 +272,10 @@ class OffLedgerRecordFactsReader:
 
     def _facts(self, record: bytes, entry: RecordEntry, location: Location) -> RecordFacts:
         """Categories and labels that a correction adds count too. Otherwise the old version would stay readable."""
-        state, data_keys = self._state, self._data_keys
-        known, tags = [_known(entry, location)], dict.fromkeys(entry.tags)
+        state = self._state
+        data_keys = self._data_keys
+        known = [_known(entry, location)]
+        tags = dict.fromkeys(entry.tags)
         versions = load_versions(state, record)
         # Each correction is read from the disk, so only the newest 64 count.
         later = versions[versions.index(record) + 1 :][-VERSIONS_MAX:]
@@ -433,7 +437,8 @@ class WholePartLinks:
     def __init__(self, links: Iterable[Link] = ()) -> None:
         """Index the links in both directions."""
         self.all = frozenset(links)
-        self._parts, self._wholes = defaultdict[bytes, list[bytes]](list), defaultdict[bytes, list[bytes]](list)
+        self._parts = defaultdict[bytes, list[bytes]](list)
+        self._wholes = defaultdict[bytes, list[bytes]](list)
         for whole, part in self.all:
             self._parts[whole].append(part)
             self._wholes[part].append(whole)
@@ -564,7 +569,9 @@ class WholePartLinkService(PersistentPatientWorker):
             self.enqueue(patient)
 
     async def _fetch_once(self, patient: bytes, *, as_holder: bool) -> bool:
-        person, last, now_s = PEOPLE.get(self._context.state, patient), self._fetched.get(patient), trio.current_time()
+        person = PEOPLE.get(self._context.state, patient)
+        last = self._fetched.get(patient)
+        now_s = trio.current_time()
         if not isinstance(person, Patient):
             return True
         if last is not None and last.patient == person and last.as_holder >= as_holder and now_s < last.until_s:
@@ -621,7 +628,8 @@ class WholePartLinkService(PersistentPatientWorker):
         return tuple(await in_thread(self._links_for, peer, request.patient, reads_only=True))
 
     def _links_for(self, peer: str, patient: bytes) -> list[Link]:
-        state, links = self._context.state, load_whole_part_links(self._data_keys, patient)
+        state = self._context.state
+        links = load_whole_part_links(self._data_keys, patient)
         if not links.all or self._holds_any(peer, patient):
             return sorted(links.all)
         denied = explicitly_denied_record_ids(state, patient)
@@ -629,7 +637,8 @@ class WholePartLinkService(PersistentPatientWorker):
         return sorted(link for link in links.all if shut.issuperset(link))
 
     def _holds_any(self, member: str, patient: bytes) -> bool:
-        state, person = self._context.state, PEOPLE.get(self._context.state, patient)
+        state = self._context.state
+        person = PEOPLE.get(self._context.state, patient)
         newest = person.newest_record if isinstance(person, Patient) else None
         records = walk_linked_list(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX)
         return any(member in serving_members(state, load_holders(state, *each)) for each in records)
@@ -637,7 +646,8 @@ class WholePartLinkService(PersistentPatientWorker):
     @override
     def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
         """Yield the patients whose links a block may have changed, or made important."""
-        state, transactions = self._context.state, block.transactions
+        state = self._context.state
+        transactions = block.transactions
         for each in calls_of(transactions, RegisterRecord, RegisterRecordOfKinds, RegisterRecords):
             if each.body.payer != self._context.member:
                 yield each.arguments.patient

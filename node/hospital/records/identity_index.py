@@ -91,7 +91,8 @@ class DeduplicationIndex:
             for key in _keys_of(known):
                 records = self._by_key.setdefault(key, {})
                 records[known.first] = min(rank, records.get(known.first, rank))
-            self._ranks[version], self._known[version] = rank, known
+            self._ranks[version] = rank
+            self._known[version] = known
 
     def records(self, key: Key) -> list[str]:
         """Return the records under a key, in the order in which they got it."""
@@ -182,7 +183,8 @@ class StoredDeduplicationIndex(DeduplicationIndex):
         except (RowDamagedError, DataKeyDamagedError, msgspec.DecodeError, ValueError) as error:
             log.warning("the index of a patient's records is being rebuilt: %s", error)
         if head := self._head:
-            self.newest, self.has_old_records = head.newest, head.has_old_records
+            self.newest = head.newest
+            self.has_old_records = head.has_old_records
             self.unopened = {size_bytes: [*records] for size_bytes, records in head.unopened.items()}
         self._origin = current
 
@@ -196,7 +198,9 @@ class StoredDeduplicationIndex(DeduplicationIndex):
             if its_origin != origin:
                 raise ValueError(f"page {number} belongs to another index")
             pages.append(_Page(ids, array("Q", numbers)))
-        self._head, self._pages, self._unsaved = head, pages, dict.fromkeys(head.changed)
+        self._head = head
+        self._pages = pages
+        self._unsaved = dict.fromkeys(head.changed)
 
     @property
     def is_empty(self) -> bool:
@@ -284,18 +288,22 @@ class StoredDeduplicationIndex(DeduplicationIndex):
         except VaultError as error:
             log.warning("the index of a patient's records was not stored, so ingestion is slower: %s", error)
             return
-        self._head, self._pages, self._unsaved = head, pages, {}
+        self._head = head
+        self._pages = pages
+        self._unsaved = {}
 
     def _with_unsaved(self) -> tuple[list[_Page], list[int]]:
         """Return the pages with the unsaved versions, and the numbers of those that have changed."""
-        ids, numbers = bytearray().join(page.ids for page in self._pages), defaultdict[int, list[int]](list)
+        ids = bytearray().join(page.ids for page in self._pages)
+        numbers = defaultdict[int, list[int]](list)
         for version in filter(self.has, self._unsaved):
             if (position := self._place_of(version)) is None:
                 position = len(ids) // _ID_BYTES
                 ids += version
             number, place = divmod(position, PAGE_VERSIONS)
             numbers[number] += (_hashed(key) | place for key in _keys_of(self._known[version]))
-        pages, size_bytes = dict(enumerate(self._pages)), PAGE_VERSIONS * _ID_BYTES
+        pages = dict(enumerate(self._pages))
+        size_bytes = PAGE_VERSIONS * _ID_BYTES
         for number, new in numbers.items():
             merged = sorted({*new, *(pages[number].numbers if number in pages else ())})
             pages[number] = _Page(bytes(ids[number * size_bytes : (number + 1) * size_bytes]), array("Q", merged))

@@ -148,7 +148,8 @@ class IngestService:
 
         It is safe to call this again after an interruption. Raises the same errors as ``ingest``.
         """
-        known, entry = self._components.fact_store, RECORDS.get(self._components.ledger.state, record)
+        known = self._components.fact_store
+        entry = RECORDS.get(self._components.ledger.state, record)
         assert entry is not None, "the caller has found the record"
         await in_thread(known.index_of, entry.patient, len(content))
         async with self._reading(len(content)), self._turns.wait(patient):
@@ -164,9 +165,11 @@ class IngestService:
         The categories ``unstated`` are not kept. The person ``by`` says that the record is ``not_about`` some topics.
         Raises the same errors as ``ingest``.
         """
-        entry, first = RECORDS.get(self._components.ledger.state, record), self._components.fact_store.first_of(record)
+        entry = RECORDS.get(self._components.ledger.state, record)
+        first = self._components.fact_store.first_of(record)
         assert entry is not None, "the caller has found the record"
-        number, done = self._storing.version_number(first, record), None
+        number = self._storing.version_number(first, record)
+        done = None
         async with self._refiling, self._turns.wait(entry.patient):
             reviewed = await in_thread(self._components.classification_reviewer.review, record, unstated, not_about)
             if not_about:
@@ -218,7 +221,8 @@ class IngestService:
         )
 
     async def _deliver(self, entries: Sequence[IngestEntry], options: IngestOptions) -> list[IngestResult]:
-        deliveries, checked = list[IngestItem](), set[str]()
+        deliveries = list[IngestItem]()
+        checked = set[str]()
         for each, documents in await _with_documents(entries):
             # An import has checked its whole file. Two systems may use one id for different patients.
             if each.resource is not None and "id" not in each.resource and _naming(each.resource) not in checked:
@@ -239,7 +243,8 @@ class IngestService:
 
     def _with_medicines(self, entries: Sequence[IngestEntry], deliveries: Sequence[IngestItem]) -> list[IngestItem]:
         """Insert the Medications that came before into the resources that refer to them."""
-        parts, found = self._components, list[IngestItem]()
+        parts = self._components
+        found = list[IngestItem]()
         chart_records = IngestRecordLookup(parts.fact_store, deliveries[0].about.patient)
         for entry, each in zip(entries, deliveries, strict=True):
             content = with_inlined_medication(parts.ledger, parts.held, chart_records, each.content, each.facts)
@@ -285,10 +290,8 @@ class IngestService:
 
         The caller must hold the patient's lock. Raises the same errors as ``ingest``.
         """
-        entry, before = (
-            RECORDS.get(self._components.ledger.state, version),
-            await in_thread(self._components.fact_store.find, version),
-        )
+        entry = RECORDS.get(self._components.ledger.state, version)
+        before = await in_thread(self._components.fact_store.find, version)
         assert entry is not None, "the caller has found the record"
         address = before.facts.address if before and before.facts else ResourceOrigin()
         metadata = self._components.uploads.complete_metadata(
@@ -315,7 +318,8 @@ class IngestService:
         )
 
     async def _plan(self, deliveries: Sequence[IngestItem], options: IngestOptions, size_bytes: int = 0) -> IngestPlan:
-        known, patient = self._components.fact_store, deliveries[0].about.patient
+        known = self._components.fact_store
+        patient = deliveries[0].about.patient
 
         def make() -> IngestPlan:
             chart_records = IngestRecordLookup(
@@ -404,7 +408,8 @@ class IngestService:
         Raises:
             IngestError: the patient has erased this content.
         """
-        known, metadata = self._components.fact_store, delivery.about
+        known = self._components.fact_store
+        metadata = delivery.about
         if metadata.amends:
             return InheritedFromDuplicates()
         inherited = await in_thread(
@@ -416,7 +421,8 @@ class IngestService:
 
     async def _remember(self, delivery: IngestItem, inherited: InheritedFromDuplicates, record: bytes) -> None:
         """Store the facts and the links of a content under the id that it gets."""
-        known, metadata = self._components.fact_store, delivery.about
+        known = self._components.fact_store
+        metadata = delivery.about
         first = known.first_of(metadata.amends or record)
         facts = changed(delivery.facts, arrival="amended") if metadata.amends else delivery.facts
         await in_thread(known.keep_content, record, metadata.patient, first, facts, delivery.resource)
@@ -458,8 +464,12 @@ class IngestService:
         once: bool,
     ) -> IngestResult:
         """Store a streamed content. A huge resource is classified without its attachments."""
-        delivery, about, guesses = entry.delivery, entry.delivery.about, tuple[str, ...]()
-        plans, twins, turn = list[IngestPlan](), InheritedFromDuplicates(), AsyncExitStack()
+        delivery = entry.delivery
+        about = entry.delivery.about
+        guesses = tuple[str, ...]()
+        plans = list[IngestPlan]()
+        twins = InheritedFromDuplicates()
+        turn = AsyncExitStack()
 
         async def listen() -> AsyncGenerator[bytes, None]:
             async for piece in content:
@@ -511,7 +521,8 @@ class IngestService:
         self, delivery: IngestItem, inherited: InheritedFromDuplicates
     ) -> tuple[RecordMetadata, tuple[str, ...]]:
         """Combine the sender's metadata with the labels of duplicates and the content's own classification."""
-        resource, metadata = delivery.resource, delivery.about
+        resource = delivery.resource
+        metadata = delivery.about
         if inherited.topics:
             metadata = with_labels(metadata, inherited.topics)
             _require_few_labels(metadata)
@@ -595,7 +606,8 @@ def _require_guessed(denied: Collection[str], filed: RecordMetadata, guessed: Co
 
 def _error_of(step: IngestStep, place: int) -> IngestError | None:
     """Return the refusal of a delivery that is unclear, erased, or withdraws nothing; None for any other."""
-    decision, facts = step.decision, step.delivery.facts
+    decision = step.decision
+    facts = step.delivery.facts
     if decision.verdict == "nothing":
         return _error_of_withdrawal()
     records = decision.candidates or ((decision.record,) if decision.record else ())

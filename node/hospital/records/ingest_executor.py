@@ -71,7 +71,8 @@ class IngestExecutor:
             IngestError: the ledger has not registered a record in time that is to be corrected.
             DepositError, InvalidLabelError, LabelKeyUnavailableError, VaultError: as for ``UploadService.upload``.
         """
-        ids, made = Ids(), dict[int, UploadedRecord]()
+        ids = Ids()
+        made = dict[int, UploadedRecord]()
         if streamed and streamed.transaction:
             made[0] = streamed
             ids |= {step.record: IdKind.RECORD.id(streamed.record) for step in plan.steps if step.record[0] == PLANNED}
@@ -142,7 +143,8 @@ class IngestExecutor:
 
     def version_number(self, first: str, version: bytes) -> int:
         """Return the position of a version, from 1. A pending version is the next one."""
-        state, raw = self._components.ledger.state, IdKind.RECORD.parse(first)
+        state = self._components.ledger.state
+        raw = IdKind.RECORD.parse(first)
         versions = [*dict.fromkeys((*load_versions(state, raw), version))]
         return versions.index(version) + 1
 
@@ -163,13 +165,12 @@ class IngestExecutor:
         """
         newest = await self.newest(chart_records, record)
         version = content_of or newest
-        entry, version_facts = (
-            RECORDS.get(self._components.ledger.state, version),
-            version_facts or await in_thread(self._known.find, version),
-        )
+        entry = RECORDS.get(self._components.ledger.state, version)
+        version_facts = version_facts or await in_thread(self._known.find, version)
         if entry is None or version_facts is None or version_facts.facts is None or self._known.is_erased(newest):
             return None
-        facts, content = version_facts.facts, self._content(version)
+        facts = version_facts.facts
+        content = self._content(version)
         if metadata.withdraws and not facts.withdrawn:
             _, size_bytes = await in_thread(self._components.held.place, version, entry)
             whole = b"" if size_bytes > RESOURCE_BYTES_MAX else b"".join([piece async for piece in content])
@@ -232,7 +233,10 @@ class IngestExecutor:
         await self._link(plan, ids)
         for group in groups:
             count = len(group.planned)
-            part, left, stated, abouts = left[:count], left[count:], abouts[:count], abouts[count:]
+            part = left[:count]
+            left = left[count:]
+            stated = abouts[:count]
+            abouts = abouts[count:]
             steps = [step for _, step in part]
             contents = [replace_references_with_records(step.delivery.content, plan.links(step, ids)) for step in steps]
             keep = partial(self._keep_all, plan, steps, ids, *(each.record for each in group.planned))
@@ -248,10 +252,8 @@ class IngestExecutor:
 
     async def _take(self, plan: IngestPlan, step: IngestStep, ids: Ids) -> UploadedRecord:
         """Register one new version in a transaction of its own."""
-        metadata, content = (
-            await self.prepare(plan, step, ids),
-            replace_references_with_records(step.delivery.content, plan.links(step, ids)),
-        )
+        metadata = await self.prepare(plan, step, ids)
+        content = replace_references_with_records(step.delivery.content, plan.links(step, ids))
         made = await self._uploads.upload(
             as_chunks(content),
             metadata,
@@ -291,14 +293,13 @@ class IngestExecutor:
         copies = {step.record: step.metadata.categories for step in plan.steps if step.decision.verdict == "same"}
         found = {}
         for record in records:
-            ids, versions, topics = (
-                plan.chart_records.ids(record),
-                plan.chart_records.versions(record),
-                plan.topics[record],
-            )
+            ids = plan.chart_records.ids(record)
+            versions = plan.chart_records.versions(record)
+            topics = plan.topics[record]
             if ids[-1] not in versions:
                 continue  # Another member has made the newest version.
-            entry, before = RECORDS.get(self._components.ledger.state, ids[-1]), plan.chart_records.topics(record)
+            entry = RECORDS.get(self._components.ledger.state, ids[-1])
+            before = plan.chart_records.topics(record)
             # A PDF that came alone gets the category of its letter. Other categories may have been chosen by hand.
             categories = copies.get(record, ()) if entry and entry.category == UNRECOGNISED else ()
             lifted = plan.chart_records.lifted(record) - {
@@ -358,7 +359,8 @@ class IngestExecutor:
         document = await in_thread(chart_records.document, record)
         if document is None:
             return None
-        versions, is_current = chart_records.ids(record), not document.newest.withdrawn
+        versions = chart_records.ids(record)
+        is_current = not document.newest.withdrawn
         await self.block_misfiled(chart_records, versions, len(versions) + is_current, right_patient)
         metadata = RecordMetadata(patient=chart_records.patient, categories=(), withdraws=True)
         done = await self.register_again(chart_records, record, metadata) if is_current else None
@@ -375,7 +377,8 @@ class IngestExecutor:
         """Return an original's derived versions, but not those that the chart had before: they are its patient's."""
         table = self._components.held.derivations
         row = read_row_unless_damaged(table.find_original, versions[0])
-        names, found = sorted(row.facts) if row else [], []
+        names = sorted(row.facts) if row else []
+        found = []
         for derived in (each for name in names for each in chart_records.ids(chart_records.named(name))):
             _, originals = read_row_unless_damaged(table.originals_of, derived) or ("", [])
             if originals and originals[-1] in versions:
@@ -388,7 +391,8 @@ class IngestExecutor:
         Raises:
             IngestError: the ledger has refused it, or has not decided in time.
         """
-        ledger, commits = self._components.ledger, self._components.commits
+        ledger = self._components.ledger
+        commits = self._components.commits
         refused = (
             await await_acceptance_or_refusal(ledger, commits, made.transaction, COMMIT_S) if made.transaction else None
         )
@@ -400,7 +404,8 @@ class IngestExecutor:
 
     async def newest(self, chart_records: IngestRecordLookup, record: str) -> bytes:
         """Return the newest version of a record, once the ledger has decided about all pending ones."""
-        state, first = self._components.ledger.state, IdKind.RECORD.parse(record)
+        state = self._components.ledger.state
+        first = IdKind.RECORD.parse(record)
         for version in chart_records.ids(record):
             transaction = self._uploads.transaction_of(version)
             if transaction and not await self._components.commits.wait_for(transaction, COMMIT_S):
@@ -420,7 +425,9 @@ class IngestExecutor:
         stricter: Mapping[str, tuple[UploadedRecord, bytes]],
         size_bytes: int,
     ) -> IngestResult:
-        decision, first, amends = step.decision, ids.get(step.record, step.record), step.metadata.amends
+        decision = step.decision
+        first = ids.get(step.record, step.record)
+        amends = step.metadata.amends
         size_bytes = size_bytes or len(step.delivery.content)
         if made is None and first in stricter and decision.verdict in REPEATING:
             made, amends = stricter[first]

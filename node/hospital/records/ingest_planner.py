@@ -280,7 +280,8 @@ class IngestPlanner:
         Raises:
             IngestEntryError: a named record does not exist, or has another version than the sender expects.
         """
-        plan, own_names = IngestPlan(self._chart_records), {each.name for each in deliveries}
+        plan = IngestPlan(self._chart_records)
+        own_names = {each.name for each in deliveries}
         self._coming = {name for each in deliveries for name in _names_of(each)}
         pairings = [each.pairing for each in deliveries if each.pairing is not None]
         if len(pairings) < len(deliveries):
@@ -303,7 +304,8 @@ class IngestPlanner:
 
     def _records_in(self, delivery: IngestItem) -> dict[str, str]:
         """Return the records that the references of a delivery name. Entries of its own file come first."""
-        facts, found = delivery.facts, dict[str, str]()
+        facts = delivery.facts
+        found = dict[str, str]()
         for name in dict.fromkeys((*facts.references, *facts.replaces)):
             record = self._called.get(name)
             if record is None and name in delivery.links:
@@ -330,7 +332,8 @@ class IngestPlanner:
             self._suppose(step, self._keyed(step))
 
     def _decide(self, step: IngestStep, place: int, pairing: Pairing) -> None:
-        delivery, facts = step.delivery, self._keyed(step)
+        delivery = step.delivery
+        facts = self._keyed(step)
         how = self._how(delivery, facts, pairing, place)
         keys = [
             ("name", self._chart_records.digest(record_reference(each)))
@@ -371,7 +374,9 @@ class IngestPlanner:
 
     def _filling(self, step: IngestStep) -> DeduplicationDecision | None:
         """Return the lost record that a new content is, or was before its erasure."""
-        delivery, known, metadata = step.delivery, self._fact_store, step.delivery.about
+        delivery = step.delivery
+        known = self._fact_store
+        metadata = step.delivery.about
         if delivery.resource is not None:
             metadata, _ = classify_with_metadata(
                 delivery.resource, metadata, self._now_ms, version_in_force(known.ledger.state)
@@ -383,7 +388,8 @@ class IngestPlanner:
             len(replace_references_with_records(delivery.content, each)) or self._chart_records.size_bytes
             for each in choices
         }
-        metadata, may_be = known.uploads.complete_metadata(metadata), delivery.how.may_be
+        metadata = known.uploads.complete_metadata(metadata)
+        may_be = delivery.how.may_be
         found = matching_lost_versions(self._lost, metadata, sizes, delivery.facts.moment)
         if may_be is not None:
             found = [each for each in found if not known.is_erased(each) or known.first_of(each) in may_be]
@@ -418,7 +424,8 @@ class IngestPlanner:
 
     def _has_other_id(self, record: str, step: IngestStep) -> bool:
         """Tell whether the versions that are left of a record show that it is another resource than a new one."""
-        document, new = self._chart_records.document(record), self._keyed(step)
+        document = self._chart_records.document(record)
+        new = self._keyed(step)
         if document is None or not (has_stable_resource_id(new) and has_stable_resource_id(document.newest)):
             return False
         return document.newest.address.name != new.address.name
@@ -481,7 +488,8 @@ class IngestPlanner:
 
     def _erased_earlier(self, delivery: IngestItem) -> DeduplicationDecision | None:
         """Recognise a record that was erased before it had facts. Only its names are left."""
-        facts, find = delivery.facts, self._fact_store.named_earlier
+        facts = delivery.facts
+        find = self._fact_store.named_earlier
         found = (
             [(find(self._chart_records.patient, facts.address.name), not facts.has_position)]
             if facts.address.name
@@ -531,7 +539,9 @@ class IngestPlanner:
 
     def _file_version(self, step: IngestStep) -> None:
         """Combine the statements of the sender with what the content says."""
-        metadata, resource, decision = step.delivery.about, step.delivery.resource, step.decision
+        metadata = step.delivery.about
+        resource = step.delivery.resource
+        decision = step.decision
         if decision.verdict in CORRECTING and not decision.record.startswith(PLANNED):
             metadata = self._denied.applied(IdKind.RECORD.parse(decision.record), metadata)
         if resource is not None:
@@ -540,19 +550,19 @@ class IngestPlanner:
                 metadata, found = classify_with_metadata(
                     resource, metadata, self._now_ms, version_in_force(self._fact_store.ledger.state)
                 )
-            metadata, step.guesses = replace(metadata, withdraws=decision.verdict == "withdrawn"), found.guesses
+            metadata = replace(metadata, withdraws=decision.verdict == "withdrawn")
+            step.guesses = found.guesses
         metadata = with_categories_of_facts(metadata, step.delivery.original)
         if decision.verdict == "different" and decision.record:
             metadata = replace(metadata, repeats=self._chart_records.ids(decision.record)[-1])
         metadata = replace(metadata, resource_id=stable_resource_id(step.delivery.facts))
-        step.metadata, step.topics = (
-            metadata,
-            frozenset({*metadata.sensitivities, *{GENETICS} & {*metadata.categories}}),
-        )
+        step.metadata = metadata
+        step.topics = frozenset({*metadata.sensitivities, *{GENETICS} & {*metadata.categories}})
 
     def _stated_topics(self, step: IngestStep) -> frozenset[str]:
         """Return the labels of a copy. The node does not guess again, because the content is the same."""
-        metadata, resource = step.delivery.about, step.delivery.resource
+        metadata = step.delivery.about
+        resource = step.delivery.resource
         stated = {*security_labels(resource)} & SENSITIVITIES.keys() if resource else set[str]()
         named = {*metadata.sensitivities, *{GENETICS} & {*metadata.categories}}
         guessed = named & {*metadata.guessed}
@@ -577,10 +587,8 @@ class IngestPlanner:
             lifted = {each for each in step.topics if self._chart_records.digest(each) in kept_up}
             lifted |= (before.lifted - step.topics) | (step.inherited - before.all - step.topics)
             own[step.record] = RecordLabels(before.all | step.topics | step.inherited, frozenset(lifted))
-        plan.topics, plan.part_links = (
-            propagate_labels(own, self._chart_records),
-            plan_whole_part_links(self._chart_records, own),
-        )
+        plan.topics = propagate_labels(own, self._chart_records)
+        plan.part_links = plan_whole_part_links(self._chart_records, own)
         plan.part_links |= {(step.decision.record, step.record) for step in steps if step.metadata.repeats}
         for step in steps:
             step.inherited = plan.topics[step.record].all - step.topics

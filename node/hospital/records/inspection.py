@@ -81,7 +81,8 @@ class VaultVerifier:
         except StoreMismatchError:
             if backup is None:
                 raise
-            damaged, suspects = [], records
+            damaged = []
+            suspects = records
         if backup:
             self._mend(backup, partial(progress, 0, len(records)))
             damaged = self._damaged(suspects, progress, Vault(BlobFolder(PrivateFolder.open_read_only(backup))))
@@ -94,7 +95,9 @@ class VaultVerifier:
 
     def _discard(self, damaged: list[bytes]) -> tuple[bytes, ...]:
         """Destroy leftover keys and ciphertexts that nobody needs, which each backup would report as lost."""
-        data_keys, given_up, unreadable = self._held.data_keys, read_record_ids(self._lost_file), {*damaged}
+        data_keys = self._held.data_keys
+        given_up = read_record_ids(self._lost_file)
+        unreadable = {*damaged}
 
         def is_replaced(record: bytes) -> bool:
             if not content_digest(data_keys, record):  # An equal length is too weak a reason to destroy a key.

@@ -96,7 +96,8 @@ SERVED_LIFETIME_S = 60
 TRAIL_LENGTH_MAX = 100
 SERVINGS_KEPT = 16 * READS_MAX
 OPENED_AT_ONCE = 4
-SLOW_STORE_S, SLOW_STORE_RECORDS = 0.05, 5
+SLOW_STORE_S = 0.05
+SLOW_STORE_RECORDS = 5
 """A store is slow if it opens fewer records in this time."""
 OPENED_EARLY_S = 2.0
 """Records that were opened for an announcement are not opened again if their keys are requested within this time."""
@@ -262,7 +263,8 @@ class KeyReleaseService:
             return
         if (expected := predict_permits(context, self._pending_state(), announced.envelope)) is None:
             return
-        permits, first = expected.permits, next(iter(expected.permits))
+        permits = expected.permits
+        first = next(iter(expected.permits))
         async with self._turn(first):
             if not self._unreleased.keys().isdisjoint(permits):
                 return
@@ -297,7 +299,8 @@ class KeyReleaseService:
         """Return the records that announcements have opened, and whether the store is unchanged since."""
         while self._opened_early and self._opened_early[0].until_s <= trio.current_time():
             self._opened_early.popleft()
-        taken, is_current = dict[bytes, _OpenedRecord](), True
+        taken = dict[bytes, _OpenedRecord]()
+        is_current = True
         for each in self._opened_early:
             for access in each.records.keys() & accesses:
                 taken[access] = each.records.pop(access)
@@ -402,7 +405,8 @@ class KeyReleaseService:
                     serve, partial(in_thread, self._wrap_keys_early, opened, reads_only=True)
                 )
             else:
-                unserved, seals = await serve(), {}
+                unserved = await serve()
+                seals = {}
             withheld |= unserved
             # Any write during that wait may be a freeze or an objection.
             if writes != self._data_keys.store.writes:
@@ -439,7 +443,9 @@ class KeyReleaseService:
         if (writes := self._data_keys.store.writes) != opened.writes:
             records = {access: each.held.access.record for access, each in opened.ready.items()}
             found = await self._open_all(peer, records, foreseen(), opened.ready)
-        checked, state, classes = PreparedKeyReleases({}, {}, writes), foreseen(), _classes_for(found)
+        checked = PreparedKeyReleases({}, {}, writes)
+        state = foreseen()
+        classes = _classes_for(found)
         for access, each in found.items():
             if isinstance(each, ReleaseRefusedError):
                 checked.withheld[access] = each
@@ -469,7 +475,8 @@ class KeyReleaseService:
 
     async def _log_repeats(self, accesses: Sequence[bytes]) -> list[bytes]:
         """Write an access log entry for each key that was released before. Return the permits not logged."""
-        again, state = list[RepeatedKeyRelease](), self._with_disclosures
+        again = list[RepeatedKeyRelease]()
+        state = self._with_disclosures
         for access in accesses:
             if self._unreleased.pop(access, None) is None:
                 permit = ACCESSES.get(state, access)
@@ -501,7 +508,8 @@ class KeyReleaseService:
         self, peer: str, accesses: Iterable[bytes], state: StateReader
     ) -> tuple[dict[bytes, bytes], dict[bytes, ReleaseRefusedError]]:
         """Return, by permit, the records that may be opened, and why the others may not."""
-        records, withheld = dict[bytes, bytes](), dict[bytes, ReleaseRefusedError]()
+        records = dict[bytes, bytes]()
+        withheld = dict[bytes, ReleaseRefusedError]()
         for access in accesses:
             try:
                 records[access] = (await self._wanted(peer, access, state)).record
@@ -522,7 +530,9 @@ class KeyReleaseService:
         if not records:
             return {}
         found = dict[bytes, _OpenedRecord | ReleaseRefusedError]()
-        waiting, done, find = iter(records.items()), trio.Event(), self._finder()
+        waiting = iter(records.items())
+        done = trio.Event()
+        find = self._finder()
 
         def open_next() -> None:
             classes = _classes_for(records)
@@ -594,13 +604,11 @@ class KeyReleaseService:
         self, peer: str, opened: dict[bytes, _OpenedRecord], withheld: dict[bytes, ReleaseRefusedError], seals: _Seals
     ) -> ReleasedKeys:
         """Wrap the keys of all records that were served and are still permitted."""
-        state, reads, descriptions, height, reader = (
-            self._pending_state(),
-            list[ReleasedKeyWithContent](),
-            list[Description](),
-            0,
-            b"",
-        )
+        state = self._pending_state()
+        reads = list[ReleasedKeyWithContent]()
+        descriptions = list[Description]()
+        height = 0
+        reader = b""
         classes = _classes_for(opened)
         for access, each in opened.items():
             try:
@@ -619,7 +627,8 @@ class KeyReleaseService:
             descriptions.append(
                 Description(access, each.kind.content_type, location.size_bytes, location.date, each.kind.title)
             )
-            height, reader = max(height, key.height), held.access.requester
+            height = max(height, key.height)
+            reader = held.access.requester
         refused = (
             WithheldRead(access, error.code, str(error)[:DETAIL_CHARACTERS_MAX]) for access, error in withheld.items()
         )
@@ -762,10 +771,8 @@ class KeyReleaseService:
 
     def _finder(self) -> _Finder:
         """Return what ``find`` does as a function that blocks, for the records of one request."""
-        knowledge, clear = (
-            OffLedgerRecordFactsReader(self._context.state, self._data_keys),
-            self.release_policies.for_request(),
-        )
+        knowledge = OffLedgerRecordFactsReader(self._context.state, self._data_keys)
+        clear = self.release_policies.for_request()
 
         def find(record: bytes) -> RecordLocationAndPolicy:
             try:
@@ -865,7 +872,8 @@ def _fitting(
     found: Mapping[bytes, _OpenedRecord | ReleaseRefusedError], room_bytes: int
 ) -> tuple[dict[bytes, _OpenedRecord], dict[bytes, ReleaseRefusedError]]:
     """Return the opened records, with as many contents as there is room for, and the errors of the others."""
-    opened, withheld = dict[bytes, _OpenedRecord](), dict[bytes, ReleaseRefusedError]()
+    opened = dict[bytes, _OpenedRecord]()
+    withheld = dict[bytes, ReleaseRefusedError]()
     for access, each in found.items():
         if isinstance(each, ReleaseRefusedError):
             withheld[access] = each

@@ -164,7 +164,8 @@ class LabelKeyStore(Worker[bytes]):
         if key is None:
             return True
         async with self._using:
-            use, state = self._uses.get(patient, self._start), self._context.state
+            use = self._uses.get(patient, self._start)
+            state = self._context.state
             has_landed = is_any_tag_used_since(state, patient, use.height, tags_showing_label_key_use(key))
             # Check this last, so that it finds labels that were committed since the first check.
             if await self.usage(patient, key) == "known":

@@ -117,10 +117,13 @@ def consent_tags_by_sensitivity(
     psychiatric record, but not one that is also labelled HIV. A label under another hospital's key keeps the groups
     that this hospital has ``stated``. Tags under a key that was lost are in every group.
     """
-    known, unread = decode_label_tags(tags, key).values(), unreadable_tags(tags, key)
-    shared, foreign = unread, list[Group]()
+    known = decode_label_tags(tags, key).values()
+    unread = unreadable_tags(tags, key)
+    shared = unread
+    foreign = list[Group]()
     if _has_several_keys(tags, key):
-        shared, foreign = set(), [group for group in stated if not unread.isdisjoint(group)]
+        shared = set()
+        foreign = [group for group in stated if not unread.isdisjoint(group)]
         foreign += [(tag,) for tag in sorted(unread.difference(*foreign))]
     if levels := [label for label in known if label.code in CONFIDENTIALITY]:
         highest = max(levels, key=lambda label: CONFIDENTIALITY.index(label.code))
@@ -161,5 +164,6 @@ def tags_showing_label_key_use(key: bytes | None) -> set[bytes]:
     """Return the tags that show that a key is in use. The patient's key is also in use while a derived one is."""
     if key is None:
         return set()
-    family, numbers = label_key_public_id(key), () if is_hospital_label_key(key) else range(KEYS_MAX)
+    family = label_key_public_id(key)
+    numbers = () if is_hospital_label_key(key) else range(KEYS_MAX)
     return {*label_tags(key).values(), *(record_mark(family, number) for number in numbers)}

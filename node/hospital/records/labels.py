@@ -226,10 +226,8 @@ class LabelTagService:
         if not self._label_keys.is_key_creator(patient) and await self._is_excluded(patient):
             raise LabelKeyUnavailableError("labels.not_permitted", "the patient hides a topic from this hospital")
         key = await self._key(patient, is_for_record=False)
-        known, bearers = (
-            set(label_tags(key).values()),
-            find_labelled_rules_and_records(self._context.state, patient, self._context.now_s()),
-        )
+        known = set(label_tags(key).values())
+        bearers = find_labelled_rules_and_records(self._context.state, patient, self._context.now_s())
         strange = {bearer.custodian async for bearer in bearers if bearer.custodian and not bearer.tags <= known}
         return LabelTag(label_tag(key, sensitivity), tuple(sorted(strange)))
 
@@ -249,10 +247,8 @@ class LabelTagService:
         ]:
             return {}, ()
         key = await self._key(patient, is_for_record=False)
-        writer, written = (
-            LabelPlaceholderResolver(state, patient, key, await self._rules(patient)),
-            dict[str, Provision](),
-        )
+        writer = LabelPlaceholderResolver(state, patient, key, await self._rules(patient))
+        written = dict[str, Provision]()
         for label in SENSITIVITIES:
             draft = Provision(effect="deny", tags=tuple(map(placeholder, labels_meant(label, "deny"))))
             written[label] = writer.write(draft, is_exclusion=True)
@@ -313,7 +309,8 @@ class LabelTagService:
             )
         if not self._label_keys.is_key_creator(patient):
             raise LabelKeyUnavailableError("labels.lost", "this member does not keep the patient's label key")
-        key, rules = await self._key(patient, is_for_record=False), await self._rules(patient)
+        key = await self._key(patient, is_for_record=False)
+        rules = await self._rules(patient)
         written = LabelPlaceholderResolver(self._context.state, patient, key, rules).write(
             request.provision, is_exclusion=request.is_exclusion
         )
@@ -323,7 +320,8 @@ class LabelTagService:
         # Attack: an excluded hospital asks for the tags of each label, and compares them with the exclusion.
         if request.signed is None:
             return False
-        (signing_key, signature), state = request.signed, self._context.state
+        signing_key, signature = request.signed
+        state = self._context.state
         did, person = load_key_owner(state, signing_key) or (b"", None)
         if person is None or person.signing_key != signing_key:
             return False
@@ -331,13 +329,16 @@ class LabelTagService:
             verify_signature(signing_key, request.preimage(self._context.custodian.chain_id), signature)
         except SignatureError:
             return False
-        patient, now_s = request.patient, self._context.now_s()
+        patient = request.patient
+        now_s = self._context.now_s()
         is_delegate = may_act_for_patient(state, patient, did, "consent", now_s)
         return did == patient or (is_delegate and not exclusions_naming_person(state, patient, did, now_s))
 
     async def _answer_with(self, patient: bytes, key: bytes, rule: Provision) -> RuleAnswer:
         """Compare a new rule with the patient's labelled records, so that the signer learns where it is not exact."""
-        state, missed, all_excluded = self._context.state, set[str](), set[str]()
+        state = self._context.state
+        missed = set[str]()
+        all_excluded = set[str]()
         provisions = [each for each, _ in labelled_provisions(state, rule)]
 
         def misses(effect: str, marks: Sequence[bytes]) -> bool:
@@ -365,7 +366,8 @@ class LabelTagService:
 
     async def _is_excluded(self, patient: bytes) -> bool:
         """Tell whether a rule hides a topic from this member, and no delegate of the patient writes rules here."""
-        state, member = self._context.state, self._context.member
+        state = self._context.state
+        member = self._context.member
         is_hidden = member in hospitals_denied_by_label(state, await self._rules(patient))
         return is_hidden and not has_consent_delegate_at_member(state, patient, member, self._context.now_s())
 
@@ -393,13 +395,16 @@ class LabelTagService:
 
     async def _key_for(self, peer: str, request: LabelKeyRequest | HospitalLabelKeyRequest) -> bytes:
         """Return the key for another member. Only the patient's hospital forwards, so requests cannot go in circles."""
-        patient, state, now_s = request.patient, self._context.state, self._context.now_s()
+        patient = request.patient
+        state = self._context.state
+        now_s = self._context.now_s()
         if not may_hold_label_key(state, patient, peer, now_s):
             raise LabelKeyUnavailableError(
                 "labels.not_permitted", "the patient has not permitted anybody there to add records or grant consents"
             )
         await self.take_over(patient)
-        key, is_maker = await self._label_keys.find(patient), self._label_keys.is_key_creator(patient)
+        key = await self._label_keys.find(patient)
+        is_maker = self._label_keys.is_key_creator(patient)
         takes_own = isinstance(request, HospitalLabelKeyRequest)
         if key is None or (is_hospital_label_key(key) and not (is_maker and takes_own)):
             raise LabelKeyUnavailableError("labels.lost", "this member does not have the patient's label key")
@@ -407,10 +412,8 @@ class LabelTagService:
         if is_hospital_label_key(key) or peer == self.key_owner(patient).name or version_in_force(state) < 3:
             return key
         rules = await self._rules(patient)
-        own, is_hidden = (
-            derive_hospital_label_key(key, member_label_key_indexes(state)[peer]),
-            peer in hospitals_denied_by_label(state, rules),
-        )
+        own = derive_hospital_label_key(key, member_label_key_indexes(state)[peer])
+        is_hidden = peer in hospitals_denied_by_label(state, rules)
         # The patient's key is for hospitals whose records an earlier rule could not tell apart otherwise.
         if not is_hidden and not all_rules_use_label_key(state, rules, hospital_label_key_marker(own)):
             return key
@@ -456,7 +459,8 @@ class LabelTagService:
     async def _key(self, patient: bytes, *, is_for_record: bool) -> bytes:
         """Return a key of a patient's labels: from here, or from another member."""
         self.key_owner(patient)
-        key, is_maker = await self._label_keys.find(patient), self._label_keys.is_key_creator(patient)
+        key = await self._label_keys.find(patient)
+        is_maker = self._label_keys.is_key_creator(patient)
         # A record can have labels under this hospital's own key. A rule needs the patient's key.
         if key is None or (is_hospital_label_key(key) and not is_for_record):
             key = await self.take_over(patient) or key
@@ -489,7 +493,8 @@ class LabelTagService:
         Raises:
             LabelKeyUnavailableError: a member that may have the key does not answer.
         """
-        state, keys = self._context.state, self._label_keys
+        state = self._context.state
+        keys = self._label_keys
         if not (former := former_hospitals(state, patient)) or not keys.is_key_creator(patient):
             return None
         own = await self._taken_over(patient)
@@ -525,7 +530,8 @@ class LabelTagService:
 
     async def _from_others(self, patient: bytes, *, takes_own: bool) -> bytes:
         """Ask the members that may have the key, one after the other."""
-        state, silent = self._context.state, list[str]()
+        state = self._context.state
+        silent = list[str]()
         members = possible_label_key_holders(state, patient)
         if members[:1] == (self._context.member,):
             members = active_members_or_successors((members[0], *former_hospitals(state, patient), *members), state)

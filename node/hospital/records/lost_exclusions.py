@@ -100,7 +100,8 @@ class LostDeniedRecords:
         # A reader must learn that a record is lost, and it has no content to protect.
         if own is None or not self._data_keys.has(record):
             return set()
-        known, outlines = _facts_of(self._data_keys, record), [own, *filter(None, map(self._outline_of, linked))]
+        known = _facts_of(self._data_keys, record)
+        outlines = [own, *filter(None, map(self._outline_of, linked))]
         return {
             version
             for denied_version in self._denied_versions

@@ -48,7 +48,8 @@ class LostRecords:
         """Return a patient's versions that are lost with their facts and were not replaced, the oldest first."""
         if not index.has_old_records:  # All records have their facts.
             return {}
-        state, person = self._ledger.state, PEOPLE.get(self._ledger.state, patient)
+        state = self._ledger.state
+        person = PEOPLE.get(self._ledger.state, patient)
         newest = person.newest_record if isinstance(person, Patient) else None
         with self._looking:
             seen, lost = self._found.get(index, (None, {}))
@@ -78,7 +79,8 @@ class LostRecords:
         return is_blob_id_of_other_resource(self._data_keys.digest, lost.blob, stable_resource_id(new))
 
     def _lost_between(self, newest: bytes | None, seen: bytes | None) -> Iterator[tuple[bytes, LedgerRecordSummary]]:
-        state, knowledge = self._ledger.state, self._held.knowledge()
+        state = self._ledger.state
+        knowledge = self._held.knowledge()
         for version, _ in walk_linked_list(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
             if version == seen:
                 return

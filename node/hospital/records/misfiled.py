@@ -129,7 +129,8 @@ def _find_duplicates(chart_records: IngestRecordLookup) -> Iterator[IngestMistak
         is_named = new.address.name == other.newest.address.name or bool(new.numbers & other.identifiers)
         if new.address.system and "" != new.address.name != other.newest.address.name != "":
             continue  # The sender's ids win.
-        is_sure, is_old = decision.verdict in _SAME_RECORD and is_named, not new.address.system
+        is_sure = decision.verdict in _SAME_RECORD and is_named
+        is_old = not new.address.system
         if decision.verdict == "erased" and is_old:
             yield IngestMistake(
                 kind="erased",
@@ -276,7 +277,8 @@ class IngestMistakeReviewer:
 
     def _by_void_mrn(self, chart_records: IngestRecordLookup) -> Iterator[IngestMistake]:
         """Yield the records that named their patient only by MRNs which others may have too."""
-        numbers, why = self._components.mrn_index, "it came with an MRN that does not identify a patient"
+        numbers = self._components.mrn_index
+        why = "it came with an MRN that does not identify a patient"
         if not (void := numbers.digests(numbers.void_mrns(chart_records.patient))):
             return
         deliveries = numbers.deliveries(
@@ -298,7 +300,8 @@ class IngestMistakeReviewer:
         ``IngestExecutor.execute``.
         """
         doubles, merged = ({*map(self._components.fact_store.first_of, each)} for each in (joined, split))
-        confirmed, results = {"double": doubles, "moved": doubles, "merged": merged}, list[tuple[IngestMistake, bool]]()
+        confirmed = {"double": doubles, "moved": doubles, "merged": merged}
+        results = list[tuple[IngestMistake, bool]]()
         async with self._components.patient_locks.wait(patient):
             # Each kind of correction may reveal mixups of the next kind.
             found = await self.find(patient)
@@ -338,13 +341,12 @@ class IngestMistakeReviewer:
         if not await self._pass_on(chart_records, mistake, version):
             return False
         if mistake.kind == "replaced":
-            about, right = RecordMetadata(patient=chart_records.patient, categories=()), versions[mistake.version][0]
+            about = RecordMetadata(patient=chart_records.patient, categories=())
+            right = versions[mistake.version][0]
             await self._storing.register_again(chart_records, mistake.record, about, content_of=right)
         else:
-            about, joined = (
-                RecordMetadata(patient=chart_records.patient, categories=(), withdraws=True),
-                changed(known, is_joined=True),
-            )
+            about = RecordMetadata(patient=chart_records.patient, categories=(), withdraws=True)
+            joined = changed(known, is_joined=True)
             await self._storing.register_again(chart_records, mistake.record, about, version_facts=joined)
         await self._storing.newest(chart_records, mistake.record)
         return len(chart_records.ids(mistake.record)) > count
@@ -354,15 +356,15 @@ class IngestMistakeReviewer:
 
         The record loses the facts of the others last, so it is found again after an interruption.
         """
-        known, document = self._components.fact_store, await in_thread(chart_records.document, record)
+        known = self._components.fact_store
+        document = await in_thread(chart_records.document, record)
         assert document is not None, "the mixup was found under the patient's lock"
-        versions, topics = chart_records.versions(record), await in_thread(chart_records.topics, record)
+        versions = chart_records.versions(record)
+        topics = await in_thread(chart_records.topics, record)
         # A version that does not begin another resource belongs to the one before it.
-        beginnings, resources, name = (
-            {after for _, after in find_wrongly_merged_versions(document)},
-            dict[str, list[bytes]](),
-            "",
-        )
+        beginnings = {after for _, after in find_wrongly_merged_versions(document)}
+        resources = dict[str, list[bytes]]()
+        name = ""
         for place, (version, facts) in enumerate(zip(versions, document.versions, strict=True)):
             name = facts.address.name if place in beginnings or not place or facts.address.name in resources else name
             resources.setdefault(name, []).append(version)
@@ -392,13 +394,15 @@ class IngestMistakeReviewer:
         entry = RECORDS.get(self._components.ledger.state, IdKind.RECORD.parse(moved.other))
         assert entry is not None, "the mixup names a registered record"
         right = await self._chart_records(entry.patient)
-        own, other = await in_thread(chart_records.topics, moved.record), await in_thread(right.topics, moved.other)
+        own = await in_thread(chart_records.topics, moved.record)
+        other = await in_thread(right.topics, moved.other)
         await self._storing.execute(IngestPlan(right, topics={moved.other: other._replace(all=own.all | other.all)}))
         await self._storing.withdraw_misfiled(chart_records, moved.record, entry.patient)
 
     async def _pass_on(self, chart_records: IngestRecordLookup, mistake: IngestMistake, version: bytes) -> bool:
         """Give the other record what it lacks of a version: its content if newer, its metadata, and its names."""
-        count, known = len(chart_records.ids(mistake.other)), self._components.fact_store
+        count = len(chart_records.ids(mistake.other))
+        known = self._components.fact_store
         own, other = [await in_thread(chart_records.topics, each) for each in (mistake.record, mistake.other)]
         if mistake.kind == "double":
             await self._link(chart_records, mistake)
@@ -508,7 +512,8 @@ class MrnMover:
         plan = await in_thread(self._plan, request, target, mrns)
         ended = await in_thread(lambda: {*filter(self._has_ended, plan.moving)})
         left = dict.fromkeys(each for each in plan.moving if each not in ended)
-        moved, refused = list[MovedRecord](), list[UnreadableRecord]()
+        moved = list[MovedRecord]()
+        refused = list[UnreadableRecord]()
         if not request.dry_run:
             await in_thread(self._keep_exclusions, target, mrns)
             await self._mrn_index.link(target, mrns, cause)
@@ -543,7 +548,8 @@ class MrnMover:
         """
         owner = await in_thread(self._mrn_index.owner, mrn)
         if owner is None:
-            detail, hint = f"this member knows no patient by {mrn}", "write the MRN as SYSTEM|VALUE"
+            detail = f"this member knows no patient by {mrn}"
+            hint = "write the MRN as SYSTEM|VALUE"
             raise IngestError(IngestErrorKind.UNKNOWN, "patient.unknown", detail, field="number", hint=hint)
         return owner
 
@@ -564,7 +570,8 @@ class MrnMover:
         They are two people's if the chart is frozen, or keeps another patient's MRN of the same system. The target
         always gets the chart's possible matches: it is unknown by which MRN's name a search found them.
         """
-        state, systems = self._components.ledger.state, {each.rpartition("|")[0] for each in mrns} - {""}
+        state = self._components.ledger.state
+        systems = {each.rpartition("|")[0] for each in mrns} - {""}
         for source in {*filter(None, map(self._mrn_index.owner, mrns))} - {target}:
             self._relation_store.copy_possible_matches(state, source, target)
             kept = {*self._mrn_index.mrns_of(source)} - {*mrns, *self._mrn_index.renumberings(mrns, source)}
@@ -576,8 +583,10 @@ class MrnMover:
 
     def _keep_former_ids(self, target: bytes, old: bytes, new: bytes) -> None:
         """Let an exclusion of single records find one that has moved, also several times."""
-        state, files = self._components.ledger.state, self._relation_store
-        moved, versions = files.relations(self._entry(old).patient).moved, load_versions(state, old)
+        state = self._components.ledger.state
+        files = self._relation_store
+        moved = files.relations(self._entry(old).patient).moved
+        versions = load_versions(state, old)
         excluded = self._derived_from(old) & explicitly_denied_record_ids(state, self._entry(old).patient)
         for former in (old, *sorted(excluded), *(earlier for later, earlier in moved if later in versions)):
             patient = self._entry(former).patient
@@ -594,12 +603,14 @@ class MrnMover:
 
     def _plan(self, request: MrnMoveRequest, target: bytes, mrns: Sequence[str]) -> _MovePlan:
         """Sort the records of everybody who had these MRNs wrongly. ``mrns`` are about to move."""
-        known, plan = self._mrn_index, _MovePlan([], [], [])
+        known = self._mrn_index
+        plan = _MovePlan([], [], [])
         for source in self._sources(request.numbers, target):
             gone = [each for each in known.mrns_of(target) if source in {m.source for m in known.moves(each)}]
             kept = [each for each in known.mrns_of(source) if each not in mrns]
             plan.kept_mrns.extend(kept)
-            wrong, own = known.digests({*gone, *mrns}), known.digests(kept)
+            wrong = known.digests({*gone, *mrns})
+            own = known.digests(kept)
             # The renumbering itself may have been the mistake, so a person decides.
             doubtful = wrong | known.digests(known.renumberings(request.numbers, source))
             for record, came_by in self._records_of(source).items():
@@ -616,12 +627,14 @@ class MrnMover:
 
     def _records_of(self, patient: bytes) -> dict[bytes, frozenset[str]]:
         """Return the records that can leave a chart, oldest first, with the digests of their MRNs."""
-        state, known = self._components.ledger.state, self._components.fact_store
+        state = self._components.ledger.state
+        known = self._components.fact_store
         known.index_of(patient)
         found = PEOPLE.get(state, patient)
         newest = found.newest_record if isinstance(found, Patient) else None
         listed = [record for record, _ in walk_linked_list(newest, partial(RECORDS.get, state), _RECORDS_MAX)]
-        deliveries, records = self._mrn_index.deliveries(listed), {}
+        deliveries = self._mrn_index.deliveries(listed)
+        records = {}
         for record in reversed(listed):
             versions = load_versions(state, record)
             is_own = any(is_member_or_successor(known.member, self._entry(each).custodian, state) for each in versions)
@@ -636,7 +649,8 @@ class MrnMover:
 
     def _has_ended(self, record: bytes) -> bool:
         """Tell whether a record is withdrawn or erased. It does not move, but a version of it may still be readable."""
-        known, newest = self._components.fact_store, load_versions(self._components.ledger.state, record)[-1]
+        known = self._components.fact_store
+        newest = load_versions(self._components.ledger.state, record)[-1]
         stored = known.find(newest)
         is_withdrawn = bool(stored and stored.facts and stored.facts.withdrawn)
         return known.is_erased(newest) or (is_withdrawn and not self._is_begun(record))
@@ -669,7 +683,8 @@ class MrnMover:
 
     def _take_next(self, left: dict[bytes, None]) -> bytes:
         """Remove the next record and return it. A record waits for those that it refers to, to get their new ids."""
-        record, seen = next(iter(left)), set[bytes]()
+        record = next(iter(left))
+        seen = set[bytes]()
         with suppress(IngestError, *_UNREADABLE):
             while record not in seen:
                 seen.add(record)
@@ -692,7 +707,8 @@ class MrnMover:
 
     def _moving_version(self, record: bytes) -> bytes:
         """Return the newest version, or the one that an interrupted request was moving when it withdrew it."""
-        move, newest = self._mrn_index.record_move(record), load_versions(self._components.ledger.state, record)[-1]
+        move = self._mrn_index.record_move(record)
+        newest = load_versions(self._components.ledger.state, record)[-1]
         stored = self._components.fact_store.find(newest)
         return move.version if move and stored and stored.facts and stored.facts.withdrawn else newest
 
@@ -706,7 +722,8 @@ class MrnMover:
         if any(map(self._components.fact_store.is_erased, self._derived_from(version))):
             detail = "the patient has erased a record derived from it; if it is misfiled, add it to the right chart"
             raise IngestError(IngestErrorKind.CONFLICT, "record.erased", detail)
-        content, entry = self._content(version), RECORDS.get(self._components.ledger.state, version)
+        content = self._content(version)
+        entry = RECORDS.get(self._components.ledger.state, version)
         if entry is None or not may_be_json(content[:64]):
             return content
         return _LINK.sub(moved, content).replace(encode_did(entry.patient).encode(), encode_did(target).encode())
@@ -717,7 +734,9 @@ class MrnMover:
         return b""
 
     def _content(self, version: bytes) -> bytes:
-        entry, held, stored = self._entry(version), self._components.held, self._components.fact_store.find(version)
+        entry = self._entry(version)
+        held = self._components.held
+        stored = self._components.fact_store.find(version)
         if stored is None or stored.facts is None:
             detail = "its newest version is lost, or is another hospital's; add it to the right patient again"
             raise IngestError(IngestErrorKind.UNKNOWN, "record.not_held", detail)

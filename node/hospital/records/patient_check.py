@@ -16,7 +16,8 @@ from node.hospital.member.threads import in_thread
 from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex
 
 # Only a known name or birth date can differ from one that nobody has.
-_NOBODYS_NAME, _NOBODYS_BIRTH = NameTokens(frozenset({"?"}), frozenset({"?"})), ("unknown",)
+_NOBODYS_NAME = NameTokens(frozenset({"?"}), frozenset({"?"}))
+_NOBODYS_BIRTH = ("unknown",)
 
 
 async def is_about_other_patient(mrn_index: MrnIndex, patient: bytes, resource: dict[str, Any]) -> bool:
@@ -37,7 +38,8 @@ async def find_patient_mismatch(mrn_index: MrnIndex, patient: bytes, documents: 
     people = {repr(each): each for document in documents for each in _subjects(document)}
     if not people:
         return ""
-    own, seen = await in_thread(mrn_index.mrns_of, patient, reads_only=True), IdentityTraits()
+    own = await in_thread(mrn_index.mrns_of, patient, reads_only=True)
+    seen = IdentityTraits()
     systems = {"", DESK_SYSTEM, *mrn_index.named_systems, *(each.rpartition("|")[0] for each in own)}
     for person in people.values():
         traits = traits_of([person])
@@ -67,7 +69,8 @@ async def has_unverifiable_patient(mrn_index: MrnIndex, patient: bytes, document
     people = {repr(each): each for document in documents for each in _subjects(document)}
     own = await in_thread(mrn_index.mrns_of, patient, reads_only=True) if people else []
     for person in people.values():
-        traits, values = traits_of([person]), {value for _, value in identifier_pairs_of(person)}
+        traits = traits_of([person])
+        values = {value for _, value in identifier_pairs_of(person)}
         if not (values or traits.names or traits.births) or any(each.rpartition("|")[2] in values for each in own):
             continue
         probe = IdentityTraits((_NOBODYS_NAME,) if traits.names else (), (_NOBODYS_BIRTH,) if traits.births else ())

@@ -156,7 +156,8 @@ def decide_record_identity(
     ``existing`` must contain all records of the patient that have one of ``duplicate_lookup_keys``, and those that
     ``delivery_options`` names. ``elsewhere`` are records of other patients with one of its names.
     """
-    of_any_type, existing = existing, existing if delivery_options.record else _of_its_type(existing, new)
+    of_any_type = existing
+    existing = existing if delivery_options.record else _of_its_type(existing, new)
     if delivery_options.record:
         found = _chosen(existing, elsewhere, new, delivery_options)
     elif delivery_options.put:
@@ -294,7 +295,8 @@ def _put(
         found = _best_first([each for each in existing if _has_id(each, new)], new)[:1]
         moved = [each for each in elsewhere if _has_id(each, new) and not each.newest.withdrawn]
     else:
-        found, moved = _live_or_all([each for each in existing if delivery_options.target in each.names]), []
+        found = _live_or_all([each for each in existing if delivery_options.target in each.names])
+        moved = []
     if len(found) > 1:
         return _ask(SEVERAL, found)
     if found:
@@ -314,7 +316,9 @@ def _unaddressed(
     delivery_options: DeliveryOptions,
 ) -> DeduplicationDecision | None:
     """Decide about a resource whose sender has not named an existing record. The sender's ids win."""
-    pairing, free, apart = delivery_options.pairing, list[VersionedRecord](), list[VersionedRecord]()
+    pairing = delivery_options.pairing
+    free = list[VersionedRecord]()
+    apart = list[VersionedRecord]()
     for each in existing:
         (apart if _is_another(each, new, pairing, is_put=delivery_options.put == "id") else free).append(each)
     found = _named(free, new, pairing) or _moved(elsewhere, new) or _nameless(free, new, pairing)
@@ -349,7 +353,8 @@ def find_wrongly_merged_versions(document: VersionedRecord) -> list[tuple[int, i
     """Return the positions of neighbouring versions that may be two resources which release 0.5.0 has merged."""
 
     def may_be_two(before: DeduplicationKeys, after: DeduplicationKeys) -> bool:
-        one, other = before.address, after.address
+        one = before.address
+        other = after.address
         if after.arrival or not (one.name and other.name) or one.name == other.name or not _is_one_source(one, other):
             return False
         if not before.numbers & after.numbers or after.claims or after.replaces:
@@ -506,7 +511,8 @@ def _by_foreign_id(existing: Sequence[VersionedRecord], new: DeduplicationKeys) 
         for address in document.addresses:
             if not address.name or address.name != new.address.name or (address.server and new.address.server):
                 continue
-            count, is_lasting = _differences(document, new), new.type in _ONE_PER_NUMBER
+            count = _differences(document, new)
+            is_lasting = new.type in _ONE_PER_NUMBER
             if not count and (not address.system or not new.withdrawn or _is_alike(document, new)):
                 return document
             if count <= 1 and _is_sure(document, new):
@@ -601,7 +607,8 @@ def _shared(document: VersionedRecord, new: DeduplicationKeys) -> set[str]:
 
 def _is_rewrapped(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     """Tell whether one of the two has all files and results of the other. A shared logo is not enough."""
-    shared, both = _shared(document, new), (new, *document.versions)
+    shared = _shared(document, new)
+    both = (new, *document.versions)
     return any(each.content in shared or (each.holds and each.holds <= shared) for each in both)
 
 
@@ -609,7 +616,9 @@ def _compared(
     document: VersionedRecord, new: DeduplicationKeys, delivery_options: DeliveryOptions
 ) -> DeduplicationDecision:
     """Decide how a resource relates to its own record."""
-    record, before, order = document.record, document.newest, _order(document, new)
+    record = document.record
+    before = document.newest
+    order = _order(document, new)
     if document.is_erased:
         return DeduplicationDecision("erased", record, _ERASED)
     is_told = bool(delivery_options.put or delivery_options.record)
@@ -854,12 +863,15 @@ def _is_renumbered(resources: Sequence[DeduplicationKeys], candidates: Sequence[
             continue
         owners = _best_first([each for each in existing if _has_id(each, new)], new)
         is_known = any(each.content == new.content for document in existing for each in document.versions)
-        count, owned, equal = count + 1, owned + bool(owners), equal + is_known
+        count = count + 1
+        owned = owned + bool(owners)
+        equal = equal + is_known
         if owners and _differences(owners[0], new) and not _repeated(owners, new):
             is_ordered = bool(_order(owners[0], new))
             if new.has_position and not (is_ordered and new.type in _ONE_PER_NUMBER):
                 return True
-            strange, shifted = strange + (not is_ordered), shifted + (is_known and not is_ordered)
+            strange = strange + (not is_ordered)
+            shifted = shifted + (is_known and not is_ordered)
     if owned:
         return 10 * shifted > count or (strange > 1 and 4 * strange > count and shifted > 0)
     return count > 1 and 4 * equal >= count
@@ -947,7 +959,8 @@ def _has_other_id(document: VersionedRecord, new: DeduplicationKeys) -> bool:
 
 
 def _is_same_system(before: DeduplicationKeys, new: DeduplicationKeys) -> bool:
-    one, other = before.address, new.address
+    one = before.address
+    other = new.address
     return not one.system or one.system == other.system or (bool(one.name) and one.name == other.name)
 
 

@@ -206,7 +206,8 @@ class RecordSearchService:
         Raises:
             FhirError: a date of the request is not valid.
         """
-        timing, selection = DateFilterAndSort(request.kind, request.dates, request.order), RecordSearchHits([], [])
+        timing = DateFilterAndSort(request.kind, request.dates, request.order)
+        selection = RecordSearchHits([], [])
 
         async def ask(member: str) -> None:
             if member == self._context.member:
@@ -270,7 +271,8 @@ class RecordSearchService:
         find_own: Callable[[RecordRelevanceRequest], tuple[tuple[bytes, _Fact], ...] | None],
         request: RecordRelevanceRequest,
     ) -> dict[bytes, _Fact]:
-        state, found = self._context.state, dict[bytes, _Fact]()
+        state = self._context.state
+        found = dict[bytes, _Fact]()
         by_member = defaultdict[str, list[bytes]](list)
         for record in request.records:
             by_member[latest_successor_or_self(self._entry(record).custodian, state)].append(record)
@@ -298,8 +300,11 @@ class RecordSearchService:
         return await in_thread(self._own_statuses, request, reads_only=True)
 
     def _own_statuses(self, request: RecordRelevanceRequest) -> _Statuses:
-        state, conversions, found = self._context.state, self._conversions(request), dict[bytes, DocumentStatus]()
-        refusal, known = self._refusals(request), self._held.knowledge().known
+        state = self._context.state
+        conversions = self._conversions(request)
+        found = dict[bytes, DocumentStatus]()
+        refusal = self._refusals(request)
+        known = self._held.knowledge().known
         for record in request.records:
             if (entry := RECORDS.get(state, record)) is None or entry.patient != request.patient:
                 continue
@@ -319,9 +324,11 @@ class RecordSearchService:
 
     def _own_relevances(self, request: RecordRelevanceRequest) -> _Relevances:
         """Return the relevance of this member's records; None if it cannot read them now. This blocks on the vault."""
-        named, names = frozenset(request.records), member_and_predecessors(self._context.member, self._context.state)
+        named = frozenset(request.records)
+        names = member_and_predecessors(self._context.member, self._context.state)
         index_entries = self.index.entries_of(request.patient)
-        is_offered, known = self._offer(request), self._held.knowledge().known
+        is_offered = self._offer(request)
+        known = self._held.knowledge().known
         try:
             return tuple(
                 (index_entry.record, facts.relevance)
@@ -344,11 +351,14 @@ class RecordSearchService:
         return await in_thread(self._offers_all, request, categories, reads_only=True)
 
     def _offers_all(self, request: RecordRelevanceRequest, categories: set[str]) -> bool:
-        state, now_ms = self._context.state, self._context.wall_ms()
-        reader, names = PEOPLE.get(state, request.reader), member_and_predecessors(self._context.member, state)
+        state = self._context.state
+        now_ms = self._context.wall_ms()
+        reader = PEOPLE.get(state, request.reader)
+        names = member_and_predecessors(self._context.member, state)
         if not isinstance(reader, Practitioner):
             return False
-        is_offered, known = self._offer(request), self._held.knowledge().known
+        is_offered = self._offer(request)
+        known = self._held.knowledge().known
         own = [each for each in self.index.entries_of(request.patient) if each.custodian in names]
         wanted = (each.record for each in own if categories.issuperset(each.categories))
         if not own:
@@ -356,7 +366,8 @@ class RecordSearchService:
         # Only the release policy knows of holds, objections, protections and the person's other charts.
         chart = self._release_policies.for_request()(own[0].record, None)
         access_to = partial(PractitionerChartRights, state, request.reader, reader, time_ms=now_ms)
-        access, others = access_to(request.patient), chart.other_files
+        access = access_to(request.patient)
+        others = chart.other_files
         if chart.objected_ms is not None or chart.protection != "open":
             with_emergencies = chart.objected_ms is None and chart.protection == "emergency"
             access = access.by_consent(with_emergencies=with_emergencies, since_ms=chart.objected_ms or 0)
@@ -370,7 +381,8 @@ class RecordSearchService:
 
     async def conversions(self, patient: bytes, reader: bytes) -> ConversionStatus:
         """Ask all custodians about converted originals. Those of one that does not answer count as unconverted."""
-        request, state = ConversionStatusRequest(patient, reader, self._context.ledger.head.height), self._context.state
+        request = ConversionStatusRequest(patient, reader, self._context.ledger.head.height)
+        state = self._context.state
         responses = list[ConversionStatus]()
 
         async def ask(member: str) -> None:
@@ -403,7 +415,8 @@ class RecordSearchService:
         )
 
     def _conversions(self, request: _ReadersRequest) -> ConversionStatusReader:
-        refusals, known = cache(partial(self._refusals, request)), self._held.knowledge().known
+        refusals = cache(partial(self._refusals, request))
+        known = self._held.knowledge().known
         return ConversionStatusReader(self._context, self._held.derivations, lambda record: refusals()(record, known))
 
     async def _is_readers_member(self, peer: str, request: _ReadersRequest) -> bool:
@@ -443,7 +456,8 @@ class RecordSearchService:
         knowledge = self._held.knowledge()
         if not (self._release_policies.is_restricted(request.patient) or knowledge.lost_exclusions(request.patient)):
             return
-        refusal, names = self._refusals(request), member_and_predecessors(self._context.member, self._context.state)
+        refusal = self._refusals(request)
+        names = member_and_predecessors(self._context.member, self._context.state)
         after = _after(request)
         for index_entry in self.index.entries_of(request.patient):
             is_wanted = index_entry.custodian in names and (
@@ -467,9 +481,12 @@ class RecordSearchService:
 
     def _in_order(self, request: RecordSearchRequest, timing: DateFilterAndSort) -> list[RecordSearchHit]:
         """Return this member's first records in order. Look at each only when its years and days let it be next."""
-        is_offered, known, after = self._offer(request), self._held.knowledge().known, _after(request)
+        is_offered = self._offer(request)
+        known = self._held.knowledge().known
+        after = _after(request)
         search = msgspec.structs.replace(request, height=0, after=None, limit=1)
-        index_entries, cursor = self.index.entries_of(request.patient), self._cursors.pop(search)
+        index_entries = self.index.entries_of(request.patient)
+        cursor = self._cursors.pop(search)
         if (
             cursor
             and after
@@ -481,7 +498,8 @@ class RecordSearchService:
             waiting = list(self._unopened(self._context.member, index_entries, request, timing, with_letters=True))
             heapq.heapify(waiting)
         conversions = self._conversions(request)
-        found, kept = list[RecordSearchHit](), list[_Candidate]()
+        found = list[RecordSearchHit]()
+        kept = list[_Candidate]()
         while waiting and len(found) < request.limit:
             each = heapq.heappop(waiting)
             if each.found is None:
@@ -529,7 +547,8 @@ class RecordSearchService:
 
     def _by_ledger(self, member: str, request: RecordSearchRequest, timing: DateFilterAndSort) -> list[RecordSearchHit]:
         """Return the records of a member that may match, by what the ledger knows."""
-        refusal, known = self._refusals(request), self._held.knowledge().known
+        refusal = self._refusals(request)
+        known = self._held.knowledge().known
         unopened = self._unopened(member, self.index.entries_of(request.patient), request, timing)
         found = (RecordSearchHit(each.position, each.index_entry.record, None) for each in sorted(unopened))
         if timing.sorted_by != ADDED:
@@ -550,7 +569,8 @@ class RecordSearchService:
 
         A letter may hold facts that its categories do not show. Only its custodian can look without a read.
         """
-        named, names = frozenset(request.records), member_and_predecessors(member, self._context.state)
+        named = frozenset(request.records)
+        names = member_and_predecessors(member, self._context.state)
         may_fit = cache(partial(may_match_categories, kind=request.kind, wanted_category=request.category))
         for index_entry in index_entries:
             is_letter = with_letters and not LETTERS.isdisjoint(index_entry.categories)
@@ -573,15 +593,14 @@ class RecordSearchService:
 
     def _refusals(self, request: _ReadersRequest) -> Callable[[bytes, _Knowledge], str]:
         """Return a function that gives the code of the reason why a record is not offered; empty if it is."""
-        state, now_ms = self._context.state, self._context.wall_ms()
+        state = self._context.state
+        now_ms = self._context.wall_ms()
         reader = PEOPLE.get(state, request.reader)
         if not isinstance(reader, Practitioner) or enrolment_refusal_code(reader, now_ms // 1000, state):
             return lambda _record, _known: DENIED
         classes = AccessDecisionCache[str](state, request.reader, request.patient, now_ms // 1000, is_holder=True)
-        treatment, clear = (
-            PractitionerChartRights(state, request.reader, reader, request.patient, now_ms),
-            self._release_policies.for_request(),
-        )
+        treatment = PractitionerChartRights(state, request.reader, reader, request.patient, now_ms)
+        clear = self._release_policies.for_request()
         has_all_versions = isinstance(request, RecordSearchRequest) and request.kind == DOCUMENT
 
         def refusal(record: bytes, known: _Knowledge) -> str:
@@ -674,7 +693,8 @@ async def wait_until_listing_logged(
     """
     with trio.move_on_after(timeout_s):
         while True:
-            height, now_ms = ledger.head.header.height, wall_ms()
+            height = ledger.head.header.height
+            now_ms = wall_ms()
             times = (now_ms, now_ms - NOTED_WITHIN_MS, now_ms + NOTED_WITHIN_MS)
             if any(is_listing_logged(ledger.state, patient, reader, each) for each in times):
                 return True
@@ -693,7 +713,8 @@ class ChartListingLogger:
 
     async def log_listing(self, patient: bytes, practitioner: bytes | None) -> None:
         """Log that a practitioner, or the operator of this node, was shown the list of a patient's records."""
-        state, now_ms = self._context.state, self._context.wall_ms()
+        state = self._context.state
+        now_ms = self._context.wall_ms()
         if version_in_force(state) < 1 or not isinstance(PEOPLE.get(state, patient), Patient):
             return
         member = MEMBERS.get(state, self._context.member)

@@ -215,7 +215,8 @@ class RecordRegistrationWorker(Worker[bytes]):
     @override
     async def work(self, keys: Sequence[bytes]) -> Iterable[bytes]:
         """Settle what the ledger has decided, and submit the rest, oldest first."""
-        height, may_submit = self._context.ledger.head.height, True
+        height = self._context.ledger.head.height
+        may_submit = True
         async with self._changing:
             await self._remove_registered(key for key in keys if self._pending_at.get(key) != height)
         for key in keys:
@@ -290,7 +291,8 @@ class RecordRegistrationWorker(Worker[bytes]):
 
     async def _submit_again(self, key: bytes) -> bool:
         """Make sure that a transaction is pending. Return False if the mempool is full, so that newer ones wait."""
-        height, registration = self._context.ledger.head.height, self._registrations[key]
+        height = self._context.ledger.head.height
+        registration = self._registrations[key]
         if self._has_expired(registration):
             registration = await self._sign_again(key, registration)
             if RECORDS.get(self._context.state, registration.records[0]):
@@ -329,10 +331,8 @@ class RecordRegistrationWorker(Worker[bytes]):
 
         A backup may have a registration that the node signed again, with new ids, after the backup was made.
         """
-        state, commitments = (
-            self._context.state,
-            [*registered_records(decode_transaction(registration.envelope)).values()],
-        )
+        state = self._context.state
+        commitments = [*registered_records(decode_transaction(registration.envelope)).values()]
         person = PEOPLE.get(state, self.patient_of(registration))
         newest = person.newest_record if isinstance(person, Patient) else None
         ids = {

@@ -332,7 +332,8 @@ class ReleasePolicyFactory:
         """Use a node's components."""
         self._context = context
         self._data_keys = data_keys
-        self._mrn_index, self._objections = MrnIndex(data_keys), ChartOptOutStore(data_keys)
+        self._mrn_index = MrnIndex(data_keys)
+        self._objections = ChartOptOutStore(data_keys)
         self._lost_mrns = ChartsMissingMrnStore(data_keys)
         self.holds = holds
         self.relation_store = relation_store
@@ -367,12 +368,11 @@ class ReleasePolicyFactory:
 
     def _of_chart(self, patient: bytes) -> _ChartFacts:
         state = self._context.state
-        relations, is_keyless = self.relation_store.relations(patient), is_unclaimed_patient(state, patient)
+        relations = self.relation_store.relations(patient)
+        is_keyless = is_unclaimed_patient(state, patient)
         numbers = [each for chart in (patient, *relations.matched) for each in self._mrn_index.mrns_of(chart)]
-        objection, protection = (
-            self._objections.for_chart(state, patient, numbers),
-            self.protections.policy_for(numbers),
-        )
+        objection = self._objections.for_chart(state, patient, numbers)
+        protection = self.protections.policy_for(numbers)
         if protection == "closed" and not is_keyless:
             protection = "emergency"  # A patient with a key decides about emergencies herself.
         files = self.relation_store.related_charts(state, patient)
@@ -394,11 +394,14 @@ class ReleasePolicyFactory:
         assert entry is not None, "the caller has found the record"
         facts = facts or replace(load_record_facts(state, record, entry), marks=marks_in(entry.tags))
         try:
-            chart_facts, limits = facts_of_chart(entry.patient), derivations.limits_of(record, entry, facts)
+            chart_facts = facts_of_chart(entry.patient)
+            limits = derivations.limits_of(record, entry, facts)
             closed = limits.refusal_code or self._why_closed(record, entry, chart_facts)
         except _DAMAGE as error:
             log.error("record %s is withheld, because its restrictions cannot be read: %s", record.hex(), error)
-            chart_facts, closed, limits = _OPEN_CHART, DAMAGED, NO_LIMITS
+            chart_facts = _OPEN_CHART
+            closed = DAMAGED
+            limits = NO_LIMITS
         return RecordReleasePolicy(
             record=record,
             entry=entry,

@@ -40,7 +40,8 @@ PASS_DAYS = 30
 """A round takes more records if it must, so that all are checked within this time."""
 AGAIN_MAX = 1000
 """How many missing records one round looks for again."""
-_CURSOR, _CURSOR_BYTES = "sampled up to", 7
+_CURSOR = "sampled up to"
+_CURSOR_BYTES = 7
 _ROUND_STEP = int((1 << 8 * _CURSOR_BYTES) * EVERY_S / (PASS_DAYS * 86_400)) + 1
 _LOOK_BACK = 10_000
 """At a start, the newest records are looked for in this many blocks and transactions."""
@@ -76,8 +77,10 @@ class VaultScrubber(Worker[bytes]):
         self._vault = vault
         self._data_keys = data_keys
         self._restored = restored
-        self._missing_file, self._lost_file = home.path / MISSING_RECORDS, home.path / LOST_RECORDS
-        self._lost, self._listed = read_record_ids(self._lost_file), read_record_ids(self._missing_file)
+        self._missing_file = home.path / MISSING_RECORDS
+        self._lost_file = home.path / LOST_RECORDS
+        self._lost = read_record_ids(self._lost_file)
+        self._listed = read_record_ids(self._missing_file)
         self._list_lock = threading.Lock()
         self.missing = dict.fromkeys(self._listed - self._lost)
         # Large records that are here with their full length, and do not decrypt. Rounds do not read them again.
@@ -93,7 +96,8 @@ class VaultScrubber(Worker[bytes]):
 
     def on_findings(self, findings: IntegrityReport) -> None:
         """Take the result of ``vault verify``, which has read everything, and write the list in the caller's thread."""
-        self._damaged, self._lost = set(), read_record_ids(self._lost_file)
+        self._damaged = set()
+        self._lost = read_record_ids(self._lost_file)
         self.missing = dict.fromkeys(each.record for each in findings.damaged if self._is_expected(each.record))
         self._write_list()
 
@@ -128,7 +132,8 @@ class VaultScrubber(Worker[bytes]):
 
     def _find_closed(self) -> list[bytes]:
         entries = (RECORDS.get(self._context.state, record) for record in (*self.missing, *self._lost))
-        patients, knowledge = {entry.patient for entry in entries if entry}, self._held.knowledge()
+        patients = {entry.patient for entry in entries if entry}
+        knowledge = self._held.knowledge()
         return sorted(patient for patient in patients if knowledge.lost_exclusions(patient).blocks_others)
 
     async def _round(self) -> None:
@@ -153,7 +158,9 @@ class VaultScrubber(Worker[bytes]):
             yield from registered_records(transaction)
 
     def _find_newest(self) -> list[bytes]:
-        ledger, found, left = self._context.ledger, list[bytes](), _LOOK_BACK
+        ledger = self._context.ledger
+        found = list[bytes]()
+        left = _LOOK_BACK
         for height in range(ledger.head.height, ledger.history_from - 1, -1):
             if count := ledger.header(height).tx_count:
                 found[:0] = self._own_records(transactions_at(ledger, height))
@@ -163,7 +170,8 @@ class VaultScrubber(Worker[bytes]):
 
     def _next_sample(self) -> tuple[list[bytes], int]:
         """Return the records after the stored position, and the next position."""
-        begin, sample = self._data_keys.store.get_metadata(_CURSOR) or 0, list[bytes]()
+        begin = self._data_keys.store.get_metadata(_CURSOR) or 0
+        sample = list[bytes]()
         for record in self._held.after(begin.to_bytes(_CURSOR_BYTES, "big").ljust(32, b"\0")):
             position = int.from_bytes(record[:_CURSOR_BYTES], "big")
             if len(sample) >= SAMPLED and position >= begin + _ROUND_STEP:

@@ -124,7 +124,8 @@ def _has_row(rows: ErasableRows, name: bytes) -> bool:
 
 def erase_search_index(data_keys: DataKeyStore, patient: bytes) -> None:
     """Destroy a patient's pages, because they may have the type and the dates of an erased record. This blocks."""
-    rows, names = ErasableRows(data_keys.store, INDEX), (_page_name(patient, page_number) for page_number in count())
+    rows = ErasableRows(data_keys.store, INDEX)
+    names = (_page_name(patient, page_number) for page_number in count())
     with _WRITING:
         if stored := [*takewhile(lambda name: _has_row(rows, name), names)]:
             rows.erase(*stored)
@@ -160,7 +161,8 @@ class SearchIndex(Worker[bytes]):
 
     def read_days(self, index_entry: SearchIndexEntry) -> None:
         """Fill in an entry's days."""
-        entry, days = self._entry(index_entry.record), index_entry.years
+        entry = self._entry(index_entry.record)
+        days = index_entry.years
         # Without the key of a predecessor, the years on the ledger are all that is known.
         with suppress(SealError):
             location = self._held.data_keys.describe(index_entry.record, entry.pointer, entry.commitment)
@@ -202,7 +204,8 @@ class SearchIndex(Worker[bytes]):
             return chart_index
 
     def _new_entries(self, patient: bytes, known: Sequence[SearchIndexEntry]) -> list[SearchIndexEntry]:
-        state, new = self._context.state, list[SearchIndexEntry]()
+        state = self._context.state
+        new = list[SearchIndexEntry]()
         person = PEOPLE.get(state, patient)
         newest = person.newest_record if isinstance(person, Patient) else None
         if known and known[-1].record == newest:
@@ -270,7 +273,8 @@ class SearchIndex(Worker[bytes]):
     @override
     async def work(self, keys: Sequence[bytes]) -> Iterable[bytes]:
         """Complete and store the entries of these patients."""
-        origin, is_pass = self._origin(), _EVERYBODY in keys
+        origin = self._origin()
+        is_pass = _EVERYBODY in keys
         for patient in await in_thread(self._own_patients, reads_only=True) if is_pass else keys:
             chart_index = await in_thread(self._chart_index_of, patient, reads_only=True)
             chart_index.tried = 0 if is_pass else chart_index.tried
@@ -287,14 +291,16 @@ class SearchIndex(Worker[bytes]):
         return member_and_predecessors(self._context.member, self._context.state)
 
     def _own_patients(self) -> list[bytes]:
-        names, state = {*self._own_names()}, self._context.state
+        names = {*self._own_names()}
+        state = self._context.state
         return [
             did for did, _ in all_patients(self._context.ledger) if not names.isdisjoint(CUSTODIANS.get(state, did))
         ]
 
     def _advance(self, patient: bytes, chart_index: _ChartIndex) -> bool:
         """Index some of a patient's records, and write the pages after the last one. Return whether more are left."""
-        index_entries, names = chart_index.entries, self._own_names()
+        index_entries = chart_index.entries
+        names = self._own_names()
         if len(index_entries) - chart_index.tried < UNSAVED_MAX:
             return False
         opened = 0

@@ -60,14 +60,16 @@ class StoreMigration(Worker[str]):
             while count := await in_thread(self._migration.step):
                 if not self._moved:
                     log.info("the node moves the files of an earlier release into its store, and works meanwhile")
-                self._moved, self.warning = self._moved + count, ""
+                self._moved = self._moved + count
+                self.warning = ""
                 await trio.sleep(PAUSE_S)
         except VaultFullError as error:
             self.warning = f"files of an earlier release are not moved into the store yet: {error}"
             raise
         if self._moved:
             log.info("all files of the earlier release are in the store; this start has moved %d", self._moved)
-        self._moved, self.warning = 0, ""
+        self._moved = 0
+        self.warning = ""
         return ()
 
 
@@ -113,8 +115,10 @@ class ErasedRecordKeyCleaner(Worker[bytes]):
     @override
     async def work(self, keys: Sequence[bytes]) -> Iterable[bytes]:
         """Check these records. A round checks what has happened since the height that the store has recorded."""
-        store, ledger = self._data_keys.store, self._context.ledger
-        height, records = ledger.head.height, [key for key in self.pending if key != _ROUND]
+        store = self._data_keys.store
+        ledger = self._context.ledger
+        height = ledger.head.height
+        records = [key for key in self.pending if key != _ROUND]
         await self._check_all(records)
         if _ROUND in keys:
             noted = await in_thread(store.get_metadata, _HEIGHT, reads_only=True)
@@ -145,7 +149,8 @@ class ErasedRecordKeyCleaner(Worker[bytes]):
             await in_thread(self._check, some)
 
     def _check(self, records: Sequence[bytes]) -> None:
-        state, member = self._context.state, self._context.member
+        state = self._context.state
+        member = self._context.member
         for record in records:
             entry = RECORDS.get(state, record)
             own = holder_entries_of(state, load_holders(state, record, entry), member) if entry else ()

@@ -219,7 +219,8 @@ class UploadService:
         metadata = self.complete_metadata(metadata)
         tags = await self._labels.for_record(metadata.patient, metadata.sensitivities)
         key = new_data_key()
-        sealer, digest = BlobSealer(key), new_content_hasher()
+        sealer = BlobSealer(key)
+        digest = new_content_hasher()
         blob, file = self._begin(metadata)
         with file:
             await self._write(file, sealer, content, digest.update)
@@ -347,7 +348,8 @@ class UploadService:
         """Write the ciphertext of one record under a temporary name. ``_store`` makes it permanent. This blocks."""
         if not content:
             raise UploadError("record.empty", "the record is empty")
-        key, (blob, file) = new_data_key(), self._begin(metadata)
+        key = new_data_key()
+        blob, file = self._begin(metadata)
         sealer = BlobSealer(key)
         files.enter_context(file).write(sealer.update(content) + sealer.finish())
         pointer = self._pointer(metadata, blob, len(content), sealer.commitment)
@@ -506,11 +508,13 @@ def _record_bytes(kinds: Kinds, tags: tuple[bytes, ...]) -> int:
 
 def _fitting(sizes_bytes: Sequence[int], count_max: int) -> Iterator[range]:
     """Yield the places of records that fit into one transaction, in their order."""
-    first, used_bytes = 0, _CALL_BYTES
+    first = 0
+    used_bytes = _CALL_BYTES
     for place, size_bytes in enumerate(sizes_bytes):
         if place > first and (used_bytes + size_bytes > ARGUMENTS_BYTES_MAX or place - first == count_max):
             yield range(first, place)
-            first, used_bytes = place, _CALL_BYTES
+            first = place
+            used_bytes = _CALL_BYTES
         used_bytes += size_bytes
     if sizes_bytes:
         yield range(first, len(sizes_bytes))
@@ -564,7 +568,8 @@ def as_entered_in_error(content: bytes) -> bytes:
         elements = msgspec.json.decode(as_utf8(content)[0], type=dict[str, msgspec.Raw])
         kind = msgspec.json.decode(elements["resourceType"], type=str)
     except (msgspec.DecodeError, ValueError, KeyError, RecursionError):
-        kind, elements = "Binary", {}
+        kind = "Binary"
+        elements = {}
     if kind == "Binary":
         return b"This record was entered in error."
     if kind not in _VERIFICATIONS:

@@ -26,10 +26,12 @@ async def withdraw_record(
     if ConversionRoleFlags.DERIVED in components.held.derivations.role_of(entry):
         hint = "withdraw or correct its original, which caretrace record show names"
         raise IngestError(IngestErrorKind.INVALID, "request.invalid", "this record is derived", hint=hint)
-    executor, first = IngestExecutor(components), components.fact_store.first_of(record)
+    executor = IngestExecutor(components)
+    first = components.fact_store.first_of(record)
     async with components.patient_locks.wait(entry.patient):
         chart = await in_thread(IngestRecordLookup, components.fact_store, entry.patient)
-        newest, document = await executor.newest(chart, first), await in_thread(chart.document, first)
+        newest = await executor.newest(chart, first)
+        document = await in_thread(chart.document, first)
         if document is None or document.is_erased or newest not in chart.versions(first):
             detail = "this record is erased or lost, or its newest version is another hospital's"
             raise IngestError(IngestErrorKind.INVALID, "request.invalid", detail)

@@ -127,7 +127,10 @@ class Deidentifier:
     ) -> None:
         """Filter out the patient's MRNs (``numbers``), even in the place of a code, and their birth date (``born``)."""
         self._born = born
-        self._secret, self._dates, self._today, self._local = secret, dates, today, local or {}
+        self._secret = secret
+        self._dates = dates
+        self._today = today
+        self._local = local or {}
         self._shift = timedelta(1 + int.from_bytes(derive_from_secret(secret, b"shift")[:8]) % SHIFT_DAYS_MAX)
         self._mrns = {digits for each in numbers if len(digits := _digits(each.rpartition("|")[2])) >= 5}
         self.pseudonym = pseudonym_of(secret)
@@ -180,7 +183,8 @@ class Deidentifier:
         return "x" + derive_from_secret(self._secret, kind, text.encode(errors="replace"))[:8].hex()
 
     def _element(self, source: Resource, kind: str) -> Resource | None:
-        defined, extract = type_definition_of(kind), Resource()
+        defined = type_definition_of(kind)
+        extract = Resource()
         assert defined is not None, "the allow list names types of R4"
         has_result = "valueQuantity" in ALLOWED[kind]
         source = _with_coded_result(_with_number(source)) if has_result else source
@@ -237,14 +241,16 @@ class Deidentifier:
         if unit is None:
             self.names.add((UNIT_PREFIX + written[0].encode(errors="replace").decode(), ""))
             return None
-        value, comparator = _number(source.get("value"), strip_ucum_annotations(unit)), source.get("comparator")
+        value = _number(source.get("value"), strip_ucum_annotations(unit))
+        comparator = source.get("comparator")
         if value is None or comparator not in (None, "<", "<=", ">=", ">"):
             return None
         extract: Resource = {"value": value, **({"comparator": comparator} if comparator else {})}
         return extract | ({"unit": unit, "system": UCUM, "code": unit} if unit else {})
 
     def _coding(self, source: Resource) -> Resource | None:
-        address, typed = str(source.get("system", "")), str(source.get("code", ""))[:_CODE_LENGTH_MAX]
+        address = str(source.get("system", ""))
+        typed = str(source.get("code", ""))[:_CODE_LENGTH_MAX]
         system = canonical_code_system(address)
         if system is None:
             mapped = self._local.get((address, typed)) or self._local.get(("", typed))

@@ -52,7 +52,8 @@ def decrypt_signed_study_message(
         SealError, DecodeError: it is for somebody else, is malformed, or none of these keys has signed it.
     """
     content = open_research([key], encrypted, b"data" + subject)
-    signature, body = content[:_SIGNATURE_BYTES], content[_SIGNATURE_BYTES:]
+    signature = content[:_SIGNATURE_BYTES]
+    body = content[_SIGNATURE_BYTES:]
     for service_key in service_keys:
         with suppress(SignatureError):
             verify_signature(service_key, _preimage(chain_id, subject, body), signature)
@@ -121,7 +122,8 @@ class PatientExtracts(msgspec.Struct):
     def of(cls, age: str, sex: str, extracts: Sequence[dict[str, Any]], left_out: Mapping[str, int]) -> Self:
         """Pack extracts so that older releases can read what they know, and are told of the rest."""
         pairs = [(view, without_newer_code_systems(view)) for view in extracts]
-        resources, newer = [old for _, old in pairs if old], [view for view, old in pairs if view != old]
+        resources = [old for _, old in pairs if old]
+        newer = [view for view, old in pairs if view != old]
         unread = {_ONLY_NEWER: len(extracts) - len(resources)} if len(extracts) > len(resources) else {}
         return cls(age, sex, resources, {**left_out, **unread}, newer)
 

@@ -117,10 +117,8 @@ def encrypt_research_choice(
     Raises:
         SealError: one of the keys is invalid.
     """
-    secret, content = (
-        random(_SECRET_BYTES),
-        rule_or_study_id if isinstance(rule_or_study_id, bytes) else _rule_content(rule_or_study_id, earlier),
-    )
+    secret = random(_SECRET_BYTES)
+    content = rule_or_study_id if isinstance(rule_or_study_id, bytes) else _rule_content(rule_or_study_id, earlier)
     commitment = _commitment(secret, chain_id, patient, content)
     encrypted = _cipher(secret).encrypt(_padded(content, (len(content) // PADDED_BYTES + 1) * PADDED_BYTES))
     secrets = tuple(_wrap_secret(reader, secret, commitment) for reader in readers)
@@ -321,7 +319,9 @@ class ResearchProfileView:
     ) -> None:
         """Without ``choices``, show only what the ledger says."""
         assert profile.rule is not None, "a public rule has a view of its own"
-        self._profile, self._rule, self._choices = profile, profile.rule, choices
+        self._profile = profile
+        self._rule = profile.rule
+        self._choices = choices
         self._show_time_ms = show_time_ms
         self.is_opened = choices is not None and choices.is_complete
 
@@ -342,7 +342,8 @@ class ResearchProfileView:
 
     def show_participation(self, study: StudyParticipation) -> answers.Participation | None:
         """Show the patient's part in a study; None if this reader knows of none."""
-        withdrawn_ms, is_read = self._withdrawn_ms(study), study.admitted_ms is not None
+        withdrawn_ms = self._withdrawn_ms(study)
+        is_read = study.admitted_ms is not None
         is_matched = study.is_open and self._choices is not None and self._choices.permit(study.study, study)
         takes_part = study.is_admitted or (is_matched and withdrawn_ms is None and self._rule.ended_ms is None)
         if not takes_part and not is_read and withdrawn_ms is None:
@@ -390,12 +391,17 @@ class ResearchProfileView:
         )
 
     def _show_rule(self) -> answers.ResearchRule:
-        status, ended = "set" if self._rule.ended_ms is None else "ended", self._time(self._rule.ended_ms)
+        status = "set" if self._rule.ended_ms is None else "ended"
+        ended = self._time(self._rule.ended_ms)
         shown = answers.ResearchRule(status=status, time=self._time(self._rule.times_ms[0]), ended=ended)
         if self._choices is not None:
-            rule, terms = self._choices.rule, self._reason()
-            shown.permission, shown.modifiers, shown.diseases = terms.permission, terms.modifiers, list(rule.diseases)
-            shown.categories, shown.members = list(rule.categories), list(rule.members)
+            rule = self._choices.rule
+            terms = self._reason()
+            shown.permission = terms.permission
+            shown.modifiers = terms.modifiers
+            shown.diseases = list(rule.diseases)
+            shown.categories = list(rule.categories)
+            shown.members = list(rule.members)
             shown.researchers = [encode_did(researcher) for researcher in rule.researchers]
             shown.studies = [IdKind.STUDY.id(study) for study in rule.studies]
             shown.until = None if rule.until_s is None else self._show_time_ms(rule.until_s * 1000).replace(".000", "")

@@ -85,12 +85,12 @@ class ExportChunkBuilder:
         Raises:
             VaultUnreachableError, ReleaseRefusedError: the records or the hospital's table of codes cannot be read now.
         """
-        locked, names, until_ms = (
-            list[EncryptedExtracts](),
-            Counter[tuple[str, str]](),
-            self._context.wall_ms() + PART_MS_MAX,
-        )
-        records, size_bytes, gaps = 0, 0, list[Sequence[RecordGap]]()
+        locked = list[EncryptedExtracts]()
+        names = Counter[tuple[str, str]]()
+        until_ms = self._context.wall_ms() + PART_MS_MAX
+        records = 0
+        size_bytes = 0
+        gaps = list[Sequence[RecordGap]]()
         for patient in islice(patients, bisect_right(patients, after, key=lambda each: each.pseudonym), None):
             is_full = records >= PART_RECORDS_MAX or size_bytes >= PART_BYTES_MAX or self._context.wall_ms() > until_ms
             if locked and is_full:
@@ -106,7 +106,8 @@ class ExportChunkBuilder:
                 own = (RecordGap(member=self._context.member, cause=each, types=[]) for each in causes)
                 gaps.append([*patient.gaps, *own])
                 names.update(deidentifier.names)
-                records, size_bytes = records + 1 + count, size_bytes + 512 + len(one.locked)
+                records = records + 1 + count
+                size_bytes = size_bytes + 512 + len(one.locked)
         return ExportChunk(nonce, after, None, tuple(locked), _shared(names) + encode_gap_counts(gaps))
 
     def is_released(self, state: StateReader, study_id: bytes, study: StudyEntry, patient: ExportedPatient) -> bool:
@@ -140,7 +141,9 @@ class ExportChunkBuilder:
         self, state: StateReader, study_id: bytes, study: StudyEntry, patient: ExportedPatient, by: Deidentifier
     ) -> list[Resource]:
         """Return the extracts of this member's records, the newest first. Copies are skipped, to avoid duplicates."""
-        person, member, views = PEOPLE.get(state, patient.did), self._context.member, list[Resource]()
+        person = PEOPLE.get(state, patient.did)
+        member = self._context.member
+        views = list[Resource]()
         assert isinstance(person, Patient), "only patients take part"
         for record, entry in walk_linked_list(person.newest_record, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
             is_own = is_member_or_successor(member, entry.custodian, state)

@@ -68,7 +68,8 @@ def _custodians_of(state: StateReader, patient: bytes) -> set[str]:
 
 def _changed_ms(state: StateReader, study_id: bytes, patient: bytes) -> int:
     """Return when a patient last set or ended a rule, or withdrew from this study or in encrypted form."""
-    public, sealed = RESEARCH_RULES.get(state, patient), SEALED_RULES.get(state, patient)
+    public = RESEARCH_RULES.get(state, patient)
+    sealed = SEALED_RULES.get(state, patient)
     times = [each.ended_ms or each.time_ms for each in (public, sealed) if each]
     newest = CHOICES.get(state, patient, sealed.withdrawals) if sealed else None
     return max([withdrawn_ms(state, study_id, patient), *times, newest.time_ms if newest else 0])
@@ -104,7 +105,8 @@ class ExportParticipantService:
         return ExportAuditProgress(nonce, start, end if end < count else None, count)
 
     def _due(self, study_id: bytes, study: StudyEntry, start: int) -> list[Applicant]:
-        state, since_ms = self._context.state, self._context.now_s() * 1000 - EXPORT_VALID_MS // 2
+        state = self._context.state
+        since_ms = self._context.now_s() * 1000 - EXPORT_VALID_MS // 2
         public = _cohort(state, study_id, study, start)
         candidates = chain(public, self._matching.candidates(state, max(0, start - study.lines)))
         own = (each for each in dict.fromkeys(islice(candidates, LINES_TOGETHER)) if self._is_own(state, each))
@@ -154,7 +156,9 @@ class ExportParticipantService:
         Setting a rule again ends a patient's ticket. That must not look like a withdrawal.
         """
         patients, following = self._exported(state, study_id, start)
-        since_ms, entries, custodians = self._context.now_s() * 1000 - EXPORT_VALID_MS, list[RosterEntry](), set[str]()
+        since_ms = self._context.now_s() * 1000 - EXPORT_VALID_MS
+        entries = list[RosterEntry]()
+        custodians = set[str]()
         for patient, exported_ms in patients:
             pseudonym = pseudonym_of(self._data_keys.study_secret(study_id, patient))
             if self._participant(state, study_id, study, patient):
@@ -189,12 +193,14 @@ class ExportParticipantService:
 
 def _in_calls(applicants: Sequence[Applicant]) -> Iterator[tuple[Applicant, ...]]:
     """Group applicants so that each group fits into one transaction. A ticket is longer after many withdrawals."""
-    group, size_bytes = list[Applicant](), 0
+    group = list[Applicant]()
+    size_bytes = 0
     for each in applicants:
         length = len(encode(each))
         if len(group) == PORTION or size_bytes + length > ARGUMENTS_BYTES_MAX - 64:
             yield tuple(group)
-            group, size_bytes = [], 0
+            group = []
+            size_bytes = 0
         group.append(each)
         size_bytes += length
     if group:

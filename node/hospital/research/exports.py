@@ -135,13 +135,15 @@ class StudyExportService:
         except VaultError as error:
             log.error("cannot serve a study export: %s", error)
             raise ReleaseRefusedError(error.code, "the vault cannot be read; its operator was notified") from None
-        custodian, reader = self._context.custodian, researcher_of(self._context.state, study).sealing_key
+        custodian = self._context.custodian
+        reader = researcher_of(self._context.state, study).sealing_key
         return sign_and_encrypt_study_message(
             reader, custodian.service_seed, custodian.chain_id, request.study, message
         )
 
     def _permitted(self, peer: str, request: ExportRequest, state: StateReader) -> StudyEntry:
-        study, now_s = STUDIES.get(state, request.study), self._context.now_s()
+        study = STUDIES.get(state, request.study)
+        now_s = self._context.now_s()
         if study is None:
             code = "study.not_found"
         elif request.step != "secrets" and not is_member_or_successor(peer, study.member, state):
@@ -160,7 +162,8 @@ class StudyExportService:
         about = (request.study, study, patients, request.after, request.nonce)
         chunk = await in_thread(self._chunks.build_chunk, self._foreseen(), *about, reads_only=True)
         # Check again: meanwhile a patient may have withdrawn, or the study may have been stopped.
-        state, built = self._foreseen(), {each.pseudonym for each in chunk.patients}
+        state = self._foreseen()
+        built = {each.pseudonym for each in chunk.patients}
         study = self._permitted(peer, request, state)
         still = (each for each in patients if each.pseudonym in built)
         released = {each.pseudonym for each in still if self._chunks.is_released(state, request.study, study, each)}
@@ -170,10 +173,12 @@ class StudyExportService:
 
     async def _patients(self, request: ExportRequest, study: StudyEntry) -> list[ExportedPatient]:
         """Return this custodian's patients in the order of their pseudonyms. They are kept for the next chunks."""
-        run, state = (request.study, request.nonce), self._context.state
+        run = (request.study, request.nonce)
+        state = self._context.state
         if run in self._runs:
             return self._runs[run]
-        found, height = dict[bytes, ExportedPatient](), self._context.ledger.head.header.height
+        found = dict[bytes, ExportedPatient]()
+        height = self._context.ledger.head.header.height
         for hospital in await in_thread(participating_hospitals, state, request.study, study, reads_only=True):
             for start in range(0, EXPORT_LENGTHS.get(state, request.study), PLACES_TOGETHER):
                 data = await self.ask(hospital, ExportRequest("secrets", request.study, height, request.nonce, start))

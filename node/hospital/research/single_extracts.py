@@ -68,7 +68,8 @@ class RecordExtractService:
 
     async def _release(self, peer: str, request: RecordKeyRequest) -> ReleasedExtract:
         def make(permit: AccessEntry, record: RecordEntry) -> bytes:
-            reader, custodian = PEOPLE.get(self._context.state, permit.requester), self._context.custodian
+            reader = PEOPLE.get(self._context.state, permit.requester)
+            custodian = self._context.custodian
             assert reader is not None, "a permit is for a person who is registered"
             view = DeidentifiedRecord(record.commitment, self._view(request.access, permit, record))
             return sign_and_encrypt_study_message(

@@ -158,7 +158,8 @@ class StudyMatcher:
         revision, choices = self._opened.get(patient, (None, None))
         if revision != entry.revision:
             encrypted = [each.choice for each in encrypted_rule_and_withdrawals(state, patient, entry)]
-            keys, chain_id = self._context.custodian.encryption_secrets, self._context.custodian.chain_id
+            keys = self._context.custodian.encryption_secrets
+            chain_id = self._context.custodian.chain_id
             choices = decrypt_research_choices(keys, encrypted, chain_id, patient, entry.height)
             if choices is None or not choices.is_complete:
                 log.warning("cannot decrypt the research rule of patient %s, who joins no study", patient.hex())
@@ -196,7 +197,8 @@ class StudyMatcher:
 
     async def lists(self, study: bytes) -> EncryptedParticipantLists:
         """Ask all hospitals for their participants at the same time."""
-        counts, height = count_encrypted_rules_by_member(self._context.state), self._context.ledger.head.header.height
+        counts = count_encrypted_rules_by_member(self._context.state)
+        height = self._context.ledger.head.header.height
         responses: dict[str, list[ParticipantLookupResponse]] = {}
 
         async def ask(member: str) -> None:
@@ -237,14 +239,16 @@ class StudyMatcher:
 
     def _secrets(self, _peer: str, request: ChoiceSecretsRequest) -> tuple[WrappedChoiceSecret, ...]:
         """Serve any member, because only the reader's current key on this node's ledger unwraps the secrets."""
-        state, time_s = self._context.state, self._context.ledger.head.header.time_ms // 1000
+        state = self._context.state
+        time_s = self._context.ledger.head.header.time_ms // 1000
         if not may_read_as_patient_or_delegate(state, request.patient, request.reader, time_s):
             return ()
         choices = self.choices(state, request.patient)
         return () if choices is None else choices.wrap_secrets(_sealing_key(state, request.reader))
 
     def _answer(self, peer: str, request: ParticipantLookupRequest) -> ParticipantLookupResponse | None:
-        state, time_ms = self._context.state, self._context.ledger.head.header.time_ms
+        state = self._context.state
+        time_ms = self._context.ledger.head.header.time_ms
         study = STUDIES.get(state, request.study)
         if study is None or not is_study_open(study, time_ms // 1000):
             return None
@@ -267,10 +271,8 @@ class StudyMatcher:
 
     def own_ticket(self, state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> Ticket | None:
         """Return the ticket of one of this member's patients; None unless their encrypted rule permits the study."""
-        entry, choices = (
-            applicable_encrypted_research_rule(state, study_id, study, patient),
-            self.choices(state, patient),
-        )
+        entry = applicable_encrypted_research_rule(state, study_id, study, patient)
+        choices = self.choices(state, patient)
         if entry is None or choices is None or not choices.permit(study_id, study):
             return None
         keys = choices.keys(study_id, patient)
@@ -333,7 +335,8 @@ def _profile_rule(
 def _profile_study(state: StateReader, study_id: bytes, patient: bytes, time_s: int) -> StudyParticipation:
     study = STUDIES.get(state, study_id)
     assert study is not None, "the study exists"
-    admission, pull = ADMISSIONS.get(state, study_id, patient), PULLS.get(state, study_id)
+    admission = ADMISSIONS.get(state, study_id, patient)
+    pull = PULLS.get(state, study_id)
     withdrawn = withdrawn_ms(state, study_id, patient)
     return StudyParticipation(
         study=study_id,
@@ -423,8 +426,12 @@ class ParticipantCountWorker(SingleJobWorker):
         return not any(refusals)
 
     def _due(self) -> list[CountParticipants]:
-        state, head, member = self._context.state, self._context.ledger.head.header, self._context.member
-        count_new_rules, studies, limits = cache(self._count_rules_after), {}, {}
+        state = self._context.state
+        head = self._context.ledger.head.header
+        member = self._context.member
+        count_new_rules = cache(self._count_rules_after)
+        studies = {}
+        limits = {}
         self._drop_outdated()
         for line in OPEN_STUDIES.get(state):
             study = STUDIES.get(state, line.study)

@@ -125,10 +125,8 @@ class StudyRecordReader:
         """Tell whether a record's codes cannot be judged, and its patient would exclude it if it had some label."""
         if not has_unclassifiable_code(source):
             return False
-        asked, release_policy = (
-            self._request(state, study_id, record, entry),
-            self._release_policy.for_request()(record, None),
-        )
+        asked = self._request(state, study_id, record, entry)
+        release_policy = self._release_policy.for_request()(record, None)
         if any(release_policy.other_files) and release_policy.as_sensitive().for_study(state, asked) not in (
             "",
             DERIVED,

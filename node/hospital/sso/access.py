@@ -252,7 +252,9 @@ class ReadPermitService:
             SsoRequestError: the ledger has not decided in time.
         """
         purpose = _purpose_of(user, request.purpose)
-        permits, refused, new = list[Permit](), list[FailedRead](), dict[_PermitKey, RecordEntry]()
+        permits = list[Permit]()
+        refused = list[FailedRead]()
+        new = dict[_PermitKey, RecordEntry]()
         for text in dict.fromkeys(request.records):
             record_id = parse_id_field(IdKind.RECORD, text, "records")
             wanted = _PermitKey(user.did, user.login.token_id, record_id, purpose, request.case)
@@ -295,7 +297,9 @@ class ReadPermitService:
         self, user: UserWithKeys, common: _BatchKey, wanted: Sequence[_PermitKey]
     ) -> dict[str, _Disclosed]:
         """Have records of one patient and one custodian disclosed. This login can use their permits again."""
-        keys, answered, began_s = {each.record: each for each in wanted}, trio.Event(), trio.current_time()
+        keys = {each.record: each for each in wanted}
+        answered = trio.Event()
+        began_s = trio.current_time()
 
         def on_signed(sent: SentTransaction, records: Sequence[bytes]) -> None:
             for place, record in enumerate(records):
@@ -404,7 +408,8 @@ class ReadPermitService:
     async def _refusals(
         self, user: UserWithKeys, wanted: Iterable[_PermitKey], purpose: str, emergency_id: bytes | None
     ) -> dict[bytes, str]:
-        records, now_ms = [each.record for each in wanted], self._services.wall_ms()
+        records = [each.record for each in wanted]
+        now_ms = self._services.wall_ms()
         about = (
             purpose if emergency_id is None else EMERGENCY_PURPOSE,
             now_ms,
@@ -439,7 +444,8 @@ class ReadPermitService:
         login = await self._log_request(user, common.patient)
         purpose = wanted[0].purpose if common.emergency_id is None else EMERGENCY_PURPOSE
         payload = RequestReads(tuple(each.record for each in wanted), purpose, common.emergency_id, login)
-        announce, is_group = partial(self._services.reader.announce, common.custodian), len(wanted) > 1
+        announce = partial(self._services.reader.announce, common.custodian)
+        is_group = len(wanted) > 1
         sent = await self._sender.send(
             payload, [user.keys.signing], announce if is_announced and not is_group else None
         )
@@ -560,7 +566,8 @@ class ReadPermitService:
         self, user: UserWithKeys, permits: Mapping[bytes, AccessEntry]
     ) -> dict[bytes, str | SsoRequestError]:
         """Return for each of a person's permits the one that this login can use, or why there is none."""
-        token, found = user.login.token_id, dict[bytes, str | SsoRequestError]()
+        token = user.login.token_id
+        found = dict[bytes, str | SsoRequestError]()
         of_others = defaultdict[tuple[str, bytes | None, bool], dict[bytes, str]](dict)
         for access, permit in permits.items():
             if code := permit_refusal_code(self._ledger.state, permit, self._record(permit), self._services.wall_ms()):
@@ -608,7 +615,8 @@ class ReadPermitService:
             SsoRequestError: one of the permits does not belong to this person.
         """
         permits = self._own(user, accesses)
-        found, began_s = dict[bytes, ReleasedKeyAndCiphertext | SsoRequestError](), trio.current_time()
+        found = dict[bytes, ReleasedKeyAndCiphertext | SsoRequestError]()
+        began_s = trio.current_time()
 
         async def fetch(some: Mapping[bytes, AccessEntry]) -> None:
             try:
@@ -782,7 +790,8 @@ def _refused(record: str, code: str, transaction: bytes | None = None) -> Failed
 def record_unavailable_error(error: ReleaseRefusedError | CustodianUnreachableError) -> SsoRequestError:
     """Return the error for a reader whose record or key is not available."""
     if isinstance(error, CustodianUnreachableError):
-        detail, hint = f"{error}; unreachable since {format_time_ms(error.since_ms)}", "retry before the permit expires"
+        detail = f"{error}; unreachable since {format_time_ms(error.since_ms)}"
+        hint = "retry before the permit expires"
         return SsoRequestError(FailureKind.UNAVAILABLE, error.code, detail, hint=hint, retry_after_s=SOON_S)
     return SsoRequestError(
         _WITHHELD.get(error.code, FailureKind.NOT_PERMITTED), error.code, str(error), hint=USUAL_HINT
@@ -823,8 +832,10 @@ class BatchRecordReader:
         Raises:
             ScopeError: the token is for other purposes.
         """
-        purpose, of_patients = _purpose_of(user, request.purpose), defaultdict[bytes, list[str]](list)
-        found, versions = dict[str, _Found](), dict[str, str]()
+        purpose = _purpose_of(user, request.purpose)
+        of_patients = defaultdict[bytes, list[str]](list)
+        found = dict[str, _Found]()
+        versions = dict[str, str]()
         if request.newest and not request.is_search:
             await self._ask_ehrs(user, request.records)
         for text in dict.fromkeys(request.records):
@@ -832,7 +843,8 @@ class BatchRecordReader:
                 patient, versions[text] = self._locate(text, newest=request.newest)
                 of_patients[patient].append(versions[text])
             except SsoRequestError as error:
-                found[text], versions[text] = FailedRead(text, error), text
+                found[text] = FailedRead(text, error)
+                versions[text] = text
 
         async def read_some(patient: bytes, records: Sequence[str]) -> None:
             self._reading += 1
@@ -847,10 +859,8 @@ class BatchRecordReader:
                 nursery.start_soon(read_some, patient, records)
         # A refusal has the id that was requested. It does not tell whether there is a newer version.
         refused = {text: each for text, name in versions.items() if isinstance(each := found[name], FailedRead)}
-        patients, read = (
-            await self._ids_of(of_patients),
-            [each for each in found.values() if isinstance(each, ReadRecord)],
-        )
+        patients = await self._ids_of(of_patients)
+        read = [each for each in found.values() if isinstance(each, ReadRecord)]
         return BatchReadResult(
             read=tuple(
                 self._reads.confirm_if_intact(user, each) if confirms and not each.is_confirmed else each
@@ -875,7 +885,8 @@ class BatchRecordReader:
 
     async def _ask_ehrs(self, user: UserWithKeys, records: Sequence[str]) -> None:
         """Have the hospitals ask their EHRs again if allergies or medicines are read by their ids."""
-        services, kinds = self._services, defaultdict[bytes, set[str]](set)
+        services = self._services
+        kinds = defaultdict[bytes, set[str]](set)
         state = services.ledger.state
         for text in records:
             # The read itself refuses an id that is not valid.
@@ -897,7 +908,8 @@ class BatchRecordReader:
 
     def _locate(self, text: str, *, newest: bool) -> tuple[bytes, str]:
         """Return the patient of a record, and the version to read."""
-        state, name = self._services.ledger.state, parse_id_field(IdKind.RECORD, text, "record")
+        state = self._services.ledger.state
+        name = parse_id_field(IdKind.RECORD, text, "record")
         record = RECORDS.get(state, name)
         if record is None:
             detail = "the ledger of this node has no record with this id"
@@ -908,7 +920,8 @@ class BatchRecordReader:
         self, user: UserWithKeys, patient: bytes, records: Sequence[str], purpose: str, *, is_search: bool
     ) -> dict[str, _Found]:
         """Read records of one patient. If the custodian refuses a permit, try whatever else may permit the read."""
-        found, left = dict[str, _Found](), records
+        found = dict[str, _Found]()
+        left = records
         try:
             withheld = await self._read(user, left, purpose, found, traces=not is_search)
             # A permit relies on one consent. The patient may have ended it since, and granted another.
@@ -945,7 +958,8 @@ class BatchRecordReader:
         )
         # A record outside the emergency keeps its first refusal.
         found |= {} if emergency_id else {each.record: each for each in permitted.refused}
-        permits, withheld = {each.access: each for each in permitted.permits}, dict[str, bool]()
+        permits = {each.access: each for each in permitted.permits}
+        withheld = dict[str, bool]()
         for record, result in permitted.disclosed.items():
             if isinstance(result, SsoRequestError):
                 found[record] = FailedRead(record, result)
@@ -968,8 +982,10 @@ class BatchRecordReader:
         return withheld
 
     def _shown(self, permit: Permit, opened: ReleasedKeyAndCiphertext) -> ReadRecord:
-        state, name = self._services.ledger.state, IdKind.RECORD.parse(permit.record)
-        record, versions = RECORDS.get(state, name), load_versions(state, name)
+        state = self._services.ledger.state
+        name = IdKind.RECORD.parse(permit.record)
+        record = RECORDS.get(state, name)
+        versions = load_versions(state, name)
         assert record is not None, "a permitted record is in the state"
         return ReadRecord(
             permit=permit,
@@ -992,7 +1008,8 @@ async def list_search_candidates(services: NodeServices, user: LoggedInPerson, a
     Raises:
         SsoRequestError: the person may read nothing of this patient, or the request is not valid.
     """
-    patient, state = parse_did_field(asked.patient, "patient"), services.ledger.state
+    patient = parse_did_field(asked.patient, "patient")
+    state = services.ledger.state
     if asked.kind not in DATES:
         raise SsoRequestError(
             FailureKind.INVALID, "request.invalid", f"kind must be one of {', '.join(DATES)}", field="kind"
@@ -1053,7 +1070,8 @@ async def _select_with_gaps(
 
     Once the gaps are known, this node's ledger has all other records. If it got new ones, the search is repeated.
     """
-    ledger, patient = services.ledger, request.patient
+    ledger = services.ledger
+    patient = request.patient
     before = PEOPLE.get(ledger.state, patient)
 
     async def select() -> RecordSearchHits:

@@ -65,8 +65,10 @@ class ReadConfirmationBatcher(TransactionOutbox):
         """Drain the batched permits, and yield their payloads with the signing seeds."""
         # The ledger refuses a whole transaction if one of its permits is confirmed already.
         under_way = self._under_way()
-        state, groups = self._context.state, dict[tuple[bytes, bytes, str, bytes | None], list[bytes]]()
-        received, self._received = self._received, {}
+        state = self._context.state
+        groups = dict[tuple[bytes, bytes, str, bytes | None], list[bytes]]()
+        received = self._received
+        self._received = {}
         for access, seed in received.items():
             permit = ACCESSES.get(state, access)
             assert permit is not None, "a received record has a permit"

@@ -27,7 +27,8 @@ class ConsentRequester:
         Raises:
             SsoRequestError: the ledger refuses, for example because this person has asked before, or has not decided.
         """
-        state, did = self._services.ledger.state, parse_did_field(request.patient, "patient")
+        state = self._services.ledger.state
+        did = parse_did_field(request.patient, "patient")
         patient = PEOPLE.get(state, did)
         if not isinstance(patient, Patient):
             raise SsoRequestError(

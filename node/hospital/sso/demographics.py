@@ -8,7 +8,9 @@ from node.hospital.sso.users import LoggedInPerson
 
 async def find_demographics(services: NodeServices, user: LoggedInPerson, did: str) -> PatientDemographics:
     """Return what a chart's banner shows, and log that as a listing. It comes only from readable charts."""
-    asked, search, finder = parse_did_field(did, "patient"), services.patient_search, services.source.matches
+    asked = parse_did_field(did, "patient")
+    search = services.patient_search
+    finder = services.source.matches
     matches = await in_thread(finder.known_matches, asked, reads_only=True)
     # Attack: somebody tries one MRN after the other, and so lists all patients.
     if not (readable := [each for each in (asked, *matches) if finder.may_read(user.did, each)]):
@@ -17,7 +19,8 @@ async def find_demographics(services: NodeServices, user: LoggedInPerson, did: s
     named, unanswered = await search.names_of([patient], user.did)
     if not named:
         return PatientDemographics(is_incomplete=bool(unanswered))
-    (match, *_), deaths = await search.with_details(named, user.did), await search.deaths(readable, user.did)
+    match, *_ = await search.with_details(named, user.did)
+    deaths = await search.deaths(readable, user.did)
     for chart in sorted({patient, *(each for each, _, _ in deaths)}):
         await services.listings.log_listing(chart, user.did)
     own = await in_thread(search.names.by_did, patient)

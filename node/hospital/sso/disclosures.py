@@ -63,7 +63,8 @@ class DisclosureReadOperation:
 
     async def run(self, records: Sequence[bytes]) -> None:
         """Give each record a result."""
-        state, held_by = self.services.ledger.state, defaultdict[tuple[str, ...], list[bytes]](list)
+        state = self.services.ledger.state
+        held_by = defaultdict[tuple[str, ...], list[bytes]](list)
         for record in records:
             held_by[self._holders_of(record)].append(record)
         most = max_decisions_per_transaction(state, self.patient, self.user.did, self.user.person.member)
@@ -103,7 +104,8 @@ class DisclosureReadOperation:
                 await self._ask_holder(holder, half)
 
     def _sign(self, holder: str, records: Sequence[bytes]) -> DisclosureRequest:
-        context, seed = self.services.context, self.user.keys.signing
+        context = self.services.context
+        seed = self.user.keys.signing
         payload = DiscloseRecords(tuple(records), holder, self.purpose, self.emergency_id, self.login)
         signers = (public_key_of(seed), load_member(context.state, holder).service_key)
         until_s = context.now_s() + TRANSACTION_LIFETIME_S

@@ -53,7 +53,8 @@ class BreakGlassService:
 
     def active_emergencies(self, did: bytes, patient: bytes) -> list[tuple[bytes, EmergencyEntry]]:
         """Return a person's emergencies that now permit reading a patient's records, newest first."""
-        state, now_ms = self._ledger.state, self._services.wall_ms()
+        state = self._ledger.state
+        now_ms = self._services.wall_ms()
         ids = [IdKind.CASE.parse(each.case) for each in list_emergencies(state, did, now_ms).cases]
         found = [(case, entry) for case in ids if (entry := CASES.get(state, case)) is not None]
         return [
@@ -115,7 +116,8 @@ class BreakGlassService:
 
     def _second_needed(self, user: UserWithKeys, outcome: Outcome) -> SsoRequestError:
         """Return the refusal with what this person can do now."""
-        (field, detail), transaction = explain(outcome), outcome.id.hex()
+        field, detail = explain(outcome)
+        transaction = outcome.id.hex()
         hospitals = other_treating_members(self._ledger.state, user.person.member)
         hint = how_to_get_a_second(transaction, hospitals) if hospitals else _WITH_OWN_KEYS
         facts = {"number": transaction[:NUMBER_DIGITS], "hospitals": hospitals} if hospitals else {}

@@ -32,7 +32,8 @@ SIGNED_OUT = "/?out"
 """The page that says that nobody is logged in."""
 TEST_STATE = "test."
 """The beginning of the ``state`` of ``caretrace login test``, whose code the gateway leaves alone."""
-_IN_HEADER, _IN_BODY = "client_secret_basic", "client_secret_post"
+_IN_HEADER = "client_secret_basic"
+_IN_BODY = "client_secret_post"
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,12 +203,14 @@ class OpenIdClient:
 
     async def _post(self, endpoint: str, form: dict[str, str]) -> bytes:
         """Send a form as this client. Okta refuses a request that names the client in both header and body."""
-        address, client = self._address(endpoint), self.pages.client_id
+        address = self._address(endpoint)
+        client = self.pages.client_id
         if self.secret and not self._posts_secret:
             pair = f"{quote(client, safe='')}:{quote(self.secret, safe='')}"
             headers = {"Authorization": f"Basic {b64encode(pair.encode()).decode()}"}
         else:
-            form, headers = form | {"client_id": client} | ({"client_secret": self.secret} if self.secret else {}), {}
+            form = form | {"client_id": client} | ({"client_secret": self.secret} if self.secret else {})
+            headers = {}
         try:
             return await trio.to_thread.run_sync(
                 send_provider_request, address, self.pages.ca, urlencode(form).encode(), headers

@@ -24,7 +24,8 @@ async def list_records_of_matched_charts(
     Raises:
         SsoRequestError: the caller may read none of these charts, or the request is not valid.
     """
-    finder, named = services.source.matches, parse_did_field(request.patient, "patient")
+    finder = services.source.matches
+    named = parse_did_field(request.patient, "patient")
     found = dict[bytes, Candidates]()
     if finder.may_read(user.did, named):
         found[named] = await list_search_candidates(services, user, request)

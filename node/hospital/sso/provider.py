@@ -334,7 +334,8 @@ class ProviderMetadataCache:
                 self._known = await trio.to_thread.run_sync(  # type: ignore[call-arg]  # The types are of an older trio.
                     self._fetch, limiter=self._threads, abandon_on_cancel=True
                 )
-                self._known_s, self._problem = trio.current_time(), ""
+                self._known_s = trio.current_time()
+                self._problem = ""
         except ProviderError as error:
             self._problem = str(error)
         if self._problem:

@@ -68,7 +68,8 @@ ACCESS_TOKEN_HEADER = "caretrace-access-token"  # noqa: S105 - a header's name
 CONTENT = "/v1/accesses/{access}/content"
 """GET: the ciphertext of a permitted record, as docs/http.md says."""
 
-REPORT_ACCESSES, DECLARE_TREATMENTS = "system/AuditEvent.c", "__declare-treatments"
+REPORT_ACCESSES = "system/AuditEvent.c"
+DECLARE_TREATMENTS = "__declare-treatments"
 NAMED_SCOPES = (REPORT_ACCESSES, DECLARE_TREATMENTS)
 """Scopes that a service client gets only by name. No other scope includes them, and they grant nothing else.
 

@@ -102,7 +102,8 @@ class StaffRoleAuthoriser:
         if not (staff_roles or login.role):
             raise ScopeError("token.role", f"{explain_missing_role(login)}, and neither has [gateway.offices]")
         reads = login.role in CLINICAL_ROLES or not staff_roles
-        person, custodian = staff_key_file_name(login.issuer, login.subject), self._services.custodian
+        person = staff_key_file_name(login.issuer, login.subject)
+        custodian = self._services.custodian
         has_vouches = version_in_force(self._services.ledger.state) >= DECLARED[Vouch].since
         return StaffLogin(
             person=person,
@@ -153,13 +154,16 @@ class StaffRoleAuthoriser:
         # A transaction that is signed twice counts once.
         others = {each.transaction: each.sub for each in self._signed if each.office == staff_role}
         others.pop(transaction.id.hex(), None)
-        most, own = self._settings.signatures_per_day, list(others.values()).count(login.subject)
+        most = self._settings.signatures_per_day
+        own = list(others.values()).count(login.subject)
         # Attack: somebody who controls the provider invents clerks. So the limit is for the whole staff role.
         if len(others) >= most:
-            code, detail = "office.limit_reached", f"the hospital has signed {most} transactions for the {staff_role}"
+            code = "office.limit_reached"
+            detail = f"the hospital has signed {most} transactions for the {staff_role}"
         # Attack: one clerk uses up the limit, and nobody can register patients for a day.
         elif own >= most - most // 4:
-            code, detail = "office.share_used", f"the hospital has signed {own} transactions for you"
+            code = "office.share_used"
+            detail = f"the hospital has signed {own} transactions for you"
         else:
             return
         self._metrics.office_signatures_refused.inc()

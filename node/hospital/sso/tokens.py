@@ -199,7 +199,10 @@ def check_token(
     found.check_signature(keys, secret)
     found.check_kind()
     found.check_audience()
-    expires_s, subject, fhir_user, roles = found.expiry(now_s), found.person(), found.practitioner(), found.roles()
+    expires_s = found.expiry(now_s)
+    subject = found.person()
+    fhir_user = found.practitioner()
+    roles = found.roles()
     return VerifiedUserLogin(
         issuer=rules.issuer,
         subject=subject,
@@ -236,10 +239,8 @@ class UserTokenValidator:
         if self.uses_secret:
             # Attack: the gateway knows that secret too, and invents a person or a role. So only userinfo states them.
             self._profile = self._profile if userinfo else {}
-            practitioner, extensions = (
-                sanitise_claim_text(self._profile.get("fhirUser")),
-                self._profile.get("extensions"),
-            )
+            practitioner = sanitise_claim_text(self._profile.get("fhirUser"))
+            extensions = self._profile.get("extensions")
             self.claims = replace(self.claims, name=None, fhir_user=practitioner, extensions=extensions)
         self.name = sanitise_claim_text(self.claims.name) or sanitise_claim_text(self._profile.get("name"))
         self._rules = rules
@@ -257,7 +258,8 @@ class UserTokenValidator:
             verify_signature(self.signed, keys)
             return
         algorithm = self.signed.headers()["alg"]
-        how, least = f"the ID token is signed with the client's secret ({algorithm})", _SECRET_BYTES_MIN[algorithm]
+        how = f"the ID token is signed with the client's secret ({algorithm})"
+        least = _SECRET_BYTES_MIN[algorithm]
         if not secret:
             raise TokenError("token.algorithm", f"{how}, which the node does not have (gateway.id_token_secret)")
         if len(secret.encode()) < least:
@@ -272,7 +274,8 @@ class UserTokenValidator:
 
         RFC 9068 requires the type ``at+jwt``. Many providers send ``JWT`` or no type, so then the claims must tell.
         """
-        stated, kind = _media_type(str(self.signed.headers().get("typ", ""))), self.claims.typ.lower()
+        stated = _media_type(str(self.signed.headers().get("typ", "")))
+        kind = self.claims.typ.lower()
         if self._is_id_token:
             if stated not in _ID_TOKEN_TYPES or kind not in ("", "id") or "events" in self.fields:
                 raise TokenError("token.type", "this is not an ID token")
@@ -302,7 +305,8 @@ class UserTokenValidator:
 
     def expiry(self, now_s: float) -> int:
         """Return until when the token counts. The pages renew an ID token that lasts too long, so it is not refused."""
-        claims, most_s = self.claims, self._rules.lifetime_s
+        claims = self.claims
+        most_s = self._rules.lifetime_s
         if claims.exp is None or claims.iat is None:
             raise TokenError("token.lifetime", "the token does not say from when to when it is valid (iat, exp)")
         if claims.exp > claims.iat + most_s and not self._is_id_token:
@@ -340,13 +344,15 @@ class UserTokenValidator:
 
     def roles(self) -> tuple[str, ...]:
         """Return the roles and groups that the provider states."""
-        stated, names = self._profile.get, self._rules.role_claims
+        stated = self._profile.get
+        names = self._rules.role_claims
         usual = stated("caretrace_role") or stated("subject_role") or _iua(stated("extensions")).get("subject_role")
         return tuple(_codes([_claim(self._profile, name) for name in names] if names else usual))
 
     def explain_missing_roles(self) -> str:
         """Say where roles were looked for. Entra ID sends a link instead of more than 200 groups."""
-        names, elsewhere = self._rules.role_claims or ("caretrace_role", "subject_role"), self.claims.elsewhere
+        names = self._rules.role_claims or ("caretrace_role", "subject_role")
+        elsewhere = self.claims.elsewhere
         linked = [name for name in names if isinstance(elsewhere, dict) and name in elsewhere]
         if linked:
             return f"only a link in place of {linked[0]}, as it does if they are too many for a token"

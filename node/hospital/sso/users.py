@@ -327,7 +327,8 @@ def require_accepted(outcome: Outcome) -> None:
     """
     if outcome.code != "ok":
         field, detail = explain(outcome)
-        hint, transaction = refusal_of(outcome.code).hint, outcome.id.hex()
+        hint = refusal_of(outcome.code).hint
+        transaction = outcome.id.hex()
         raise SsoRequestError(
             FailureKind.NOT_PERMITTED, outcome.code, detail, field=field, hint=hint, transaction=transaction
         )
@@ -440,14 +441,16 @@ class UserEnrolmentService:
     def _require_role(self, login: VerifiedUserLogin) -> None:
         if not login.role:
             raise ScopeError("token.role", explain_missing_role(login))
-        needed, in_force = DECLARED[EnrolWithKeeper].since, version_in_force(self._services.ledger.state)
+        needed = DECLARED[EnrolWithKeeper].since
+        in_force = version_in_force(self._services.ledger.state)
         if in_force < needed:
             detail = f"single sign-on requires protocol version {needed}; the network follows version {in_force}"
             hint = "the members must vote for the upgrade: see docs/upgrading.md"
             raise SsoRequestError(FailureKind.CONFLICT, "login.protocol_too_old", detail, hint=hint)
 
     async def _open(self, login: VerifiedUserLogin) -> StaffSecretKeys:
-        now_s, who = self._services.wall_ms() // 1000, (login.issuer, login.subject)
+        now_s = self._services.wall_ms() // 1000
+        who = (login.issuer, login.subject)
         try:
             if (keys := self._recently_opened(login)) is None:
                 keys = await in_thread(self._keys.load_or_create, login.issuer, login.subject, now_s)
@@ -459,7 +462,8 @@ class UserEnrolmentService:
     def _recently_opened(self, login: VerifiedUserLogin) -> StaffSecretKeys | None:
         now_s = self._services.wall_ms() // 1000
         if not 0 <= now_s - self._opened_since_s < OPENED_S:
-            self._opened, self._opened_since_s = {}, now_s
+            self._opened = {}
+            self._opened_since_s = now_s
         return self._opened.get((login.issuer, login.subject))
 
     def _enrolled(self, login: VerifiedUserLogin, did: bytes) -> Practitioner | None:
@@ -469,7 +473,8 @@ class UserEnrolmentService:
             SsoRequestError: they were revoked.
         """
         state = self._services.ledger.state
-        person, now_s = PEOPLE.get(state, did), self._services.wall_ms() // 1000
+        person = PEOPLE.get(state, did)
+        now_s = self._services.wall_ms() // 1000
         if not isinstance(person, Practitioner):
             return None
         code = enrolment_refusal_code(person, now_s, state)
@@ -594,9 +599,11 @@ class LoginJournal:
         try:
             self._write(path, entry)
         except OSError as error:
-            code, hint = "disk.failed", "check the node's disk"
+            code = "disk.failed"
+            hint = "check the node's disk"
             if error.errno in _FULL:
-                code, hint = "disk.full", "free some space on the node's disk"
+                code = "disk.full"
+                hint = "free some space on the node's disk"
             detail = f"the node cannot write its login journal: {path}: {error.strerror}"
             raise SsoRequestError(
                 FailureKind.UNAVAILABLE, code, detail, hint=hint, retry_after_s=FULL_AGAIN_S

@@ -25,7 +25,8 @@ class IncomingGoodsQueries:
 
     def shipments_in_transit(self, *, leaving: bool = False) -> list[tuple[bytes, HoldingEntry]]:
         """Return the shipments to this member that it can still receive, or else those from it, the oldest first."""
-        time_ms, found = self._ledger.head.header.time_ms, []
+        time_ms = self._ledger.head.header.time_ms
+        found = []
         for shipment, entry in self._stock.current_holdings():
             transfer = entry.on_its_way(time_ms)
             is_own = transfer and self._stock_store.is_own(entry.holder if leaving else transfer.receiver)

@@ -91,7 +91,8 @@ class PartnerMessageWorker(Worker[bytes]):
     async def on_delivery(self, peer: str, delivery: ShipmentNotice) -> bytes:
         """Record a sender's message about a shipment to this member, if the ledger confirms it."""
         entry = await self._arrived(delivery.shipment)
-        parties, state = delivery.terms.parties, self._context.state
+        parties = delivery.terms.parties
+        state = self._context.state
         if (
             entry is None
             or entry.terms != delivery.terms.commitment()
@@ -145,7 +146,8 @@ class PartnerMessageWorker(Worker[bytes]):
     @override
     async def work(self, keys: Sequence[bytes]) -> list[bytes]:
         """Send the stored messages about these subjects."""
-        subjects, unfinished = set(keys), []
+        subjects = set(keys)
+        unfinished = []
         for each in self._stock_store.outgoing():
             if each.subject in subjects:
                 if await self._is_finished(each):

@@ -102,7 +102,8 @@ class DispensingService:
             SupplyChainError: this member does not hold the pack.
         """
         unit = self._stock.unit(pack)
-        held, salt = self._stock.holding_of(unit), random(SALT_BYTES)
+        held = self._stock.holding_of(unit)
+        salt = random(SALT_BYTES)
         commitment = patient_commitment(patient, salt)
 
         async def note(_tx_id: bytes) -> None:
@@ -131,8 +132,10 @@ class DispensingService:
         """
         for pack in packs:
             self.check_usable(pack)
-        recipient, limit = self._stock_store.ward(ward), trio.CapacityLimiter(TOGETHER_MAX)
-        done, refused = list[Submission](), list[SupplyChainError]()
+        recipient = self._stock_store.ward(ward)
+        limit = trio.CapacityLimiter(TOGETHER_MAX)
+        done = list[Submission]()
+        refused = list[SupplyChainError]()
 
         async def give(pack: Pack) -> None:
             async with limit:
@@ -177,7 +180,8 @@ class DispensingService:
         Raises:
             SupplyChainError: this member has not dispensed it.
         """
-        unit, holder = self._stock.unit(pack), self.dispensed_by(pack)
+        unit = self._stock.unit(pack)
+        holder = self.dispensed_by(pack)
 
         async def note(tx_id: bytes) -> None:
             self._stock_store.record_holding(derived_id(tx_id), [unit.series])
@@ -371,7 +375,8 @@ class PharmacistActionRecorder(Worker[LedgerUnitId]):
         Raises:
             SupplyChainError: this member does not hold the pack, or the ledger refused it or did not answer in time.
         """
-        unit, recipient = self._stock.unit(pack), patient or self._stock_store.ward(WARD)
+        unit = self._stock.unit(pack)
+        recipient = patient or self._stock_store.ward(WARD)
         noted = PharmacistDispensingAction(
             gtin=pack.gtin,
             serial=pack.serial,

@@ -272,7 +272,8 @@ class ImplantRegistry:
         If single devices of a lot are recalled, each implant of it without a scanned serial number is ``possibly``
         among them, and counts as recalled. An entry names the patient only while they permit it.
         """
-        lines, index = [], LedgerIndex(self._context.ledger)
+        lines = []
+        index = LedgerIndex(self._context.ledger)
         lots = index.find_recalled_lots() if recalled and patient is None else None
         series = None if lots is None else index.find_recalled_series()
         # If all implants are read, so are most lots of their products.

@@ -76,7 +76,8 @@ class InventoryQueries:
     def held(self) -> answers.StockList:
         """Return how many packs of each lot this member holds, and its closed containers."""
         state = self._ledger.state
-        lots, recalled = Counter[bytes](), Counter[bytes]()
+        lots = Counter[bytes]()
+        recalled = Counter[bytes]()
         containers = []
         for holding, entry in self._stock.current_holdings():
             if not (entry.stock or entry.holdings) or not self._stock.key_of(state, entry):
@@ -87,7 +88,8 @@ class InventoryQueries:
                 lots[series.lot] += unit_count(stock.runs)
                 recalled[series.lot] += unit_count(self._stock.recalled(stock.series, stock.runs))
             if entry.is_closed:
-                sscc, units = self._stock_store.label_of(holding), sum(unit_count(stock.runs) for stock in entry.stock)
+                sscc = self._stock_store.label_of(holding)
+                units = sum(unit_count(stock.runs) for stock in entry.stock)
                 containers.append(answers.ContainerInStock(sscc=sscc, packs=units, containers=len(entry.holdings)))
         listed = [self._lot(lot, count, recalled[lot]) for lot, count in lots.items()]
         return answers.StockList(lots=listed, containers=containers)
@@ -153,7 +155,8 @@ class InventoryQueries:
         holders = []
         for member, report in self._stock_store.reports(lot):
             shares = REPORT.decode(report).shares
-            held, dispensed = sum(share.held for share in shares), sum(share.dispensed for share in shares)
+            held = sum(share.held for share in shares)
+            dispensed = sum(share.dispensed for share in shares)
             holders.append(answers.RecallReport(member=member, held=held, dispensed=dispensed))
         entry = LOTS.get(self._ledger.state, lot)
         series = LedgerIndex(self._ledger).find_series_of_lot(entry.gtin, entry.lot) if entry else ()
@@ -218,7 +221,8 @@ class InventoryQueries:
 
     def recalled_lots(self) -> dict[bytes, RecalledLot]:
         """Return the recalled lots that this member has had packs of, by their ids."""
-        state, found = self._ledger.state, {}
+        state = self._ledger.state
+        found = {}
         series = self._series_by_lot(LedgerIndex(self._ledger).find_recalled_series())
         implants = self._recalled_implants_by_lot()
         for name in dict.fromkeys((*series, *implants)):

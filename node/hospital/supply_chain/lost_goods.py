@@ -39,15 +39,19 @@ class LostStockRecovery:
         If some packs have left a commission, the others return once that loss is ``accepted``. Until then it is
         reported.
         """
-        state, found = ledger.state, []
+        state = ledger.state
+        found = []
         for series in self._list_unchecked(ledger):
             if (entry := SERIES.get(state, series)) is None:
                 continue
-            lot, holding, line = lot_of(entry, state), derived_id(entry.transaction), f"series {series.hex()}"
+            lot = lot_of(entry, state)
+            holding = derived_id(entry.transaction)
+            line = f"series {series.hex()}"
             if lot.member != self._member or self._stock_store.knows(holding):
                 self._settled.add(series)
                 continue
-            held, advice = HOLDINGS.get(state, holding), _ADVICE
+            held = HOLDINGS.get(state, holding)
+            advice = _ADVICE
             if held and self._stock_store.regain_key(series, held.holder):
                 if held.transaction == entry.transaction or line in accepted:
                     self._stock_store.record_holding(holding, [series])
@@ -64,5 +68,6 @@ class LostStockRecovery:
             return sorted({*self._serials.series()} - self._settled)
         known = self._stock_store.known_holdings([*new.values()])
         lacking = {series for series, holding in new.items() if holding not in known}
-        self._unchecked, self._listed_height = (self._unchecked | lacking) - self._settled, height
+        self._unchecked = (self._unchecked | lacking) - self._settled
+        self._listed_height = height
         return sorted(filter(self._serials.has, self._unchecked))

@@ -64,7 +64,8 @@ class LotStockLocator:
 
     def series(self, gtin: str, lot: str) -> dict[bytes, SeriesEntry]:
         """Return the series of a lot whose lists this node has."""
-        state, name = self._context.state, lot_id(gtin, lot)
+        state = self._context.state
+        name = lot_id(gtin, lot)
         indexed = LedgerIndex(self._context.ledger).find_series_of_lot(gtin, lot)
         listed = self._serials.series(gtin) if indexed is None else filter(self._serials.has, indexed)
         entries = ((series, SERIES.get(state, series)) for series in listed)
@@ -134,7 +135,8 @@ class LotStockLocator:
         Raises:
             SupplyChainError: the packs of this lot have serial numbers, or there are too few.
         """
-        series, now_ms = self._unnumbered(gtin, lot), self._context.wall_ms()
+        series = self._unnumbered(gtin, lot)
+        now_ms = self._context.wall_ms()
         self._chosen_ms = {unit: ms for unit, ms in self._chosen_ms.items() if now_ms - ms < CHOSEN_MS}
         states = {"usable only": [False], "usable first": [False, True], "quarantined first": [True, False]}[preference]
         found = (
@@ -167,7 +169,8 @@ class LotStockLocator:
         yield from (unit for unit in self._chosen_ms if unit in chosen)
 
     def _units(self, of: Iterable[bytes], inside: bytes | None) -> Iterator[LedgerUnitId]:
-        state, gone = self._context.state, self._unreported()
+        state = self._context.state
+        gone = self._unreported()
         for series in of:
             for holding in self._stock_store.holdings_with(series) if inside is None else (inside,):
                 entry = HOLDINGS.get(state, holding)
@@ -190,7 +193,8 @@ class LotStockLocator:
         Raises:
             SupplyChainError: the packs of this lot have serial numbers.
         """
-        state, ways = self._context.state, dict[frozenset[bytes], LedgerUnitId]()
+        state = self._context.state
+        ways = dict[frozenset[bytes], LedgerUnitId]()
         for series in self._unnumbered(gtin, lot):
             for holding in self._stock_store.holdings_with(series):
                 entry = HOLDINGS.get(state, holding)
@@ -202,7 +206,9 @@ class LotStockLocator:
 
     def place(self, gtin: str, lot: str) -> Literal["here", "packed", "arriving", "elsewhere"]:
         """Tell where this member has usable packs of a lot. ``packed`` means only in closed containers."""
-        state, places, gone = self._context.state, set[str](), self._unreported()
+        state = self._context.state
+        places = set[str]()
+        gone = self._unreported()
         for series, of_series in self.series(gtin, lot).items():
             unusable = joined(of_series.quarantined, gone[series])
             for holding in self._stock_store.holdings_with(series):

@@ -436,7 +436,8 @@ class PartialShipmentService:
         """Return the outermost holding that contains this one, and the holding directly inside it on the way there."""
         inner = None
         while (entry := HOLDINGS.get(self._context.state, holding)) is not None and entry.inside is not None:
-            inner, holding = holding, entry.inside
+            inner = holding
+            holding = entry.inside
         return holding, inner
 
     async def receive(self, shipment: bytes, things: ShipmentItems) -> list[Submission]:
@@ -495,7 +496,8 @@ class PartialShipmentService:
         Raises:
             SupplyChainError: this member is neither, all packs are in quarantine, or the protocol version is below 3.
         """
-        state, entry = self._context.state, self._entry(shipment)
+        state = self._context.state
+        entry = self._entry(shipment)
         key = self._stock.key_of(state, entry, arriving=True, leaving=True)
         if key is None or entry.on_its_way(self._context.ledger.head.header.time_ms) is None:
             raise SupplyChainError(
@@ -522,7 +524,8 @@ class PartialShipmentService:
         terms = self._stock_store.terms_of(shipment)
         assert terms is not None, "the sender has noted the terms"
         assert entry.transfer is not None, "the shipment is in transit"
-        receiver, price = terms.parties.receiver, terms.price
+        receiver = terms.parties.receiver
+        price = terms.price
         key = await self._shipping.key_from(receiver)
         done = [Submission(await self._sent_back_by(receiver, shipment), shipment)]
         if rest.goods.parts or rest.goods.holdings:
@@ -824,7 +827,8 @@ class ContainerDispositionService:
             SupplyChainError: this member does not hold the container.
         """
         key = self._stock.container(sscc).key
-        inside, done = self.closed(sscc), list[Submission]()
+        inside = self.closed(sscc)
+        done = list[Submission]()
         for holding, entry in inside:
             if entry.is_closed:
                 tx_id = await self._submitter.submit_as_holder("product.unpack", Unpack(holding), [key])
@@ -968,7 +972,8 @@ class PackOperationUndoService:
         Raises:
             SupplyChainError: no such pack was commissioned, or the protocol version does not support this.
         """
-        series, state = self._stock.unit(pack).series, self._ledger.state
+        series = self._stock.unit(pack).series
+        state = self._ledger.state
         if SERIES.get(state, series) is None:
             raise SupplyChainError("product.no_series", "no such pack was commissioned", "serial")
         self._require_version("take the packs out of use instead: caretrace product decommission")

@@ -50,7 +50,8 @@ class RecallTaskList:
         return sorted(filter(None, recalls), key=lambda each: each.level or 0)
 
     def _load(self, name: bytes, lot: RecalledLot) -> RecallNotice | None:
-        store, with_lists = self._stock_store, self._lots.series(lot.entry.gtin, lot.entry.lot)
+        store = self._stock_store
+        with_lists = self._lots.series(lot.entry.gtin, lot.entry.lot)
         trails = [list(self._ledger.trail(series)) for series in lot.series]
         product = store.product(lot.entry.gtin)
         inputs = (lot, with_lists, trails, product, store.revision(lot.series | with_lists))
@@ -61,7 +62,8 @@ class RecallTaskList:
         if recall := self._inventory.recall_notice(lot):
             for handover in store.unreported():
                 self._move(handover, recall)
-            recall.product, recall.tasks = product, self._tasks(recall)
+            recall.product = product
+            recall.tasks = self._tasks(recall)
         is_finished = recall is None or all(task.done for task in recall.tasks)
         # A patient with an implant is named only during a consent, which may begin or end at any time.
         if is_finished and not any(map(store.implants, lot.series)):

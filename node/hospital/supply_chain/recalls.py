@@ -124,7 +124,8 @@ class RecallReportWorker(Worker[bytes | Event]):
         Lots that were recalled lately are reported even if nothing has changed: only a member's newest report counts,
         so a second one does no harm.
         """
-        by_lot, now_s = self._series_by_lot() if lots else {}, self._context.ledger.head.header.time_ms // 1000
+        by_lot = self._series_by_lot() if lots else {}
+        now_s = self._context.ledger.head.header.time_ms // 1000
         for lot in lots:
             recalled_ms = entry.recalled_ms if (entry := LOTS.get(self._context.state, lot)) else None
             is_recent = recalled_ms is not None and recalled_ms // 1000 + REPORT_LIFETIME_S > now_s
@@ -132,7 +133,9 @@ class RecallReportWorker(Worker[bytes | Event]):
 
     def _on_moves(self, events: Iterable[Movement | UnitDispensed]) -> Iterator[bytes]:
         """Report again if recalled packs came to this member, or left it."""
-        state, series, is_own = self._context.state, set[bytes](), False
+        state = self._context.state
+        series = set[bytes]()
+        is_own = False
         for event in events:
             places = [event.holding]
             if isinstance(event, ShipmentSplit | UnitsRestored):
@@ -164,12 +167,14 @@ class RecallReportWorker(Worker[bytes | Event]):
         Only the regulators learn it, and the lot's maker unless a regulator has recalled the whole lot.
         ``series`` are those that may have changed since the last report. With ``again``, repeat an unchanged report.
         """
-        entry, last = LOTS.get(self._context.state, lot), self._stock_store.own_report(lot)
+        entry = LOTS.get(self._context.state, lot)
+        last = self._stock_store.own_report(lot)
         before = () if last is None else REPORT.decode(last).shares
         shares = self._shares(lot, {*series, *(share.series for share in before)})
         if entry is None or (shares == before and not (again and shares)):
             return
-        held, dispensed = sum(share.held for share in shares), sum(share.dispensed for share in shares)
+        held = sum(share.held for share in shares)
+        dispensed = sum(share.dispensed for share in shares)
         if shares:
             words = "lot %s of %s is recalled: this member has %d of the recalled packs, and has dispensed %d"
             log.warning(words, entry.lot, entry.gtin, held, dispensed)
@@ -185,7 +190,8 @@ class RecallReportWorker(Worker[bytes | Event]):
 
     def _shares(self, lot: bytes, series: Iterable[bytes]) -> tuple[RecalledUnitCounts, ...]:
         """Return how many recalled units of a lot this member has, by series."""
-        state, shares = self._context.state, list[RecalledUnitCounts]()
+        state = self._context.state
+        shares = list[RecalledUnitCounts]()
         recall = LOTS.get(state, lot)
         for each in sorted(series):
             entry = SERIES.get(state, each)
@@ -278,7 +284,8 @@ class RecallDispatcher(Worker[CommittedRecall | UnhandledRecallPeriod]):
 
     async def _search(self, period: UnhandledRecallPeriod) -> bool:
         """Handle the recalls of a period that this node can find. Queue the part whose blocks it lacks."""
-        head_ms, stored_from_ms = self._context.ledger.head.header.time_ms, self._stored_from_ms()
+        head_ms = self._context.ledger.head.header.time_ms
+        stored_from_ms = self._stored_from_ms()
         is_overdue = head_ms > period.until_ms + HISTORY_WAIT_MS
         if head_ms < period.until_ms or (period.only_packs and stored_from_ms > period.until_ms and not is_overdue):
             return False
@@ -320,7 +327,8 @@ class RecallDispatcher(Worker[CommittedRecall | UnhandledRecallPeriod]):
     def _stored_from_ms(self) -> int:
         """Return the block time from which on this node has all blocks."""
         ledger = self._context.ledger
-        lowest, head = ledger.history_from, ledger.head.header
+        lowest = ledger.history_from
+        head = ledger.head.header
         if lowest <= 1:
             return 0
         return head.time_ms + 1 if lowest > head.height else ledger.header(lowest).time_ms

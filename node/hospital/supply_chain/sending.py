@@ -197,7 +197,9 @@ class TransactionSubmitter:
 
         The payer of a return does authorise it. Attack: a holder gets our signature to sell recalled packs to others.
         """
-        body, custodian, call = transaction.body, self._context.custodian, transaction.arguments
+        body = transaction.body
+        custodian = self._context.custodian
+        call = transaction.arguments
         if isinstance(call, SendBack) and not self._stock_store.is_own(call.receiver):
             return False
         return (

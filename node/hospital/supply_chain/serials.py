@@ -308,7 +308,9 @@ class SerialListSyncWorker(Worker[str]):
 
     async def _fetch_unread(self, gtin: str) -> bool:
         async with self._learning:
-            head, has_blocks, places = self._context.ledger.head.height, self._has_blocks(gtin), self._unread(gtin)
+            head = self._context.ledger.head.height
+            has_blocks = self._has_blocks(gtin)
+            places = self._unread(gtin)
             for event in [event for place in places for event in self._commissions(place)]:
                 if not self._serials.has(event.series) and not await self._fetch(event):
                     return False

@@ -843,7 +843,8 @@ class StockLocator:
         return None
 
     def _elsewhere(self, unit: LedgerUnitId) -> SupplyChainError:
-        dispensed, serial = UNITS.get(self._ledger.state, unit_id(*unit)).dispensed, self._serials.printed(unit)
+        dispensed = UNITS.get(self._ledger.state, unit_id(*unit)).dispensed
+        serial = self._serials.printed(unit)
         pack = "the pack" if serial is None else f"pack {serial}"
         if dispensed is not None:
             detail = f"{pack} was dispensed by transaction {dispensed.transaction.hex()}"
@@ -902,7 +903,8 @@ class StockLocator:
                 raise SupplyChainError("product.in_container", f"take them out of the container {label} first", "sscc")
 
     def _labelled(self, sscc: str, *, arriving: bool, leaving: bool = False) -> list[OwnHolding]:
-        state, found = self._ledger.state, list[OwnHolding]()
+        state = self._ledger.state
+        found = list[OwnHolding]()
         for holding in self._stock_store.labelled(sscc):
             entry = HOLDINGS.get(state, holding)
             if entry is None or not (entry.stock or entry.holdings):

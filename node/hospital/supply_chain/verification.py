@@ -122,7 +122,9 @@ class ScanVerdict:
     information: str | None = None
 
 
-_NO_MATCH, _NO_SALE, _NO_REASON = "No_match_GTIN_Serial", "Not_for_re-distribution", "No_reason_provided"
+_NO_MATCH = "No_match_GTIN_Serial"
+_NO_SALE = "Not_for_re-distribution"
+_NO_REASON = "No_reason_provided"
 _CANNOT_SAY = ScanVerdict("cannot-say", "amber", _NO_REASON)
 _SCAN_AGAIN = ScanVerdict("scan-again", "amber", _NO_REASON)
 _TABLE: tuple[tuple[Callable[[PackVerificationFacts], bool], ScanVerdict], ...] = (
@@ -230,10 +232,12 @@ class PackVerifier:
         standing = "ended" if shown.reason == "decommissioned" else _STANDINGS[shown.verdict]
         if standing == "quarantined" and self._quarantines.is_illegitimate(unit):
             standing = "illegitimate"
-        given, expiry_s = UNITS.get(state, unit_id(*unit)).dispensed, self._expiry_s(unit)
+        given = UNITS.get(state, unit_id(*unit)).dispensed
+        expiry_s = self._expiry_s(unit)
         given_s = given.time_ms // 1000 if given is not None and self._stock_store.is_own(given.holder) else None
         if unreported := self._stock_store.unreported(unit):
-            given_s, standing = unreported[0].time_s, "dispensed" if standing == "in-use" else standing
+            given_s = unreported[0].time_s
+            standing = "dispensed" if standing == "in-use" else standing
         return replace(
             initial_facts,
             is_known=True,
@@ -263,7 +267,8 @@ class PackVerifier:
             return replace(known, standing="recalled")
         if not is_complete:
             raise SupplyChainError("product.lists_missing", _LISTS_MISSING, "gtin")
-        has_serials, is_partly_recalled = self._lots.has_serials(gtin, lot), self._lots.is_partly_recalled(gtin, lot)
+        has_serials = self._lots.has_serials(gtin, lot)
+        is_partly_recalled = self._lots.is_partly_recalled(gtin, lot)
         if is_partly_recalled and not has_serials:
             return replace(known, standing="recalled")  # This pack may be one of them.
         place = self._lots.place(gtin, lot)
@@ -313,9 +318,11 @@ class PackVerifier:
             maker=known.maker,
         )
         if pack.lot not in (None, known.lot):
-            shown.verdict, shown.reason = "wrong-lot", "another-lot"
+            shown.verdict = "wrong-lot"
+            shown.reason = "another-lot"
         elif pack.expiry is not None and not gs1.is_expiry(pack.expiry, self._expiry_s(unit)):
-            shown.verdict, shown.reason = "wrong-expiry", "another-expiry"
+            shown.verdict = "wrong-expiry"
+            shown.reason = "another-expiry"
         if with_proof:
             shown.proof = self.proof(pack, unit).hex()
         return shown
@@ -395,7 +402,8 @@ def chain_of_custody(history: Iterable[PackStep]) -> list[CustodyStep]:
         elif each.action == "shipped" and not each.came_back:
             steps.append(CustodyStep(member=each.to or None, action="on-its-way", time=each.time))
         elif each.action == "received" and steps[-1].action == "on-its-way":
-            steps[-1].action, steps[-1].time = "received", each.time
+            steps[-1].action = "received"
+            steps[-1].time = each.time
     return steps
 
 
@@ -451,7 +459,8 @@ class PackTracer:
                 before = [
                     step for step in self._own(unit) if isinstance(step.event, UnitDispensed) and step.place < end
                 ]
-                holding, end = before[-1].event.holding, before[-1].place
+                holding = before[-1].event.holding
+                end = before[-1].place
             else:
                 goods = self._goods(made.place)
                 holding = next(
@@ -529,7 +538,9 @@ class PackTracer:
             shown.came_back = self._came_back(step.event, answers.get(step.event.holding))
             if (terms := self._stock_store.terms_of(step.event.holding)) is not None:
                 parties = terms.parties
-                shown.from_, shown.to, shown.documents = parties.sender, parties.receiver, list(parties.documents)
+                shown.from_ = parties.sender
+                shown.to = parties.receiver
+                shown.documents = list(parties.documents)
         return shown
 
     def _came_back(self, shipped: GoodsShipped, answer: _ShipmentAnswer | None) -> bool:

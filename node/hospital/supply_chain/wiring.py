@@ -33,7 +33,8 @@ class SupplyChainComponents:
 
     def __init__(self, context: MemberContext, folder: Path) -> None:
         """Open the stock store and the lists of serial numbers in ``folder``."""
-        custodian, ledger = context.custodian, context.ledger
+        custodian = context.custodian
+        ledger = context.ledger
         self.member = context.member
         self.serials = SerialListStore(folder / "serials.db")
         self.stock_store = StockStore(folder / "book.db", custodian)

@@ -151,7 +151,8 @@ class S3Bucket:
         Raises:
             VaultUnreachableError, VaultFullError: the object may exist or not.
         """
-        path, pauses_s = f"{name}/{number}", list(_CONFLICT_PAUSES_S)
+        path = f"{name}/{number}"
+        pauses_s = list(_CONFLICT_PAUSES_S)
         with _store_errors():
             while True:
                 try:

@@ -24,7 +24,9 @@ class ChangeFeed:
 
     def __init__(self, rows: ErasableRows, reader: str) -> None:
         """The cursor is stored under the name ``reader``."""
-        self._rows, self._store, self._cursor = rows, rows.store, f"feed of {reader}"
+        self._rows = rows
+        self._store = rows.store
+        self._cursor = f"feed of {reader}"
         self._rewinds = 0
 
     def peek(self) -> Iterator[NamedRow]:
@@ -35,7 +37,8 @@ class ChangeFeed:
 
     def batches(self) -> Iterator[list[NamedRow]]:
         """Yield the unread rows. They count as read once the caller asks for a batch after the last one."""
-        rewinds, last = self._rewinds, self._store.last_slot()
+        rewinds = self._rewinds
+        last = self._store.last_slot()
         rows = self.peek()
         while batch := list(islice(rows, BATCH_ROWS)):
             yield batch

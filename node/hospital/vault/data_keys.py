@@ -34,7 +34,8 @@ from node.hospital.vault.store import CustodyStore, ErasableRows
 log = logging.getLogger("caretrace.custody")
 
 _PENDING = f".{PENDING}"
-_LABEL, _COPY = "label", "copy"
+_LABEL = "label"
+_COPY = "copy"
 _KNOWN = "known"
 
 
@@ -56,7 +57,8 @@ _OWN_KEY_BYTES_MAX = len(encode(DataKey(bytes(DATA_KEY_BYTES), bytes(BLOB_ID_BYT
 """The key of a copy is longer, because it has a location."""
 POINTERS_MAX = 16_384
 """How many decrypted pointers are cached. A read needs its pointer several times; the ledger keeps it anyway."""
-KNOWN_MAX, KNOWN_BYTES_MAX = 4096, 1024
+KNOWN_MAX = 4096
+KNOWN_BYTES_MAX = 1024
 """How many decrypted values are cached, and their maximum size. Each decision about a chart needs its MRNs."""
 
 

@@ -45,7 +45,8 @@ class DueQueue:
             self._rows.store.set_metadata(self._cursor, now_s // HOUR_S)
 
     def _hours_until(self, now_s: int) -> Iterable[int]:
-        first, last = self._rows.store.get_metadata(self._cursor), now_s // HOUR_S
+        first = self._rows.store.get_metadata(self._cursor)
+        last = now_s // HOUR_S
         if first is not None and last - first <= HOURS_MAX:
             return range(first, last + 1)
         return [hour for name, _ in self._rows.items() if (hour := int.from_bytes(name)) <= last]

@@ -309,7 +309,8 @@ class BlobFolder:
 
     def names(self) -> list[str]:
         """Return the names of all files, sorted."""
-        flat, nested = [*self.flat_names()], (path.name for path in self.folder.path.glob("[0-9a-f][0-9a-f]/*"))
+        flat = [*self.flat_names()]
+        nested = (path.name for path in self.folder.path.glob("[0-9a-f][0-9a-f]/*"))
         return sorted({*flat, *filter(BLOB_NAME.match, nested)})
 
     def lengths(self) -> dict[str, int]:
@@ -327,7 +328,8 @@ class BlobFolder:
 
     def nest(self, name: str) -> None:
         """Move a file into its subfolder. If that has one of this name already, it stays."""
-        flat, nested = self.folder.path / name, self.folder.path / _nested(name)
+        flat = self.folder.path / name
+        nested = self.folder.path / _nested(name)
         with translate_disk_errors():
             make_folder(nested.parent)
             if nested.exists():

@@ -29,9 +29,11 @@ from storage.sqlite import find_corruption, query_integer, read_application_id
 
 log = logging.getLogger("caretrace.custody")
 
-MISSING, ACCEPTED = "missing-files.txt", "lost-files.txt"
+MISSING = "missing-files.txt"
+ACCEPTED = "lost-files.txt"
 """The node lists its losses in the first file. The operator copies those that are final to the second."""
-MISSING_RECORDS, LOST_RECORDS = "missing-records.txt", "lost-records.txt"
+MISSING_RECORDS = "missing-records.txt"
+LOST_RECORDS = "lost-records.txt"
 """The same for records."""
 _LIST = "inventory.json"
 _SET_BACK = "was replaced by an old copy, or truncated"
@@ -164,18 +166,21 @@ class FileInventory:
     def files(self) -> Iterator[tuple[str, HomeFileKind]]:
         """Yield the files that exist, each with its kind."""
         for kind in KINDS:
-            folder, path = kind.pattern.rpartition("/")[0], self.path_of(kind.pattern)
+            folder = kind.pattern.rpartition("/")[0]
+            path = self.path_of(kind.pattern)
             names = (each.name for each in path.parent.glob(path.name) if not each.name.endswith(PART))
             yield from ((f"{folder}/{name}".lstrip("/"), kind) for name in names if not name.startswith("."))
 
     def lost(self, now_month: str) -> dict[str, DataLoss]:
         """Return the listed files that are gone or replaced, by name, except those whose loss is accepted."""
-        accepted, found = self.accepted(), {}
+        accepted = self.accepted()
+        found = {}
         for name, listed in self._listed.items():
             kind = kind_of_file(name)
             if kind is None or self._is_expired(name, now_month) or (name.startswith("trade/") and self._trade.problem):
                 continue
-            line, state = f"{name} {listed.removeprefix(_OLD)}", _difference(listed, self._mark(name, kind))
+            line = f"{name} {listed.removeprefix(_OLD)}"
+            state = _difference(listed, self._mark(name, kind))
             if state and line not in accepted:
                 found[name] = DataLoss(line, f"{name} {state}; it held {kind.content}", restore_advice(name))
         return found
@@ -228,7 +233,8 @@ class FileInventory:
 
     def publish(self, losses: Iterable[DataLoss]) -> None:
         """Write the list from which the operator copies final losses."""
-        path, lines = self._home.path / MISSING, "".join(f"{each.line}\n" for each in losses if each.line).encode()
+        path = self._home.path / MISSING
+        lines = "".join(f"{each.line}\n" for each in losses if each.line).encode()
         with suppress(OSError):
             if not lines:
                 path.unlink(missing_ok=True)

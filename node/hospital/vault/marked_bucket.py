@@ -33,7 +33,8 @@ class OwnershipCheckedBucket:
 
     def check(self) -> None:
         """Check that the bucket answers, and is this node's."""
-        found, is_noted = self._read_marker(), self._notes.get(_VAULT) is not None
+        found = self._read_marker()
+        is_noted = self._notes.get(_VAULT) is not None
         if found == self._marker:
             if not is_noted:
                 self._notes.put(_VAULT, b"\x01")
@@ -57,7 +58,8 @@ class OwnershipCheckedBucket:
 
     def mark_suspect(self) -> None:
         """Record that an unmarked bucket has none of the records that the node has looked for."""
-        self._is_doubted, self.state = True, "wrong"
+        self._is_doubted = True
+        self.state = "wrong"
 
     def require(self) -> None:
         """Raise ``StoreMismatchError`` if the last check has shown that the bucket is wrong, and it still is."""

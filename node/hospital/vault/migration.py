@@ -41,12 +41,14 @@ class FileToRowMigration:
         Raises:
             VaultFullError, VaultUnreachableError: a disk is nearly full or missing, or a backup runs. Try again later.
         """
-        store, folder = self._store, self._folder
+        store = self._store
+        folder = self._folder
         store.check()
         # One listing serves many steps: each new one would first pass over the gaps that the moved files have left.
         names, blobs = self._next_names()
         if not names and not blobs:
-            self._keys, self._blobs = store.file_names(), folder.flat_names() if folder else iter(())
+            self._keys = store.file_names()
+            self._blobs = folder.flat_names() if folder else iter(())
             names, blobs = self._next_names()
         with translate_store_errors():
             if not names and not blobs:
@@ -95,7 +97,8 @@ def unpack_store_to_files(store: CustodyStore, files: BlobBackend) -> int:
     Raises:
         VaultError: a row is damaged, or a disk is full or missing. The store stays.
     """
-    place, count = store.place, 0
+    place = store.place
+    count = 0
     store.check()
     if not place.exists():
         return 0

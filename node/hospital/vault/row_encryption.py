@@ -39,7 +39,8 @@ class AtRestCipher:
         Raises:
             SealError: it was encrypted to another key or for another subject, or was changed.
         """
-        nonce, rest = encrypted[: Aead.NONCE_SIZE], encrypted[Aead.NONCE_SIZE :]
+        nonce = encrypted[: Aead.NONCE_SIZE]
+        rest = encrypted[Aead.NONCE_SIZE :]
         if not rest.startswith(_SYMMETRIC) or len(encrypted) < SEAL_BYTES:
             return open_at_rest(self._secrets, encrypted, subject)
         for box in self._boxes:

@@ -40,7 +40,9 @@ SCHEMA = FileSchema(
 # --- Names and rows ---------------------------------------------------------------------------------------------------
 
 
-RECORD, PENDING, BLOB = "record", "pending", "blob"
+RECORD = "record"
+PENDING = "pending"
+BLOB = "blob"
 """Kinds of rows: data keys, data keys that release 0.5.0 had not confirmed, and small ciphertexts."""
 ERASING = "erasing"
 """The kind of the markers that a record's file is being erased, so that its key may have no ciphertext."""
@@ -186,12 +188,14 @@ class RowKeyFile:
     def take_slot(self) -> int:
         """Return an unused slot, higher than all before. Its key is on the disk already."""
         if self._next == self._end:
-            first, keys = self.slots, random(KEYS_AT_ONCE * KEY_BYTES)
+            first = self.slots
+            keys = random(KEYS_AT_ONCE * KEY_BYTES)
             if os.pwrite(self.descriptor, keys, first * KEY_BYTES) < len(keys):
                 os.ftruncate(self.descriptor, first * KEY_BYTES)
                 raise VaultFullError(f"the disk of {self._path} is full")
             self.sync()
-            self._next, self._end = first, first + KEYS_AT_ONCE
+            self._next = first
+            self._end = first + KEYS_AT_ONCE
         self._next += 1
         return self._next - 1
 
@@ -217,7 +221,8 @@ def exclusive_lock(path: Path, wait_s: float, busy: str) -> Iterator[None]:
     Raises:
         VaultUnreachableError: a backup holds it for longer than ``wait_s``. The message is ``busy``.
     """
-    descriptor, until = os.open(path, os.O_RDONLY if path.is_dir() else os.O_RDWR), monotonic() + wait_s
+    descriptor = os.open(path, os.O_RDONLY if path.is_dir() else os.O_RDWR)
+    until = monotonic() + wait_s
     try:
         while True:
             try:

@@ -107,7 +107,8 @@ class CustodyStore:
         self.has_files = True
         self._files: StoreFiles | None = None
         # A thread that needs both takes the one for writing first. Reads do not wait for a sync.
-        self._writing, self._reading = RLock(), Lock()
+        self._writing = RLock()
+        self._reading = Lock()
         self._thread = _Thread()
         self._is_closed = False
         self.writes = 0
@@ -131,11 +132,13 @@ class CustodyStore:
         return seen[name]
 
     def _row_or_file(self, name: str) -> bytes | None:
-        has_files, content = self.has_files, self._row(name)
+        has_files = self.has_files
+        content = self._row(name)
         if content is None and has_files:
             with translate_store_errors():
                 # The file may become a row at this moment.
-                in_file, content = self._file(name), self._row(name)
+                in_file = self._file(name)
+                content = self._row(name)
             return in_file if content is None else content
         return content
 
@@ -294,7 +297,8 @@ class CustodyStore:
             return self._tagged_in(files, wanted) if files else None
 
     def _tagged_in(self, files: StoreFiles, wanted: str | bytes) -> tuple[str, bytes] | None:
-        tag, failed = row_lookup_tag(files.keys.index_key, wanted) if isinstance(wanted, str) else wanted, None
+        tag = row_lookup_tag(files.keys.index_key, wanted) if isinstance(wanted, str) else wanted
+        failed = None
         while found := files.reader.execute("SELECT slot, sealed FROM items WHERE tag = ?", (tag,)).fetchall():
             slot, encrypted = found[0]
             try:
@@ -492,7 +496,8 @@ class CustodyStore:
                 self._unrepaired = f"{self.place.database} is damaged, and cannot be rebuilt ({error}); {advice}"
                 raise DatabaseDamagedError(self._unrepaired) from None
             self._close_files()
-            self._repairs, self._unrepaired = self._repairs + 1, ""
+            self._repairs = self._repairs + 1
+            self._unrepaired = ""
 
     def restore_rows(self, copies: Iterable[tuple[int, bytes]]) -> int:
         """Put back lost and damaged rows from encrypted copies with their slots. Return how many.
@@ -500,7 +505,8 @@ class CustodyStore:
         Erased rows stay erased, because their keys are gone. If the database is missing or one of the files is an old
         copy, the store can be used again afterwards, provided that one of the copies is of this store.
         """
-        rest, count = iter(copies), 0
+        rest = iter(copies)
+        count = 0
         with translate_store_errors():
             try:
                 self.check_database()
@@ -535,7 +541,8 @@ class CustodyStore:
             self.check()
             return copies
         with self._writing:
-            self._files, self._unrepaired = open_store_accepting_loss(self.place), ""
+            self._files = open_store_accepting_loss(self.place)
+            self._unrepaired = ""
         return chain([first], copies)
 
     # --- Opening and closing ------------------------------------------------------------------------------------------
@@ -599,7 +606,8 @@ class CustodyStore:
 
     def _close_files(self) -> None:
         with self._reading, suppress(sqlite3.Error, OSError):  # The disk may be gone.
-            files, self._files = self._files, None
+            files = self._files
+            self._files = None
             if files:
                 files.close()
 
@@ -621,7 +629,8 @@ def _commit(
     dead: Iterable[int] = (),
 ) -> None:
     """Replace rows, and record the slots of the old ones, and those in ``dead``, for ``purge``."""
-    tags, rows = [row_lookup_tag(keys.index_key, name) for name in changes], []
+    tags = [row_lookup_tag(keys.index_key, name) for name in changes]
+    rows = []
     for tag, (name, content) in zip(tags, changes.items(), strict=True):
         if content is not None:
             slot = keys.take_slot()
@@ -717,7 +726,8 @@ class ErasableRows:
 
         A second pass over the same kind needs the name of its ``reader``.
         """
-        (prefix, end), note = lookup_tag_range(self._kind), f"swept {reader or self._kind}"
+        prefix, end = lookup_tag_range(self._kind)
+        note = f"swept {reader or self._kind}"
         cursor = self.store.get_metadata(note) or 0
         rows = list(islice(self.store.scan(prefix + cursor.to_bytes(_CURSOR_BYTES, "big"), end), limit + 1))
         following = int.from_bytes(rows.pop()[1][len(prefix) :][:_CURSOR_BYTES], "big") if len(rows) > limit else 0

@@ -55,7 +55,8 @@ class StorePaths:
     @classmethod
     def of(cls, home: Home, config: Config) -> Self:
         """Return the paths of a node's store."""
-        mounts, folder = mount_guards(home, config), home.resolve(config.store or STORE)
+        mounts = mount_guards(home, config)
+        folder = home.resolve(config.store or STORE)
         needed = [mounts["datakeys"]]
         # A home that has had its vault in an object store keeps the database where it is.
         if not config.store and "vault" in mounts and not (folder / DATABASE).exists():
@@ -227,7 +228,8 @@ class StoreFiles:
 
     def _check(self) -> None:
         # The key file first: a running node changes it after the database.
-        paths, commits = self._place, self.keys.commits
+        paths = self._place
+        commits = self.keys.commits
         identity = read_store_metadata(self.reader, "identity")
         if identity is None:
             raise StoreOutdatedError(f"the database {paths.database} is empty; {REPAIR}")

@@ -20,7 +20,8 @@ from node.hospital.vault.errors import VaultFullError, VaultUnreachableError
 from storage.sqlite import FileSchema
 
 FILE = "tombstones.db"
-BUCKETS, DIGEST_BYTES = 4096, 16
+BUCKETS = 4096
+DIGEST_BYTES = 16
 """Tombstones are compared in buckets, by the first 12 bits of their ids."""
 _SCHEMA = FileSchema(
     "CREATE TABLE IF NOT EXISTS tombstones (member TEXT, id BLOB, content BLOB NOT NULL, PRIMARY KEY (member, id));",
@@ -197,7 +198,8 @@ class TombstoneFile:
 
     def _totals(self, member: str) -> _Totals:
         """Add the new rows, which an older release may have written, to the saved totals."""
-        saved, end = self._saved_totals(member), self.end()
+        saved = self._saved_totals(member)
+        end = self.end()
         # A plus keeps SQLite from searching by that column.
         query = "SELECT id, length(content) FROM tombstones WHERE member = ? AND +rowid BETWEEN ? AND ?"
         if saved.end.row:
@@ -234,7 +236,8 @@ class TombstoneFile:
             return False
 
     def _members(self) -> Iterator[str]:
-        member, query = "", "SELECT member FROM tombstones WHERE member > ? ORDER BY member LIMIT 1"
+        member = ""
+        query = "SELECT member FROM tombstones WHERE member > ? ORDER BY member LIMIT 1"
         while found := self._select(query, member):
             if found[0] <= member:
                 raise VaultUnreachableError(f"the index of {self._path} is damaged")

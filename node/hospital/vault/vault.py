@@ -235,7 +235,8 @@ class Vault:
         stored = self._find(
             blob, lambda row: row[place:], lambda name: self.files.read(name, place, STORED_PIECE_BYTES)
         )
-        piece, checksum = stored[:-CHECKSUM_BYTES], stored[-CHECKSUM_BYTES:]
+        piece = stored[:-CHECKSUM_BYTES]
+        checksum = stored[-CHECKSUM_BYTES:]
         if len(piece) <= start or checksum != _checksum(blob, number, piece):
             raise BlobDamagedError(f"the ciphertext {blob.hex()} is damaged in its MiB {number}")
         return piece[start:]

@@ -232,7 +232,8 @@ def request_access_for_study(context: ExecutionContext, state: StateReader) -> S
     request = build_read_request(
         state, did, person, arguments.record, record, STUDY_PURPOSE, context.time_s, study=arguments.study
     )
-    draft, about = StateOverlay(state), (arguments.study, study, record.patient)
+    draft = StateOverlay(state)
+    about = (arguments.study, study, record.patient)
     if isinstance(arguments, RequestWithTicket) and is_valid_participation_ticket(
         arguments.ticket, state, context.chain_id, *about
     ):
@@ -290,8 +291,10 @@ def _permit(
         until_ms = min(until_ms, end_s * 1000 + 999)
     emergency = None
     if cited is not None:
-        emergency, until_ms = cited[0], min(until_ms, cited[1].until_ms)
-    did, member = attempt.requester, attempt.member
+        emergency = cited[0]
+        until_ms = min(until_ms, cited[1].until_ms)
+    did = attempt.requester
+    member = attempt.member
     entry = AccessEntry(
         record=attempt.record,
         requester=did,
@@ -468,7 +471,9 @@ def _decide_each(
     state: StateReader, records: Sequence[bytes], field: str, decide: Callable[[StateReader, int], StateChanges]
 ) -> _Decisions:
     """Decide about each record in order. Each decision uses the state that the earlier ones have left."""
-    overlay, events, refused = StateOverlay(state), list[Event](), list[RefusedRead]()
+    overlay = StateOverlay(state)
+    events = list[Event]()
+    refused = list[RefusedRead]()
     first = None
     for place, record in enumerate(records):
         try:
@@ -569,7 +574,8 @@ def authorise_batch_key_release(context: ExecutionContext, state: StateReader) -
         "accesses",
         lambda state, place: _decide_serving(context, state, arguments.accesses[place]),
     )
-    first, patient = permits[0], patient_of_record(permits[0].record, state)
+    first = permits[0]
+    patient = patient_of_record(permits[0].record, state)
     assert patient is not None, "a permit is for a registered record"
     event = ReadsServed(
         patient=patient,

@@ -115,7 +115,8 @@ def build_practitioner_request(
     version: int,
 ) -> PolicyRequest:
     """Build the part of a request that does not depend on a record."""
-    teams, role = load_care_teams_with(state, patient, did), f"{person.member}/{person.role}"
+    teams = load_care_teams_with(state, patient, did)
+    role = f"{person.member}/{person.role}"
     request = PolicyRequest(
         practitioner=did,
         member=person.member,
@@ -132,7 +133,8 @@ def build_practitioner_request(
     )
     if version < 3:
         return request
-    successors, asleep_ms = successors_of(person.member, state), moved_practitioner_grant_cutoff_ms(state, patient, did)
+    successors = successors_of(person.member, state)
+    asleep_ms = moved_practitioner_grant_cutoff_ms(state, patient, did)
     return replace(request, successors=successors, asleep_until_ms=asleep_ms) if successors or asleep_ms else request
 
 

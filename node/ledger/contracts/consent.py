@@ -170,7 +170,8 @@ def _consent_writes(
     state: StateReader,
 ) -> Writes:
     did, patient, delegate = acting
-    provision, is_exclusion = arguments.provision, isinstance(arguments, Exclude)
+    provision = arguments.provision
+    is_exclusion = isinstance(arguments, Exclude)
     uses, records_max = (None, None) if isinstance(arguments, Exclude) else (arguments.uses, arguments.records_max)
     entry = ConsentEntry(
         patient=did,
@@ -330,7 +331,8 @@ def _check_provision(provision: Provision, where: str, patient: bytes, version: 
 
 
 def _check_periods(provision: Provision, where: str) -> None:
-    period, days = provision.period, provision.days
+    period = provision.period
+    days = provision.days
     if period.start is not None and period.end is not None and period.start > period.end:
         raise ContractError("consent.period_reversed", f"{where}.period.end")
     if days.start is not None and days.end is not None and days.start > days.end:
@@ -524,7 +526,8 @@ def _check_hospital_may_end(entry: ConsentEntry, context: ExecutionContext, stat
 
     An exclusion of another guardian can be ended at once: it is older than this version, or than their appointment.
     """
-    patient, author = entry.patient, entry.delegate
+    patient = entry.patient
+    author = entry.delegate
     if author is None:
         raise ContractError("guardian.rule_stays", field)
     attested = GUARDIANS.get(state, patient, author) or FORMER_GUARDIANS.get(state, patient, author)
@@ -686,7 +689,8 @@ def _answering(context: ExecutionContext, state: StateReader, entry: ConsentRequ
 
 
 def _check_pending_requests(state: StateReader, practitioner: bytes, member: str, patient: bytes, time_ms: int) -> None:
-    others, own = _pending_requests(state, patient, time_ms), _pending_requests(state, practitioner, time_ms)
+    others = _pending_requests(state, patient, time_ms)
+    own = _pending_requests(state, practitioner, time_ms)
     if any(listed.practitioner == practitioner for listed in others):
         raise ContractError("request.made_before", "patient")
     if sum(listed.member == member for listed in others) >= REQUESTS_PER_MEMBER_MAX:

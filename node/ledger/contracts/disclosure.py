@@ -49,7 +49,9 @@ def disclose_records(context: ExecutionContext, state: StateReader) -> StateChan
     most = max_decisions_per_transaction(state, patient, did, context.payer, context=context)
     if did != patient and len(arguments.records) > most:
         raise ContractError("access.too_many", "records", most=most)
-    counts, places, case = StateOverlay(state), dict[tuple[bytes | None, int], list[int]](), None
+    counts = StateOverlay(state)
+    places = dict[tuple[bytes | None, int], list[int]]()
+    case = None
     decisions = AccessDecisionCache[AccessPermitted](state, did, patient, context.time_s, is_holder=False)
     for place, record in enumerate(arguments.records):
         decide_alone = partial(_decide_record, context, counts, did, person, record)
@@ -94,7 +96,8 @@ def _decide_record(
     arguments: DiscloseRecords = context.arguments
     asked = RequestAccess(record, arguments.purpose, arguments.case)
     changes = decide_request(context, counts, did, person, asked, _UNSTORED)
-    permit, (event,) = changes.writes.pop(ACCESSES.key(_UNSTORED)), changes.events
+    permit = changes.writes.pop(ACCESSES.key(_UNSTORED))
+    (event,) = changes.events
     assert permit is not None, "a permitted request writes its permit"
     assert isinstance(event, AccessPermitted), "a permitted request has this event"
     if arguments.custodian not in releasing_members(counts, ACCESSES.decode(permit), require_record(counts, record)):

@@ -160,7 +160,8 @@ def propose_change(context: ExecutionContext, state: StateReader) -> StateChange
         raise ContractError(
             "proposal.too_many", "change", of_member=OPEN_PROPOSALS_PER_MEMBER_MAX, of_all=OPEN_PROPOSALS_MAX
         )
-    listed, proposal = PROPOSAL_LIST.get(state), derived_id(context.tx_id)
+    listed = PROPOSAL_LIST.get(state)
+    proposal = derived_id(context.tx_id)
     entry = ProposalEntry(
         member=member.name,
         change=arguments.change,
@@ -461,7 +462,8 @@ def _admit(card: Admit, context: ExecutionContext, state: StateReader) -> StateC
     if isinstance(card, Join):
         seat = [_set_role(SetRole(card.name, card.role), member, context, state)] if card.role == "validator" else []
         for done in (set_member_treating_status(SetTreating(card.name, card.treats), member), *seat):
-            writes, events = writes | done.writes, (*events, *done.events)
+            writes = writes | done.writes
+            events = (*events, *done.events)
     return StateChanges(writes, events)
 
 
@@ -602,7 +604,9 @@ def _change_officers(context: ExecutionContext, member: MemberEntry, state: Stat
     """
     arguments: SetOfficers = context.arguments
     stored = load_officers(member, state)
-    entry, wanted, signers = stored.at(context.time_ms), arguments.officers, set(context.signers)
+    entry = stored.at(context.time_ms)
+    wanted = arguments.officers
+    signers = set(context.signers)
     current = set(entry.officers.keys)
     if len(signers & current) != entry.officers.needed:
         raise ContractError("signers.not_organisation_key", "signers")
@@ -714,7 +718,8 @@ def _check_succession(change: Succeed, state: StateReader) -> MemberEntry:
 
 def _hand_over(change: Succeed, context: ExecutionContext, state: StateReader) -> StateChanges:
     """Make the successor act for a member. The writes do not grow with the number of its people or records."""
-    left, successor = MEMBERS.get(state, change.name), MEMBERS.get(state, change.successor)
+    left = MEMBERS.get(state, change.name)
+    successor = MEMBERS.get(state, change.successor)
     assert left is not None, "the change was checked"
     assert successor is not None, "the change was checked"
     writes = SUCCESSORS.put(SuccessorEntry(successor.name, context.height, context.time_ms), left.name)

@@ -149,15 +149,20 @@ def enrol_practitioner(context: ExecutionContext, state: StateReader) -> StateCh
     spoken = load_key_owner(state, key)
     moved: tuple[PractitionerMoved, ...] = ()
     if spoken is None:
-        did, member, previous = key, context.payer, NEWEST_PRACTITIONERS.get(state, context.payer)
+        did = key
+        member = context.payer
+        previous = NEWEST_PRACTITIONERS.get(state, context.payer)
         writes = NEWEST_PRACTITIONERS.put(did, context.payer)
     else:
         # After a merger, people keep the name of their old hospital. So no consent covers anybody new.
-        did, before = spoken[0], _renewed(spoken[1], key, context, state)
-        member, previous = before.member, before.previous
+        did = spoken[0]
+        before = _renewed(spoken[1], key, context, state)
+        member = before.member
+        previous = before.previous
         writes = {}
         if not is_member_or_successor(context.payer, before.member, state):
-            member, writes = context.payer, _moved(context, state, did, before)
+            member = context.payer
+            writes = _moved(context, state, did, before)
             moved = (PractitionerMoved(did, member, before.member),)
     if isinstance(arguments, EnrolWithKeeper):
         writes |= _kept(arguments, state, did, is_new=spoken is None)
@@ -180,7 +185,8 @@ def _moved(context: ExecutionContext, state: StateReader, did: bytes, before: Pr
     # Attack: the old hospital still has the key that it kept, and reads with it in the new one's name.
     if KEPT_KEYS.get(state, did):
         raise ContractError("identity.kept_key", "signers")
-    last, arrivals = MOVES.get(state, did), ARRIVAL_COUNTS.get(state, context.payer)
+    last = MOVES.get(state, did)
+    arrivals = ARRIVAL_COUNTS.get(state, context.payer)
     writes = MOVES.put(PractitionerHospitalChange(before.member, context.time_ms, last.number + 1 if last else 1), did)
     writes |= ARRIVALS.put(did, arrivals, context.payer) | ARRIVAL_COUNTS.put(arrivals + 1, context.payer)
     # The members have appointed this person at the old hospital.
@@ -483,7 +489,8 @@ def was_registered_without_key(state: StateReader, patient: bytes) -> bool:
 def _claim(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Give an unclaimed patient their first key. It signs first, then the members that have checked who they are."""
     arguments: FinishRecovery = context.arguments
-    did, key = arguments.patient, context.signers[0]
+    did = arguments.patient
+    key = context.signers[0]
     _attesting_member(context, state, did, first=1)
     _check_keys(key, arguments.sealing_key, state)
     if load_key_owner(state, key) is not None:
@@ -747,14 +754,13 @@ def change_patient_hospital(context: ExecutionContext, state: StateReader) -> St
     if is_member_or_successor(context.payer, patient.member, state):
         raise ContractError("identity.same_member", "payer")
     moves = PATIENT_MOVES.get(state, did)
-    writes, listing = PEOPLE.put(replace(patient, member=context.payer), did), moves.listing
+    writes = PEOPLE.put(replace(patient, member=context.payer), did)
+    listing = moves.listing
     if SEALED_RULES.get(state, did) is not None:
         listing = listing or (patient.member,)
         if not any(is_member_or_successor(context.payer, member, state) for member in listing):
-            writes, listing = (
-                writes | index_encrypted_research_rule(state, did, context.payer, context.height),
-                (*listing, context.payer),
-            )
+            writes = writes | index_encrypted_research_rule(state, did, context.payer, context.height)
+            listing = (*listing, context.payer)
     before = (patient.member, *(member for member in moves.before if member != context.payer))
     writes |= PATIENT_MOVES.put(PatientFormerHospitals(before, listing), did)
     return StateChanges(writes, (PatientMoved(did, context.payer, patient.member, delegate),))
@@ -767,7 +773,8 @@ def extend_grants_to_moved_practitioner(context: ExecutionContext, state: StateR
     did, _, delegate = acting_patient(context, state, arguments.patient, "consent")
     if is_recovery_confirmed(state, did, context.time_ms):
         raise ContractError("recovery.under_way")
-    person, move = PEOPLE.get(state, arguments.practitioner), MOVES.get(state, arguments.practitioner)
+    person = PEOPLE.get(state, arguments.practitioner)
+    move = MOVES.get(state, arguments.practitioner)
     if not isinstance(person, Practitioner) or move is None:
         raise ContractError("identity.not_moved", "practitioner")
     # Attack: the practitioner moves again while the patient reads the question.

@@ -79,13 +79,17 @@ class CategoryLabelMask:
 
     def __init__(self, facts: RecordFacts, category: str, tags: tuple[bytes, ...]) -> None:
         """Give each aspect a bit. ``category`` and ``tags`` belong to the record as a whole."""
-        self.categories, labels, self.days = facts.categories, facts.labels, facts.days
+        self.categories = facts.categories
+        labels = facts.labels
+        self.days = facts.days
         self._marks = facts.marks
         width = len(labels) or 1
         count = width * len(self.categories)
-        self.whole, self.all = 1 << count, (2 << count) - 1
+        self.whole = 1 << count
+        self.all = (2 << count) - 1
         self._of_category = {category: self.whole}
-        every_label, every_category = (1 << width) - 1, 0
+        every_label = (1 << width) - 1
+        every_category = 0
         for place, each in enumerate(self.categories):
             self._of_category[each] = self._of_category.get(each, 0) | every_label << width * place
             every_category |= 1 << width * place
@@ -221,7 +225,8 @@ class PolicyRequest(msgspec.Struct, frozen=True, gc=False, kw_only=True):
             return [replace(self, wider_purposes=wider)] if wider or self.excluded_delegates else []
         if not (wider or facts.together or facts.suspected or facts.marks):
             return [self.with_facts(facts)]
-        records, tags = (*self.records, *facts.together), (*self.tags, *facts.suspected)
+        records = (*self.records, *facts.together)
+        tags = (*self.tags, *facts.suspected)
         return [
             self.with_facts(replace(facts, marks=())),
             replace(self, records=records, tags=tags, wider_purposes=wider).with_facts(facts),
@@ -270,14 +275,16 @@ def evaluate_consents(
     without limits is chosen, so that no use is wasted; otherwise the first.
     """
     granted: PolicyDecision | None = None
-    is_limited, is_narrowed = True, False
+    is_limited = True
+    is_narrowed = False
     refused = UNCOVERED
     for consent, entry in consents:
         if entry.ended_ms is not None or (is_narrowed and consent == BY_TREATMENT):
             continue
         if not is_limited and not entry.is_exclusion:
             continue  # A grant without limits permits already. Only an exclusion can change that.
-        root, aspects = entry.provision, request.aspects
+        root = entry.provision
+        aspects = request.aspects
         found = _deciding(root, request) if aspects is None else _strictest(root, request, aspects)
         if request.asleep_until_ms and found and found[1] == "permit" and entry.time_ms <= request.asleep_until_ms:
             # After a move, a denial by name still holds. A permit only holds if it does not depend on the name.
@@ -290,7 +297,8 @@ def evaluate_consents(
             if effect == "deny":
                 return PolicyDecision(False, "excluded", consent, path)
         elif effect == "deny":
-            refused, is_narrowed = PolicyDecision(False, "narrowed", consent, path), True
+            refused = PolicyDecision(False, "narrowed", consent, path)
+            is_narrowed = True
         elif entry.delegate in request.excluded_delegates:
             refused = PolicyDecision(False, "hidden", consent, path)
         elif consent in exhausted:
@@ -364,14 +372,18 @@ def _strictest(root: Provision, request: PolicyRequest, aspects: CategoryLabelMa
     matching: list[_Matching] = []
     _match(root, request, aspects, aspects.all, (), None, matching)
     matching.sort(key=_PRECEDENCE)
-    permit, end_s, left = None, None, aspects.all
+    permit = None
+    end_s = None
+    left = aspects.all
     for each in matching:
         _, effect, path, its_end_s, bits = each
         if not bits & left:
             continue
         if effect == "deny":
             return len(path), effect, path, its_end_s
-        permit, end_s, left = permit or each, _earlier(end_s, its_end_s), left & ~bits
+        permit = permit or each
+        end_s = _earlier(end_s, its_end_s)
+        left = left & ~bits
     return None if left & aspects.required or permit is None else (len(permit[2]), permit[1], permit[2], end_s)
 
 
@@ -556,7 +568,8 @@ def _describe(provision: Provision) -> str:
         if count:
             parts.append(f"{count} {word if count == 1 else _PLURALS.get(word, f'{word}s')}")
     if provision.days.start is not None or provision.days.end is not None:
-        first, last = format_day_number(provision.days.start), format_day_number(provision.days.end)
+        first = format_day_number(provision.days.start)
+        last = format_day_number(provision.days.end)
         parts.append(f"records of {first or '...'} to {last or '...'}")
     return "; ".join(parts)
 

@@ -120,7 +120,8 @@ def commission(context: ExecutionContext, state: StateReader) -> StateChanges:
     if arguments.expiry_s < context.time_s:
         raise ContractError("product.expired", "expiry_s")
     _check_holder_key(arguments.holder, "holder")
-    series, lot = series_id(arguments.gtin, arguments.root), lot_id(arguments.gtin, arguments.lot)
+    series = series_id(arguments.gtin, arguments.root)
+    lot = lot_id(arguments.gtin, arguments.lot)
     before = SERIES.get(state, series)
     if before is not None:
         raise ContractError("product.already_commissioned", "root", transaction=before.transaction.hex())
@@ -135,7 +136,8 @@ def commission(context: ExecutionContext, state: StateReader) -> StateChanges:
     )
     if entry.expiry_s != arguments.expiry_s:
         raise ContractError("product.other_expiry", "expiry_s")
-    holding, runs = derived_id(context.tx_id), (Run(0, arguments.count),)
+    holding = derived_id(context.tx_id)
+    runs = (Run(0, arguments.count),)
     made = SeriesEntry(
         lot=lot,
         root=arguments.root,
@@ -180,7 +182,8 @@ def _check_prefix(member: str, gtin: str, state: StateReader) -> None:
 def uncommission(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Remove a series as if it was never made. Its serial numbers can be used again."""
     arguments: Uncommission = context.arguments
-    member, draft = acting_member(context, state, position=0, count=1), StateOverlay(state)
+    member = acting_member(context, state, position=0, count=1)
+    draft = StateOverlay(state)
     name = arguments.parts[0].series
     series = require_series(state, name)
     lot = lot_of(series, state)
@@ -268,7 +271,8 @@ def _given_out(
     arguments: Dispense | DispenseLate, time_ms: int, context: ExecutionContext, state: StateReader
 ) -> tuple[StateOverlay, UnitDispensed]:
     """Move a unit from its holding to a patient, without checking whether it may be used."""
-    keys, draft = _signing_holders(context, state), StateOverlay(state)
+    keys = _signing_holders(context, state)
+    draft = StateOverlay(state)
     require_series(state, arguments.series)
     unit = unit_id(arguments.series, arguments.number)
     entry = UNITS.get(state, unit)
@@ -291,13 +295,15 @@ def quarantine_returned_unit(context: ExecutionContext, state: StateReader) -> S
     It stays in quarantine until its maker has verified it.
     """
     arguments: TakeBack = context.arguments
-    keys, draft = _signing_holders(context, state), StateOverlay(state)
+    keys = _signing_holders(context, state)
+    draft = StateOverlay(state)
     series = require_series(state, arguments.series)
     unit = unit_id(arguments.series, arguments.number)
     entry = UNITS.get(state, unit)
     if entry.dispensed is None or entry.dispensed.holder not in keys:
         raise ContractError("product.not_dispensed", "number")
-    runs, made = (Run(arguments.number, 1),), derived_id(context.tx_id)
+    runs = (Run(arguments.number, 1),)
+    made = derived_id(context.tx_id)
     holding = _new_holding(entry.dispensed.holder, arguments.series, runs, context)
     draft.apply(HOLDINGS.put(holding, made) | UNITS.put(replace(entry, dispensed=None), unit))
     event = UnitTakenBack(arguments.series, arguments.number, made)
@@ -311,7 +317,9 @@ def quarantine_returned_unit(context: ExecutionContext, state: StateReader) -> S
 def decommission(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Take units out of use permanently, because they were destroyed or will never be used."""
     arguments: Decommission = context.arguments
-    keys, draft, part = _signing_holders(context, state), StateOverlay(state), arguments.part
+    keys = _signing_holders(context, state)
+    draft = StateOverlay(state)
+    part = arguments.part
     remove_units_from_holding(draft, part, keys, context)
     series = require_series(state, part.series)
     draft.apply(SERIES.put(replace(series, ended=joined(series.ended, part.runs)), part.series))
@@ -327,7 +335,9 @@ def decommission(context: ExecutionContext, state: StateReader) -> StateChanges:
 def restore_units_to_stock(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Return units to stock that never left the premises. They need no quarantine."""
     arguments: Undo = context.arguments
-    holder, draft, made = _signing_holders(context, state)[0], StateOverlay(state), derived_id(context.tx_id)
+    holder = _signing_holders(context, state)[0]
+    draft = StateOverlay(state)
+    made = derived_id(context.tx_id)
     require_series(state, arguments.series)
     if not is_orderly(arguments.runs):
         raise ContractError("product.runs", "runs")
@@ -391,7 +401,9 @@ CONTAINERS_MAX = 2048
 def pack(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Close units and containers into a new container. From now on, they move together."""
     arguments: Pack = context.arguments
-    keys, draft, made = _signing_holders(context, state), StateOverlay(state), derived_id(context.tx_id)
+    keys = _signing_holders(context, state)
+    draft = StateOverlay(state)
+    made = derived_id(context.tx_id)
     container = move_goods_to_new_holding(draft, arguments.goods, keys, context, made)
     draft.apply(HOLDINGS.put(container, made))
     return StateChanges(draft.writes(), (GoodsPacked(made, _sources_of(arguments.goods)),))
@@ -450,7 +462,8 @@ def unusable_lots(goods: Goods, time_s: int, state: StateReader) -> list[LotEntr
             units[stock.series] += stock.runs
     lots: dict[bytes, LotEntry] = {}
     for name, found in units.items():
-        series, runs = require_series(state, name), joined((), tuple(found))
+        series = require_series(state, name)
+        runs = joined((), tuple(found))
         lot = lot_of(series, state)
         is_stopped = meet(series.recalled, runs) or meet(series.quarantined, runs)
         if is_stopped or lot.level is not None or lot.expiry_s < time_s:
@@ -459,7 +472,9 @@ def unusable_lots(goods: Goods, time_s: int, state: StateReader) -> list[LotEntr
 
 
 def _shipped(arguments: Ship | SendBack, context: ExecutionContext, state: StateReader) -> StateChanges:
-    keys, draft, made = _signing_holders(context, state), StateOverlay(state), derived_id(context.tx_id)
+    keys = _signing_holders(context, state)
+    draft = StateOverlay(state)
+    made = derived_id(context.tx_id)
     _check_holder_key(arguments.receiver, "receiver")
     if not context.time_s < arguments.until_s <= context.time_s + ACCEPTANCE_S_MAX:
         raise ContractError("product.acceptance_limit", "until_s", days=ACCEPTANCE_S_MAX // 86_400)
@@ -492,7 +507,9 @@ def receive_shipment(context: ExecutionContext, state: StateReader) -> StateChan
 def split_shipment(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Take goods out of a shipment that is in transit. The rest stays in transit."""
     arguments: Split = context.arguments
-    keys, draft, made = _signing_holders(context, state), StateOverlay(state), derived_id(context.tx_id)
+    keys = _signing_holders(context, state)
+    draft = StateOverlay(state)
+    made = derived_id(context.tx_id)
     shipment = _known_holding(state, arguments.holding)
     if shipment.transfer is None:
         raise ContractError("product.not_receiver", "holding")
@@ -578,7 +595,8 @@ def _open_quarantine(
     index: int = 0,
 ) -> UnitsQuarantined:
     """Open a quarantine as the ``index``-th thing that the transaction creates. No unit may already be in one."""
-    made, before = derived_id(context.tx_id, index), require_series(overlay, series)
+    made = derived_id(context.tx_id, index)
+    before = require_series(overlay, series)
     due_ms = context.time_ms + QUARANTINE_DUE_MS
     entry = QuarantineEntry(
         series=series,
@@ -634,7 +652,8 @@ def report_duplicate_serial(context: ExecutionContext, state: StateReader) -> St
     lots = [_lot_at(place, arguments.serial, state) for place in places]
     if lots[0].gtin != lots[1].gtin:
         raise ContractError("product.not_double", "second", gtin=lots[1].gtin)
-    draft, events = StateOverlay(state), []
+    draft = StateOverlay(state)
+    events = []
     for index, place in enumerate(places):
         if not holds(require_series(draft, place.series).quarantined, place.number):
             runs = (Run(place.number, 1),)
@@ -675,7 +694,8 @@ def report_scan(context: ExecutionContext, state: StateReader) -> StateChanges:
         key, since_ms = _in_hand(arguments, _signing_holders(context, state), context, state)
         seen = Sighting(key, None, context.time_ms)
     unit = unit_id(arguments.series, arguments.number)
-    entry, draft = UNITS.get(state, unit), StateOverlay(state)
+    entry = UNITS.get(state, unit)
+    draft = StateOverlay(state)
     events: tuple[UnitScanned | UnitsQuarantined, ...] = (UnitScanned(arguments.series, arguments.number, seen.member),)
     is_ended = holds(series.ended, arguments.number)
     is_double = is_ended or (entry.dispensed is None and _contradict(entry.seen, seen, since_ms, state))
@@ -762,7 +782,8 @@ def recall(context: ExecutionContext, state: StateReader) -> StateChanges:
 def recall_with_reason(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Recall a lot or some of its units, and add the reason to those of the lot."""
     arguments: RecallWithReason = context.arguments
-    changes, lot = recall(context, state), lot_id(arguments.gtin, arguments.lot)
+    changes = recall(context, state)
+    lot = lot_id(arguments.gtin, arguments.lot)
     reasons = tuple(sorted({*RECALL_REASONS.get(state, lot), arguments.reason}))
     return StateChanges({**changes.writes, **RECALL_REASONS.put(reasons, lot)}, changes.events)
 
@@ -771,7 +792,8 @@ def recall_with_reason(context: ExecutionContext, state: StateReader) -> StateCh
 def link_source_lots(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Connect a lot with the lots that it was made from. If one of them is already recalled, it is recalled too."""
     arguments: Derive = context.arguments
-    member, draft = acting_member(context, state, position=0, count=1).name, StateOverlay(state)
+    member = acting_member(context, state, position=0, count=1).name
+    draft = StateOverlay(state)
     lot = LOTS.get(state, arguments.lot)
     if lot is None:
         raise ContractError("product.no_lot", "lot")
@@ -789,7 +811,8 @@ def link_source_lots(context: ExecutionContext, state: StateReader) -> StateChan
 def move_series_to_lot(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Move a series to another lot. Its units stay recalled, and later recalls of their sources still reach them."""
     arguments: CorrectLot = context.arguments
-    member, draft = acting_member(context, state, position=0, count=1).name, StateOverlay(state)
+    member = acting_member(context, state, position=0, count=1).name
+    draft = StateOverlay(state)
     series = require_series(state, arguments.series)
     old = lot_of(series, state)
     _check_maker_of_lot(old, member, state)
@@ -824,7 +847,8 @@ def move_series_to_lot(context: ExecutionContext, state: StateReader) -> StateCh
 
 def _leave_lot(overlay: StateOverlay, name: bytes) -> None:
     """Count one series less in a lot. Remove the lot with its last series, unless it is recalled."""
-    count, lot = LOT_SERIES.get(overlay, name), LOTS.get(overlay, name)
+    count = LOT_SERIES.get(overlay, name)
+    lot = LOTS.get(overlay, name)
     if count is not None and lot is not None:
         overlay.apply(LOT_SERIES.put(count - 1 or None, name))
         if count == 1 and lot.level is None:
@@ -898,7 +922,8 @@ def _check_places(overlay: StateOverlay, member: str, name: bytes, before: State
     Raises:
         ContractError: they do not fit.
     """
-    made_from, made_before = cache(partial(DERIVED_LOTS.get, overlay)), cache(partial(DERIVED_LOTS.get, before))
+    made_from = cache(partial(DERIVED_LOTS.get, overlay))
+    made_before = cache(partial(DERIVED_LOTS.get, before))
 
     @cache
     def is_own(lot: bytes) -> bool:

@@ -116,7 +116,8 @@ HOLDERS_MAX = 16
 
 
 def _check_to_register(transaction: Transaction, state: StateReader, _: int) -> ConsentParties | None:
-    did, payer = transaction.arguments.patient, transaction.body.payer
+    did = transaction.arguments.patient
+    payer = transaction.body.payer
     patient = PEOPLE.get(state, did)
     # The sponsor may add to a patient's chart without a consent.
     if patient is None or is_member_or_successor(payer, patient.member, state):
@@ -192,7 +193,8 @@ def register_records(context: ExecutionContext, state: StateReader) -> StateChan
     ids = joint_ids(context.signers[0], arguments.salt, len(arguments.records))
     if RECORDS.get(state, ids[0]) is not None:
         raise ContractError("record.salt_used", "salt")
-    draft, events = StateOverlay(state), list[RecordRegistered]()
+    draft = StateOverlay(state)
+    events = list[RecordRegistered]()
     is_sponsor = is_member_or_successor(context.payer, patient.member, state)
     for place, (record, declared) in enumerate(zip(ids, arguments.records, strict=True)):
         description = _stated_kinds(declared, context, f"records[{place}].")
@@ -218,7 +220,8 @@ def _check_erased(state: StateReader, record: bytes, patient: bytes, field: str)
 
 def _consent_check(transaction: Transaction, state: StateReader, _: int) -> ConsentParties | None:
     """Return whose consents decide whether a member may correct a record or have a copy."""
-    record, payer = RECORDS.get(state, transaction.arguments.record), transaction.body.payer
+    record = RECORDS.get(state, transaction.arguments.record)
+    payer = transaction.body.payer
     if record is None or is_member_or_successor(payer, record.custodian, state):
         return None
     return ConsentParties(patient=record.patient, practitioner=None, member=payer)
@@ -433,7 +436,8 @@ def _check_stated(categories: dict[str, str], years: dict[str, int], context: Ex
             raise ContractError("category.unknown", field)
     # The year comes from mean years, so it may be a day off at New Year. Records with a date slightly in the future are
     # accepted with the next year.
-    earliest, latest = YEAR_MIN, 1971 + context.time_s // YEAR_SECONDS
+    earliest = YEAR_MIN
+    latest = 1971 + context.time_s // YEAR_SECONDS
     for field, year in years.items():
         if year and not earliest <= year <= latest:
             raise ContractError("record.year_implausible", field, earliest=earliest, latest=latest)
@@ -706,7 +710,8 @@ def declare_retention(context: ExecutionContext, state: StateReader) -> StateCha
         # A claim lets the holder's own people read. A successor gets this right by its own transaction, never by the
         # merger.
         others = tuple(holder for holder in holders.holders if holder.member != context.payer)
-        holders, own = replace(holders, holders=(*others, Holder(context.payer))), [*own, context.payer]
+        holders = replace(holders, holders=(*others, Holder(context.payer)))
+        own = [*own, context.payer]
     kept = [Holder(member, arguments.basis, arguments.until_s, None, context.tx_id) for member in own]
     event = RecordRetained(arguments.record, record.patient, context.payer, arguments.basis, arguments.until_s)
     return StateChanges(_answered(arguments.record, holders, kept), (event,))

@@ -87,7 +87,9 @@ class AccessDecisionCache(Generic[T]):
         self, record: bytes, entry: RecordEntry, facts: RecordFacts | None, charts: Sequence[bytes]
     ) -> Hashable | None:
         """Return the facts of a record that rules can test; None if it needs a decision of its own."""
-        state, periods, is_dated = self._state, list[int](), False
+        state = self._state
+        periods = list[int]()
+        is_dated = False
         for chart in charts:
             if chart not in self._criteria:
                 self._criteria[chart] = self._load_criteria(chart)
@@ -105,10 +107,13 @@ class AccessDecisionCache(Generic[T]):
 
     def _load_criteria(self, patient: bytes) -> _Criteria | None:
         """Return what a patient's rules for the reader test; None if the reader is no practitioner."""
-        state, time_s, person = self._state, self._time_s, PEOPLE.get(self._state, self._reader)
+        state = self._state
+        time_s = self._time_s
+        person = PEOPLE.get(self._state, self._reader)
         if not isinstance(person, Practitioner):
             return None
-        about, version = (state, self._reader, person, patient), version_in_force(state)
+        about = (state, self._reader, person, patient)
+        version = version_in_force(state)
         asked = build_practitioner_request(
             *about, action="read", purpose="", study=None, time_s=time_s, version=version
         )

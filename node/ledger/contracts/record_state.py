@@ -65,7 +65,8 @@ def load_versions(state: StateReader, record: bytes) -> tuple[bytes, ...]:
 
 def new_version_writes(versions: tuple[bytes, ...], correction: bytes) -> Writes:
     """Return the writes that add a correction after all earlier versions."""
-    first, page = versions[0], len(versions) // VERSIONS_MAX
+    first = versions[0]
+    page = len(versions) // VERSIONS_MAX
     listed = (*versions[page * VERSIONS_MAX :], correction)
     writes = MORE_VERSIONS.put(listed, first, page) if page else VERSIONS.put(VersionsEntry(None, listed), first)
     return VERSIONS.put(VersionsEntry(first, ()), correction) | writes
@@ -96,10 +97,8 @@ def load_record_facts(state: StateReader, record_id: bytes, record: RecordEntry)
     Attack: somebody corrects a record 64 times, each time with other labels. If all corrections counted, every request
     would have to read them.
     """
-    known, newest = (
-        facts_from_classification(load_record_classification(state, record_id, record)),
-        load_versions(state, record_id)[-1],
-    )
+    known = facts_from_classification(load_record_classification(state, record_id, record))
+    newest = load_versions(state, record_id)[-1]
     if newest == record_id:
         return known
     correction = RECORDS.get(state, newest)

@@ -193,7 +193,8 @@ def load_key_owner(state: StateReader, signing_key: bytes) -> tuple[bytes, Perso
         entry = KEY_OWNERS.get(state, signing_key)
         if entry is None:
             return None
-        did, person = entry.person, PEOPLE.get(state, entry.person)
+        did = entry.person
+        person = PEOPLE.get(state, entry.person)
         assert person is not None, "only registered persons replace keys"
     return did, person
 

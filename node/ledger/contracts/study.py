@@ -305,7 +305,8 @@ def register_study(context: ExecutionContext, state: StateReader) -> StateChange
     if person.role != "researcher":
         raise ContractError("study.not_researcher", "signers")
     _check_study_terms(arguments.terms, context)
-    newest, study = NEWEST_STUDY.get(state), derived_id(context.tx_id)
+    newest = NEWEST_STUDY.get(state)
+    study = derived_id(context.tx_id)
     entry = StudyEntry(
         researcher=did,
         member=person.member,
@@ -322,7 +323,8 @@ def register_study(context: ExecutionContext, state: StateReader) -> StateChange
     )
     writes = NEWEST_STUDY.put(study)
     if arguments.study is not None:
-        study, before = arguments.study, require_study(arguments.study, state)
+        study = arguments.study
+        before = require_study(arguments.study, state)
         check_is_researcher(before, did)
         _check_not_stopped(before)
         entry = replace(entry, version=before.version + 1, previous=before.previous)
@@ -404,7 +406,8 @@ def stop_study(context: ExecutionContext, state: StateReader) -> StateChanges:
 
 def _closed(state: StateReader, study: bytes) -> Writes:
     """Remove a study from the lists of open studies and of pending enrolments."""
-    standing, enrolling = OPEN_STUDIES.get(state), ENROLLING.get(state)
+    standing = OPEN_STUDIES.get(state)
+    enrolling = ENROLLING.get(state)
     others = tuple(line for line in standing if line.study != study)
     work = tuple(line for line in enrolling.work if line.study != study)
     writes: Writes = {}
@@ -682,7 +685,8 @@ def _follow_rule(
     overlay: StateOverlay, patient: bytes, entry: ResearchRuleEntry, context: ExecutionContext
 ) -> tuple[tuple[bytes, ...], tuple[bytes, ...]]:
     """Join and leave open studies according to the new rule. The number of open studies limits the work."""
-    joined, left = [], []
+    joined = []
+    left = []
     for line in OPEN_STUDIES.get(overlay):
         study = STUDIES.get(overlay, line.study)
         assert study is not None, "every entry of the index exists"

@@ -101,7 +101,8 @@ def pull_cohort(context: ExecutionContext, state: StateReader) -> StateChanges:
     least = context.parameters.study_count_min
     if study.participants + sum(count_encrypted_rules_by_member(state).values()) < least:
         raise ContractError("study.too_few", "study", least=least)
-    pages, pulled = max(1, -(-study.lines // PORTION)), CohortPullEntry(study.version, context.time_ms)
+    pages = max(1, -(-study.lines // PORTION))
+    pulled = CohortPullEntry(study.version, context.time_ms)
     writes = PULLS.put(pulled, arguments.study) if context.version >= SEALED_SINCE else {}
     if context.version >= EXPORT_SINCE and arguments.page == EXPORT_PAGE:
         if context.time_s < study.terms.start_s:
@@ -136,7 +137,9 @@ def admit_to_export(context: ExecutionContext, state: StateReader) -> StateChang
     """
     arguments: AdmitToExport = context.arguments
     member = acting_member(context, state, position=0, count=1).name
-    study, draft, is_any = _requested(arguments.study, context, state), StateOverlay(state), False
+    study = _requested(arguments.study, context, state)
+    draft = StateOverlay(state)
+    is_any = False
     for each in arguments.patients:
         about = (arguments.study, study, each.patient)
         if (
@@ -184,7 +187,8 @@ def _log_export(context: ExecutionContext, state: StateReader) -> StateChanges:
 
 def _requested(study_id: bytes, context: ExecutionContext, state: StateReader) -> StudyEntry:
     """Return an open study whose researcher has just asked for an export, and may still get it."""
-    study, request = require_study(study_id, state), EXPORT_REQUESTS.get(state, study_id)
+    study = require_study(study_id, state)
+    request = EXPORT_REQUESTS.get(state, study_id)
     if code := study_refusal_code(state, study, context.time_s):
         raise ContractError(code, "study")
     if request is None or request.version != study.version or context.time_ms > request.time_ms + REQUEST_VALID_MS:
@@ -226,7 +230,8 @@ def _joined_ms(state: StateReader, study_id: bytes, study: StudyEntry, patient: 
 
 def export_logged_ms(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes, since_ms: int) -> int:
     """Return when a patient's export was recorded; 0 if before ``since_ms``, or if they have not taken part since."""
-    entry, joined_ms = EXPORTS.get(state, study_id, patient), _joined_ms(state, study_id, study, patient)
+    entry = EXPORTS.get(state, study_id, patient)
+    joined_ms = _joined_ms(state, study_id, study, patient)
     if entry is None or joined_ms is None or entry.version != study.version:
         return 0
     return entry.time_ms if entry.time_ms >= max(since_ms, joined_ms) else 0

@@ -142,7 +142,8 @@ def load_treatment_covering_staff(
     """
     if TREATMENT_GROUND.get(state) is None:
         return None
-    own, merger = load_unexpired_treatment(state, patient, member, time_s), SUCCESSORS.get(state, member)
+    own = load_unexpired_treatment(state, patient, member, time_s)
+    merger = SUCCESSORS.get(state, member)
     if merger is None or (own is not None and own.start_s <= time_s):
         return own
     later = load_treatment_covering_staff(state, patient, merger.member, time_s)
@@ -178,7 +179,10 @@ def treatment_as_grant(patient: bytes, member: str, entry: TreatmentEntry) -> Co
 def declare_treatment(context: ExecutionContext, state: StateReader) -> StateChanges:
     """Declare a treatment, or change its end or its reason."""
     arguments: DeclareTreatment = context.arguments
-    patient, start_s, end_s, reason = arguments.patient, arguments.start_s, arguments.end_s, arguments.reason
+    patient = arguments.patient
+    start_s = arguments.start_s
+    end_s = arguments.end_s
+    reason = arguments.reason
     acting_member(context, state, position=0, count=1)
     if TREATMENT_GROUND.get(state) is None:
         raise ContractError("treatment.no_ground")

@@ -175,7 +175,8 @@ def check_delegate_exclusions(transaction: Transaction, state: StateReader, time
     Raises:
         AdmissionError: it does. Released clients resubmit a transaction unless the code begins with ``tx.``.
     """
-    arguments, key = transaction.arguments, transaction.body.signers[0]
+    arguments = transaction.arguments
+    key = transaction.body.signers[0]
     if isinstance(arguments, EndExclusion | ChangeCareTeam) and (signer := load_key_owner(state, key)):
         try:
             check_delegate_respects_exclusions(arguments, signer[0], state, time_s)
@@ -203,13 +204,12 @@ def check_denial_quota_headroom(
     Raises:
         AdmissionError: the request's refusals would bring the count close to a limit.
     """
-    state, parameters = ledger.state, genesis.parameters
+    state = ledger.state
+    parameters = genesis.parameters
     if not _has_limited_refusals(transaction, state):
         return
-    room, reads = (
-        signer_remaining_denial_quota(transaction, state, parameters, time_ms // 1000),
-        record_count_of(transaction),
-    )
+    room = signer_remaining_denial_quota(transaction, state, parameters, time_ms // 1000)
+    reads = record_count_of(transaction)
     if room is None or reads <= room:
         return
     refusals, why = _dry_run(transaction, ledger, genesis, time_ms)

@@ -129,7 +129,8 @@ class BlockQuotas:
         self._state = state
         self._parameters = parameters
         self._time_ms = time_ms
-        self._version, self._limits_refusals = version, version < 3
+        self._version = version
+        self._limits_refusals = version < 3
         self._reads: dict[bytes, int] = {}
         self._provisions: dict[str, int] = {}
         self._provision_counts: dict[ConsentParties, int] = {}
@@ -139,7 +140,9 @@ class BlockQuotas:
         rule = RULES[transaction.method.name]
         if rule.reads is None and rule.patient_asked_about is None and rule.checks_consents is None:
             return NO_DEMAND
-        state, reads, time_s = self._state, record_count_of(transaction), self._time_ms // 1000
+        state = self._state
+        reads = record_count_of(transaction)
+        time_s = self._time_ms // 1000
         left = (
             remaining_denials_by_counter(transaction, state, self._parameters, time_s) if self._limits_refusals else ()
         )
@@ -201,7 +204,8 @@ class DenialCounts:
             return events
         told = events[0]
         assert isinstance(told, _Refusing), "these have refusals"
-        room, doubled = count, 0
+        room = count
+        doubled = 0
         for key, most in _keys(transaction, told.patient, self._state, self._parameters):
             before = self._counts.get(key) or load_denial_count(self._state, key, self._window)
             self._counts[key] = after = before + count

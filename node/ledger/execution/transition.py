@@ -162,7 +162,8 @@ def execute_block(
         subjects, people = named_in(happened)
         if not subjects:
             happened = trails.with_signer(happened, signer)
-            subjects, people = subjects_of(happened) or [signer], concerned(happened, signer)
+            subjects = subjects_of(happened) or [signer]
+            people = concerned(happened, signer)
         outcome = encode(Outcome("transaction", transaction.id, code, happened))
         leaf = list_tree.leaf_hash(outcome)
         outcomes.append(outcome)
@@ -290,7 +291,8 @@ class AuditTrailIndexer:
 
     def add(self, subjects: Iterable[bytes], people: Iterable[bytes], leaf: bytes) -> None:
         """List the block's next outcome under its subjects. It concerns some of them as ``people``."""
-        marks, heads = dict.fromkeys(subjects, b""), self._heads
+        marks = dict.fromkeys(subjects, b"")
+        heads = self._heads
         self.entries.append(marks)
         for did in people if self._is_on else ():
             before = heads.get(did)

@@ -96,7 +96,9 @@ class Dialler:
         finally:
             # An older connection that ends now says nothing new about a login that was rejected meanwhile.
             if not (self._rejection and self._was_just_sent(login)):
-                self._login, self._rejection, self._login_sent_s = login, rejection, trio.current_time()
+                self._login = login
+                self._rejection = rejection
+                self._login_sent_s = trio.current_time()
 
     def _was_just_sent(self, login: str) -> bool:
         return login == self._login and trio.current_time() < self._login_sent_s + LOGIN_AGAIN_S

@@ -47,7 +47,8 @@ class FrameDecoder:
 
     def _cut(self, source: bytes | bytearray) -> tuple[list[bytes], int]:
         messages: list[bytes] = []
-        start, end = 0, len(source)
+        start = 0
+        end = len(source)
         with memoryview(source) as view:
             while end - start >= LENGTH_BYTES:
                 (length,) = _LENGTH.unpack_from(view, start)

@@ -593,7 +593,8 @@ class Gossip(Pubsub):
         name = self._report.member_name(publisher)
         if publisher == self.my_id or name is None:
             return
-        topic, data = publish_message.topicIDs[0], publish_message.data
+        topic = publish_message.topicIDs[0]
+        data = publish_message.data
         if self._is_repeated(publisher, topic, data):
             self._traffic.gossip_ignored += 1
             return

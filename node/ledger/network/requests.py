@@ -28,7 +28,8 @@ from node.ledger.network.yamux import MuxerStream
 REQUEST_PROTOCOL = "/caretrace/request/1"
 
 
-_ANSWERED, _REFUSED = b"\x00", b"\x01"
+_ANSWERED = b"\x00"
+_REFUSED = b"\x01"
 _REASON_BYTES_MAX = 256
 _SERVICE_BYTES_MAX = 64
 

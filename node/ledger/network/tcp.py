@@ -70,7 +70,8 @@ def parse_address(address: str) -> tuple[str, int]:
     try:
         parsed = Multiaddr(address)
         host_protocol, port_protocol = (protocol.name for protocol in parsed.protocols())
-        host, port = parsed.value_for_protocol(host_protocol), parsed.value_for_protocol("tcp")
+        host = parsed.value_for_protocol(host_protocol)
+        port = parsed.value_for_protocol("tcp")
     except Exception as error:
         raise AddressError(f"not the multiaddr of a TCP port: {address!r}") from error
     if host_protocol not in _HOST_PROTOCOLS or port_protocol != "tcp":

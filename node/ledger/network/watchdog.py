@@ -37,8 +37,10 @@ class PingWatchdog:
             return
         self._intervals += 1
         if arrived_bytes := muxer.received_bytes - self._heard_bytes:
-            self._silent_pings, self._heard_bytes = 0, muxer.received_bytes
-            self._heard_interval, self._frames_when_heard = self._intervals, muxer.sent_frames
+            self._silent_pings = 0
+            self._heard_bytes = muxer.received_bytes
+            self._heard_interval = self._intervals
+            self._frames_when_heard = muxer.sent_frames
             if arrived_bytes < _BUSY_BYTES and self._intervals % (_LATENCY_INTERVALS * idle_intervals):
                 return
         elif self._is_idle and self._intervals - self._heard_interval < idle_intervals:

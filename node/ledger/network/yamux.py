@@ -40,7 +40,10 @@ YAMUX_PROTOCOL = "/yamux/1.0.0"
 HEADER = struct.Struct(">BBHII")
 """Version, kind, flags, stream, length."""
 DATA, WINDOW_UPDATE, PING, GO_AWAY = range(4)
-SYN, ACK, FIN, RST = 1, 2, 4, 8
+SYN = 1
+ACK = 2
+FIN = 4
+RST = 8
 NORMAL_END, PROTOCOL_ERROR, INTERNAL_ERROR = range(3)
 """The codes of Go Away."""
 
@@ -107,8 +110,10 @@ class MuxerStream(IMuxedStream):
         return data
 
     def _update_window(self) -> None:
-        more_bytes, self._read_since_update = self._read_since_update, 0
-        before_s, self._updated_s = self._updated_s, trio.current_time()
+        more_bytes = self._read_since_update
+        self._read_since_update = 0
+        before_s = self._updated_s
+        self._updated_s = trio.current_time()
         if self.may_grow and self._updated_s - before_s < _QUICK_S and self._window_bytes < WINDOW_BYTES_MAX:
             more_bytes += self._window_bytes
             self._window_bytes *= 2
@@ -359,7 +364,8 @@ class Muxer(IMuxedConn):
         """End the connection at once; the first reason is kept. The peer gets the code ``go_away``, if there is one."""
         if self.closed.is_set():
             return
-        self.close_reason, self._go_away = reason, go_away
+        self.close_reason = reason
+        self._go_away = go_away
         self.closed.set()
         self._accepted.close()
         for stream in list(self.streams.values()):
@@ -450,7 +456,8 @@ class Muxer(IMuxedConn):
 
     def _take_frames(self, unread: bytearray) -> int:
         """Handle every whole frame; return how many bytes they were."""
-        start, end = 0, len(unread)
+        start = 0
+        end = len(unread)
         with memoryview(unread) as view:
             while end - start >= HEADER.size and not self.closed.is_set():
                 version, kind, flags, stream_id, length = HEADER.unpack_from(view, start)

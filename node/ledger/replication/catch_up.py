@@ -211,7 +211,8 @@ class BlockSync:
         while True:
             await self._hinted.wait()
             self._hinted = trio.Event()
-            hints, self._hints = self._hints, {}
+            hints = self._hints
+            self._hints = {}
             is_wanted = partial(self._is_in, self._chain.ledger.validators.epoch)
             async with trio.open_nursery() as nursery:
                 for peer in hints:
@@ -246,7 +247,8 @@ class BlockSync:
         """Fetch blocks from one peer while any are missing and its responses bring progress."""
         before = (-1, -1)
         while before < self._place and is_wanted():
-            before, began_s = self._place, trio.current_time()
+            before = self._place
+            began_s = trio.current_time()
             if not await self.fetch_once(holder, BLOCKS_SERVICE, timeout_s):
                 return
             # Attack: a peer sends just fast enough to keep its request alive. The next peer may be faster.
@@ -297,7 +299,8 @@ class BlockSync:
             SignatureError: a transaction's signature does not verify.
             DivergedError: executing it here gives another result than the certified one.
         """
-        header, certificate = block.header, block.certificate
+        header = block.header
+        certificate = block.certificate
         head = self._chain.head
         if header.height <= head.header.height:
             return  # Consensus has committed it meanwhile.
@@ -362,7 +365,8 @@ class BlockSync:
         """Publish the newest block that this member proposed, every half second at most."""
         while True:
             await trio.sleep(HEAD_EVERY_S)
-            committed, self._announced = self._announced, None
+            committed = self._announced
+            self._announced = None
             if committed is not None:
                 await self._network.publish(HEADS_TOPIC, encode(NewHead(committed.header, committed.certificate)))
 
@@ -510,7 +514,8 @@ class ObserverFeedClient:
         if not self._catch_up.is_observer:
             self.neighbours = []
             return
-        peers, validators = self._network.statuses(), self._chain.ledger.validators.names
+        peers = self._network.statuses()
+        validators = self._chain.ledger.validators.names
         home = _home_of(self._name, {peer.name for peer in peers}, validators)
         self._failed_s = {peer: at_s for peer, at_s in self._failed_s.items() if trio.current_time() < at_s + AVOID_S}
 
@@ -542,7 +547,8 @@ class ObserverFeedClient:
 
     async def _feed(self, peer: str) -> bool:
         """Fetch the next blocks. Return False if the peer fails, or answers early without one."""
-        height, began_s = self._chain.head.height, trio.current_time()
+        height = self._chain.head.height
+        began_s = trio.current_time()
         if not await self._catch_up.fetch_once(peer, NEXT_BLOCKS_SERVICE, HELD_TIMEOUT_S):
             return False
         return self._chain.head.height > height or trio.current_time() - began_s > HOLD_S / 2

@@ -99,7 +99,8 @@ class Blockchain:
             EpochError: the reopening does not belong here, or has too few signatures.
             ReopeningError: the current members do not allow it.
         """
-        height, named = self.head.header.height, link.recovery
+        height = self.head.header.height
+        named = link.recovery
         self.ledger.epochs.check_signed(link)
         if height > named.height:
             self.left_out = (

@@ -171,7 +171,8 @@ class BlockProposer:
         )
         is_due = is_empty or self._owes_block()
         waiting = () if is_empty else self._mempool.in_fair_order(2 * parameters.block_tx_max)
-        size, is_ordinary = self._pace.size, self._mempool.is_ordinary
+        size = self._pace.size
+        is_ordinary = self._mempool.is_ordinary
         selection = select_transactions(waiting, self._chain.ledger, self._chain.genesis, time_ms, size, is_ordinary)
         self._mempool.drop(selection.dropped)
         if not selection.included and not is_due and time_ms < head.time_ms + parameters.idle_block_s * 1000:
@@ -422,7 +423,9 @@ class InFlightBlockProcessor:
         """Check the time rule (docs/spec/block.md). Only blocks with a prepared certificate are exempt from it."""
         if check.certified:
             return None
-        parameters, header, wall_ms = self._chain.genesis.parameters, check.header, self._wall_ms()
+        parameters = self._chain.genesis.parameters
+        header = check.header
+        wall_ms = self._wall_ms()
         if header.time_ms < wall_ms - parameters.clock_behind_ms_max:
             return f"its time is {wall_ms - header.time_ms} ms behind this node's clock"
         is_ahead = header.time_ms > wall_ms + parameters.clock_ahead_ms_max
@@ -456,7 +459,8 @@ def engine_maker(name: str, genesis: Genesis, node_seed: bytes, sealed_epoch: in
 
     In ``sealed_epoch``, the engine does not vote, because its organisation ends this epoch by a reopening.
     """
-    node_key, rotation_blocks = public_key_of(node_seed), genesis.parameters.rotation_blocks
+    node_key = public_key_of(node_seed)
+    rotation_blocks = genesis.parameters.rotation_blocks
 
     def make(epochs: Epochs) -> Engine:
         validators = epochs.newest
@@ -497,7 +501,8 @@ class NodeSigner:
         return True
 
 
-_RECORD, _BODY = b"\x00", b"\x01"
+_RECORD = b"\x00"
+_BODY = b"\x01"
 
 
 class StoredVotes:
@@ -584,7 +589,8 @@ EVENTS_MAX = 50_000
 TURNS_TO_SEND = 8
 VIEW_CHANGE_MS = 500
 BULK_BYTES_MIN = 8 * 1024
-VOTE_CHANNEL, BLOCK_CHANNEL = "vote", "block"
+VOTE_CHANNEL = "vote"
+BLOCK_CHANNEL = "block"
 
 
 class ConsensusDriver:
@@ -652,7 +658,8 @@ class ConsensusDriver:
         """
         for _ in range(TURNS_TO_SEND):
             await trio.lowlevel.checkpoint()
-        effect, self._to_execute = self._to_execute, None
+        effect = self._to_execute
+        self._to_execute = None
         if effect is not None:
             self._in_flight.execute(effect)
 
@@ -821,7 +828,8 @@ class ConsensusDriver:
         self._listeners.primary_changed()
 
     def _accuse(self, effect: engine.ReportEquivocation) -> None:
-        first, second = effect.first.hex(), effect.second.hex()
+        first = effect.first.hex()
+        second = effect.second.hex()
         log.warning("%s signed two conflicting votes: %s and %s", effect.member, first, second)
         self._listeners.accused(effect)
 
@@ -839,7 +847,8 @@ class ConsensusDriver:
         self._in_flight.check(effect, self._nursery)
 
     def _deliver(self, effect: engine.DeliverBlock) -> None:
-        header, digest = effect.header, effect.header.digest()
+        header = effect.header
+        digest = effect.header.digest()
         if header.height <= self._chain.head.header.height:
             return  # Catching up has already committed it.
         transactions = self._in_flight.transactions(digest)

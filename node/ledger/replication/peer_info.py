@@ -468,7 +468,8 @@ class DuplicateNodeDetector:
     def _note(self, peer: str, run_id: bytes) -> tuple[NodeProcessIdentity, ...]:
         """Remember a peer's run. If an earlier run has returned, return it and the run that it has replaced."""
         host = next((each.host for each in self._network.statuses() if each.name == peer), "")
-        run, before = NodeProcessIdentity(run_id, host), self._runs.get(peer, [])
+        run = NodeProcessIdentity(run_id, host)
+        before = self._runs.get(peer, [])
         self._runs[peer] = [*(each for each in before if each.id != run_id), run][-RUNS_MAX:]
         if all(each.id != run_id for each in before[:-1]):
             return ()

@@ -125,7 +125,8 @@ class SnapshotServer:
 
     async def _offer(self, _peer: str, _payload: bytes) -> bytes:
         await trio.lowlevel.checkpoint()
-        head, now = self._chain.head, trio.current_time()
+        head = self._chain.head
+        now = trio.current_time()
         if head.certificate is None:
             raise PeerRequestRefusedError("no block is committed yet")
         newest = self._held.get(max(self._held, default=0))
@@ -178,7 +179,8 @@ class SnapshotServer:
         return encode(await self._read_in_thread(read))
 
     async def _history(self, _peer: str, payload: bytes) -> bytes:
-        request, ledger = _decoded(HISTORY_REQUEST, payload), self._chain.ledger
+        request = _decoded(HISTORY_REQUEST, payload)
+        ledger = self._chain.ledger
         if not ledger.history_from <= request.height <= ledger.head.height:
             raise PeerRequestRefusedError("this node does not store that block")
 
@@ -518,7 +520,8 @@ class HistoryBackfill:
 
     async def _fetch_from(self, peer: str) -> bool:
         """Store the blocks of one peer's response. Return whether it had any."""
-        ledger, before = self._chain.ledger, self._chain.ledger.history_from
+        ledger = self._chain.ledger
+        before = self._chain.ledger.history_from
         began = trio.current_time()
         try:
             request = encode(BackfillRequest(before - 1))
@@ -545,7 +548,8 @@ class HistoryBackfill:
             history_log.info("history is stored from block %d on", height)
 
     async def _rest(self, worked_s: float) -> None:
-        ledger, now = self._chain.ledger, trio.current_time()
+        ledger = self._chain.ledger
+        now = trio.current_time()
         if ledger.is_history_missed:
             ledger.is_history_missed = False
             self._hasty_until = now + HASTE_S
@@ -666,7 +670,8 @@ class HistoryPruner:
     async def find_copies(self) -> list[str]:
         """Return the validators that have proven that they have all blocks that would be removed."""
         ledger = self._chain.ledger
-        lowest, validators = ledger.history_from, ledger.validators.validators
+        lowest = ledger.history_from
+        validators = ledger.validators.validators
         link = ledger.header(lowest).digest(), ledger.result(lowest).digest()
         holders = []
         for peer in self._network.statuses():
@@ -682,7 +687,8 @@ class HistoryPruner:
     def run(self, progress: Callable[[int, int], None]) -> int:
         """Remove the blocks below ``wanted_from``, and return how many. Call this in a thread of its own."""
         ledger = self._chain.ledger
-        first, last = ledger.history_from, self.wanted_from()
+        first = ledger.history_from
+        last = self.wanted_from()
         while ledger.history_from < last:
             height = ledger.history_from
             transactions = [decode_transaction(envelope) for envelope in ledger.block(height).envelopes]

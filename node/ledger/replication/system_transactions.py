@@ -80,7 +80,8 @@ class StudyEnrolmentSubmitter:
     async def _continue(self, cursor: EnrolmentCursor) -> None:
         now_s = trio.current_time()
         if cursor != self._seen:
-            self._seen, self._progress_s = cursor, now_s
+            self._seen = cursor
+            self._progress_s = now_s
         study, submitted = self._submitted
         is_mine = study == cursor.study and cursor.page <= submitted and now_s < self._submitted_s + PORTIONS_AGAIN_S
         if not is_mine:
@@ -93,7 +94,8 @@ class StudyEnrolmentSubmitter:
         until = min(cursor.pages, cursor.page + PORTIONS_PER_BLOCK_MAX)
         if submitted >= until:
             return
-        self._submitted, self._submitted_s = (cursor.study, until), now_s
+        self._submitted = (cursor.study, until)
+        self._submitted_s = now_s
         await self._submit_portions([EnrolPortion(cursor.study, page) for page in range(submitted, until)])
 
     async def _submit_portions(self, portions: Sequence[EnrolPortion]) -> None:
@@ -191,7 +193,8 @@ class ValidatorRoleAcceptor:
         return None if officers.next is None else officers.next_ms
 
     def _is_ready(self) -> bool:
-        member, heights = MEMBERS.get(self._chain.ledger.state, self._name), self._heights().values()
+        member = MEMBERS.get(self._chain.ledger.state, self._name)
+        heights = self._heights().values()
         assert member is not None, "only members are offered the validator role"
         # Attack: one validator reports a height that does not exist, so that this node never becomes a validator.
         is_level = bool(heights) and self._chain.head.header.height >= median_low(heights)
@@ -232,7 +235,8 @@ class EquivocationReporter:
 
     def accuse(self, accusation: ReportEquivocation) -> None:
         """Accept an accusation from the engine, which has checked both votes."""
-        first, second = MESSAGE.decode(accusation.first), MESSAGE.decode(accusation.second)
+        first = MESSAGE.decode(accusation.first)
+        second = MESSAGE.decode(accusation.second)
         assert isinstance(first, Vote), "an accusation consists of two votes"
         assert isinstance(second, Vote), "an accusation consists of two votes"
         validators = load_validators(self._chain.ledger.state)
@@ -263,7 +267,8 @@ class EquivocationReporter:
                     await self._report(name)
 
     async def _report(self, name: bytes) -> None:
-        report, chain = self._pending[name], self._chain
+        report = self._pending[name]
+        chain = self._chain
         height = report.evidence.height
         next_height = chain.head.header.height + 1
         if height < next_height - HEIGHTS_BACK_MAX or EVIDENCE.get(chain.ledger.state, name) is not None:

@@ -161,7 +161,8 @@ class TransactionRelay:
 
         A batch of ``envelopes`` is no bulk work if it contains an urgent transaction or an emergency.
         """
-        now_ms, pending = self._wall_ms(), len(self._accepted.envelopes) + self._arriving_count
+        now_ms = self._wall_ms()
+        pending = len(self._accepted.envelopes) + self._arriving_count
         committed = sum(count for at_ms, count in self._commits if 0 <= now_ms - at_ms < BULK_WAIT_MS_MAX)
         if pending < max(PENDING_ALWAYS_ALLOWED, committed) or any(map(self._is_pressing, envelopes)):
             return None
@@ -294,7 +295,8 @@ class TransactionRelay:
     def _added(self, transaction: Transaction, *, is_from_client: bool = False) -> Transaction:
         if transaction.id in self._mempool:
             return transaction
-        chain, state = self._chain, self._chain.ledger.state
+        chain = self._chain
+        state = self._chain.ledger.state
         check_method_in_protocol_version(transaction, state)
         check_payer(transaction, state)
         # Use the current time, because in an idle network the last block may be minutes old. The quota may have reset
@@ -386,7 +388,8 @@ class TransactionRelay:
         An interval is short if no block is committed: the others must learn what the primary should have proposed.
         """
         while True:
-            height, ends_s = -1, trio.current_time() + GOSSIP_EVERY_S
+            height = -1
+            ends_s = trio.current_time() + GOSSIP_EVERY_S
             while height < self._chain.head.header.height and trio.current_time() < ends_s:
                 height = self._chain.head.header.height
                 await trio.sleep(STANDSTILL_S)
@@ -395,7 +398,8 @@ class TransactionRelay:
                 self._since_last_gossip |= {key: each for key, each in self._to_gossip.items() if key in self._mempool}
                 self._to_gossip = {}
             waiting = [envelope for tx_id, envelope in self._to_gossip.items() if tx_id in self._mempool]
-            self._to_gossip, self._since_last_gossip = self._since_last_gossip, {}
+            self._to_gossip = self._since_last_gossip
+            self._since_last_gossip = {}
             for batch in encode_batches(waiting):
                 await self._spread(batch)
 
@@ -405,7 +409,8 @@ class TransactionRelay:
         Gossip gets around missing links. But each node forwards it to several others, including the observers, and an
         overloaded network would spend its time on these copies.
         """
-        validators, observers = self._chain.ledger.validators, self._observers()
+        validators = self._chain.ledger.validators
+        observers = self._observers()
         reached = {self._name, *(peer.name for peer in self._network.statuses() if peer.connected)} & validators.names
         has_observers = bool(observers) or self._name not in validators.names
         needed = validators.quorum if has_observers else len(validators.names)
@@ -442,7 +447,8 @@ class TransactionRelay:
 
     def _drop_oldest(self) -> bool:
         oldest = self._mempool.oldest(SWEEP_TRANSACTIONS)
-        next_ms, now_ms = self._chain.head.header.time_ms + 1, self._wall_ms()
+        next_ms = self._chain.head.header.time_ms + 1
+        now_ms = self._wall_ms()
         selection = select_transactions(oldest, self._chain.ledger, self._chain.genesis, max(next_ms, now_ms))
         dropped = list(selection.dropped)
         # A transaction that was taken while the clock was far ahead would wait for days, and make this node leave every
@@ -458,7 +464,8 @@ class TransactionRelay:
         self._accepted.forget([transaction.id for transaction in committed.transactions])
         self._commits.append((self._wall_ms(), pending - len(self._accepted.envelopes)))
         if len(self._recent) >= RECENT_LEAVES_MAX:
-            self._less_recent, self._recent = self._recent, set()
+            self._less_recent = self._recent
+            self._recent = set()
         self._recent.update([transaction.leaf for transaction in committed.transactions])
 
 
@@ -525,7 +532,8 @@ class CensorshipMonitor:
         primary = self._primary()
         if primary != self._judged_primary:
             # Start again for each primary: it is not responsible for blocks that an earlier one drafted.
-            self._judged_primary, self._watched = primary, {}
+            self._judged_primary = primary
+            self._watched = {}
         waiting = self._mempool.in_fair_order(WATCHED_MAX)
         watched = [self._watched.get(transaction.id) for transaction in waiting]
         known = [each.transaction for each in watched if each is not None and now_ms >= each.judged_from_ms]

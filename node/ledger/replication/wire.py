@@ -130,7 +130,8 @@ def encode_batches(envelopes: list[bytes]) -> list[bytes]:
     for envelope in envelopes:
         if current and (len(current) == BATCH_ENVELOPES_MAX or size + len(envelope) > BATCH_BYTES_MAX - 4096):
             batches.append(encode(current))
-            current, size = [], 0
+            current = []
+            size = 0
         current.append(envelope)
         size += len(envelope)
     if current:

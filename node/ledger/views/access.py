@@ -118,7 +118,8 @@ class AccessHistory:
         same = tuple(getattr(line, name) or None for name in SAME) if self._is_folded else len(self._lines)
         before = self._lines.pop(same, None)
         if before is not None:
-            line.count, line.first = before.count + 1, before.first
+            line.count = before.count + 1
+            line.first = before.first
         self._lines[same] = line
 
     @property
@@ -232,7 +233,8 @@ def predict_access_decision(
     found = _decide(state, requester, record_id, purpose, time_s * 1000, facts, action=action)
     if isinstance(found, str):
         return _checked(found)
-    decision, shown = found.decision, _checked(found.decision.code)
+    decision = found.decision
+    shown = _checked(found.decision.code)
     if decision.is_permitted and decision not in (OWN, CLAIM) and (facts is None or facts.is_partial):
         shown.may_refuse = list_key_releasing_holders(state, record_id)
     if is_for_patient:
@@ -254,7 +256,8 @@ def predict_refused_reads(
     Readers leave them out of their requests. Before protocol version 3, the ledger accepts no more requests for a
     patient from somebody who was refused too often, not even permitted ones. ``emergency_id`` is an emergency to cite.
     """
-    draft, refused = StateOverlay(state), dict[bytes, str]()
+    draft = StateOverlay(state)
+    refused = dict[bytes, str]()
     classes = dict[bytes, AccessDecisionCache[_ExplainedDecision | str]]()
     for record in records:
         if (entry := RECORDS.get(state, record)) is None:
@@ -295,17 +298,17 @@ def _decide(
 ) -> _ExplainedDecision | str:
     """Decide as the ledger and then a holder would. Return a code if the request fails before any consent counts."""
     # The same order as in ``node.ledger.contracts.access.decide_request``, so that both give the same reason.
-    person, record, time_s = PEOPLE.get(state, requester), RECORDS.get(state, record_id), time_ms // 1000
+    person = PEOPLE.get(state, requester)
+    record = RECORDS.get(state, record_id)
+    time_s = time_ms // 1000
     if person is None:
         return "identity.unknown"
     if record is None:
         return "record.not_found"
     if purpose not in PURPOSES:
         return "purpose.unknown"
-    holders, is_own = (
-        load_holders(state, record_id, record),
-        may_read_as_patient_or_delegate(state, record.patient, requester, time_s),
-    )
+    holders = load_holders(state, record_id, record)
+    is_own = may_read_as_patient_or_delegate(state, record.patient, requester, time_s)
     is_claim = (
         not is_own and case is None and legal_hold_access_end_s(state, record_id, person, purpose, time_s) is not None
     )
@@ -340,7 +343,8 @@ def _by_consents(
     if case is None:
         ledgers = evaluate_consents(consents, request, exhausted_consents(state, consents, request))
     else:
-        cited, categories = CASES.get(state, case), {*request.categories, *(facts.categories if facts else ())}
+        cited = CASES.get(state, case)
+        categories = {*request.categories, *(facts.categories if facts else ())}
         if cited is None:
             return "case.not_found"
         if code := emergency_read_refusal_code(cited, request, patient, categories, time_ms):
@@ -362,7 +366,9 @@ def check_study_may_read(
     is_for_patient: bool = False,
 ) -> ReadCheck:
     """Return whether a study's researcher could read this for the study, like ``predict_access_decision``."""
-    person, record, study = PEOPLE.get(state, requester), RECORDS.get(state, record_id), STUDIES.get(state, study_id)
+    person = PEOPLE.get(state, requester)
+    record = RECORDS.get(state, record_id)
+    study = STUDIES.get(state, study_id)
     if record is None:
         return _checked("record.not_found")
     if study is None:
@@ -487,7 +493,8 @@ class PractitionerChartRights:
         did = self._asked.practitioner
         assert did is not None, "a practitioner treats"
         cases = [case for case in list_emergencies(self._state, did, self._time_ms).cases if case.permits]
-        about, member = format_id("patient", self._patient), self._asked.member
+        about = format_id("patient", self._patient)
+        member = self._asked.member
         return [set(case.categories) for case in cases if (case.patient, case.member) == (about, member)]
 
     @property
@@ -571,7 +578,8 @@ class PractitionerChartRights:
 
         ``facts`` has the details that a holder of the record checks before it releases the key.
         """
-        request, entry = self._about(record_id), RECORDS.get(self._state, record_id)
+        request = self._about(record_id)
+        entry = RECORDS.get(self._state, record_id)
         if facts is None and entry is not None and (marks := marks_in(entry.tags)):
             facts = replace(load_record_facts(self._state, record_id, entry), marks=marks)
         categories = request.categories if facts is None else request.categories | facts.required_categories

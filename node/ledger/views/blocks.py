@@ -17,10 +17,12 @@ def summarise_block(ledger: Ledger, height: int, viewer: LedgerViewer | None, tr
     Raises:
         HistoryIncompleteError: this node does not store the block.
     """
-    block, transactions = ledger.block(height), []
+    block = ledger.block(height)
+    transactions = []
     envelopes = block.envelopes[:transactions_max]
     for index, envelope in enumerate(envelopes):
-        body, outcome = decode_transaction(envelope).body, OUTCOME.decode(block.outcomes[index])
+        body = decode_transaction(envelope).body
+        outcome = OUTCOME.decode(block.outcomes[index])
         is_seen = viewer is None or viewer.sees_outcome(ledger, height, index, outcome)
         # What the members decide about their network concerns all of them.
         if is_seen or body.method.startswith("network."):

@@ -98,10 +98,8 @@ def show_consent(
     if whole is None:
         return None
     entry = viewer.redacted(whole) if viewer else whole
-    kind, paused = (
-        "exclusion" if entry.is_exclusion else "consent",
-        grantees_paused_by_hospital_change(state, entry, time_s),
-    )
+    kind = "exclusion" if entry.is_exclusion else "consent"
+    paused = grantees_paused_by_hospital_change(state, entry, time_s)
     provision, named_for = (entry.provision, ()) if entry.is_exclusion else split_names_clause(entry.provision)
     return Consent(
         consent=format_id(kind, consent),
@@ -270,7 +268,8 @@ def _try_on(
     entry: ConsentEntry,
     facts: RecordFacts | None,
 ) -> TriedRead | None:
-    person, record = PEOPLE.get(state, event.requester), RECORDS.get(state, event.record)
+    person = PEOPLE.get(state, event.requester)
+    record = RECORDS.get(state, event.record)
     assert record is not None, "what was asked for is a record"
     # Patients and their delegates need no consent.
     if not isinstance(person, Practitioner):
@@ -285,7 +284,8 @@ def _try_on(
         decision = evaluate_consents(consents, request, exhausted_consents(state, consents, request))
     else:
         decision = decide_emergency(consents, request)
-    decision, excluded_by = decide_as_holder(consents, request, facts, decision), None
+    decision = decide_as_holder(consents, request, facts, decision)
+    excluded_by = None
     if decision.is_permitted:
         state.apply(count_consent_use(state, decision.consent, request))
         excluded_by = _excluded_by(state, record.patient, request, facts, is_emergency=event.case is not None)
@@ -428,7 +428,8 @@ def list_consent_requests(
     Returns them with the ``before`` of the next page, None after the last. ``is_open``: only those without an answer
     that can still be answered.
     """
-    tables, show = (REQUEST_COUNTS, REQUEST_PLACES), partial(show_consent_request, state, time_ms=time_ms)
+    tables = (REQUEST_COUNTS, REQUEST_PLACES)
+    show = partial(show_consent_request, state, time_ms=time_ms)
     return numbered_page(
         state, person, tables, show, before=before, limit=limit, is_open=is_open, entry_filter=entry_filter
     )

@@ -105,6 +105,7 @@ def list_unreviewed(ledger: Ledger, subject: bytes) -> dict[int, bytes]:
 
 def count_due_reviews(ledger: Ledger, member: str) -> int:
     """Count the emergencies in a member's list that wait for its review. Call it in a thread."""
-    state, own = ledger.state, MEMBERS.get(ledger.state, member)
+    state = ledger.state
+    own = MEMBERS.get(ledger.state, member)
     ids = {*list_unreviewed(ledger, own.organisation_key).values()} if own else ()
     return sum(member in reviewers_of(entry, state) for each in ids if (entry := CASES.get(state, each)))

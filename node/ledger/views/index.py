@@ -66,7 +66,11 @@ CATCH_UP_S = 2.0
 LOCK_WAIT_S = 0.02
 THREAD_WAIT_S = 0.5
 CATCH_UP_TURNS = 12
-_PATIENTS, _GRANTEES, _RECORDS, _BLOCKS, _RESEARCH = b"p", b"g", b"r", b"b", b"e"
+_PATIENTS = b"p"
+_GRANTEES = b"g"
+_RECORDS = b"r"
+_BLOCKS = b"b"
+_RESEARCH = b"e"
 _ResearchChange = (
     ResearchRuleSet | ResearchRuleSealed | ResearchRuleEnded | StudyWithdrawn | WithdrawalSealed | PatientMoved
 )
@@ -95,11 +99,9 @@ class _Unsettled(NamedTuple):
 _decode_unsettled = Decoder(_Unsettled).decode
 _decode_position = Decoder(_Position).decode
 # Stored blocks are known to be canonical, so these decoders skip that check.
-_decode_outcome, _decode_envelope, _decode_body = (
-    Decoder(Outcome).decode,
-    Decoder(Envelope).decode,
-    Decoder(Body).decode,
-)
+_decode_outcome = Decoder(Outcome).decode
+_decode_envelope = Decoder(Envelope).decode
+_decode_body = Decoder(Body).decode
 
 
 class LedgerIndex:
@@ -135,7 +137,8 @@ class LedgerIndex:
 
         It leaves out nothing while the index is far behind, busy or unavailable, so that no audit depends on it.
         """
-        height, names = self._ledger.head.height, member_and_predecessors(member, self._ledger.state)
+        height = self._ledger.head.height
+        names = member_and_predecessors(member, self._ledger.state)
         with trio.move_on_after(CATCH_UP_S), suppress(IndexUnavailableError):
             await self._catch_up()
         return partial(self._filter_blocks, names, height)
@@ -212,7 +215,8 @@ class LedgerIndex:
 
     def find_series_of_lot(self, gtin: str, lot: str) -> list[bytes] | None:
         """Return the series that have belonged to a lot, in order. It indexes no block, so the loop may call it."""
-        ledger, prefix = self._ledger, product_index.LOT_SERIES + product_index.lot_name(gtin, lot)
+        ledger = self._ledger
+        prefix = product_index.LOT_SERIES + product_index.lot_name(gtin, lot)
 
         def find() -> list[bytes] | None:
             if (position := self._load_position()).bucket is not None:
@@ -249,7 +253,8 @@ class LedgerIndex:
 
     def _load_unsettled(self, name: bytes) -> _Unsettled | None:
         """Return what is cached about a list, unless the ledger was set back or replaced since."""
-        ledger, stored = self._ledger, self._store.read_cached(name)
+        ledger = self._ledger
+        stored = self._store.read_cached(name)
         if stored is None or (known := _decode_unsettled(stored)).height > ledger.head.height:
             return None
         is_pruned = known.height < ledger.history_from
@@ -295,9 +300,11 @@ class LedgerIndex:
 
     def _advance(self, *, with_history: bool = False) -> bool:
         """Take one turn. Return whether another one is needed."""
-        ledger, keys = self._ledger, set[bytes]()
+        ledger = self._ledger
+        keys = set[bytes]()
         with self._store.lock, suppress(IndexDamagedError, HistoryIncompleteError):  # The next turn starts over.
-            position, head_height = self._load_position(), ledger.head.height
+            position = self._load_position()
+            head_height = ledger.head.height
             if position.bucket is not None:
                 position = position._replace(bucket=self._read_state(position.bucket, keys))
             elif position.last < head_height:
@@ -314,7 +321,8 @@ class LedgerIndex:
 
     def _load_position(self) -> _Position:
         """Return the stored position if the ledger continues it. Otherwise begin a new index."""
-        ledger, head = self._ledger, self._ledger.head
+        ledger = self._ledger
+        head = self._ledger.head
         if stored := self._store.read_position():
             position = _decode_position(stored)
             if position.digest == head.digest or (
@@ -329,7 +337,8 @@ class LedgerIndex:
 
     def _read_state(self, first_bucket: int, keys: set[bytes]) -> int | None:
         """Add the keys of some buckets. Return the next bucket, if there is one."""
-        state, work = self._ledger.state, 0
+        state = self._ledger.state
+        work = 0
         for bucket, values in state.bucket_values(first_bucket):
             for value in values:
                 if value.startswith(_PATIENT_TAG):
@@ -342,9 +351,11 @@ class LedgerIndex:
 
     def _read_blocks(self, heights: range, keys: set[bytes]) -> int:
         """Add the keys of the first blocks in a range. Return the last height that was read."""
-        ledger, work = self._ledger, 0
+        ledger = self._ledger
+        work = 0
         for height in heights:
-            members, people = set[str | None](), set[bytes]()
+            members = set[str | None]()
+            people = set[bytes]()
             block = ledger.block(height)
             for outcome, envelope in zip(block.outcomes, block.envelopes, strict=True):
                 for event in _decode_outcome(outcome).events:

@@ -56,7 +56,8 @@ def show_member(state: StateReader, name: str) -> Member | None:
         load_unjustified_emergency(state, member.organisation_key) if has_other_treating_member(state, name) else None
     )
     successor = SUCCESSORS.get(state, name)
-    entry, seat_ms = load_officers(member, state), VALIDATOR_OFFERS.get(state, name)
+    entry = load_officers(member, state)
+    seat_ms = VALIDATOR_OFFERS.get(state, name)
     appointed = None
     if entry.next:
         appointed = NextOfficers(keys=_keys(entry.next), needed=entry.next.needed, from_=format_time_ms(entry.next_ms))
@@ -131,15 +132,21 @@ def _show_change(change: Change) -> ProposedChange:
     shown = ProposedChange(kind=change.kind, name=change.name)
     match change:
         case Appoint():
-            shown.practitioner, shown.office = format_id("practitioner", change.practitioner), change.office
+            shown.practitioner = format_id("practitioner", change.practitioner)
+            shown.office = change.office
         case SetRole():
             shown.role = change.role
         case Reappoint():
-            shown.keys, shown.needed, shown.at_once = _keys(change.officers), change.officers.needed, change.at_once
+            shown.keys = _keys(change.officers)
+            shown.needed = change.officers.needed
+            shown.at_once = change.at_once
         case AssignPrefix():
-            shown.prefix, shown.holds = change.prefix, change.holds
+            shown.prefix = change.prefix
+            shown.holds = change.holds
             if upgrade := proposed_upgrade(change):
-                shown.kind, shown.version, shown.at = "upgrade", upgrade.version, format_time_ms(upgrade.at_ms)
+                shown.kind = "upgrade"
+                shown.version = upgrade.version
+                shown.at = format_time_ms(upgrade.at_ms)
         case SetRegulator():
             shown.regulates = change.regulates
         case SetTreating():
@@ -147,11 +154,14 @@ def _show_change(change: Change) -> ProposedChange:
         case Succeed():
             shown.successor = change.successor
         case Admit():
-            shown.organisation_key, shown.node_key = change.organisation_key.hex(), change.node_key.hex()
-            shown.service_key, shown.encryption_key = change.service_key.hex(), change.encryption_key.hex()
+            shown.organisation_key = change.organisation_key.hex()
+            shown.node_key = change.node_key.hex()
+            shown.service_key = change.service_key.hex()
+            shown.encryption_key = change.encryption_key.hex()
             shown.addresses = list(change.addresses)
     if isinstance(change, Join):
-        shown.role, shown.treats = change.role, change.treats
+        shown.role = change.role
+        shown.treats = change.treats
     return shown
 
 

@@ -108,10 +108,14 @@ def show_person(state: StateReader, did: bytes, time_s: int) -> Person | None:
         shown.delegates = [
             found for each in DELEGATES.get(state, did) if (found := _delegation(state, did, each, time_s))
         ]
-        shown.recovery, shown.unclaimed = _recovery(state, did, time_s), is_unclaimed_patient(state, did)
+        shown.recovery = _recovery(state, did, time_s)
+        shown.unclaimed = is_unclaimed_patient(state, did)
         return shown
-    shown.kind, shown.role, shown.kept_by_member = "practitioner", person.role, KEPT_KEYS.get(state, did)
-    shown.valid_from, shown.valid_until = format_time_s(person.valid_from_s), format_time_s(person.valid_until_s)
+    shown.kind = "practitioner"
+    shown.role = person.role
+    shown.kept_by_member = KEPT_KEYS.get(state, did)
+    shown.valid_from = format_time_s(person.valid_from_s)
+    shown.valid_until = format_time_s(person.valid_until_s)
     shown.revoked = None if person.revoked_ms is None else format_time_ms(person.revoked_ms)
     shown.status = (enrolment_refusal_code(person, time_s, state) or "identity.valid").partition(".")[2]
     return shown
@@ -208,7 +212,8 @@ def _enrolled(
         return (person := load(did)) is not None and person.member in names
 
     # The people of predecessors follow the member's own.
-    names, last = member_and_predecessors(member, state), None if before is None else load(before)
+    names = member_and_predecessors(member, state)
+    last = None if before is None else load(before)
     if any(ARRIVAL_COUNTS.get(state, name) for name in names):
         dids = list(dict.fromkeys(did for name in names for did in _ever_enrolled(state, name, load)))
         rest = dids if before is None else dids[dids.index(before) + 1 :]
@@ -365,13 +370,15 @@ def list_recent_patients(ledger: Ledger, did: bytes, practitioner: Practitioner)
 
     The list has at most 20 patients, and only uses blocks that are stored here.
     """
-    state, time_ms = ledger.state, ledger.head.header.time_ms
+    state = ledger.state
+    time_ms = ledger.head.header.time_ms
     cases = list_emergencies(state, did, time_ms).cases
     emergencies = {case.patient: case.until for case in cases if case.permits}
     recent = []
     for patient, last_ms in islice(_dealt_with(ledger, did, time_ms - RECENT_MS), RECENT_MAX):
         shown = _shown(state, patient, PractitionerChartRights(state, did, practitioner, patient, time_ms))
-        shown.last, shown.emergency_until = format_time_ms(last_ms), emergencies.get(shown.patient)
+        shown.last = format_time_ms(last_ms)
+        shown.emergency_until = emergencies.get(shown.patient)
         recent.append(shown)
     return recent
 
@@ -398,7 +405,8 @@ def _dealt_with(ledger: Ledger, did: bytes, from_ms: int) -> Iterator[tuple[byte
 
     The newest comes first.
     """
-    state, time_s = ledger.state, ledger.head.header.time_ms // 1000
+    state = ledger.state
+    time_s = ledger.head.header.time_ms // 1000
     heights = range(ledger.history_from, ledger.head.header.height + 1)
     start = heights.start + bisect_left(heights, from_ms, key=lambda height: ledger.header(height).time_ms)
     found: set[bytes] = set()

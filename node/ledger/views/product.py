@@ -73,7 +73,9 @@ def show_lot(state: StateReader, lot: bytes) -> LotStatus | None:
 
 def show_recall_reasons(state: StateReader, lot: bytes) -> list[str]:
     """Return the stated reasons for the recalls of a lot, and of the wholly recalled lots that it was made from."""
-    reasons, pending, seen = set[str](), [lot], {lot}
+    reasons = set[str]()
+    pending = [lot]
+    seen = {lot}
     for name in pending:
         if name == lot or ((entry := LOTS.get(state, name)) is not None and entry.level is not None):
             reasons.update(RECALL_REASONS.get(state, name))

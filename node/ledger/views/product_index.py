@@ -24,9 +24,13 @@ from caretrace.protocol.transaction import derived_id
 from storage.blocks import height_key
 from storage.index_store import IndexStore
 
-LOT_SERIES, RECALLED_LOTS, RECALLED_SERIES, QUARANTINED_SERIES = b"s", b"l", b"c", b"q"
+LOT_SERIES = b"s"
+RECALLED_LOTS = b"l"
+RECALLED_SERIES = b"c"
+QUARANTINED_SERIES = b"q"
 # These entries have no tag. In MessagePack, they begin with the number of their fields and the size of the first.
-_LOT_START, _SERIES_START = b"\x97\xae", b"\x99\xc4\x20"
+_LOT_START = b"\x97\xae"
+_SERIES_START = b"\x99\xc4\x20"
 VALUE_STARTS = (_LOT_START, _SERIES_START)
 _ID_BYTES = 32
 
@@ -74,7 +78,8 @@ def join_recalled_series(store: IndexStore, new_keys: AbstractSet[bytes]) -> set
 
 def _keys_of_series(state: StateReader, entry: SeriesEntry) -> Iterator[bytes]:
     if lot := LOTS.get(state, entry.lot):  # If it has just been removed, a later block moves or removes the series.
-        name, series = lot_name(lot.gtin, lot.lot), series_id(lot.gtin, entry.root)
+        name = lot_name(lot.gtin, lot.lot)
+        series = series_id(lot.gtin, entry.root)
         yield LOT_SERIES + name + series
         yield maker_prefix(lot.member) + height_key(entry.height) + series + derived_id(entry.transaction)
         if entry.recalled:

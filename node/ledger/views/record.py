@@ -44,8 +44,10 @@ def show_record(state: StateReader, record: bytes, *, is_in_list: bool = False) 
     entry = RECORDS.get(state, record)
     if entry is None:
         return None
-    versions, holders = load_versions(state, record), load_holders(state, record, entry)
-    place, kinds = versions.index(record), load_record_classification(state, record, entry)
+    versions = load_versions(state, record)
+    holders = load_holders(state, record, entry)
+    place = versions.index(record)
+    kinds = load_record_classification(state, record, entry)
     named = versions[:VERSIONS_MAX] if is_in_list and record != versions[-1] else versions
     keeping = (holder.member for holder in holders.holders if holder.destroyed_ms is None)
     return Record(
@@ -138,7 +140,8 @@ def show_newest_correction_request(state: StateReader, record: bytes) -> Correct
 
 
 def _shown_correction(state: StateReader, record: bytes, entry: CorrectionRequestEntry) -> Correction:
-    about, correction = RECORDS.get(state, record), next_record_version(state, record)
+    about = RECORDS.get(state, record)
+    correction = next_record_version(state, record)
     assert about is not None, "a request is about a record that exists"
     return Correction(
         record=format_id("record", record),
@@ -169,7 +172,8 @@ def list_requested_corrections(
     Returns them with the ``before`` of the next page, None after the last. ``is_open``: only those without an answer.
     ``among``: the numbers from ``list_uncorrected``.
     """
-    tables, show = (CORRECTION_COUNTS, CORRECTION_PLACES), partial(show_newest_correction_request, state)
+    tables = (CORRECTION_COUNTS, CORRECTION_PLACES)
+    show = partial(show_newest_correction_request, state)
     return numbered_page(state, subject, tables, show, before=before, limit=limit, is_open=is_open, among=among)
 
 

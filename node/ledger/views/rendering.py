@@ -236,7 +236,8 @@ def numbered_page(
     if entry_filter is not None:
         # Only the kept entries have numbers, so that the number of a page does not count hidden ones.
         kept = list(filter(entry_filter, map(load, range(count))))
-        count, load = len(kept), kept.__getitem__
+        count = len(kept)
+        load = kept.__getitem__
     numbers = range(count) if among is None or entry_filter else sorted(among)
     place = len(numbers) if before is None else bisect_left(numbers, before)
     last = max(0, place - PLACES_READ_MAX)

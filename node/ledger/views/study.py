@@ -47,7 +47,8 @@ def show_study(state: StateReader, study: bytes, time_s: int, count_min: int) ->
 
 
 def _shown(state: StateReader, study: bytes, entry: StudyEntry, time_s: int, count_min: int) -> Study:
-    terms, plan = entry.terms, load_study_data_plan(state, study, entry)
+    terms = entry.terms
+    plan = load_study_data_plan(state, study, entry)
     sealed = sum(each.count for each in COUNTS.get(state, study) if each.version == entry.version)
     is_shown = entry.participants + sealed >= count_min
     left = next(((line.page, line.pages) for line in ENROLLING.get(state).work if line.study == study), None)

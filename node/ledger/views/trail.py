@@ -150,7 +150,8 @@ def show_transaction(ledger: LedgerReader, tx_id: bytes) -> answers.Transaction 
         events=show_events(outcome),
     )
     if outcome.code != "ok":
-        shown.message, shown.hint = explain(outcome)[1], hint_of_call(outcome.code, shown.method)
+        shown.message = explain(outcome)[1]
+        shown.hint = hint_of_call(outcome.code, shown.method)
     return shown
 
 
@@ -282,7 +283,8 @@ class _Act(NamedTuple):
 def _show_entry(
     ledger: LedgerReader, height: int, index: int, time_ms: int, outcome: Outcome, subject: bytes
 ) -> TrailLine:
-    event, is_ok = outcome.events[0], outcome.code == "ok"
+    event = outcome.events[0]
+    is_ok = outcome.code == "ok"
     record = getattr(event, "record", None)
     entry = None if record is None else RECORDS.get(ledger.state, record)
     act = _done(ledger, event, height, index) if is_ok and event.action else _tried(ledger, height, index)
@@ -348,7 +350,8 @@ def _done(ledger: LedgerReader, event: Event, height: int, index: int) -> _Act:
 def _tried(ledger: LedgerReader, height: int, index: int) -> _Act:
     """Return the actor and action from the transaction, if no event has them: for refusals, and for products."""
     transaction = _transaction(ledger, height, index)
-    body, method = transaction.body, transaction.method
+    body = transaction.body
+    method = transaction.method
     if method.by_member:
         return _Act(body.payer, body.payer, method.action)
     did, _ = load_key_owner(ledger.state, body.signers[0]) or (body.signers[0], None)
@@ -357,9 +360,13 @@ def _tried(ledger: LedgerReader, height: int, index: int) -> _Act:
 
 def _add_serving(line: TrailLine, ledger: LedgerReader, event: AccessPermitted, *, is_disclosed: bool) -> None:
     """Add whether, when and by which transaction a permitted read was served."""
-    line.access, line.until = format_id("access", event.access), format_time_ms(event.until_ms)
+    line.access = format_id("access", event.access)
+    line.until = format_time_ms(event.until_ms)
     if is_disclosed:
-        line.served, line.served_transaction, line.served_time, line.received = True, line.transaction, line.time, False
+        line.served = True
+        line.served_transaction = line.transaction
+        line.served_time = line.time
+        line.received = False
         return
     access = ACCESSES.get(ledger.state, event.access)
     assert access is not None, "the state has every permit"
@@ -386,26 +393,29 @@ def _add_emergency(line: TrailLine, state: StateReader, event: Event) -> None:
     raw: bytes | None = getattr(event, "case", None)
     if raw is None:
         if isinstance(event, EmergencyDenied):
-            line.emergency, line.reason = True, event.reason
+            line.emergency = True
+            line.reason = event.reason
         if isinstance(event, EmergencyVouched):
-            line.practitioner, line.until = encode_did(event.practitioner), format_time_ms(event.until_ms)
+            line.practitioner = encode_did(event.practitioner)
+            line.until = format_time_ms(event.until_ms)
         return
     case = CASES.get(state, raw)
-    line.emergency, line.case, line.reason = True, format_id("case", raw), None if case is None else case.reason
+    line.emergency = True
+    line.case = format_id("case", raw)
+    line.reason = None if case is None else case.reason
     if isinstance(event, EmergencyReviewed):
         line.verdict = event.verdict
     if case is not None and isinstance(event, EmergencyOpened):
-        line.second, line.review_by = format_id("second", event.second) or UNSET, format_time_ms(case.review_by_ms)
+        line.second = format_id("second", event.second) or UNSET
+        line.review_by = format_time_ms(case.review_by_ms)
         line.reviewed = None if case.reviewed_ms is None else format_time_ms(case.reviewed_ms)
 
 
 def _add_delegation(line: TrailLine, event: DelegationMade | GuardianAppointed) -> None:
     """Add who may now act for a patient, in what, until when, and which members attested a guardian."""
-    line.delegate, line.scopes, line.until = (
-        encode_did(event.delegate),
-        list(event.scopes),
-        format_time_s(event.until_s),
-    )
+    line.delegate = encode_did(event.delegate)
+    line.scopes = list(event.scopes)
+    line.until = format_time_s(event.until_s)
     line.attested_by = [event.other_member, event.member] if isinstance(event, GuardianAppointed) else []
 
 
@@ -415,7 +425,8 @@ def _add_request(line: TrailLine, told: tuple[Event, ...]) -> None:
     line.request = format_id("request", request) or UNSET
     if isinstance(event := told[0], ConsentRequested):
         line.categories = list(event.categories)
-        line.until, line.ends = format_time_s(event.until_s), format_time_ms(event.ends_ms)
+        line.until = format_time_s(event.until_s)
+        line.ends = format_time_ms(event.ends_ms)
 
 
 def _add_details(line: TrailLine, state: StateReader, event: Event) -> None:
@@ -424,17 +435,22 @@ def _add_details(line: TrailLine, state: StateReader, event: Event) -> None:
         case RecordAmended():
             before, after = (RECORDS.get(state, record) for record in (event.amends, event.record))
             removed = {*before.tags} - {*after.tags} if before and after else ()
-            line.amends, line.labels_removed = format_id("record", event.amends), len(removed) or UNSET
+            line.amends = format_id("record", event.amends)
+            line.labels_removed = len(removed) or UNSET
         case RecordAddedAgain():
             line.repeats = format_id("record", event.repeats)
         case RecordRetained():
-            line.basis, line.until = event.basis, format_time_s(event.until_s)
+            line.basis = event.basis
+            line.until = format_time_s(event.until_s)
         case CopyTakenBack() | LabelsReleased() | PatientMoved():
             line.other_member = event.other_member
         case PractitionerFollowed():
-            line.practitioner, line.other_member = encode_did(event.practitioner), event.other_member
+            line.practitioner = encode_did(event.practitioner)
+            line.other_member = event.other_member
         case TreatmentDeclared():
-            line.reason, line.start, line.until = event.reason, format_time_s(event.start_s), format_time_s(event.end_s)
+            line.reason = event.reason
+            line.start = format_time_s(event.start_s)
+            line.until = format_time_s(event.end_s)
         case PatientRegistered() if is_unclaimed_patient(state, event.patient) or CLAIMS.get(state, event.patient):
             line.without_key = True
         case KeyRotated() if CLAIMS.get(state, event.person) == line.height:
@@ -567,7 +583,8 @@ def _of_provision(state: StateReader, rule: Provision) -> Parties:
 
 
 def _of_line(ledger: LedgerReader, height: int, index: int, outcome: Outcome) -> Parties:
-    state, first = ledger.state, outcome.events[0]
+    state = ledger.state
+    first = outcome.events[0]
     if isinstance(first, StudyEnrolled):
         # Any node may submit this transaction, and it names patients of all hospitals. Each hospital finds the entry in
         # the trails of its own patients.

@@ -118,11 +118,15 @@ class ReadRequestListRoutes:
         if bool(patient) is bool(practitioner):
             raise ProblemError(400, "request.invalid", "give either a patient or a practitioner", field="patient")
         subject = parse_did_param(patient or practitioner, "patient" if patient else "practitioner")
-        head, unreachable = self._ledger.head.header, self._unreachable()
+        head = self._ledger.head.header
+        unreachable = self._unreachable()
         entries = Lines(self._ledger.state, head.time_ms, unreachable, is_folded=fold)
         viewer = await viewer_if_trail_filtered(request, self._services, subject)
         part = {"from_ms": period.from_ms, "until_ms": period.until_ms, "after": after}
-        count, last, following, others = 0, 0, None, also.split(",")
+        count = 0
+        last = 0
+        following = None
+        others = also.split(",")
         for index, (height, entry) in enumerate(
             audit_trail_for_viewer(viewer, self._ledger, subject, head.height, **part)
         ):
@@ -133,14 +137,16 @@ class ReadRequestListRoutes:
                 following = last
                 break
             entries.add(entry, others)
-            count, last = count + 1, height
+            count = count + 1
+            last = height
         state = self._ledger.state
         custodians = [
             CustodianReach(member=name, unreachable_since=unreachable.get(name))
             for name in dict.fromkeys(latest_successor_or_self(each, state) for each in CUSTODIANS.get(state, subject))
             if viewer is None or name == viewer.member
         ]
-        names, folded_by = ActorNameCache(self._services), list(SAME) if fold else []
+        names = ActorNameCache(self._services)
+        folded_by = list(SAME) if fold else []
         for line in entries.lines:
             names.add(line)
         return AccessPage(
@@ -154,7 +160,8 @@ class ReadRequestListRoutes:
             request, self._services, IdKind.ACCESS, parse_id_param(IdKind.ACCESS, access, "access")
         ):
             raise hidden_from_delegate_error()
-        raw, time_ms = parse_id_param(IdKind.ACCESS, access, "access"), self._ledger.head.header.time_ms
+        raw = parse_id_param(IdKind.ACCESS, access, "access")
+        time_ms = self._ledger.head.header.time_ms
         shown = show_access_permit(StateWithDisclosurePermits(self._ledger), raw, time_ms, self._unreachable())
         if shown is None:
             if version_in_force(self._ledger.state) >= DISCLOSURES_SINCE:
@@ -215,7 +222,8 @@ class RecordReadRoutes:
 
         A custodian of 0.5.0 also gives a study the key. The node passes that on only for `{"builds_view": true}`.
         """
-        raw, options = parse_id_param(IdKind.ACCESS, access, "access"), await read_body(request, KeyQuestion)
+        raw = parse_id_param(IdKind.ACCESS, access, "access")
+        options = await read_body(request, KeyQuestion)
         try:
             released = await self._services.reader.fetch_key(raw, builds_view=options.builds_view)
         except (ReleaseRefusedError, CustodianUnreachableError) as error:
@@ -247,7 +255,8 @@ class RecordReadRoutes:
 
         A client can start at any byte, so it need not fetch anything twice.
         """
-        raw, reader = parse_id_param(IdKind.ACCESS, access, "access"), self._services.reader
+        raw = parse_id_param(IdKind.ACCESS, access, "access")
+        reader = self._services.reader
         range_match = _FROM.match(rest)
         start = int(range_match[1]) if range_match else 0
         try:
@@ -263,7 +272,8 @@ class RecordReadRoutes:
             return problem
 
         async def pull(write: Write) -> None:
-            chunk, offset = first, start + len(first.data)
+            chunk = first
+            offset = start + len(first.data)
             while offset < size_bytes:
                 following: list[CiphertextChunk] = []
                 # Fetch the next chunk while the client receives the current one, because both wait for another machine.
@@ -312,7 +322,8 @@ class RecordReadRoutes:
             raise ProblemError(400, error.code, str(error), hint=hint_for_code(error.code)) from None
         if transaction.method.name != METHOD:
             raise ProblemError(400, "request.invalid", f"this route requires an {METHOD} transaction", field="method")
-        ledger, tx_id = self._services.ledger, transaction.id
+        ledger = self._services.ledger
+        tx_id = transaction.id
         if not ledger.contains(tx_id):
             (response,) = await self._services.submit((envelope,))
             if not isinstance(response, bytes):
@@ -322,7 +333,8 @@ class RecordReadRoutes:
         assert place is not None, "the ledger holds it"
         outcome = ledger.outcome(*place)
         if outcome.code != "ok":
-            said, hint = explain(outcome)[1], hint_for_code(outcome.code)
+            said = explain(outcome)[1]
+            hint = hint_for_code(outcome.code)
             raise ProblemError(403, outcome.code, said, hint=hint, transaction=tx_id.hex())
         decided = outcome.events[0]
         assert isinstance(decided, ReadsDecided), "a successful read request emits ReadsDecided"

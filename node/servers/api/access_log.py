@@ -186,7 +186,8 @@ class AccessLogIngestRoutes:
         """Log a ``gap`` in the ATNA messages of the client with these ``names``, or without names of all clients."""
         report = await read_body(request, GapReport)
         all_clients = [name for name, each in self._services.log_sources.items() if each.client]
-        sources, gap = [self._source_of(report.names)] if report.names else all_clients, report.gap
+        sources = [self._source_of(report.names)] if report.names else all_clients
+        gap = report.gap
         await _storing(lambda: self._log.record_gap(sources, gap))
         for name in sources:
             times = format_time_ms(gap.from_ms), format_time_ms(gap.to_ms)
@@ -262,7 +263,8 @@ class AccessLogIngestRoutes:
         """
         *stated, kind, id_ = reference.split("/") if "/" in reference else ("", reference)
         own_server = self._services.log_sources.get(source, LogSourceSettings()).server.rstrip("/")
-        server, known = "/".join(stated) or own_server, self._services.known
+        server = "/".join(stated) or own_server
+        known = self._services.known
         name = known.data_keys.digest(f"{kind}/{id_}")
         addresses = [ResourceOrigin(name, EVERYWHERE), ResourceOrigin(name, server, source)]
         addresses += [ResourceOrigin(name, "", source)] if server == own_server else []
@@ -278,7 +280,8 @@ class AccessLogIngestRoutes:
     @route("POST /v1/audit/lines", reveals=DisclosureLevel.NOTHING, body=JSON.of(Batch).up_to(BODY_BYTES_MAX))
     async def lines(self, request: Request) -> StoredLines:
         """Add ``accesses`` from `caretrace audit import` to this member's access log. Report which were ``new``."""
-        batch, now_ms = await read_body(request, Batch), self._services.wall_ms()
+        batch = await read_body(request, Batch)
+        now_ms = self._services.wall_ms()
 
         def store() -> StoredLines:
             _check_accesses(accesses := batch.accesses, now_ms)
@@ -494,14 +497,17 @@ class AccessHistoryRoutes:
         trails: Trails = "all",
     ) -> LookPage:
         """Who has accessed a patient's data, through CareTrace or in a hospital's own system; the newest first."""
-        head, first = self._ledger.head.header, parse_did_param(whose.patient, "patient") if whose.patient else None
+        head = self._ledger.head.header
+        first = parse_did_param(whose.patient, "patient") if whose.patient else None
         delegate = await viewer_if_trail_filtered(request, self._services, first)
         # A hospital's access log has free text, and does not say which record an entry is about.
         is_withheld = isinstance(delegate, DelegateViewer)
         who = _PatientIdentifiers([whose.patient], {}) if is_withheld else await self._person(request, whose)
         until_ms = before if period.until_ms is None else max(0, min(before, period.until_ms + 1))
-        query, parts = EntriesQuery(max(0, period.from_ms), until_ms, limit), list[_EntryPage]()
-        dids, logs = [*filter(is_did, who.ids)], dict[tuple[str, str], LogCoverage]()
+        query = EntriesQuery(max(0, period.from_ms), until_ms, limit)
+        parts = list[_EntryPage]()
+        dids = [*filter(is_did, who.ids)]
+        logs = dict[tuple[str, str], LogCoverage]()
 
         async def ask(member: str, patient: str) -> None:
             logs[member, patient], part = await self._log(who, member, patient, query)
@@ -617,7 +623,8 @@ class AccessHistoryRoutes:
 
     def _add_merged_charts(self, dids: Sequence[bytes]) -> list[bytes] | None:
         """Return charts with the unclaimed ones that this hospital has merged with them; None if it cannot tell."""
-        relations, mrns_of = self._services.clearance.relation_store.relations, self._services.patient_numbers.mrns_of
+        relations = self._services.clearance.relation_store.relations
+        mrns_of = self._services.patient_numbers.mrns_of
         charts = [*dids]
         try:
             for chart in charts:
@@ -644,7 +651,8 @@ class AccessHistoryRoutes:
         """Return the members whose logs may have a patient: this one, their own past and present, and custodians."""
         if not is_did(patient):
             return {self._member}
-        state, did = self._ledger.state, parse_did(patient)
+        state = self._ledger.state
+        did = parse_did(patient)
         found = PEOPLE.get(state, did)
         names = (*([found.member] if found else ()), *former_hospitals(state, did), *CUSTODIANS.get(state, did))
         return {self._member, *(latest_successor_or_self(name, state) for name in names)}
@@ -714,7 +722,9 @@ class AccessHistoryRoutes:
             about.since, about.until = map(format_time_ms, found.period)
         about.state = "no-log" if not found.period else "listed" if found.knows_number else "no-number"
         about.sources = found.sources
-        about.names, about.reason, about.logs = found.names, found.reason or None, list(found.logs)
+        about.names = found.names
+        about.reason = found.reason or None
+        about.logs = list(found.logs)
         # Attack: a member returns entries outside the period, so that the pages never end.
         lines = [each for each in found.lines if query.from_ms <= each.line.time_ms < query.until_ms]
         entries = [(each.line.time_ms, self._entry(about, each)) for each in lines]
@@ -745,8 +755,11 @@ class AccessHistoryRoutes:
         self, viewer: LedgerViewer | None, did: bytes, query: EntriesQuery, *, only_disclosures: bool = False
     ) -> _EntryPage:
         """Return the newest access entries in a DID's trail, as far as the viewer may see them."""
-        ledger, head, text = self._ledger, self._ledger.head.header, encode_did(did)
-        lines, times = AccessHistory(ledger.state, head.time_ms, {}, is_folded=False), list[int]()
+        ledger = self._ledger
+        head = self._ledger.head.header
+        text = encode_did(did)
+        lines = AccessHistory(ledger.state, head.time_ms, {}, is_folded=False)
+        times = list[int]()
         after = ledger.history_from + 1 if ledger.history_from > 1 else 0
         part = {"from_ms": query.from_ms, "until_ms": query.until_ms - 1, "after": after}
         has_more = False
@@ -771,7 +784,8 @@ class AccessHistoryRoutes:
 
     def _add_names(self, entries: Iterable[_AccessEvent]) -> None:
         """Add the names of those who have a DID."""
-        names, reader = ActorNameCache(self._services), cache(self._reader)
+        names = ActorNameCache(self._services)
+        reader = cache(self._reader)
         for entry in entries:
             if isinstance(entry, LedgerLook):
                 names.add(entry)

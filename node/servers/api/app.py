@@ -215,7 +215,8 @@ class NodeRoutes:
         hospitals = [
             Hospital(member=each.member, name=each.hospital or None, ask=each.contact or None) for each in lists
         ]
-        custodian, network = self._services.custodian, self._services.genesis.body.name
+        custodian = self._services.custodian
+        network = self._services.genesis.body.name
         # New people name the key that will sign after them, but cannot request the node's status yet.
         return Hospitals(
             network=network,

@@ -50,7 +50,8 @@ class NodeAuthenticator(Authenticator):
 
     def _require_right(self, route: Route, request: Request, caller: Caller) -> None:
         """Check the route's rule for a patient or practitioner, whose body was read."""
-        scope, services = request.scope, self._services
+        scope = request.scope
+        services = self._services
         scope["caller"] = caller
         scope["asked"] = context = AuthorizationContext(
             caller=caller,
@@ -88,7 +89,8 @@ class OperatorAuthenticator(NodeAuthenticator):
         if route and staff_role in route.offices and not route.path.startswith(OFFICERS_PATH):
             # The log keeps one role for each id.
             operator = PrivacyOfficerIdentity(f"operator as {staff_role}", "operator", logged_in=False)
-            request.scope["who"], request.scope["office"] = {"user": operator.name}, StaffRoleUser(staff_role, operator)
+            request.scope["who"] = {"user": operator.name}
+            request.scope["office"] = StaffRoleUser(staff_role, operator)
         if route and not route.anybody and (viewer := viewer_in_header(request, self._services)):
             enforce_view_policy(route.view, request, viewer, StateWithDisclosurePermits(self._services.ledger))
         yield

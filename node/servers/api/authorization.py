@@ -110,7 +110,8 @@ class AuthorizationContext:
 
     def treatment(self, patient: bytes) -> PractitionerChartRights | None:
         """Return what the caller may read of the patient, if they are a practitioner with a consent or an emergency."""
-        did, who = self.caller.did, self.caller.person
+        did = self.caller.did
+        who = self.caller.person
         if not isinstance(who, Practitioner):
             return None
         found = PractitionerChartRights(self.state, did, who, patient, self.time_ms)
@@ -556,7 +557,8 @@ class StaffNameLookupPolicy:
         delegates may also look up a few strangers a day, to choose a practitioner for a consent
         (``is_picking_grantee``).
         """
-        me, who = context.caller.did, context.caller.person
+        me = context.caller.did
+        who = context.caller.person
         is_patient = isinstance(who, Patient)
         if not is_patient and are_same_member(who.member, member, context.ledger.state):
             return True
@@ -574,7 +576,8 @@ class StaffNameLookupPolicy:
 
     def _chosen_by(self, me: bytes, time_ms: int) -> set[bytes]:
         if self._day != time_ms // _DAY_MS:
-            self._day, self._choices = time_ms // _DAY_MS, {}
+            self._day = time_ms // _DAY_MS
+            self._choices = {}
         return self._choices.setdefault(me, set())
 
     def _choose(self, me: bytes, did: bytes, time_ms: int) -> bool:
@@ -698,7 +701,8 @@ def viewer_in_header(request: Request, services: NodeServices) -> LedgerViewer |
     Raises:
         ProblemError: the header is malformed.
     """
-    member, state = services.custodian.member, services.ledger.state
+    member = services.custodian.member
+    state = services.ledger.state
     words = request.headers.get(VIEWER_HEADER, "").split()
     if not words:
         return None
@@ -722,7 +726,8 @@ def enforce_view_policy(view: MemberFilterPolicy, request: Request, viewer: Ledg
         subject = {name: given[name] for name in view.subject if given.get(name)}
         is_own = all(_is_own(viewer, state, *each) for each in subject.items())
         if not is_own or not (subject or view.is_own_by_default):
-            request.scope["viewer"], request.scope["only_for"] = viewer, viewer.member
+            request.scope["viewer"] = viewer
+            request.scope["only_for"] = viewer.member
         return
     request.scope["viewer"] = viewer
     if view is not OWN_DATA:

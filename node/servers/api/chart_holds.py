@@ -33,16 +33,15 @@ class ChartHoldRoutes:
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
-        self._chart_holds, self._charts = services.clearance.holds, services.clearance.relation_store
+        self._chart_holds = services.clearance.holds
+        self._charts = services.clearance.relation_store
 
     @route(operations.CHANGE_FREEZE.name, reveals=DisclosureLevel.REGISTRATION, body=JSON.of(FreezeChange))
     async def freeze(self, request: Request) -> Freezes:
         """Block all access to a chart at once, or lift this member's freeze. Return the chart's freezes."""
         body = await read_body(request, FreezeChange)
-        did, cause = (
-            require_patient_did(self._services, body.patient),
-            build_change_attribution(self._services, request, body.by, body.reason),
-        )
+        did = require_patient_did(self._services, body.patient)
+        cause = build_change_attribution(self._services, request, body.by, body.reason)
         await self._chart_holds.freeze(did, cause, is_frozen=body.frozen)
         log.warning("%s has %s the chart %s", cause.by, "frozen" if body.frozen else "unfrozen", body.patient)
         return self._shown(await in_thread(self._chart_holds.freezes, did, reads_only=True))
@@ -73,7 +72,8 @@ class ChartHoldRoutes:
 
         Then give it the MRN and the records with ``POST /v1/patient-numbers/moves``. Both can be repeated.
         """
-        services, body = self._services, await read_body(request, WrongClaim)
+        services = self._services
+        body = await read_body(request, WrongClaim)
         right = require_patient_did(services, body.patient) if body.patient else None
         mrn = await in_thread(services.patient_search.names.qualify_mrn, sanitise_text(body.number))
         wrong, moved_to = await in_thread(self._wrongly_claimed, mrn, right)
@@ -81,14 +81,17 @@ class ChartHoldRoutes:
         try:
             right = moved_to or right or await services.registrar.register_in_place_of(wrong)
         except PatientRegistrationError as error:
-            detail, hint = f"the chart is frozen, but {error}", "run it again, or name the right patient with --to"
+            detail = f"the chart is frozen, but {error}"
+            hint = "run it again, or name the right patient with --to"
             raise ProblemError(503 if error.is_transient else 409, error.code, detail, hint=hint) from None
         return UndoneClaim(number=mrn, frozen=encode_did(wrong), patient=encode_did(right))
 
     def _wrongly_claimed(self, mrn: str, right: bytes | None) -> tuple[bytes, bytes | None]:
         """Return the claimed chart of an MRN, and the MRN's new chart if an earlier request has moved it."""
-        state, numbers = self._services.ledger.state, self._services.patient_numbers
-        owner, moves = numbers.owner(mrn), numbers.moves(mrn)
+        state = self._services.ledger.state
+        numbers = self._services.patient_numbers
+        owner = numbers.owner(mrn)
+        moves = numbers.moves(mrn)
         if owner is None:
             raise ProblemError(404, "patient.unknown", "this hospital has no patient with this MRN", field="number")
         is_target = owner == right or (right is None and is_unclaimed_patient(state, owner))
@@ -129,10 +132,8 @@ class ChartHoldRoutes:
         did, other = (require_patient_did(self._services, each) for each in (body.patient, body.other))
         known = await in_thread(self._charts.relations, did, reads_only=True)
         if other not in (*known.namesakes, *known.matched):
-            detail, hint = (
-                "this hospital does not list these two charts as a possible match",
-                "list them: caretrace patient other-files",
-            )
+            detail = "this hospital does not list these two charts as a possible match"
+            hint = "list them: caretrace patient other-files"
             raise ProblemError(404, "file.not_found", detail, field="other", hint=hint)
         if other in (*known.possible_charts, *known.matched):
             new = other, build_change_attribution(self._services, request, body.by, body.reason)

@@ -129,7 +129,8 @@ class ConsentRoutes:
         self, request: Request, patient: PatientDid, before: Before = "", limit: Limit = LIST_LENGTH_MAX
     ) -> ConsentPage:
         """A patient's consents and exclusions, the newest first, a page at a time."""
-        state, did = self._ledger.state, parse_did_param(patient, "patient")
+        state = self._ledger.state
+        did = parse_did_param(patient, "patient")
         last = require_consent_id(state, before) if before else None
         keep = consent_visibility_filter(request, self._services, did)
         entry = None if last is None else CONSENTS.get(state, last)
@@ -240,7 +241,8 @@ class ConsentRoutes:
         if body.record or body.study or body.asker or body.action != "read" or not (body.purpose and body.records):
             detail = "give either `record`, or `records` with `requester`, `purpose` and optionally `case`"
             raise ProblemError(400, "request.invalid", detail, field="records")
-        requester, head = parse_did_param(body.requester, "requester"), self._ledger.head.header
+        requester = parse_did_param(body.requester, "requester")
+        head = self._ledger.head.header
         records = [parse_id_param(IdKind.RECORD, text, "records") for text in dict.fromkeys(body.records)]
         emergency_id = parse_id_param(IdKind.CASE, body.case, "case") if body.case else None
         await self._wholes.refresh_for(records)
@@ -259,7 +261,8 @@ class ConsentRoutes:
 
     async def _is_closed_to(self, requester: bytes, record: bytes) -> bool:
         """Tell whether the requester is a guardian from whom the record holder withholds this record."""
-        entry, limits = RECORDS.get(self._ledger.state, record), self._services.guardian_limits
+        entry = RECORDS.get(self._ledger.state, record)
+        limits = self._services.guardian_limits
         return entry is not None and record in (await limits.hidden_from(requester, entry.patient)).records
 
     async def _deny_if_waiting(self, shown: ReadCheck, requester: bytes, record: bytes) -> None:
@@ -268,8 +271,10 @@ class ConsentRoutes:
         if until_ms is not None:
             entry = RECORDS.get(self._ledger.state, record)
             assert entry is not None, "what is permitted is a record"
-            shown.decision, shown.code = "deny", WAITS
-            shown.message, shown.hint = format_delay_message(entry.custodian, until_ms), REFUSALS[WAITS].hint
+            shown.decision = "deny"
+            shown.code = WAITS
+            shown.message = format_delay_message(entry.custodian, until_ms)
+            shown.hint = REFUSALS[WAITS].hint
 
     @route(
         operations.TRY_DRAFT.name,
@@ -281,7 +286,8 @@ class ConsentRoutes:
         self, request: Request, patient: PatientDid, kind: Annotated[str, Query(pattern="^(grant|exclude)$")]
     ) -> DraftTrial:
         """The results that a draft of ``consent.grant`` or ``consent.exclude`` would have had on past requests."""
-        did, head = parse_did_param(patient, "patient"), self._ledger.head.header
+        did = parse_did_param(patient, "patient")
+        head = self._ledger.head.header
         await refuse_if_records_hidden(request, self._services, did)
         try:
             arguments = _DRAFTED[kind].decode(await request.body())
@@ -389,20 +395,25 @@ class SensitivityTagRoutes:
 
         Only the patient's own hospital can read the labels of all hospitals, so only its node answers.
         """
-        services, did = self._services, parse_did_param(patient, "patient")
+        services = self._services
+        did = parse_did_param(patient, "patient")
         await refuse_if_records_hidden(request, services, did)
         with translate_ingest_errors():
             if (keeper := services.labels.key_owner(did).name) != services.custodian.member:
-                detail, hint = "only the patient's own hospital can read all labels", f"ask the node of {keeper}"
+                detail = "only the patient's own hospital can read all labels"
+                hint = f"ask the node of {keeper}"
                 raise ProblemError(409, "labels.other_hospital", detail, hint=hint)
             denials, not_covered = await services.labels.denials(did)
         gaps, _ = await services.gaps.find(
             did, SyncCoverageQuery(is_own=authorization.caller_may_read_for_patient(request, did))
         )
-        state, known = services.ledger.state, services.held.knowledge().known
+        state = services.ledger.state
+        known = services.held.knowledge().known
         if request.scope.get("asked") is None:
             await services.listings.log_listing(did, None)
-        records, shown, clear = current_records(state, did), list[SensitiveRecord](), services.clearance.for_request()
+        records = current_records(state, did)
+        shown = list[SensitiveRecord]()
+        clear = services.clearance.for_request()
 
         def is_open(record: tuple[bytes, object]) -> bool:
             """The topics of a frozen chart, or of a misfiled record, may be another person's."""
@@ -461,7 +472,8 @@ class ConsentRequestRoutes:
         if bool(patient) is bool(practitioner):
             raise ProblemError(400, "request.invalid", "give either a patient or a practitioner", field="patient")
         did = parse_did_param(patient or practitioner, "patient" if patient else "practitioner")
-        state, time_ms = self._ledger.state, self._ledger.head.header.time_ms
+        state = self._ledger.state
+        time_ms = self._ledger.head.header.time_ms
         keep = visibility_filter(request, state, "request")
         listing = partial(
             list_consent_requests, state, did, time_ms, before=before, limit=limit, is_open=is_open, entry_filter=keep

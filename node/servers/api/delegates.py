@@ -27,7 +27,8 @@ def caller_if_restricted_delegate(
     request: Request, services: NodeServices, patient: bytes
 ) -> RestrictedDelegate | None:
     """Return the caller if they are a delegate from whom this patient hides something."""
-    did, ledger = caller_did(request), services.ledger
+    did = caller_did(request)
+    ledger = services.ledger
     return (
         None
         if did is None
@@ -39,7 +40,8 @@ async def caller_as_restricted_delegate(
     request: Request, services: NodeServices, patient: bytes
 ) -> RestrictedDelegate | None:
     """Return the caller if records of this patient are hidden from them: by an exclusion, or as a guardian."""
-    did, delegate = caller_did(request), caller_if_restricted_delegate(request, services, patient)
+    did = caller_did(request)
+    delegate = caller_if_restricted_delegate(request, services, patient)
     closed = NOTHING_CLOSED if did is None else await services.guardian_limits.hidden_from(did, patient)
     if did is None or closed == NOTHING_CLOSED:
         return delegate
@@ -74,7 +76,8 @@ async def refuse_if_records_hidden(request: Request, services: NodeServices, pat
 
 def consent_visibility_filter(request: Request, services: NodeServices, patient: bytes) -> EntryFilter:
     """Return a function that tells whether the caller may know of a patient's consent; None if they may know all."""
-    delegate, state = caller_if_restricted_delegate(request, services, patient), services.ledger.state
+    delegate = caller_if_restricted_delegate(request, services, patient)
+    state = services.ledger.state
     return visibility_filter(request, state, "consent") if delegate is None else partial(delegate.sees_rule, state)
 
 
@@ -131,7 +134,9 @@ async def visible_outcome_parts(request: Request, services: NodeServices, outcom
 
 
 async def _is_outcome_hidden(request: Request, services: NodeServices, outcome: Outcome) -> bool:
-    did, state, event = caller_did(request), services.ledger.state, next(iter(outcome.events), None)
+    did = caller_did(request)
+    state = services.ledger.state
+    event = next(iter(outcome.events), None)
     if did is None or event is None or did in subjects_of(outcome.events):
         return False
     record = getattr(event, "record", b"")

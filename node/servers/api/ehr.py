@@ -65,14 +65,16 @@ class EhrRoutes:
 
     def __init__(self, services: NodeServices) -> None:
         """Use a node's EHR connector."""
-        self._services, self._ehr = services, services.source
+        self._services = services
+        self._ehr = services.source
 
     @route(operations.SOURCE.name, reveals=DisclosureLevel.NOTHING)
     async def source(self) -> SourceStatus:
         """Whether the node can read the EHR, and how far behind it is."""
         ehr = self._ehr
         await ehr.progress.load()
-        figures, received_ms = ehr.metrics(), ehr.admissions.received_ms
+        figures = ehr.metrics()
+        received_ms = ehr.admissions.received_ms
         return SourceStatus(
             fhir=ehr.ehr.base or None,
             outage=ehr.ehr.outage or None,
@@ -175,7 +177,8 @@ class EhrRoutes:
         system = self._ehr.system
         mrn = f"|{typed_text}" if NAME.fullmatch(typed_text) else f"{system}|{typed_text.removeprefix(f'{system}|')}"
         if await self._ehr.pulls.mrns_of(patient) == (mrn,):
-            detail, hint = f"{typed_text} is the chart's only MRN", "use: caretrace patient move-number"
+            detail = f"{typed_text} is the chart's only MRN"
+            hint = "use: caretrace patient move-number"
             raise ProblemError(400, "request.invalid", detail, field="other_person", hint=hint)
         with self._as_problems():
             if not await self._ehr.merges.separate(patient, [mrn], is_checked=True):
@@ -198,7 +201,8 @@ class EhrRoutes:
 
     async def _patient(self, text: str) -> bytes:
         self._require_system()
-        system, typed_text = self._ehr.system, sanitise_text(text)
+        system = self._ehr.system
+        typed_text = sanitise_text(text)
         if typed_text.startswith("did:"):
             patient: bytes | None = require_patient_did(self._services, typed_text)
         else:
@@ -212,7 +216,8 @@ class EhrRoutes:
 
     async def _file(self, patient: bytes) -> SourceFile:
         ehr = self._ehr
-        left, copies = await ehr.pulls.due_types(patient), await ehr.progress.copies(patient)
+        left = await ehr.pulls.due_types(patient)
+        copies = await ehr.progress.copies(patient)
         return SourceFile(
             patient=encode_did(patient),
             number=await self._number(patient) or "",

@@ -93,7 +93,8 @@ class EmergencyRoutes:
             if entry is None:
                 raise not_found_error("member", "member.unknown")
             subject = entry.organisation_key
-        state, time_ms = self._ledger.state, self._ledger.head.header.time_ms
+        state = self._ledger.state
+        time_ms = self._ledger.head.header.time_ms
         keep = visibility_filter(request, state, "case")
         listing = partial(
             list_emergencies, state, subject, time_ms, before=before, limit=limit, is_open=is_open, entry_filter=keep
@@ -102,7 +103,8 @@ class EmergencyRoutes:
             listing = partial(listing, among=await in_thread(list_unreviewed, self._ledger, subject, reads_only=True))
         # A filter reads the whole list.
         found = await in_thread(listing, reads_only=True) if keep else listing()
-        found.cases, found.height = [self._named(each) for each in found.cases], self._ledger.head.header.height
+        found.cases = [self._named(each) for each in found.cases]
+        found.height = self._ledger.head.header.height
         return found
 
     @route(
@@ -166,7 +168,8 @@ class EmergencyRoutes:
         place = self._ledger.locate(transaction)
         if place is None or place[0] < self._ledger.history_from:
             return None
-        outcome, time_ms = self._ledger.outcome(*place), self._ledger.header(place[0]).time_ms
+        outcome = self._ledger.outcome(*place)
+        time_ms = self._ledger.header(place[0]).time_ms
         if outcome.code != "emergency.second_needed" or time_ms + NUMBER_MS < self._wall_ms():
             return None
         # Read the transaction itself: after many refusals, the outcome no longer names the patient.

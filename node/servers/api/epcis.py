@@ -129,7 +129,8 @@ class EpcisRoutes:
 
         The newest comes first, unless ``orderDirection`` says otherwise.
         """
-        parameters, store = request.query_params.multi_items(), self._capture.store
+        parameters = request.query_params.multi_items()
+        store = self._capture.store
         try:
             query = await trio.to_thread.run_sync(parse_event_query, parameters, store.mentions)
         except InvalidEventQueryError as error:

@@ -142,13 +142,12 @@ class FhirRoutes:
         return await self._events(await self._posted(request))
 
     async def _events(self, search: "_Search") -> Response:
-        state, now_ms = self._ledger.state, self._ledger.head.header.time_ms
+        state = self._ledger.state
+        now_ms = self._ledger.head.header.time_ms
         begin_ms, end_ms, order = self._read(search, "AuditEvent")
         end_ms = now_ms if end_ms is None else min(now_ms, end_ms)
-        patient, agent = (
-            person_in_search(search.parameters, "patient", state),
-            person_in_search(search.parameters, "agent", state),
-        )
+        patient = person_in_search(search.parameters, "patient", state)
+        agent = person_in_search(search.parameters, "agent", state)
         viewer = await viewer_if_trail_filtered(search.request, self._services, patient)
         recorded = partial(
             _recorded,
@@ -170,7 +169,8 @@ class FhirRoutes:
             return self._counted(search, "AuditEvent", await _count(entries(until_ms=end_ms), recorded))
         count = min(search.length, ENTRIES_MAX)
         if order:
-            is_newest_first, after = order == "-date", _parse_cursor(search.page)
+            is_newest_first = order == "-date"
+            after = _parse_cursor(search.page)
             if after and is_newest_first:
                 end_ms = min(end_ms, after.recorded_ms)
             elif after:
@@ -237,7 +237,8 @@ class FhirRoutes:
 
     async def _consents(self, search: "_Search") -> Response:
         self._read(search, "Consent")
-        state, wanted = self._ledger.state, search.parameters.get("status", "active,inactive")
+        state = self._ledger.state
+        wanted = search.parameters.get("status", "active,inactive")
         statuses = {status.rpartition("|")[2] for status in wanted.split(",")}
         if not statuses <= {"active", "inactive"}:
             raise ProblemError(400, "request.invalid", "status must be active or inactive", field="status")
@@ -252,7 +253,9 @@ class FhirRoutes:
         first = CONSENTS.get(state, newest) if newest and search.page and (not keep or keep(newest)) else None
         if search.page and (first is None or first.patient != patient):
             raise ProblemError(400, "request.invalid", "this search has no such page", field=PAGE)
-        names, found, next_page = await self._names(patient), [], ""
+        names = await self._names(patient)
+        found = []
+        next_page = ""
         length_max = ENTRIES_MAX + 1 if search.length else CONSENTS_MAX
         for index, (raw, _) in enumerate(
             walk_linked_list(newest, partial(CONSENTS.get, state), length_max, entry_filter=keep)
@@ -353,7 +356,8 @@ class FhirRoutes:
 
     def _bundle(self, search: "_Search") -> dict[str, Any]:
         """Begin the Bundle of a search. It has a tag if the viewer may get only a part of the results."""
-        viewer, state = viewer_of(search.request), self._ledger.state
+        viewer = viewer_of(search.request)
+        state = self._ledger.state
         people = (person_in_search(search.parameters, name, state) for name in ("patient", "agent"))
         if viewer is None or any(did and viewer.sees(state, "person", did) for did in people):
             return {"resourceType": "Bundle", "type": "searchset"}
@@ -400,7 +404,8 @@ async def _page_by_block(
 ) -> tuple[list[TrailLine], str]:
     """Return a page in the order of the blocks, and the start of the next page."""
     found: list[TrailLine] = []
-    place, looked_at = (0, 0), 0
+    place = (0, 0)
+    looked_at = 0
     for index, (at, entry) in enumerate(entries):
         await yield_periodically(index)
         if (at, entry) == HIDDEN:

@@ -165,7 +165,8 @@ class TransactionRoutes:
             transaction = decode_transaction(envelope)
         except DecodeError:
             return  # The intake refuses it.
-        state, arguments = self._ledger.state, transaction.arguments
+        state = self._ledger.state
+        arguments = transaction.arguments
         record = RECORDS.get(state, arguments.record) if isinstance(arguments, RequestErasure) else None
         if record is None:
             return
@@ -174,10 +175,8 @@ class TransactionRoutes:
                 403, FROZEN, "records cannot be erased while the chart is frozen", hint=hint_for_code(FROZEN)
             )
         if signer := load_key_owner(state, transaction.body.signers[0]):
-            closed, code = (
-                await self._services.guardian_limits.hidden_from(signer[0], record.patient),
-                "tx.closed_record",
-            )
+            closed = await self._services.guardian_limits.hidden_from(signer[0], record.patient)
+            code = "tx.closed_record"
             if arguments.record in closed.records:
                 raise ProblemError(403, code, message_for_code(code), hint=hint_for_code(code))
 
@@ -192,13 +191,15 @@ class TransactionRoutes:
         """The ledger's data about a transaction."""
         raw = parse_hex_id(tx_id, "tx_id")
         await self.wait_until_committed(request, raw, wait)
-        shown, place = show_transaction(self._ledger, raw), self._ledger.locate(raw)
+        shown = show_transaction(self._ledger, raw)
+        place = self._ledger.locate(raw)
         assert shown is not None, "the transaction is committed"
         if place and caller_did(request):
             outcome = self._ledger.outcome(*place)
             seen = await visible_outcome_parts(request, self._services, outcome)
             if len(seen) < len(single_outcomes(outcome)):
-                shown.events, shown.withheld = [each for part in seen for each in show_events(part)], True
+                shown.events = [each for part in seen for each in show_events(part)]
+                shown.withheld = True
         return shown
 
     @route(
@@ -232,7 +233,8 @@ class TransactionRoutes:
         if not wait_s:
             self._refuse_dropped(tx_id)
             self._ledger.check_history()
-            detail, hint = message_for_code("tx.not_found"), hint_for_code("tx.not_found")
+            detail = message_for_code("tx.not_found")
+            hint = hint_for_code("tx.not_found")
             raise ProblemError(404, "tx.not_found", detail, hint=hint, transaction=tx_id.hex())
         await run_until_disconnect(request.receive, partial(self._wait, tx_id, wait_s))
         if not is_transaction_visible(request, self._ledger, tx_id):
@@ -272,7 +274,8 @@ class TransactionRoutes:
             raise ProblemError(400, error.code, str(error), hint=hint_for_code(error.code)) from None
         if await self._services.registrar.lacks_identity_check(transaction):
             raise ProblemError(403, NOT_CHECKED, message_for_code(NOT_CHECKED), hint=hint_for_code(NOT_CHECKED))
-        services, now_s = self._services, self._services.wall_ms() // 1000
+        services = self._services
+        now_s = self._services.wall_ms() // 1000
         known = services.ledger.state, services.patient_search.names, services.registrar.checks
         if code := await in_thread(life_event_refusal_code, transaction, *known, now_s):
             raise ProblemError(403, code, message_for_code(code), hint=hint_for_code(code))
@@ -284,7 +287,8 @@ class TransactionRoutes:
         return answers.MemberSignature(signature=signature.hex())
 
     def _check_sponsored(self, transaction: Transaction) -> None:
-        body, custodian = transaction.body, self._services.custodian
+        body = transaction.body
+        custodian = self._services.custodian
         now_s = self._services.wall_ms() // 1000
         # People usually sign these. A member signs alone to end a guardian's rule, or to recover a key at its desk.
         signs_alone = (
@@ -436,8 +440,10 @@ class LedgerLookupRoutes:
         block = self._ledger.block(height)
         names = [validator.name for validator in self._ledger.epochs.of(header.epoch).validators]
         outcomes = map(OUTCOME.decode, block.outcomes)
-        shown.state_root, shown.outcomes_root = block.result.state_root.hex(), block.result.outcomes_root.hex()
-        shown.view, shown.signers = block.certificate.view, [names[signer] for signer in block.certificate.signers]
+        shown.state_root = block.result.state_root.hex()
+        shown.outcomes_root = block.result.outcomes_root.hex()
+        shown.view = block.certificate.view
+        shown.signers = [names[signer] for signer in block.certificate.signers]
         shown.transactions = [
             answers.TransactionStatus(transaction=each.id.hex(), status=each.code) for each in outcomes
         ]
@@ -474,7 +480,8 @@ class LedgerLookupRoutes:
         )
         if proof:
             shown.proof = encode(found).hex()
-            shown.header, shown.result = encode(head.header).hex(), encode(head.result).hex()
+            shown.header = encode(head.header).hex()
+            shown.result = encode(head.result).hex()
             shown.certificate = encode(head.certificate).hex() if head.certificate else None
         return shown
 
@@ -606,8 +613,10 @@ class VerificationRoutes:
         return self._answer("log", self._tell_log)
 
     async def _tell_log(self, write: Write) -> None:
-        services, report = self._services, msgspec.Struct()
-        member, epochs = services.custodian.member, services.ledger.epochs
+        services = self._services
+        report = msgspec.Struct()
+        member = services.custodian.member
+        epochs = services.ledger.epochs
         newest = LOG_CHECKPOINTS.get(services.ledger.state, member)
         count = 0 if newest is None else newest.number + 1
 
@@ -698,7 +707,8 @@ class _Run(Generic[R]):
     def _progress(self, done: int, of: int) -> None:
         # This raises in the thread when the client has left, which ends the verification.
         trio.from_thread.check_cancelled()
-        self._done, self._of = done, of
+        self._done = done
+        self._of = of
 
 
 def _vault_report(found: IntegrityReport) -> answers.VaultReport:

@@ -24,7 +24,8 @@ class LoginProofRoutes:
     @route(LOGIN_PROOF.name, reveals=DisclosureLevel.NOTHING)
     async def proof(self, login: LoginDigest) -> Proof:
         """Who was logged in for a transaction: SHA-256 of ``key`` and ``said`` is the ``login`` on the ledger."""
-        folder, secrets = self._services.logins_folder, self._services.custodian.encryption_secrets
+        folder = self._services.logins_folder
+        secrets = self._services.custodian.encryption_secrets
         proof = await in_thread(lambda: find_login_proof(folder, bytes.fromhex(login), secrets), reads_only=True)
         if proof is None:
             raise ProblemError(404, "login.not_found", "this node's login journal has no entry with this digest")

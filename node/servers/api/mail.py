@@ -49,7 +49,8 @@ class MailSubscriptionRoutes:
     )
     async def choose_mail(self, did: Addressee, request: Request) -> MailAddresses:
         """Send a code to an ``address``. For the confirmed address, change ``language`` and ``names``."""
-        who, choice = parse_did_param(did, "did"), await read_body(request, MailChoice)
+        who = parse_did_param(did, "did")
+        choice = await read_body(request, MailChoice)
         return await self._answer(who, self._mail.choose(who, choice.address, choice.language, names=choice.names))
 
     @route(
@@ -60,7 +61,8 @@ class MailSubscriptionRoutes:
     )
     async def confirm_mail(self, did: Addressee, request: Request) -> MailAddresses:
         """Confirm the pending address with its ``code``. The previous address is notified."""
-        who, typed = parse_did_param(did, "did"), await read_body(request, MailCode)
+        who = parse_did_param(did, "did")
+        typed = await read_body(request, MailCode)
         return await self._answer(who, self._mail.confirm(who, typed.code))
 
     @route(operations.END_MAIL.name, reveals=DisclosureLevel.REGISTRATION, people=authorization.allow_person_in_path)

@@ -75,7 +75,8 @@ class MemberRoutes:
     ) -> MemberPage:
         """The current members by name, a page at a time."""
         page = list_members(self._ledger.state, after, limit)
-        page.members, page.height = list(map(self._located, page.members)), self._ledger.head.header.height
+        page.members = list(map(self._located, page.members))
+        page.height = self._ledger.head.header.height
         return page
 
     @route(operations.MEMBER.name, reveals=DisclosureLevel.NETWORK, people=authorization.allow_any_person)

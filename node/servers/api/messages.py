@@ -120,7 +120,9 @@ class PatientMessageRoutes:
     )
     async def send(self, request: Request) -> SentRequest:
         """Send a request to a hospital, or withdraw one and erase its text. Sending it again is safe."""
-        body, author, ledger = await read_body(request, NewRequest), _caller(request), self._services.ledger
+        body = await read_body(request, NewRequest)
+        author = _caller(request)
+        ledger = self._services.ledger
         member = (
             active_member_or_successor(body.hospital, ledger.state)
             if body.hospital in MEMBER_NAMES.get(ledger.state)
@@ -156,15 +158,17 @@ class PatientMessageRoutes:
     )
     async def messages(self, request: Request) -> PatientMessages:
         """The caller's messages at all hospitals: about themselves, and about those for whom they read."""
-        asked, reader, services = await read_body(request, MessagesQuestion), _caller(request), self._services
-        patient, seen = (
-            parse_did_param(asked.patient, "patient") if asked.patient else reader,
-            map(bytes.fromhex, asked.seen),
-        )
+        asked = await read_body(request, MessagesQuestion)
+        reader = _caller(request)
+        services = self._services
+        patient = parse_did_param(asked.patient, "patient") if asked.patient else reader
+        seen = map(bytes.fromhex, asked.seen)
         query = MessageQuery(reader, asked.until_s, asked.signature, (), tuple(seen), services.ledger.head.height)
         if not self._messages.exchange.has_pass(services.custodian.member, query):
             raise _problem("message.invalid", 400)
-        senders, found, more = await self._senders(reader, patient), list[PatientMessage](), list[int]()
+        senders = await self._senders(reader, patient)
+        found = list[PatientMessage]()
+        more = list[int]()
 
         async def fetch(member: str) -> bool:
             patients = tuple(senders[member])[:PATIENTS_MAX]
@@ -188,7 +192,8 @@ class PatientMessageRoutes:
 
         The audit trail shows this as a listing of the patient's records.
         """
-        did, reader = parse_did_param(patient, "patient"), authorization.caller_did(request)
+        did = parse_did_param(patient, "patient")
+        reader = authorization.caller_did(request)
         if reader is None or authorization.caller_may_read_for_patient(request, did):
             raise ProblemError(403, "http.not_yours", "this is for clinicians; patients get recalls as messages")
         await self._services.listings.log_listing(did, reader)
@@ -196,8 +201,10 @@ class PatientMessageRoutes:
 
     async def _senders(self, reader: bytes, patient: bytes) -> dict[str, dict[bytes, None]]:
         """Return the members to ask, each with its patients. Only the reader's own hospital gets announcements."""
-        state, own = self._services.ledger.state, self._services.custodian.member
-        entry, senders = PEOPLE.get(state, reader), defaultdict[str, dict[bytes, None]](dict)
+        state = self._services.ledger.state
+        own = self._services.custodian.member
+        entry = PEOPLE.get(state, reader)
+        senders = defaultdict[str, dict[bytes, None]](dict)
         is_home = entry is not None and is_member_or_successor(own, entry.member, state)
         for member in (own,) if is_home else active_members_or_successors(MEMBER_NAMES.get(state), state):
             senders[member] = dict.fromkeys((patient, reader))
@@ -273,11 +280,14 @@ async def _add_ledgers_corrections(services: NodeServices, request: Request) -> 
     Return the accepted requests whose new version has not arrived, each with its patient.
     """
     promised = list[tuple[bytes, StoredMessage]]()
-    store, state, before = services.messages.store, services.ledger.state, None
+    store = services.messages.store
+    state = services.ledger.state
+    before = None
     while MEMBERS.get(state, services.custodian.member):
         page = await CorrectionRoutes(services).corrections(request, is_open=True, before=before)
         for each in page.corrections:
-            patient, record = parse_did(each.patient), IdKind.RECORD.parse(each.record)
+            patient = parse_did(each.patient)
+            record = IdKind.RECORD.parse(each.record)
             entry = CORRECTIONS.get(state, record)
             known = [one for one in await store.of(patient) if (one.kind, one.record) == ("correction", record)]
             promised += [(patient, one) for one in known[-1:] if one.outcome == "agreed"]
@@ -302,8 +312,10 @@ class OfficerMessageRoutes:
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
-        self._store, log = services.messages.store, services.own_log
-        names, zone = services.patient_search.names, time_zone_by_name(hospital_time_zone_name(services.log_sources))
+        self._store = services.messages.store
+        log = services.own_log
+        names = services.patient_search.names
+        zone = time_zone_by_name(hospital_time_zone_name(services.log_sources))
         self._inquiry = PrivacyOfficerQueries(
             services.custodian.member, log, names, services.staff, services.ledger, zone
         )
@@ -338,7 +350,9 @@ class OfficerMessageRoutes:
         return ReceivedRequests(requests=shown, total=len(found))
 
     def _shown(self, patient: bytes, message: StoredMessage) -> ReceivedRequest:
-        state, details, record = self._services.ledger.state, message.details, message.record
+        state = self._services.ledger.state
+        details = message.details
+        record = message.record
         entry = RECORDS.get(state, record) if record else None
         erasure = show_erasure(state, record) if entry else None
         return ReceivedRequest(
@@ -373,11 +387,9 @@ class OfficerMessageRoutes:
     async def answer(self, request: Request) -> ReceivedRequest:
         """Answer a request, once. A declined correction is also refused on the ledger."""
         body = await read_body(request, NewAnswer)
-        officer, patient, text = (
-            calling_officer(request, body.by),
-            parse_did_param(body.patient, "patient"),
-            body.words.strip(),
-        )
+        officer = calling_officer(request, body.by)
+        patient = parse_did_param(body.patient, "patient")
+        text = body.words.strip()
         if not text:
             raise ProblemError(400, "request.invalid", "the answer is empty", field="words")
 
@@ -386,7 +398,8 @@ class OfficerMessageRoutes:
                 return old
             if not old.is_open:
                 raise _problem("message.ended", 409)
-            details, now_ms = replace(old.details, answer=text), self._services.wall_ms()
+            details = replace(old.details, answer=text)
+            now_ms = self._services.wall_ms()
             return replace(old, details=details, outcome=body.outcome, ended_ms=now_ms, ended_by=officer.name)
 
         found = next((each for each in await self._store.of(patient) if each.id.hex() == body.id and each.author), None)
@@ -404,9 +417,12 @@ class OfficerMessageRoutes:
 
         Text on the ledger cannot be erased, so the reason goes there only if the request's text is there too.
         """
-        context, record = self._services.context, answered.record
-        state, custodian = context.state, context.custodian
-        entry, about = CORRECTIONS.get(state, record), RECORDS.get(state, record)
+        context = self._services.context
+        record = answered.record
+        state = context.state
+        custodian = context.custodian
+        entry = CORRECTIONS.get(state, record)
+        about = RECORDS.get(state, record)
         if not (
             entry
             and about
@@ -438,8 +454,10 @@ class OfficerMessageRoutes:
     )
     async def tell(self, request: Request) -> SentNotice:
         """Tell a patient that an access was not justified. The same notice is stored once."""
-        body, state = await read_body(request, NewNotice), self._services.ledger.state
-        officer, patient = calling_officer(request, body.by), parse_did_param(body.patient, "patient")
+        body = await read_body(request, NewNotice)
+        state = self._services.ledger.state
+        officer = calling_officer(request, body.by)
+        patient = parse_did_param(body.patient, "patient")
         if PEOPLE.get(state, patient) is None:
             raise ProblemError(404, "patient.unknown", "this hospital knows no such patient", field="patient")
         details = PrivateMessageDetails(words=body.words.strip(), time=sanitise_text(body.look_time))

@@ -118,7 +118,8 @@ class AccessControlMiddleware:
         Raises:
             HTTPException: there is no such path, or it has other methods.
         """
-        table, path = self._authenticator.table, scope["path"]
+        table = self._authenticator.table
+        path = scope["path"]
         if methods := table.methods(path):
             raise HTTPException(405, headers={"Allow": ", ".join(methods)})
         if not table.methods(path.rstrip("/")):
@@ -127,7 +128,8 @@ class AccessControlMiddleware:
 
     def _log(self, scope: Scope, status: int) -> None:
         route: Route | None = scope.get("declared")
-        events, code = self._authenticator.events, scope.get("problem", "")
+        events = self._authenticator.events
+        code = scope.get("problem", "")
         facts = {"route": route.name if route else "", "status": status, "code": code}
         if route and status < 300 and (change := scope.get("change") or CHANGING_ROUTES.get(route.name)):
             events.write("file.change", scope, change=change, **facts)
@@ -164,7 +166,8 @@ def _limited(scope: Scope, receive: Receive, bytes_max: int) -> Receive:
     Raises:
         ProblemError: the request announces a larger body. The result raises the same when more arrives.
     """
-    announced, received = Headers(scope=scope).get("content-length", ""), 0
+    announced = Headers(scope=scope).get("content-length", "")
+    received = 0
 
     def require_within(size_bytes: int) -> None:
         if size_bytes > bytes_max:
@@ -194,13 +197,15 @@ class BodyReplay:
         """Return the next message."""
         if self._body is None:
             return await self._receive()
-        body, self._body = self._body, None
+        body = self._body
+        self._body = None
         return {"type": "http.request", "body": body, "more_body": False}
 
 
 async def read_whole_body(receive: Receive) -> bytes:
     """Read a request's whole body. The middleware has limited its size."""
-    pieces, has_more = [], True
+    pieces = []
+    has_more = True
     while has_more:
         message = await receive()
         pieces.append(message.get("body", b""))

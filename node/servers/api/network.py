@@ -32,7 +32,8 @@ class NetworkMonitorRoutes:
         calls: Annotated[int, Query(ge=0, le=CALLS_MAX, description="transactions to examine per block")] = 20,
     ) -> BlockList:
         """The newest stored blocks, each with its signatures and the kinds of its first transactions."""
-        ledger, blocks = self._services.ledger, []
+        ledger = self._services.ledger
+        blocks = []
         top = ledger.head.header.height
         if before is not None:
             top = min(top, before - 1)

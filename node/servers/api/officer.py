@@ -166,7 +166,8 @@ def _for_officers(
             query = await read_body(request, operation.question)
             return await in_thread(work, self, query, calling_officer(request, query.by), reads_only=is_list)
 
-        answer.__name__, answer.__doc__ = work.__name__, work.__doc__
+        answer.__name__ = work.__name__
+        answer.__doc__ = work.__doc__
         answer.__annotations__["return"] = operation.answer
         return route(operation.name, reveals=reveals, offices=[OFFICER], fresh=fresh, body=body)(answer)
 
@@ -179,9 +180,11 @@ class PrivacyOfficerRoutes:
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
-        self._log, self._names = services.own_log, services.patient_search.names
+        self._log = services.own_log
+        self._names = services.patient_search.names
         self._zone_name = hospital_time_zone_name(services.log_sources)
-        member, self._zone = services.custodian.member, time_zone_by_name(self._zone_name)
+        member = services.custodian.member
+        self._zone = time_zone_by_name(self._zone_name)
         self._inquiry = PrivacyOfficerQueries(
             member, self._log, self._names, services.staff, services.ledger, self._zone
         )
@@ -191,7 +194,8 @@ class PrivacyOfficerRoutes:
     @cached_property
     def _looks(self) -> dict[bool, AccessHistoryRoutes]:
         """The access history as patients see it (true), and with the names of all staff."""
-        services, with_names = self._services, copy.copy(self._services.patient_logs)
+        services = self._services
+        with_names = copy.copy(self._services.patient_logs)
         with_names.policy = StaffNameDisclosurePolicy()
         return {
             True: AccessHistoryRoutes(services),
@@ -307,7 +311,9 @@ class PrivacyOfficerRoutes:
     @_for_officers(operations.PERSON, DisclosureLevel.TRAIL)
     def person(self, asked: AccountsQuestion, officer: PrivacyOfficerIdentity) -> AccountActivity:
         """What some ``accounts`` have accessed in a period, and whom they have searched for; newest first."""
-        accounts, scope, counts = self._chosen(asked), self._scope(asked), Counter[str]()
+        accounts = self._chosen(asked)
+        scope = self._scope(asked)
+        counts = Counter[str]()
         self._reviews.record_activity(
             "person", OfficerQueryDetails(officer, accounts=tuple(each.key for each in accounts), scope=scope)
         )
@@ -334,10 +340,8 @@ class PrivacyOfficerRoutes:
         self, accounts: Sequence[UserAccount], scope: AnomalyReviewScope, limit: int
     ) -> tuple[list[AccountSearch], int, int]:
         """Return the newest searches of some accounts, their total count, and the count of damaged log entries."""
-        ids, until_ms = (
-            {normalise_user_id(each.id) for each in accounts},
-            scope.until_ms or self._services.wall_ms() + 1,
-        )
+        ids = {normalise_user_id(each.id) for each in accounts}
+        until_ms = scope.until_ms or self._services.wall_ms() + 1
         notes = list(self._services.patient_search.search_log.read(_day(scope.from_ms), _day(until_ms)))
         # The entry of a staff role names its person as "SUBJECT at CLIENT".
         own = [
@@ -359,7 +363,8 @@ class PrivacyOfficerRoutes:
     @_for_officers(operations.UNUSUAL, DisclosureLevel.TRAIL)
     def unusual(self, asked: PeriodQuestion, officer: PrivacyOfficerIdentity) -> UnusualLooks:
         """The unusual accesses of a period, or those since the last review. ``gaps`` says what was not checked."""
-        (scope, judged), tally = self._to_review(asked), AnomalySearchCounts()
+        scope, judged = self._to_review(asked)
+        tally = AnomalySearchCounts()
         first = heapq.nlargest(
             asked.limit,
             self._inquiry.unusual(scope, tally),
@@ -407,7 +412,10 @@ class PrivacyOfficerRoutes:
             # A period such as "the last 7 days" moves with the clock.
             closed = sum(bool(each.review and each.review.scope.is_pending) for each in self._reviews.all())
             made = self._case_lists.current((asked.from_ms, asked.until_ms, scope.seal, closed), scope)
-        scope, cases, services, tally = made.scope, made.cases, made.services, made.tally
+        scope = made.scope
+        cases = made.cases
+        services = made.services
+        tally = made.tally
         still_open = [each for each in cases if any(access_event.id not in judged for access_event in each.accesses)]
         shown = [*{each.id: each for each in (*still_open, *cases)}.values()]
         if asked.case and not (shown := [each for each in shown if each.id == asked.case.strip().lower()]):
@@ -462,7 +470,8 @@ class PrivacyOfficerRoutes:
         """Return the scope of a list, and the digest of each access event's newest verdict."""
         reviews = [each.review for each in self._reviews.all() if each.review]
         is_pending = query.from_ms is None and query.until_ms is None
-        scope, settled = self._pending(reviews) if is_pending else self._scope(query), self._log.settled()
+        scope = self._pending(reviews) if is_pending else self._scope(query)
+        settled = self._log.settled()
         judged = {access_event: digest for review in reviews for access_event, _, digest in review.findings}
         return msgspec.structs.replace(scope, seal=None if settled < 0 else settled), judged
 
@@ -562,7 +571,8 @@ class PrivacyOfficerRoutes:
     @_for_officers(operations.REVIEWS, DisclosureLevel.TRAIL)
     def reviews(self, asked: PeriodQuestion, officer: PrivacyOfficerIdentity) -> ReviewHistory:
         """Check all reviews, and show the newest. ``is_intact`` is false if one was changed, added or removed."""
-        services, every = self._services, self._reviews.all()
+        services = self._services
+        every = self._reviews.all()
         self._reviews.record_activity("reviews", OfficerQueryDetails(officer))
         why, has_lost = self._reviews.verify_checkpoints(
             lambda each: verify_receipt(each, services.genesis, services.ledger.epochs)
@@ -575,7 +585,8 @@ class PrivacyOfficerRoutes:
         )
 
     def _signed(self, signed: LoggedReview, problems: list[str]) -> SignedReview:
-        stored, review = signed.stored, signed.review
+        stored = signed.stored
+        review = signed.review
         shown = SignedReview(
             number=None,
             time=format_time_ms(review.time_ms if review else stored.line.time_ms),
@@ -586,8 +597,12 @@ class PrivacyOfficerRoutes:
         )
         if review is None:
             return shown
-        shown.number, shown.officer, shown.note = review.number, _show_officer(review.officer), review.note
-        shown.listed, shown.gaps, shown.scope = review.listed, review.gaps, _show_scope(review.scope)
+        shown.number = review.number
+        shown.officer = _show_officer(review.officer)
+        shown.note = review.note
+        shown.listed = review.listed
+        shown.gaps = review.gaps
+        shown.scope = _show_scope(review.scope)
         shown.scope.listed = format_time_ms(review.listed_ms)
         shown.findings = [
             _show_finding(finding, self._inquiry.patient(self._log.id_of(patient)))
@@ -600,7 +615,9 @@ class PrivacyOfficerRoutes:
     @_for_officers(operations.BREACH, DisclosureLevel.TRAIL)
     def breach(self, asked: BreachQuestion, officer: PrivacyOfficerIdentity) -> BreachReport:
         """Whose data some ``accounts`` have reached in a period, and when the notice is due after ``noticed_ms``."""
-        accounts, scope, now_ms = self._chosen(asked), self._scope(asked), self._services.wall_ms()
+        accounts = self._chosen(asked)
+        scope = self._scope(asked)
+        now_ms = self._services.wall_ms()
         if asked.noticed_ms > now_ms + 300_000:
             raise ProblemError(400, "breach.future", "the breach's discovery time is in the future", field="noticed_ms")
         self._reviews.record_activity(
@@ -661,7 +678,8 @@ class PrivacyOfficerRoutes:
         line_id = asked.line.strip().lower()
         if bool(asked.delivery) == bool(line_id) or (line_id and not _is_id(asked.patient)):
             raise ProblemError(400, "request.invalid", "give either a delivery, or a patient and a log entry")
-        has, now_ms = cache(officer.has), self._services.wall_ms()
+        has = cache(officer.has)
+        now_ms = self._services.wall_ms()
 
         def is_own(line: Line) -> bool:
             return has(UserAccount(line.who, line.source, line.name))
@@ -854,10 +872,8 @@ def _show_finding(finding: StoredAccessVerdict, patient: PatientIdentity) -> Rev
 
 
 def _finding(access_event: AssessedAccess, judged: Judgement) -> StoredAccessVerdict:
-    visit, judgement = (
-        access_event.daily_access,
-        Judgement(access_event.id, judged.verdict, sanitise_text(judged.reason, 512)),
-    )
+    visit = access_event.daily_access
+    judgement = Judgement(access_event.id, judged.verdict, sanitise_text(judged.reason, 512))
     return StoredAccessVerdict(
         judged=judgement,
         account=visit.account,

@@ -51,7 +51,8 @@ def to_unverified_look(access: LedgerLook, *, is_for_export: bool) -> Unverified
     if is_for_export:
         # Their verifiers reject an entry that names the patient and is not in trail.json.
         # The caller may also be `audit patient --whole-ledger`, which has this access already.
-        shown.patient, shown.same_as = None, access.transaction
+        shown.patient = None
+        shown.same_as = access.transaction
     return shown
 
 

@@ -58,7 +58,8 @@ def complete_openapi_document(app: FastAPI, document: Json, login: str) -> None:
 
 def _contents(annotation: Any) -> Iterator[ResponseSpec]:
     """Yield a route's possible responses, by its return annotation. A bare ``Response`` says nothing."""
-    origin, arguments = get_origin(annotation), get_args(annotation)
+    origin = get_origin(annotation)
+    arguments = get_args(annotation)
     if origin in (Union, UnionType, JsonResponse):
         for each in arguments:
             yield from _contents(each)

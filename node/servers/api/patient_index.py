@@ -121,7 +121,8 @@ class MrnRoutes:
         The response lists as ``ignored`` the placeholders, and the identifiers of systems that identify nobody here.
         Its ``standing`` is ``known``, ``first`` or ``unfamiliar``.
         """
-        did, mrn_index = parse_did_param(patient, "patient"), self._services.patient_numbers
+        did = parse_did_param(patient, "patient")
+        mrn_index = self._services.patient_numbers
         stated = await read_body(request, PeopleOfFile)
         index = self._services.source.index
         if keep and confirmed:
@@ -157,7 +158,8 @@ class MrnRoutes:
     )
     async def check(self, request: Request, patient: PatientDid, number: Numbers = ()) -> MatchingPatient:
         """Refuse ``people`` whose name or birth date conflicts with these MRNs. Otherwise store their new details."""
-        did, stated = parse_did_param(patient, "patient"), await read_body(request, PeopleOfFile)
+        did = parse_did_param(patient, "patient")
+        stated = await read_body(request, PeopleOfFile)
         await self._require_fit(did, number, stated)
         with translate_mpi_errors():
             await self._services.source.index.store_delivery(did, number, stated.people, is_confirmed=False)
@@ -196,11 +198,13 @@ class MrnRoutes:
             self._services.patient_search.names.require_current()
         known = await mrn_index.find_patient(mrn=number, patient_id=patient_id, did=did)
         if known is None or (number and number not in mrn_index.identifying_mrns([number, *beside])):
-            detail, hint = "this member knows no such patient", "store their MRNs: POST /v1/patient-numbers"
+            detail = "this member knows no such patient"
+            hint = "store their MRNs: POST /v1/patient-numbers"
             raise ProblemError(404, "patient.unknown", detail, hint=hint)
         index = self._services.source.index
         if not patient and await in_thread(index.store.is_held, known.did):
-            detail, hint = "the EHR has reported another person under this MRN", "ask the registration desk"
+            detail = "the EHR has reported another person under this MRN"
+            hint = "ask the registration desk"
             raise ProblemError(409, "patient.unconfirmed", detail, field="number", hint=hint)
         found = PatientIdentifiers(patient=encode_did(known.did), id=known.id, numbers=list(known.mrns))
         if not await in_thread(self._services.source.matches.known_matches, known.did, reads_only=True):
@@ -264,7 +268,8 @@ class MrnMoveRoutes:
     async def trace(self, number: Number) -> NumberHistory:
         """Whose MRN this is, and how it was moved between patients."""
         number = await in_thread(self._whole_number, number)
-        owner, moves = await self._mover.owner(number), await in_thread(self._mrn_index.moves, number)
+        owner = await self._mover.owner(number)
+        moves = await in_thread(self._mrn_index.moves, number)
         shown = [
             NumberMove(
                 from_=encode_did(each.source),
@@ -311,7 +316,8 @@ class MrnMoveRoutes:
         services = self._services
         if may_add_records(services.ledger.state, target, services.custodian.member, services.wall_ms()):
             return
-        plan, owner = await self._mover.move(replace(move_request, dry_run=True), target, cause), self._mover.owner
+        plan = await self._mover.move(replace(move_request, dry_run=True), target, cause)
+        owner = self._mover.owner
         detail = "nothing was moved: this hospital may not add records to that patient's chart"
         if plan.numbers and await services.source.index.may_match_shown_code(await owner(plan.numbers[-1]), target):
             hint = "match both charts instead: caretrace patient name MRN --patient DID"
@@ -328,12 +334,14 @@ class MrnMoveRoutes:
         """
         if "|" in typed or self._mrn_index.owner(typed):
             return typed
-        names, value = self._services.patient_search.names, sanitise_text(typed)
+        names = self._services.patient_search.names
+        value = sanitise_text(typed)
         known = {each for patient in names.by_typed_mrn(value) for each in patient.mrns}
         # The id of a Patient resource has no system, and often repeats the MRN.
         fitting = [each for each in known if not each.startswith("|") and normalise_mrn(each) == normalise_mrn(value)]
         if len(fitting) > 1:
-            detail, hint = f"{value} matches {len(fitting)} MRNs", "write the MRN as SYSTEM|VALUE"
+            detail = f"{value} matches {len(fitting)} MRNs"
+            hint = "write the MRN as SYSTEM|VALUE"
             raise ProblemError(400, "request.invalid", detail, field="number", hint=hint)
         whole = names.qualify_mrn(value)
         return whole if self._mrn_index.owner(whole) else typed
@@ -372,7 +380,8 @@ class PatientNameRoutes:
     @route(operations.NAME_PATIENT.name, reveals=DisclosureLevel.IDENTITY, offices=[DESK], body=JSON.of(TypedName))
     async def state(self, request: Request) -> PatientMatch:
         """Store a name, a birth date and an address under an MRN. ``patient`` links it to a DID."""
-        stated, names = await read_body(request, TypedName), self._search.names
+        stated = await read_body(request, TypedName)
+        names = self._search.names
         did = require_patient_did(self._services, stated.patient) if stated.patient else None
         if not sanitise_text(stated.number).rpartition("|")[2]:
             raise ProblemError(400, "request.invalid", "give the patient's MRN", field="number")
@@ -433,7 +442,8 @@ class PatientNameRoutes:
         if not owner or did in (None, owner):
             return
         if is_unclaimed_patient(self._services.ledger.state, owner):
-            detail, hint = "this MRN has an unclaimed chart", "let the patient claim it: caretrace patient claim"
+            detail = "this MRN has an unclaimed chart"
+            hint = "let the patient claim it: caretrace patient claim"
             raise ProblemError(409, "patient.unclaimed", detail, field="number", hint=hint)
         hint = "check the MRN; if the earlier link is wrong, use caretrace patient move-number"
         detail = "this hospital knows another patient by this MRN"
@@ -442,7 +452,8 @@ class PatientNameRoutes:
     async def _note_found(self, request: Request, stated: TypedName, found: tuple[str, ...]) -> None:
         """Log the request as a search, because its response reveals what the hospital knew about these MRNs."""
         cause = build_change_attribution(self._services, request, stated.by or "operator", "")
-        member, mrn = self._services.custodian.member, sanitise_text(stated.number)
+        member = self._services.custodian.member
+        mrn = sanitise_text(stated.number)
         note = SearchLogEntry(time_ms=cause.time_ms, who=cause.by, member=member, number=mrn, found=found)
         await in_thread(self._search.search_log.add, note)
 
@@ -505,14 +516,16 @@ class PatientNameRoutes:
         In an emergency, a clinician asks all hospitals with ``everywhere``. ``unanswered`` lists those that did not
         respond. With ``for_consent``, other hospitals confirm only exact matches who can answer a consent request.
         """
-        search, context = await read_body(request, NameSearch), request.scope.get("asked")
+        search = await read_body(request, NameSearch)
+        context = request.scope.get("asked")
         who = (
             self._clinician(context)
             if context
             else build_change_attribution(self._services, request, search.by or "operator", "").by
         )
         if search.everywhere:
-            state, now_s = self._services.ledger.state, self._services.wall_ms() // 1000
+            state = self._services.ledger.state
+            now_s = self._services.wall_ms() // 1000
             if (
                 code := emergency_opener_refusal_code(context.caller.person, now_s, state)
                 if context
@@ -545,7 +558,8 @@ class PatientNameRoutes:
         context: AuthorizationContext | None = request.scope.get("asked")
         own = [each for each in dids if context is None or context.is_trusted_by(each)]
         found, silent = await self._search.names_of(own, None)
-        deaths, contacts = [], []
+        deaths = []
+        contacts = []
         if context and self._is_own_clinician(context):
             others, silent = await self._search.names_of([each for each in dids if each not in own], context.caller.did)
             found += await self._search.with_details(others, context.caller.did) if wanted.details else others
@@ -570,7 +584,8 @@ class PatientNameRoutes:
     @route(operations.FORGET_NAME.name, reveals=DisclosureLevel.IDENTITY, body=JSON.of(NameToForget))
     async def forget(self, request: Request) -> ForgottenName:
         """Remove name, birth date, address and e-mail address of a ``patient``, or of the person with a ``number``."""
-        body, names = await read_body(request, NameToForget), self._search.names
+        body = await read_body(request, NameToForget)
+        names = self._search.names
         if bool(body.number) == bool(body.patient):
             raise ProblemError(400, "request.invalid", "give either an MRN or a patient", field="number")
         found: PatientWithDemographics | None = await in_thread(

@@ -136,7 +136,10 @@ class PeopleRoutes:
             await self._add_name(shown, request, own, choosing)
         elif viewer := viewer_of(request):
             shown.custodians = [name for name in shown.custodians or () if name == viewer.member]
-            shown.delegates, shown.recovery, shown.successions, shown.moved_practitioners = [], None, [], []
+            shown.delegates = []
+            shown.recovery = None
+            shown.successions = []
+            shown.moved_practitioners = []
         elif not keys:
             shown.moved_practitioners = await self._moved(request, own)
         is_strange = shown.kind == "patient" and not caller_may_see_delegates(request, own)
@@ -149,7 +152,8 @@ class PeopleRoutes:
         return await in_thread(list_moved_practitioners, self._ledger.state, patient, self._time_s, reads_only=True)
 
     async def _add_name(self, shown: answers.Person, request: Request, did: bytes, is_picking_grantee: bool) -> None:
-        shown.name, context = self._services.staff.name_of(did, shown.member), request.scope.get("asked")
+        shown.name = self._services.staff.name_of(did, shown.member)
+        context = request.scope.get("asked")
         if shown.name is None:
             return
         if context is None:
@@ -159,14 +163,16 @@ class PeopleRoutes:
                 context, did, shown.member, is_picking_grantee=is_picking_grantee
             )
         if not may_see_name:
-            shown.name, shown.name_withheld = None, True
+            shown.name = None
+            shown.name_withheld = True
 
     @route(operations.PRACTITIONERS.name, reveals=DisclosureLevel.STAFF, people=authorization.allow_any_person)
     async def practitioners(
         self, member: Annotated[str, Query(max_length=32)] = "", before: Before = "", limit: Limit = LIST_LENGTH_MAX
     ) -> answers.PractitionerPage:
         """A member's practitioners, the newest first, a page at a time; by default those of this node's member."""
-        state, name = self._ledger.state, member or self._services.custodian.member
+        state = self._ledger.state
+        name = member or self._services.custodian.member
         last = parse_did_param(before, "before") if before else None
         entry = None if last is None else PEOPLE.get(state, last)
         if last is not None and not (
@@ -189,8 +195,10 @@ class PeopleRoutes:
 
         A caller gets only the names that ``GET /v1/people/{did}?choosing=true`` would tell, within the same limit.
         """
-        typed, context = decode_json(await request.body(), PhysicianSearch).name, request.scope.get("asked")
-        state, staff = self._ledger.state, self._services.staff
+        typed = decode_json(await request.body(), PhysicianSearch).name
+        context = request.scope.get("asked")
+        state = self._ledger.state
+        staff = self._services.staff
         lists = [staff.of(member) for member in MEMBER_NAMES.get(state)]
         found = list[answers.Physician]()
         for did in await in_thread(find_staff_by_name, lists, typed, reads_only=True):
@@ -224,7 +232,8 @@ class PeopleRoutes:
         raw, who = self._found(did)
         if not isinstance(who, Practitioner):
             raise not_found_error("practitioner", "identity.unknown")
-        state, time_ms = self._ledger.state, self._ledger.head.header.time_ms
+        state = self._ledger.state
+        time_ms = self._ledger.head.header.time_ms
         named = await self._named.patients_of(raw)
         show = partial(show_consenting_patient, state, raw, who, time_ms=time_ms)
         last = parse_did_param(after, "after") if after else b""
@@ -240,7 +249,8 @@ class PeopleRoutes:
     ) -> answers.RepresentedPage:
         """The patients for whom somebody may act now, a page at a time."""
         raw, _ = self._found(did)
-        state, time_ms = self._ledger.state, self._ledger.head.header.time_ms
+        state = self._ledger.state
+        time_ms = self._ledger.head.header.time_ms
         named = await self._named.patients_of(raw)
         last = parse_did_param(after, "after") if after else b""
 
@@ -322,7 +332,8 @@ class GuardianAndChartClaimRoutes:
         except (msgspec.DecodeError, DecodeError) as error:
             raise ProblemError(400, "bytes.malformed", str(error), hint=hint_for_code("bytes.malformed")) from None
         expired = expiry_refusal_code(call.body.not_after_s, self._wall_ms() // 1000)
-        said, state = call.arguments, self._services.ledger.state
+        said = call.arguments
+        state = self._services.ledger.state
         is_claim = isinstance(said, FinishRecovery) and is_unclaimed_patient(state, said.patient)
         for is_wrong, code, field, detail in (
             (

@@ -76,7 +76,8 @@ class CounterPack(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_on
         """Return the pack with its GTIN, lot and serial number validated and normalised."""
         if self.serial is None and self.lot is None:
             raise SupplyChainError("request.invalid", "name the serial number, or at least the lot", "serial")
-        serial, lot = None if self.serial is None else gs1.serial(self.serial), self.lot
+        serial = None if self.serial is None else gs1.serial(self.serial)
+        lot = self.lot
         return msgspec.structs.replace(self, gtin=gs1.gtin(self.gtin), serial=serial, lot=lot and gs1.lot(lot))
 
 
@@ -132,7 +133,10 @@ class DispensingRoutes:
     async def _verdict(self, named: CounterPack, pack: Pack | None, *, is_guessed: bool = False) -> CounterVerdict:
         facts = await self._facts(named, pack, is_guessed=is_guessed)
         shown = _show_verdict(facts)
-        shown.gtin, shown.serial, shown.lot, shown.expiry = named.gtin, named.serial or UNSET, named.lot, named.expiry
+        shown.gtin = named.gtin
+        shown.serial = named.serial or UNSET
+        shown.lot = named.lot
+        shown.expiry = named.expiry
         shown.product = self._trade.stock_store.product(named.gtin)
         if not (facts.is_known and facts.is_lot):
             return shown
@@ -142,12 +146,14 @@ class DispensingRoutes:
             given = self._trade.handovers.current(unit)
             shown.given = format_time_s(facts.given_here_s)
             shown.given_by = encode_did(given.pharmacist) if given and given.pharmacist else None
-            shown.reported, shown.may_undo = not self._trade.stock_store.unreported(unit), facts.is_undoable
+            shown.reported = not self._trade.stock_store.unreported(unit)
+            shown.may_undo = facts.is_undoable
             if given is not None and named.serial is None:
                 shown.handover = _name_of(given)
             if self._trade.implants.is_unconfirmed(unit):
                 # The pack in hand may never have left the shelf. An undo would hide the patient from recalls.
-                shown.unconfirmed, shown.may_undo = True, False
+                shown.unconfirmed = True
+                shown.may_undo = False
         return shown
 
     @route("GET /v1/counter/custody", reveals=DisclosureLevel.GOODS, people=authorization.allow_own_pharmacists)
@@ -161,7 +167,8 @@ class DispensingRoutes:
 
         def find(named: CounterPack, trade: SupplyChainComponents) -> Custody:
             if pack := self._pack(named):
-                packs, entry = [pack], trade.stock.series_and_lot(trade.stock.unit(pack).series)[1]
+                packs = [pack]
+                entry = trade.stock.series_and_lot(trade.stock.unit(pack).series)[1]
             else:
                 entry = trade.lot_stock.entry(named.gtin, named.lot or "")
                 has_serials = trade.lot_stock.has_serials(entry.gtin, entry.lot)
@@ -190,14 +197,16 @@ class DispensingRoutes:
         With ``unchecked``, a disconnected node stores the handover, and reports it later. Without a serial number, each
         request takes one more pack of the lot. A token must be for the pages' client.
         """
-        body, pharmacist = decode_json(await request.body(), CounterPack), _pharmacist(request)
+        body = decode_json(await request.body(), CounterPack)
+        pharmacist = _pharmacist(request)
         patient = None if body.patient is None else self._patient(body.patient)
 
         async def work() -> CounterVerdict:
             named = body.normalised()
             pack = self._pack(named)
             facts = await self._facts(named, pack)
-            verdict, later = decide_verdict(facts), named.unchecked and may_dispense_offline(facts)
+            verdict = decide_verdict(facts)
+            later = named.unchecked and may_dispense_offline(facts)
             if verdict.code != "genuine" and not later:
                 raise SupplyChainError(
                     "product.not_usable", f"this pack cannot be dispensed: its verdict is {verdict.code}", "serial"
@@ -223,7 +232,8 @@ class DispensingRoutes:
     )
     async def undo(self, request: Request) -> CounterVerdict:
         """Return a pack that was dispensed by mistake to stock, within 10 days. The response is that of a new scan."""
-        body, pharmacist = decode_json(await request.body(), CounterPack), _pharmacist(request)
+        body = decode_json(await request.body(), CounterPack)
+        pharmacist = _pharmacist(request)
 
         async def work() -> CounterVerdict:
             named = body.normalised()

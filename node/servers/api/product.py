@@ -141,7 +141,8 @@ class ProductRoutes:
         steps = request.scope["raw_path"].decode("latin-1").split("/")
         if len(steps) == len(("", "verify", "gtin", gtin, "lot", lot, "ser", serial)):
             # Lot and serial number may contain "/ser/". Only the raw path shows where the lot ends.
-            lot, serial = unquote(steps[5]), unquote(steps[7])
+            lot = unquote(steps[5])
+            serial = unquote(steps[7])
         return await self._verify(self._pack(gtin, serial, lot), request, proof=proof)
 
     @route(
@@ -175,7 +176,8 @@ class ProductRoutes:
             shown.holder = self._member
             if query.get("history") == "true":
                 shown.history = await trio.to_thread.run_sync(self._trade.trace.of, unit)
-        shown.height, shown.data = self._ledger.head.header.height, _gs1_data(verdict)
+        shown.height = self._ledger.head.header.height
+        shown.data = _gs1_data(verdict)
         shown.verification_timestamp = format_time_ms(self._wall_ms())
         self._add_responder(shown, query)
         return shown
@@ -215,7 +217,8 @@ class ProductRoutes:
         return "corrUUID" not in asked and asked.get("in_hand", "").lower() not in ("false", "0")
 
     def _add_responder(self, shown: Gs1Responder, query: QueryParams) -> None:
-        shown.responder_gln, shown.corr_uuid = self._gln or UNSET, query.get("corrUUID", "")[:64] or UNSET
+        shown.responder_gln = self._gln or UNSET
+        shown.corr_uuid = query.get("corrUUID", "")[:64] or UNSET
 
     @route("GET /checkConnectivity", reveals=DisclosureLevel.GOODS, people=authorization.allow_any_person)
     async def check_connectivity(self, request: Request, gtin: InQuery) -> Gs1Responder:
@@ -240,7 +243,9 @@ class ProductRoutes:
             gtin=elements.get("01"), serial=elements.get("21"), lot=elements.get("10"), expiry=elements.get("17")
         )
         if fault is not None:
-            shown.fault, shown.detail, shown.hint = fault, message_for_code(fault), hint_for_code(fault)
+            shown.fault = fault
+            shown.detail = message_for_code(fault)
+            shown.hint = hint_for_code(fault)
         return shown
 
     def _pack(self, gtin: str, serial: str, lot: str | None) -> Pack:
@@ -276,13 +281,15 @@ class ProductRoutes:
     )
     async def name_products(self, request: Request) -> CatalogChanges:
         """Store names and strengths of products, for the pharmacy's pages. Each replaces the one with its GTIN."""
-        body, book = decode_json(await request.body(), ProductTable), self._trade.stock_store
+        body = decode_json(await request.body(), ProductTable)
+        book = self._trade.stock_store
 
         def store() -> CatalogChanges:
             named = [Product(gtin=gs1.gtin(row.gtin), name=row.name, strength=row.strength) for row in body.products]
             old, new = ({each.gtin: each for each in products} for products in (book.products(), named))
             changed = [each for each in new.values() if old.get(each.gtin) != each]
-            added, removed = len(new.keys() - old.keys()), old.keys() - new.keys() if body.replace else set()
+            added = len(new.keys() - old.keys())
+            removed = old.keys() - new.keys() if body.replace else set()
             if not body.dry_run:
                 book.change_products(put=changed, remove=removed)
             return CatalogChanges(
@@ -319,7 +326,8 @@ class ProductRoutes:
         if shown is None:
             raise not_found_error("lot", "product.no_lot")
         spread = await trio.to_thread.run_sync(self._trade.inventory.of_lot, name)
-        shown.holders, shown.here = spread.holders, spread.here
+        shown.holders = spread.holders
+        shown.here = spread.here
         shown.given_unusable = await trio.to_thread.run_sync(self._trade.inventory.given_unusable, name) or UNSET
         return shown
 
@@ -398,7 +406,8 @@ _VERDICTS = {"sent": "not-here", "given-here": "dispensed"}
 def _with_answer(shown: PackVerdict, verdict: ScanVerdict) -> PackVerdict:
     """Add the verification result to the ledger's verdict, which changes only if ``genuine`` would be wrong."""
     if shown.verdict == "genuine" and verdict.colour != "green":
-        shown.verdict, shown.reason = _VERDICTS.get(verdict.code, verdict.code), verdict.code
+        shown.verdict = _VERDICTS.get(verdict.code, verdict.code)
+        shown.reason = verdict.code
     shown.answer = verdict.code
     return shown
 

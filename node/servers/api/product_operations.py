@@ -53,7 +53,8 @@ async def _packing(operation: goods.Packing, trade: SupplyChainComponents) -> li
 
 @submit_operation.register
 async def _unpack(operation: goods.Unpack, trade: SupplyChainComponents) -> list[Submission]:
-    labels, sscc = _labels(operation), gs1.sscc(operation.sscc)
+    labels = _labels(operation)
+    sscc = gs1.sscc(operation.sscc)
     if operation.packs or labels:
         packs = _all_packs(operation, trade, trade.stock.container(sscc).holding)
         return await trade.contents.take_out(packs, labels, sscc)
@@ -69,7 +70,8 @@ async def _ship(operation: goods.Ship, trade: SupplyChainComponents) -> list[Sub
 @submit_operation.register
 async def _receive(operation: goods.Receive, trade: SupplyChainComponents) -> list[Submission]:
     shipment = parse_id_param(IdKind.HOLDING, operation.shipment, "shipment")
-    packs, labels = _all_packs(operation, trade, shipment), _labels(operation)
+    packs = _all_packs(operation, trade, shipment)
+    labels = _labels(operation)
     if not packs and not labels:
         return [await trade.shipping.receive(shipment, accept=operation.accept)]
     if not operation.accept:
@@ -197,7 +199,8 @@ async def _resolve(operation: goods.Resolve, trade: SupplyChainComponents) -> li
 
 @submit_operation.register
 async def _recall(operation: goods.Recall, trade: SupplyChainComponents) -> list[Submission]:
-    gtin, lot = gs1.gtin(operation.gtin), gs1.lot(operation.lot)
+    gtin = gs1.gtin(operation.gtin)
+    lot = gs1.lot(operation.lot)
     packs = [Pack(gtin, gs1.serial(serial), lot) for serial in operation.serials]
     return await _without_misprints(
         trade,
@@ -214,7 +217,8 @@ def _numbered(operation: goods.NumberedPacks) -> list[Pack]:
     """Return the individual packs, normalised."""
     if not operation.serials:
         raise SupplyChainError("request.invalid", "name the packs' serial numbers", "serials")
-    gtin, lot = gs1.gtin(operation.gtin), None if operation.lot is None else gs1.lot(operation.lot)
+    gtin = gs1.gtin(operation.gtin)
+    lot = None if operation.lot is None else gs1.lot(operation.lot)
     return [Pack(gtin, gs1.serial(serial), lot) for serial in operation.serials]
 
 
@@ -291,7 +295,8 @@ async def _without_misprints(
         return await stop(packs)
     for done in await stop(known):
         await trade.commit_waiter.wait_for(done.transaction)
-    first, serials = next(iter(refused.values())), [pack.serial for pack in refused]
+    first = next(iter(refused.values()))
+    serials = [pack.serial for pack in refused]
     named = ", ".join(serials[:MISPRINTS_SHOWN_MAX]) + (", …" if len(serials) > MISPRINTS_SHOWN_MAX else "")
     detail = f"{len(refused)} of {len(packs)} packs are not on the ledger as named: {named}. The others are {done_to}"
     raise SupplyChainError(first.code, detail, first.field)

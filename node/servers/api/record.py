@@ -120,9 +120,11 @@ class RecordRoutes:
         if not is_for_patient:
             # Attack: simultaneous entries in two trails show that both belong to one person. So only one is logged.
             await self._services.listings.log_listing(did, caller_did(request))
-        reader, unlisted = None if is_own else caller_did(request), () if before else patients
+        reader = None if is_own else caller_did(request)
+        unlisted = () if before else patients
         charts, conversions = await self._find_gaps_and_conversions(unlisted, query, did, reader, overview)
-        gaps, select = [gap for each in charts for gap in each.gaps], _seen_by(request, self._services, did)
+        gaps = [gap for each in charts for gap in each.gaps]
+        select = _seen_by(request, self._services, did)
         for each in unlisted:
             gaps += await gaps_of_departed_members(self._ledger.state, each, partial(_is_selected, select))
         found = await _page_of_records(self._services, patients, select, before, RECORDS_MAX if overview else limit)
@@ -134,7 +136,8 @@ class RecordRoutes:
             return found
         shown = await _show_overview(self._services, did, reader, found.records, overview, conversions)
         shown.newest = found.records[0].record if found.records else UNSET
-        shown.incomplete, shown.ehr_copies = found.incomplete, found.ehr_copies
+        shown.incomplete = found.incomplete
+        shown.ehr_copies = found.ehr_copies
         context: authorization.AuthorizationContext | None = request.scope.get("asked")
         if context and not is_own and (access := context.treatment(did)):
             shown.scope = UNSET if access.scope is None else sorted(access.scope)
@@ -148,7 +151,8 @@ class RecordRoutes:
         self, charts: Sequence[bytes], query: SyncCoverageQuery, patient: bytes, reader: bytes | None, overview: str
     ) -> tuple[list[ChartCompleteness], ConversionStatus]:
         """Ask for the gaps of some charts, and for an overview's converted originals, in one round trip."""
-        catalogue, before = self._services.catalogue, PEOPLE.get(self._ledger.state, patient)
+        catalogue = self._services.catalogue
+        before = PEOPLE.get(self._ledger.state, patient)
 
         async def find_gaps() -> list[ChartCompleteness]:
             return [await self._services.gaps.find(each, query) for each in charts]
@@ -164,7 +168,8 @@ class RecordRoutes:
 
     def _has_pass(self, request: Request, patient: bytes, signed_pass: str) -> bool:
         """Tell whether the patient or a delegate asks on the node's socket, where requests have no signature."""
-        logs, member = self._services.patient_logs, self._services.custodian.member
+        logs = self._services.patient_logs
+        member = self._services.custodian.member
         return bool(signed_pass) and caller_did(request) is None and logs.patient_of(signed_pass, member) == patient
 
     @route(operations.RECORD.name, reveals=DisclosureLevel.RECORDS, people=authorization.allow_record_readers)
@@ -243,7 +248,9 @@ async def _page_of_records(
     Raises:
         ProblemError: ``before`` names a record that is not in these lists.
     """
-    state, shown, goes_on = services.ledger.state, [], False
+    state = services.ledger.state
+    shown = []
+    goes_on = False
     last: dict[bytes, bytes] = {}
     for text in before.split(",") if before else ():
         raw = parse_id_param(IdKind.RECORD, text, "before")
@@ -252,7 +259,8 @@ async def _page_of_records(
             raise not_found_error("record", "record.not_found")
         last[entry.patient] = raw
     for patient in patients:
-        person, seen = PEOPLE.get(state, patient), list[bytes]()
+        person = PEOPLE.get(state, patient)
+        seen = list[bytes]()
         newest = person.newest_record if isinstance(person, Patient) else None
         chain = walk_linked_list(newest, partial(RECORDS.get, state), RECORDS_MAX, last.get(patient))
         while len(seen) <= limit and (some := [record for record, _ in islice(chain, RECORDS_PER_TURN)]):
@@ -351,7 +359,8 @@ async def _show_overview(
 
 async def _find_disputes(services: NodeServices, records: Sequence[Record]) -> dict[str, str]:
     """Return the state of each request to correct one of some current versions, unless it is withdrawn."""
-    state, ids = services.ledger.state, (IdKind.RECORD.parse(each.record) for each in records)
+    state = services.ledger.state
+    ids = (IdKind.RECORD.parse(each.record) for each in records)
     entries = {record: entry for record in ids if (entry := CORRECTIONS.get(state, record))}
     pending = [record for record, entry in entries.items() if entry.refusal is None]
     withdrawn = await services.messages.withdrawn_corrections.find(pending)
@@ -414,7 +423,8 @@ async def _sort_by_date(
     services: NodeServices, patient: bytes, reader: bytes, category: str, same: list[Record]
 ) -> None:
     """Sort a category's records, which are in order by year, so that a summary gets the newest."""
-    kind, most = _SORTED_TYPES[category], SUMMARY_COUNTS[category]
+    kind = _SORTED_TYPES[category]
+    most = SUMMARY_COUNTS[category]
     since = _year(same[most - 1])
     request = RecordSearchRequest(
         patient=patient,

@@ -68,7 +68,8 @@ class CopyAndErasureRoutes:
 
         The body is the patient's signature, as MessagePack bytes.
         """
-        raw, known = parse_id_param(IdKind.RECORD, record, "record"), self._services.known
+        raw = parse_id_param(IdKind.RECORD, record, "record")
+        known = self._services.known
         entry = RECORDS.get(self._ledger.state, raw)
         patient = PEOPLE.get(self._ledger.state, entry.patient) if entry else None
         if entry is None or patient is None:
@@ -125,7 +126,8 @@ class CopyAndErasureRoutes:
         if await is_record_hidden_from_delegate(request, self._services, raw):
             raise hidden_from_delegate_error()
         is_excluded = caller_if_restricted_delegate(request, self._services, parse_did_param(shown.patient, "patient"))
-        height, readers = self._ledger.head.header.height, []
+        height = self._ledger.head.header.height
+        readers = []
         for holder in shown.holders:
             is_gone = holder.member in shown.never_answered
             holder.removed = show_member_removal(self._ledger, holder.member, height) if is_gone else None
@@ -135,7 +137,8 @@ class CopyAndErasureRoutes:
                 readers.append(
                     _show_reader(add_actor_names(self._services, trail_entry, trail_entry.actor, trail_entry.member))
                 )
-        shown.readers, shown.height = readers, height
+        shown.readers = readers
+        shown.height = height
         return shown
 
 

@@ -191,11 +191,13 @@ class IngestRoutes:
 
     async def _stamped(self, stamp: str, named_by: Sequence[str]) -> str:
         """Return the DID in a ``patient_cache_stamp`` that is still right."""
-        did, numbers = stamp.partition("/")[0], self._services.patient_numbers
+        did = stamp.partition("/")[0]
+        numbers = self._services.patient_numbers
         known = await numbers.find_patient(did=parse_did_param(did, "patient"))
         is_same = known is not None and stamp == patient_cache_stamp(did, known.id, known.mrns)
         if not is_same or not all(map(numbers.may_identify, named_by)):
-            detail, hint = "the patient's MRNs have changed", "look the patient up again"
+            detail = "the patient's MRNs have changed"
+            hint = "look the patient up again"
             raise ProblemError(412, "patient.unknown", detail, field="patient", hint=hint)
         return did
 
@@ -235,10 +237,8 @@ class IngestRoutes:
         The body is a MessagePack array with the facts of each resource (``node.formats.analysis.identity_keys``). The
         response has the ``pairing`` for each of them.
         """
-        resources, system = (
-            await _read_msgpack(request, list[DeduplicationKeys], PAIRINGS_BYTES_MAX),
-            _system(request, system),
-        )
+        resources = await _read_msgpack(request, list[DeduplicationKeys], PAIRINGS_BYTES_MAX)
+        system = _system(request, system)
         resources = [
             msgspec.structs.replace(each, address=msgspec.structs.replace(each.address, system=system))
             for each in resources
@@ -433,8 +433,11 @@ def _show_ingest_result(result: IngestResult) -> FiledRecord:
         converts=result.converts or UNSET,
     )
     if made := result.deposited:
-        shown.record, shown.bytes = format_id("record", made.record), made.size_bytes
-        shown.first, shown.version, shown.inherited = result.first, result.version, list(result.inherited)
+        shown.record = format_id("record", made.record)
+        shown.bytes = made.size_bytes
+        shown.first = result.first
+        shown.version = result.version
+        shown.inherited = list(result.inherited)
         shown.transaction = made.transaction.hex() if made.transaction else UNSET
     return shown
 

@@ -91,7 +91,10 @@ class ClassificationReviewRoutes:
         _require_categories(unstated)
         raw = parse_id_param(IdKind.RECORD, after, "after") if after else None
         records = await in_thread(lambda: list(islice(self._services.held.after(raw), PAGE_RECORDS)))
-        found, unreadable, checked, end_s = [], [], 0, trio.current_time() + PAGE_S
+        found = []
+        unreadable = []
+        checked = 0
+        end_s = trio.current_time() + PAGE_S
         originals = list[str]()
         for record in records:
             checked += 1
@@ -182,7 +185,8 @@ class ClassificationReviewRoutes:
 
 
 def _show_misfiled(record: bytes, reviewed: RecordClassificationReview, *, is_anothers: bool) -> MisfiledRecord:
-    stored, right = reviewed.stored, reviewed.right
+    stored = reviewed.stored
+    right = reviewed.right
     return MisfiledRecord(
         record=format_id("record", record),
         patient=encode_did(reviewed.entry.patient),

@@ -86,7 +86,9 @@ class ProblemError(Exception):
         self.detail = detail
         self.retry_after_s = retry_after_s
         self.facts = dict(facts or {})
-        self._field, self._hint, self._transaction = field, hint, transaction
+        self._field = field
+        self._hint = hint
+        self._transaction = transaction
 
     def response(self, path: str = "") -> Response:
         """Return the response for a path: under ``/fhir``, clients expect an OperationOutcome."""
@@ -174,11 +176,14 @@ async def handle_disk_error(
     log.error("%s %s: %s", request.method, request.url.path, error)
     if isinstance(error, DatabaseCorruptError):
         on_damage(error)
-    status, hint = 500, "ask the node to verify its ledger"
+    status = 500
+    hint = "ask the node to verify its ledger"
     if isinstance(error, VaultFullError):
-        status, hint = 507, "free some space on the node's disk"
+        status = 507
+        hint = "free some space on the node's disk"
     elif isinstance(error, VaultUnreachableError):
-        status, hint = 503, "caretrace health shows when it is available again"
+        status = 503
+        hint = "caretrace health shows when it is available again"
     return ProblemError(status, error.code, str(error), hint=hint).response(request.url.path)
 
 

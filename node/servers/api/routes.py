@@ -31,7 +31,8 @@ if TYPE_CHECKING:
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-DESK, OFFICER = "desk", "officer"
+DESK = "desk"
+OFFICER = "officer"
 OFFICE_HEADER = "caretrace-office"
 """Names the staff role ("office") in which a person sends a request. Each route declares the roles that may use it."""
 ONE_RECORD = None
@@ -92,7 +93,10 @@ class BodySpec:
         return replace(self, media_type=self.media_type or JSON_TYPE, form=form)
 
 
-OPTIONAL, JSON, PACKED, BINARY = BodySpec(is_required=False), BodySpec(JSON_TYPE), BodySpec(MSGPACK), BodySpec(OCTETS)
+OPTIONAL = BodySpec(is_required=False)
+JSON = BodySpec(JSON_TYPE)
+PACKED = BodySpec(MSGPACK)
+BINARY = BodySpec(OCTETS)
 FORM = BodySpec("application/x-www-form-urlencoded")
 
 
@@ -223,8 +227,11 @@ class _LazyRoute(BaseRoute):
     """Builds FastAPI's route at the first request for its path. Building all of them would delay each start."""
 
     def __init__(self, declaration: Route, handler: Callable[..., Any], dependencies: Sequence[Depends]) -> None:
-        self._declaration, self._handler, self._dependencies = declaration, handler, dependencies
-        self.path, self.methods = declaration.path, {declaration.method}
+        self._declaration = declaration
+        self._handler = handler
+        self._dependencies = dependencies
+        self.path = declaration.path
+        self.methods = {declaration.method}
         self._pattern = _pattern(self.path)
 
     @cached_property

@@ -138,7 +138,8 @@ class BarcodeReader:
 
         It is the same pack if only the letters of its lot have another case, and no other lot is written like that.
         """
-        gtin, lot = read["01"], read.get("10", "")
+        gtin = read["01"]
+        lot = read.get("10", "")
         if not self._trade.serials.find(gtin, read.get("21", "")):
             return False
         is_lot = lot.lower() == guessed.get("10", "").lower()
@@ -147,7 +148,9 @@ class BarcodeReader:
 
     async def _in_other_case(self, elements: Elements) -> AsyncIterator[Guess]:
         """Yield the packs that the ledger knows by the same numbers, but for the case of their letters."""
-        gtin, lot, expiry = elements["01"], elements.get("10"), elements.get("17")
+        gtin = elements["01"]
+        lot = elements.get("10")
+        expiry = elements.get("17")
         for serial in self._trade.serials.in_any_case(gtin, elements.get("21", "")):
             shown = await self._trade.verification.judge(Pack(gtin, serial, None, expiry), with_proof=False)
             is_lot = lot is None or str(shown.lot).lower() == lot.lower()
@@ -180,7 +183,9 @@ class BarcodeReader:
 
     async def _is_known(self, elements: Elements) -> bool:
         """Tell whether the ledger knows a pack, or of a device without serial number its lot, exactly as it is read."""
-        gtin, lot, expiry = elements["01"], elements.get("10"), elements.get("17")
+        gtin = elements["01"]
+        lot = elements.get("10")
+        expiry = elements.get("17")
         if not is_made_by_a_member(self._ledger.state, gtin):
             return False
         if serial := elements.get("21"):
@@ -196,12 +201,14 @@ def _scan_problem(code: str) -> ProblemError:
 
 def _unreadable(text: str) -> ProblemError:
     """Say why a text is not the barcode of a pack."""
-    code, reason = "gs1.malformed", "it has no GTIN"
+    code = "gs1.malformed"
+    reason = "it has no GTIN"
     try:
         elements = read_carrier(text)
         if "17" in elements:
             gs1.calendar_date(elements["17"], 2000)
     except gs1.Gs1Error as error:
-        code, reason = error.code, str(error)
+        code = error.code
+        reason = str(error)
     hint = "scan it again, or enter the printed numbers"
     return ProblemError(400, code, f"this is not the barcode of a pack: {reason}", field="barcode", hint=hint)

@@ -77,7 +77,10 @@ class SecurityLog:
         if (minute := self._wall_ms() // _MINUTE_MS) != self._minute:
             for event, count in self._dropped.items():
                 self._write("dropped", of=event, count=count)
-            self._minute, self._by_event, self._by_caller, self._dropped = minute, Counter(), Counter(), Counter()
+            self._minute = minute
+            self._by_event = Counter()
+            self._by_caller = Counter()
+            self._dropped = Counter()
 
     def _write(self, event: str, **facts: str | int) -> None:
         time = datetime.fromtimestamp(self._wall_ms() / 1000, UTC).isoformat(timespec="milliseconds")

@@ -193,7 +193,9 @@ async def serve(
     Above ``connections_max`` connections, the one that was idle for longest is closed. If none is idle, the new one
     gets 429. The files of Unix sockets are removed. With a ``certificate``, all connections use TLS.
     """
-    context, config, wrapped = WorkerContext(None), _settings(read_timeout_s), ASGIWrapper(app)
+    context = WorkerContext(None)
+    config = _settings(read_timeout_s)
+    wrapped = ASGIWrapper(app)
     connections: set[_Connection] = set()
 
     async def answer(plain: trio.SocketStream) -> None:

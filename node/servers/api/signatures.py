@@ -160,7 +160,8 @@ class RequestSignatureVerifier:
 
         Attack: somebody fills the memory with nonces, signed with new keys. So this comes after ``caller``.
         """
-        person, result = caller.person, signed.result
+        person = caller.person
+        result = signed.result
         if isinstance(person, Practitioner) and (
             code := enrolment_refusal_code(person, self._wall_ms() // 1000, self._state())
         ):
@@ -170,7 +171,8 @@ class RequestSignatureVerifier:
         if int(result.parameters["created"]) < self._since_s:
             detail = "the signature's timestamp is from before this node started"
             raise SignatureProblemError("signature.invalid", detail, hint="sign it again")
-        now_ms, name = self._wall_ms(), (str(result.parameters["keyid"]), result.nonce)
+        now_ms = self._wall_ms()
+        name = (str(result.parameters["keyid"]), result.nonce)
         while self._seen and next(iter(self._seen.values())) < now_ms - _REMEMBERED_MS:
             del self._seen[next(iter(self._seen))]
         if name in self._seen:

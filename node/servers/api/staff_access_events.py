@@ -64,13 +64,16 @@ class StaffAccessLogger:
         """
         now_ms = self._services.wall_ms()
         if self._period != now_ms // SAME_ACCESS_MS:
-            self._period, self._noted = now_ms // SAME_ACCESS_MS, set()
+            self._period = now_ms // SAME_ACCESS_MS
+            self._noted = set()
         await in_thread(self._note, user, route, parameters, response_body, now_ms)
 
     def _note(
         self, user: StaffRoleUser, route: Route, parameters: Mapping[str, str], response_body: bytes, now_ms: int
     ) -> None:
-        log, person, noted = self._services.own_log, user.person, self._noted
+        log = self._services.own_log
+        person = user.person
+        noted = self._noted
         chosen = self._patients(dict(parameters))
         shown = chosen | self._patients(_decoded(response_body))
         if len(shown) == 1 and route.reveals is DisclosureLevel.IDENTITY:
@@ -88,7 +91,8 @@ class StaffAccessLogger:
 
     def _patients(self, value: object) -> set[str]:
         """Return the patients whom some JSON names: by their DID if they have one, else by their MRN."""
-        found, state = set[str](), self._services.ledger.state
+        found = set[str]()
+        state = self._services.ledger.state
         for text in set(_ids_in(value)):
             if "|" in text:
                 owner = self._services.patient_numbers.owner(text)

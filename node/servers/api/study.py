@@ -124,8 +124,10 @@ class StudyRoutes:
         """Add what the leading member says about a study. Without a contact of its own, people ask the hospital's."""
         staff = self._staff.of(shown.member)
         texts = self._staff.about_study(parse_id_param(IdKind.STUDY, shown.study, "study"), staff.member)
-        shown.title, shown.summary = texts["title"], texts["summary"]
-        shown.contact, shown.hospital = texts["contact"] or staff.contact or None, staff.hospital or None
+        shown.title = texts["title"]
+        shown.summary = texts["summary"]
+        shown.contact = texts["contact"] or staff.contact or None
+        shown.hospital = staff.hospital or None
         return shown
 
     @route(operations.DESCRIBE_STUDY.name, reveals=DisclosureLevel.NOTHING, body=JSON.of(StudyDescription))
@@ -159,16 +161,17 @@ class StudyRoutes:
     )
     async def participant(self, request: Request, study: TypedId, did: PathDid) -> Participation:
         """A patient's current or past part in a study, and the reasons."""
-        state, raw, patient = self._ledger.state, self._known(study), parse_did_param(did, "did")
+        state = self._ledger.state
+        raw = self._known(study)
+        patient = parse_did_param(did, "did")
         refuse_excluded_delegate(request, self._services, patient)
-        shown, profile = (
-            show_participation(state, raw, patient),
-            load_research_profile(state, patient, self._time_s, raw),
-        )
+        shown = show_participation(state, raw, patient)
+        profile = load_research_profile(state, patient, self._time_s, raw)
         if profile is not None and not (shown and shown.takes_part):
             filed = next(each for each in profile.studies if each.study == raw)
             if profile.rule is not None and (encrypted := self._view(profile).show_participation(filed)):
-                shown, encrypted.results = encrypted, show_latest_returned_result(state, raw, patient)
+                shown = encrypted
+                encrypted.results = show_latest_returned_result(state, raw, patient)
         if shown is None:
             raise not_found_error("participant", "study.not_participant")
         return shown
@@ -178,7 +181,8 @@ class StudyRoutes:
     )
     async def research(self, request: Request, did: PathDid) -> PatientResearch:
         """A patient's research rule, and their open studies. Only the patient's hospital decrypts an encrypted rule."""
-        state, patient = self._ledger.state, parse_did_param(did, "did")
+        state = self._ledger.state
+        patient = parse_did_param(did, "did")
         refuse_excluded_delegate(request, self._services, patient)
         profile = load_research_profile(state, patient, self._time_s)
         if profile is None or profile.rule is None:
@@ -219,7 +223,8 @@ class StudyRoutes:
     )
     async def secrets(self, request: Request, did: PathDid, reader: PathDid) -> ChoiceSecrets:
         """The secrets of a patient's choices, which their hospital wraps for the patient or a delegate."""
-        state, patient = self._ledger.state, parse_did_param(did, "did")
+        state = self._ledger.state
+        patient = parse_did_param(did, "did")
         if not isinstance(PEOPLE.get(state, patient), Patient):
             raise not_found_error("patient", "identity.not_patient")
         refuse_excluded_delegate(request, self._services, patient)
@@ -233,7 +238,8 @@ class StudyRoutes:
     @route(operations.TICKET.name, reveals=DisclosureLevel.RESEARCH, people=authorization.allow_study_researcher)
     async def ticket(self, study: TypedId, did: PathDid) -> StudyTicket:
         """Whether a patient with an encrypted rule takes part: their hospital's response, for the researcher only."""
-        state, patient = self._ledger.state, parse_did_param(did, "did")
+        state = self._ledger.state
+        patient = parse_did_param(did, "did")
         raw, entry = self._entry(study)
         encrypted = None
         if is_study_open(entry, self._time_s) and needs_participation_ticket(state, raw, entry, patient):
@@ -288,7 +294,8 @@ class StudyRoutes:
     )
     async def export_step(self, study: TypedId, request: Request) -> SealedExportStep:
         """Ask a `member` for one `step` of an export. Its response is signed, and encrypted for the researcher."""
-        body, height = decode_json(await request.body(), ExportStep), self._ledger.head.header.height
+        body = decode_json(await request.body(), ExportStep)
+        height = self._ledger.head.header.height
         place = (bytes.fromhex(body.nonce), body.start, body.after or "")
         try:
             encrypted = await self._exports.ask(
@@ -332,10 +339,8 @@ def check_read_with_encrypted_rule(
     study = STUDIES.get(state, study_id)
     if patient is None or study is None or not needs_participation_ticket(state, study_id, study, patient):
         return check(state)
-    member, if_participant = (
-        hospital_of(state, patient),
-        check(state_with_accepted_ticket(state, study_id, study, patient, 0)),
-    )
+    member = hospital_of(state, patient)
+    if_participant = check(state_with_accepted_ticket(state, study_id, study, patient, 0))
     shown = if_participant if services.matching.takes_part(state, study_id, study, patient) else check(state)
     # Attack: somebody who does not lead the study asks about a record, to learn its patient and that they have a rule.
     if if_participant.decision != "permit":

@@ -129,7 +129,8 @@ async def _page_of(ledger: Ledger, lines: Iterable[tuple[int, TrailLine | None]]
         if count >= limit and height > last:
             following = last
             break
-        count, last = count + 1, height
+        count = count + 1
+        last = height
         if entry is not None:
             entries.append(entry)
     return TrailPage(entries=entries, next=following, height=head.height, time=format_time_ms(head.time_ms))
@@ -269,7 +270,8 @@ class AuditTrailRoutes:
     async def _page(
         self, find: Callable[..., Iterator[tuple[int, TrailLine | None]]], page_request: TrailPageRequest
     ) -> TrailPage:
-        head, period = self._ledger.head.header.height, page_request.period
+        head = self._ledger.head.header.height
+        period = page_request.period
         entries = find(head, from_ms=period.from_ms, until_ms=period.until_ms, after=page_request.after)
         shown = (
             (height, entry and add_actor_names(self._services, entry, entry.actor, entry.member))
@@ -283,11 +285,15 @@ def add_actor_names(services: NodeServices, response: N, actor: str, member: str
 
     If a member itself acted, this is the name of its hospital. The role comes from the practitioner's newest enrolment.
     """
-    hospital, state = services.staff.of(member).hospital or None, services.ledger.state
-    response.actor_name, response.actor_role, response.hospital = None if is_did(actor) else hospital, None, hospital
+    hospital = services.staff.of(member).hospital or None
+    state = services.ledger.state
+    response.actor_name = None if is_did(actor) else hospital
+    response.actor_role = None
+    response.hospital = hospital
     if is_did(actor) and isinstance(person := PEOPLE.get(state, did := parse_did(actor)), Practitioner):
         # Attack: a member gives another member's practitioner a false name. Only the enrolling member may do so.
-        response.actor_name, response.actor_role = services.staff.name_of(did, person.member), person.role
+        response.actor_name = services.staff.name_of(did, person.member)
+        response.actor_role = person.role
         response.logged_in = bool(KEPT_KEYS.get(state, did)) or UNSET
     # After a merger, the entry keeps the old hospital's name, and the successor answers questions about it.
     response.ask = services.staff.of(latest_successor_or_self(member, state)).contact or None

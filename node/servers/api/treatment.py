@@ -62,7 +62,8 @@ class TreatmentRoutes:
 
         Another hospital's staff and service clients see only its own, and no exclusion.
         """
-        state, viewer = self._services.ledger.state, viewer_of(request)
+        state = self._services.ledger.state
+        viewer = viewer_of(request)
         shown = list_treatments(state, self._patient(patient), self._now_s, viewer.member if viewer else None)
         return answers.Treatments(is_ground=TREATMENT_GROUND.get(state) is not None, treatments=shown)
 
@@ -79,7 +80,8 @@ class TreatmentRoutes:
         The body has `patient`, `reason`, `end` and optionally `start`: times with a zone, or days in UTC.
         """
         wanted = await _read_json(request, TreatmentToDeclare)
-        patient, now_s = self._patient(wanted.patient), self._now_s
+        patient = self._patient(wanted.patient)
+        now_s = self._now_s
         before = load_unexpired_treatment(self._services.ledger.state, patient, self._member, now_s)
         start_s = min(now_s, before.start_s) if before else now_s
         if wanted.start is not None:

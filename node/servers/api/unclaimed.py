@@ -87,11 +87,10 @@ class UnclaimedChartRoutes:
         So has one with ``desk_recovery``, whose patient lets this hospital's desk replace a lost key, and one with
         ``keys_to_confirm``: new keys that somebody else has named, and that this desk may confirm.
         """
-        did, state = require_patient_did(self._services, patient), self._services.ledger.state
-        unclaimed, own = (
-            is_unclaimed_patient(state, did),
-            {*member_and_predecessors(self._services.custodian.member, state)},
-        )
+        did = require_patient_did(self._services, patient)
+        state = self._services.ledger.state
+        unclaimed = is_unclaimed_patient(state, did)
+        own = {*member_and_predecessors(self._services.custodian.member, state)}
         may_recover = find_key_recovery_desk(state, did, self._services.custodian.member) is not None
         awaited = self._list_keys_to_confirm(did)
         known = await in_thread(self._names.by_did, did) if unclaimed or may_recover or awaited else None
@@ -136,7 +135,8 @@ class UnclaimedChartRoutes:
         of a patient whose recovery this hospital's desk may start or confirm.
         """
         stated = await read_body(request, CheckedIdentity)
-        did, key = require_patient_did(self._services, stated.patient), parse_did_param(stated.key, "key")
+        did = require_patient_did(self._services, stated.patient)
+        key = parse_did_param(stated.key, "key")
         state = self._services.ledger.state
         if key in self._list_keys_to_confirm(did):
             known = await in_thread(self._names.by_did, did)
@@ -166,8 +166,10 @@ class UnclaimedChartRoutes:
         The response names the ``patient`` if there is a chart already, and says whether it is ``unclaimed``.
         The other members keep the objection in encrypted form, so that a restored backup gets it back.
         """
-        body, objections = await read_body(request, ObjectionChange), self._registrar.objections
-        mrn, cause = await self._whole(body.number), self._cause(request, body.by)
+        body = await read_body(request, ObjectionChange)
+        objections = self._registrar.objections
+        mrn = await self._whole(body.number)
+        cause = self._cause(request, body.by)
         known = await in_thread(self._names.by_mrn, mrn)
         numbers = known.mrns if known and body.withdraw else [mrn]
         if body.withdraw and not await in_thread(objections.find, numbers):

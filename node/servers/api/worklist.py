@@ -50,7 +50,8 @@ class IdentityWorklistRoutes:
             with translate_mpi_errors():
                 await self._services.source.worklist.decide_task(sanitise_text(stated.task), stated.decision, by)
         except WorklistError as error:
-            status, hint = 404 if error.code == "task.not_found" else 400, "list the tasks: caretrace patient worklist"
+            status = 404 if error.code == "task.not_found" else 400
+            hint = "list the tasks: caretrace patient worklist"
             raise ProblemError(status, error.code, str(error), hint=hint) from None
         return await self.worklist()
 
@@ -63,8 +64,10 @@ class IdentityWorklistRoutes:
     )
     async def ask_hospital(self, request: Request) -> DiscoveryResult:
         """Ask a hospital for its chart of a patient. It learns their demographics, and need not be a partner."""
-        stated, services = await read_body(request, HospitalToAsk), self._services
-        chart, member = require_patient_did(services, stated.patient), sanitise_text(stated.member).lower()
+        stated = await read_body(request, HospitalToAsk)
+        services = self._services
+        chart = require_patient_did(services, stated.patient)
+        member = sanitise_text(stated.member).lower()
         by = build_change_attribution(services, request, sanitise_text(stated.by) or "operator", "").by
         try:
             with translate_mpi_errors():
@@ -72,7 +75,8 @@ class IdentityWorklistRoutes:
         except PatientDiscoveryError as error:
             raise ProblemError(409, "patient.not_discoverable", str(error)) from None
         log.info("%s has asked %s for a patient's chart", by, member)
-        known, state = await in_thread(services.source.index.relations.relations, chart), services.ledger.state
+        known = await in_thread(services.source.index.relations.relations, chart)
+        state = services.ledger.state
         grades = {each.grade for each in known.graded if is_sponsor_or_custodian(state, member, each.chart)}
         otherwise = "waiting" if member in known.to_ask else "none"
         return DiscoveryResult(
@@ -87,7 +91,8 @@ class IdentityWorklistRoutes:
 
         ``unanswered`` names the hospitals that may know more. The operator gets the matches that this hospital has.
         """
-        chart, finder = parse_did_param(patient, "patient"), self._services.source.matches
+        chart = parse_did_param(patient, "patient")
+        finder = self._services.source.matches
         context = request.scope.get("asked")
         if context is None and "login" not in request.scope:
             return LinkedFiles(linked=self._show_charts(await in_thread(finder.known_matches, chart)), unanswered=[])

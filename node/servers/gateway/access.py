@@ -241,7 +241,8 @@ class FhirRecordReader:
         newest: bool = False,
     ) -> SearchReadResults:
         """Read records of one patient for a search. If a consent limits their reads, the first ones get them."""
-        opened, stored = SearchReadResults(), dict[str, tuple[Resource, ReadRecord]]()
+        opened = SearchReadResults()
+        stored = dict[str, tuple[Resource, ReadRecord]]()
 
         async def take(record: str, content: RecordContent) -> None:
             resource = await _resource_in(request, content)
@@ -274,7 +275,8 @@ class FhirRecordReader:
         concurrency: int = 1,
     ) -> dict[str, ProblemError]:
         """Give the content of each record to ``take``, and return why others could not be read."""
-        problems, purpose = dict[str, ProblemError](), fhir_request.headers.get(PURPOSE_HEADER, "")
+        problems = dict[str, ProblemError]()
+        purpose = fhir_request.headers.get(PURPOSE_HEADER, "")
         request = partial(ReadingRequest, purpose=purpose, newest=newest, is_search=True)
         size = fhir_request.configuration.reads_together
         groups = [request(records=tuple(records[at : at + size])) for at in range(0, len(records), size)]
@@ -288,7 +290,8 @@ class FhirRecordReader:
 
         async def take_all(found: Readings) -> None:
             problems.update({each.record: refused_read_to_problem(fhir_request, each) for each in found.refused})
-            read, received = {each.permit.record: each for each in found.read}, list[ReadRecord]()
+            read = {each.permit.record: each for each in found.read}
+            received = list[ReadRecord]()
             for record, version in found.versions.items():
                 try:
                     content = await _decrypt_record(fhir_request, read[version], patient)
@@ -404,7 +407,8 @@ async def _kinds_referred_to(
     request: FhirRequest, patient: LocalPatient, resources: Sequence[Resource]
 ) -> dict[str, str]:
     """Return the FHIR types of the records that resources refer to, as far as the caller may read these."""
-    records, kinds = tuple(dict.fromkeys(untyped_record_references(list(resources)))), dict[str, str]()
+    records = tuple(dict.fromkeys(untyped_record_references(list(resources))))
+    kinds = dict[str, str]()
     for first in range(0, len(records), CANDIDATES_MAX):
         some = records[first : first + CANDIDATES_MAX]
         found = await find_candidate_records(
@@ -449,7 +453,8 @@ async def find_requested_record(request: FhirRequest) -> LedgerRecordEntry:
     Raises:
         ProblemError: there is no such record, or the caller may not read it. The patient's trail shows a refusal.
     """
-    found, version = await _find_or_trace(request, request.id), request.version
+    found = await _find_or_trace(request, request.id)
+    version = request.version
     if version in (None, found.version):
         return found
     if not version or version > len(found.versions):
@@ -470,7 +475,8 @@ async def _find_or_trace(request: FhirRequest, record: str) -> LedgerRecordEntry
 def refused_read_to_problem(request: FhirRequest, refused: RefusedRead) -> ProblemError:
     """Convert a refusal of the ledger into the problem that the client gets."""
     hint = _how_to_ask(request) if refused.code == "consent.denied" else refused.hint
-    detail, wait_s = refused.detail or NO_CONSENT, refused.retry_after_s
+    detail = refused.detail or NO_CONSENT
+    wait_s = refused.retry_after_s
     return ProblemError(refused.status, refused.code, detail, hint=hint, retry_after_s=wait_s)
 
 
@@ -480,7 +486,8 @@ def _patient_in(read: ReadRecord, found: Readings) -> LocalPatient:
 
 async def _decrypt_record(request: FhirRequest, read: ReadRecord, patient: LocalPatient) -> RecordContent:
     permit = read.permit
-    key, commitment = bytes.fromhex(read.key), bytes.fromhex(permit.commitment)
+    key = bytes.fromhex(read.key)
+    commitment = bytes.fromhex(permit.commitment)
     try:
         if read.content is None:
             fetch = partial(request.fetch, CONTENT.format(access=quote(permit.access, safe="")))
@@ -490,7 +497,8 @@ async def _decrypt_record(request: FhirRequest, read: ReadRecord, patient: Local
     except BlobError as error:
         raise ProblemError(502, error.code, str(error)) from None
     # The trail shows one read for each login and permit. This log shows every read, with its client.
-    client, token = request.caller.client or "a client without client_id", request.caller.token_id
+    client = request.caller.client or "a client without client_id"
+    token = request.caller.token_id
     log.info("%s read under %s by %s, token %s", permit.record, permit.access, client, token)
     return (
         RecordContent(found, read, patient)

@@ -62,7 +62,8 @@ async def ingest_audit_events(request: FhirRequest) -> Response:
     if response.status >= 300:
         raise response_to_problem(response)
     receipt = decode_response(response, Receipt)
-    report, kind = receipt.report, receipt.bundle_type
+    report = receipt.report
+    kind = receipt.bundle_type
     if kind == "batch" or (kind == "transaction" and not report.refused):
         entries = [{"response": _response(each)} for each in receipt.results]
         return fhir_response(
@@ -81,12 +82,11 @@ async def ingest_audit_events(request: FhirRequest) -> Response:
 
 def _response(result: Result | Refusal) -> Json:
     if isinstance(result, Refusal):
-        status, outcome = HTTPStatus.BAD_REQUEST, _outcome(result)
+        status = HTTPStatus.BAD_REQUEST
+        outcome = _outcome(result)
     else:
-        status, outcome = (
-            HTTPStatus.CREATED if result == "taken" else HTTPStatus.OK,
-            information_outcome(_WORDS[result]),
-        )
+        status = HTTPStatus.CREATED if result == "taken" else HTTPStatus.OK
+        outcome = information_outcome(_WORDS[result])
     return {"status": f"{status.value} {status.phrase}", "outcome": outcome}
 
 

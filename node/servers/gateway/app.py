@@ -114,7 +114,8 @@ def declare_fhir_routes(reader: FhirRecordReader, consents: ConsentHandlers) -> 
     def fhir(name: str, reveals: DisclosureLevel, body: BodySpec = _PARAMETERS) -> Route:
         return Route(name, reveals=reveals, tokens=True, body=body)
 
-    searches, store = RecordSearchHandlers(reader), partial(store_record, PatientReferenceCache())
+    searches = RecordSearchHandlers(reader)
+    store = partial(store_record, PatientReferenceCache())
     chart = ChartOperationHandlers(reader)
     return {
         fhir("POST /fhir", DisclosureLevel.IDENTITY, _RESOURCES): process_bundle,
@@ -165,7 +166,8 @@ class FhirGateway(Authenticator):
         Raises:
             RouteDeclarationError: a supported interaction has no declaration.
         """
-        self._open, self._handlers = dict(routes_of(self)), declare_fhir_routes(FhirRecordReader(), consents)
+        self._open = dict(routes_of(self))
+        self._handlers = declare_fhir_routes(FhirRecordReader(), consents)
         super().__init__(RouteTable([*self._open, *self._handlers]), SecurityLog("fhir", wall_ms))
         self._by_name = {each.name: each for each in self.table.routes}
         self._node = node
@@ -214,7 +216,8 @@ class FhirGateway(Authenticator):
         Raises:
             ProblemError: the request is not supported.
         """
-        scope, path = request.scope, request.url.path
+        scope = request.scope
+        path = request.url.path
         if path == "/livez":
             return self._by_name["GET /livez"]
         scope["about"] = configuration = await self._configuration()
@@ -227,7 +230,8 @@ class FhirGateway(Authenticator):
         for base in sorted((configuration.fhir_url, configuration.programs_url), key=len, reverse=True):
             prefix = urlsplit(base).path.rstrip("/")
             if f"{path}/".startswith(f"{prefix}/"):
-                scope["base"], parts = base.rstrip("/"), [part for part in path.removeprefix(prefix).split("/") if part]
+                scope["base"] = base.rstrip("/")
+                parts = [part for part in path.removeprefix(prefix).split("/") if part]
                 _check_accepted(request, is_document=parts[:1] == ["Binary"])
                 if (found := self._by_name.get(f"GET /fhir/{'/'.join(parts)}")) and found.anybody:
                     return found
@@ -247,7 +251,9 @@ class FhirGateway(Authenticator):
                 raise ProblemError(401, "token.missing", f"requests need an access token; {where}")
             who = await self._holder(token, scope["wanted"])
             logged_as = {"user": who.fhir_user or who.subject, "client": who.client}
-            scope["token"], scope["holder"], scope["who"] = token, who, logged_as
+            scope["token"] = token
+            scope["holder"] = who
+            scope["who"] = logged_as
             _require_permitted(who, scope["wanted"])
         yield
 
@@ -255,7 +261,8 @@ class FhirGateway(Authenticator):
         """Return a token's identity. Reading or storing one record takes the token to the node anyway."""
         now_ms = self._wall_ms()
         if not 0 <= now_ms - self._holders_since_ms < HOLDERS_S * 1000:
-            self._holders, self._holders_since_ms = {}, now_ms
+            self._holders = {}
+            self._holders_since_ms = now_ms
         who = self._holders.pop(token, None)
         is_checked_later = wanted.kind in (*RECORD_TYPES, "Binary") and wanted.interaction != "search-type"
         if who is None or not is_checked_later or wanted.operation or who.expires_s * 1000 <= now_ms:
@@ -264,7 +271,8 @@ class FhirGateway(Authenticator):
         return who
 
     async def _answer(self, scope: Scope, receive: Receive, send: Send) -> None:
-        request, declared = Request(scope, receive), scope["declared"]
+        request = Request(scope, receive)
+        declared = scope["declared"]
         with closing(LargeRecordSpool(self._folder)) as large:
             response = await (self._open[declared](request) if declared.anybody else self._interact(request, large))
             await (await large.expand_placeholders(response))(scope, receive, send)
@@ -306,14 +314,17 @@ class FhirGateway(Authenticator):
     @route("POST /services/token", reveals=DisclosureLevel.NOTHING, anybody=True, body=routes.FORM)
     async def _token(self, request: Request) -> Response:
         """Forward a service client's token request. Attack: a gateway that issued tokens could issue any to itself."""
-        body, media_type = await request.body(), request.headers.get("content-type", "")
+        body = await request.body()
+        media_type = request.headers.get("content-type", "")
         response = await self._node.send("", "POST", TOKEN, None, body, media_type)
         kept = {name: value for name, value in response.headers.items() if name == "retry-after"}
         return Response(response.body, response.status, {"cache-control": "no-store", **kept}, "application/json")
 
     async def _interact(self, request: Request, large: LargeRecordSpool) -> Response:
         scope = request.scope
-        wanted, body, media_type = scope["wanted"], await request.body(), request.headers.get("content-type", "")
+        wanted = scope["wanted"]
+        body = await request.body()
+        media_type = request.headers.get("content-type", "")
         if wanted.kind == TRANSACTION and await trio.to_thread.run_sync(is_audit_event_bundle, body, media_type):
             wanted = _NEW_EVENTS  # A Bundle of AuditEvents is not a transaction of records.
             _require_permitted(scope["holder"], wanted)
@@ -341,12 +352,14 @@ class FhirGateway(Authenticator):
 
     @route("GET /fhir/.well-known/smart-configuration", reveals=DisclosureLevel.NETWORK, anybody=True)
     async def _smart(self, request: Request) -> Response:
-        configuration, base = request.scope["about"], request.scope["base"]
+        configuration = request.scope["about"]
+        base = request.scope["base"]
         return json_reply(_smart_configuration(configuration, for_programs=_is_for_programs(configuration, base)))
 
     @route("GET /fhir/metadata", reveals=DisclosureLevel.NETWORK, anybody=True)
     async def _metadata(self, request: Request) -> Response:
-        configuration, base = request.scope["about"], request.scope["base"]
+        configuration = request.scope["about"]
+        base = request.scope["base"]
         endpoints = _login_endpoints(configuration, for_programs=_is_for_programs(configuration, base))
         said = base, configuration.member, version("caretrace"), format_time_ms(self._wall_ms()), endpoints
         return fhir_response(build_capability_statement(*said, registers_together=configuration.registers_together))

@@ -79,12 +79,14 @@ def split_syslog_messages(data: bytes) -> tuple[list[bytes], bytes]:
     Raises:
         ValueError: the first message is too large.
     """
-    messages, at = list[bytes](), 0
+    messages = list[bytes]()
+    at = 0
     while True:
         between = _BETWEEN.match(data, at)
         start = at = between.end() if between else at
         if length := _LENGTH.match(data, at):
-            start, end = length.end(), length.end() + int(length[1])
+            start = length.end()
+            end = length.end() + int(length[1])
         else:
             closing = _END.search(data, at)
             end = closing.end() if closing else len(data) + 1
@@ -158,7 +160,9 @@ class AtnaSpool:
 
     def oldest(self, client: str) -> tuple[list[int], Messages]:
         """Return a client's oldest messages, and their row ids."""
-        row_ids, found, size = list[int](), Messages(client.split("\n"), []), 0
+        row_ids = list[int]()
+        found = Messages(client.split("\n"), [])
+        size = 0
         query = "SELECT number, message, is_sealed FROM messages WHERE client = ? ORDER BY number LIMIT ?"
         with self._lock:
             rows = self._connection.execute(query, (client, _BATCH_MESSAGES))
@@ -365,7 +369,8 @@ class SyslogReceiver:
         except trio.TooSlowError:
             cause = "cut"
         except ValueError:
-            rest, cause = b"", "too-large"
+            rest = b""
+            cause = "too-large"
         sender.close()
         # The node refuses an incomplete message, and counts it.
         await to.send([rest] if rest else [])

@@ -20,7 +20,8 @@ SCOPE_LETTERS: dict[Interaction, str] = {"create": "c", "read": "r", "search-typ
 FHIR_VERSION = "4.0.1"
 RECORD_TYPES = tuple(kind for kind in TOKENS if kind not in PEOPLE_AND_PLACES | {"Consent"})
 """The types that can be records: those for which R4 defines the element that names the patient."""
-PAGE_LENGTH, PAGE_LENGTH_MAX = 50, 200
+PAGE_LENGTH = 50
+PAGE_LENGTH_MAX = 200
 RECORDS_PAGE_LENGTH_MAX = 1000
 """Each page of records waits for a block, so a client may ask for a long chart in one."""
 # They control the form of the response. FHIR has them for every type.

@@ -189,7 +189,10 @@ class ConsentHandlers:
         standing = ",".join(sorted(statuses - {_PROPOSED}))
         # Clinicians see drafts. If they ask for signed consents by status, the node refuses.
         is_told = bool(standing) and (not request.caller.is_person or "status" in dict(search.parameters))
-        total, found, following, page = len(drafts), list[Resource](), "", None
+        total = len(drafts)
+        found = list[Resource]()
+        following = ""
+        page = None
         if is_told and search.wants_total:
             page = await _on_ledger(request, patient, standing, 0)
             total += int(page["total"])
@@ -218,7 +221,8 @@ async def _ask_patient(fhir_request: FhirRequest, patient: LocalPatient, stated:
         return _unsent_tag("only a clinician who is logged in can ask on the patient's page")
     if reason := _why_no_request(fhir_request, did, stated):
         return _unsent_tag(reason)
-    rule, user = stated.call.provision, fhir_request.caller.fhir_user or "a clinician"
+    rule = stated.call.provision
+    user = fhir_request.caller.fhir_user or "a clinician"
     request = ConsentRequest(
         patient=patient.patient,
         purpose=rule.purposes[0],
@@ -242,7 +246,8 @@ async def _ask_patient(fhir_request: FhirRequest, patient: LocalPatient, stated:
 
 def _why_no_request(request: FhirRequest, did: str, stated: ParsedConsent) -> str:
     """Say why a request cannot stand for a draft; empty if it can. It may ask for less than the draft, never more."""
-    call, member = stated.call, request.configuration.member
+    call = stated.call
+    member = request.configuration.member
     if not isinstance(call, Grant) or stated.exclusion:
         return "a request on the patient's page cannot exclude anything"
     rule = call.provision

@@ -38,7 +38,8 @@ async def read_report_results(
     reader: FhirRecordReader, request: FhirRequest, reports: Iterable[tuple[Resource, MatchOrigin]], gaps: SearchGaps
 ) -> list[Resource]:
     """Read the newest version of each result, under the id by which its report names it. An unreadable one is a gap."""
-    wanted, found = defaultdict[MatchOrigin, list[str]](list), dict[str, Resource]()
+    wanted = defaultdict[MatchOrigin, list[str]](list)
+    found = dict[str, Resource]()
     for report, origin in reports:
         ids = (str(each).partition("/")[2] for each in values_at(report, "result.reference"))
         wanted[origin] += filter(RECORD_ID.fullmatch, ids)

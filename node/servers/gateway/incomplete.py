@@ -80,7 +80,8 @@ class SearchGaps:
 
     def add_refused(self, member: str, record: str, problem: ProblemError) -> None:
         """Add a record that cannot be read. A list of DocumentReferences still has it, from the ledger."""
-        cause, shown_as = _CAUSES.get(problem.code, "unknown"), DOCUMENT if self._kind == DOCUMENT else "Binary"
+        cause = _CAUSES.get(problem.code, "unknown")
+        shown_as = DOCUMENT if self._kind == DOCUMENT else "Binary"
         detail = f"these records of {member} cannot be read now: {problem.detail[:1000]}"
         self._add(problem.code, member, cause, detail, f"{shown_as}/{record}")
         self.is_counted &= self._kind == DOCUMENT

@@ -89,7 +89,9 @@ class _Outliner:
                 self.spans[mark := _new_mark()] = start, end
                 self._short += mark.encode()
             self.outline += self._short + quote
-            self._start, self._searched, self._short = None, len(self.outline), bytearray()
+            self._start = None
+            self._searched = len(self.outline)
+            self._short = bytearray()
         return rest
 
 
@@ -265,7 +267,8 @@ def _decrypted(opened: IO[bytes], key: bytes, commitment: bytes) -> Iterator[byt
 
 def _text(chunks: ChunkSource, start: int, end: int) -> Iterator[bytes]:
     """Yield the JSON string between two positions, without its escapes."""
-    waiting, position = b"", 0
+    waiting = b""
+    position = 0
     for piece in chunks():
         waiting += piece[max(0, start - position) : end - position]
         position += len(piece)

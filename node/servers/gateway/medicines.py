@@ -49,7 +49,8 @@ def split_off_medication(resource: Resource) -> tuple[Resource, Resource] | None
 
 def _with_contained(resource: Resource, contained: Mapping[str, Resource]) -> Resource:
     """Return a resource that contains exactly those of ``contained`` that it refers to, directly or not."""
-    left, reached = dict(contained), [{name: each for name, each in resource.items() if name != "contained"}]
+    left = dict(contained)
+    reached = [{name: each for name, each in resource.items() if name != "contained"}]
     for each in reached:
         references = (str(element.get("reference")) for _, element in walk_objects(each))
         reached += [left.pop(text) for text in references if text in left]

@@ -63,7 +63,8 @@ async def cross_reference_patient_ids(request: FhirRequest) -> Response:
 async def match_patient(request: FhirRequest) -> Response:
     """Return this hospital's patients who fit a Patient resource, the best first. The node logs it as a search."""
     patient, count, only_certain = _read_match_request(request.body)
-    person, identifiers = demographics_of([patient]), identifiers_of(patient)[:_IDENTIFIERS_MAX]
+    person = demographics_of([patient])
+    identifiers = identifiers_of(patient)[:_IDENTIFIERS_MAX]
     known = [(each, await find_patient(request, number=each)) for each in identifiers if all(each.partition("|"))]
     identifier, owner = next(((each, chart.patient) for each, chart in known if chart), ("".join(identifiers[:1]), ""))
     search = NameSearch(number=identifier, name=person.name, birth_date=person.birth_date)

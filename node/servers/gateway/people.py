@@ -45,7 +45,8 @@ T = TypeVar("T")
 _REMEMBERED_MAX = 4096
 _NUMBERS = "/v1/patient-numbers"
 _NUMBERS_MAX = 64
-_CONFIRM, _REASON = "x-caretrace-confirm", "x-caretrace-reason"
+_CONFIRM = "x-caretrace-confirm"
+_REASON = "x-caretrace-reason"
 _BY_ID = re.compile(r"(?:Patient/)?([A-Za-z0-9.-]{1,64})(?:/_history/[A-Za-z0-9.-]+)?")
 _BY_NUMBER = "Patient?identifier="
 
@@ -114,7 +115,8 @@ async def resolve_patient(request: FhirRequest, named: Any) -> LocalPatient:
         ProblemError: this hospital does not know the patient.
     """
     reference = named if isinstance(named, dict) else {}
-    found, text = await _patient_of(request, reference), str(reference.get("reference", ""))
+    found = await _patient_of(request, reference)
+    text = str(reference.get("reference", ""))
     by_mrn = found.named([*identifiers_of(reference), unquote(text.partition(_BY_NUMBER)[2])])
     # The id of a Patient stands for all of its MRNs.
     return found.named(found.numbers) if found.id and found.id in text and not by_mrn.named_by else by_mrn
@@ -160,7 +162,8 @@ class PatientReferenceCache:
 
 
 async def _patient_of(request: FhirRequest, reference: Resource) -> LocalPatient:
-    identifiers, text = identifiers_of(reference), reference.get("reference")
+    identifiers = identifiers_of(reference)
+    text = reference.get("reference")
     if not isinstance(text, str):
         if not identifiers:
             raise ProblemError(422, "patient.unknown", "the resource does not say which patient it is about")
@@ -272,10 +275,12 @@ async def update_patient(request: FhirRequest) -> Response:
     """Store the MRNs of a Patient. If the MRN in the condition has another DID, move it and its records."""
     resource = parse_request_resource(request.body, "Patient")
     identifiers = identifiers_of(resource)
-    did, identifier = find_did_identifier(identifiers), "" if request.id else _condition(request, identifiers)
+    did = find_did_identifier(identifiers)
+    identifier = "" if request.id else _condition(request, identifiers)
     known = await (find_patient(request, id=request.id) if request.id else _find_identified(request, identifier))
     if request.id and (known is None or did not in (None, known.patient, known.shown_did)):
-        detail, hint = "there is no such Patient with this DID here", "use PUT Patient?identifier=SYSTEM|NUMBER"
+        detail = "there is no such Patient with this DID here"
+        hint = "use PUT Patient?identifier=SYSTEM|NUMBER"
         raise ProblemError(409 if known else 404, "patient.another" if known else "patient.unknown", detail, hint=hint)
     if known is None:
         _require_mrn_and_did(resource)
@@ -324,7 +329,8 @@ async def _mrns_to_move(request: FhirRequest, known: LocalPatient, did: str, ide
 async def _move(request: FhirRequest, did: str, identifiers: Sequence[str]) -> _MrnMoveResult:
     """Move MRNs to a patient, and wait until the records that came with them have moved."""
     reason = request.headers.get(_REASON, "").strip() or "the Patient was updated with another DID"
-    body, moved = {"numbers": identifiers, "patient": did, "reason": reason, "only": True}, list[Json]()
+    body = {"numbers": identifiers, "patient": did, "reason": reason, "only": True}
+    moved = list[Json]()
     while True:
         page = await request.post(f"{_NUMBERS}/moves", _MrnMoveResult, body)
         moved += page.moved
@@ -368,7 +374,8 @@ async def _identify(
         *(identifier for each in people for identifier in identifiers_of(each) if identifier not in shared),
         *merged,
     ]
-    did, own = find_did_identifier(identifiers), _without_did(identifiers)
+    did = find_did_identifier(identifiers)
+    own = _without_did(identifiers)
     if not identifiers:
         raise ProblemError(422, "patient.unknown", "the Patient has no identifier", field="identifier")
     is_linked = may_link and bool(own) and bool(did or any(map(merge_links_of, people)))
@@ -436,7 +443,8 @@ async def _require_registered(request: FhirRequest, did: str) -> None:
     except ProblemError as problem:
         if problem.status != 404:
             raise
-        detail, hint = f"the ledger has nobody with the DID {did}", "register the patient first"
+        detail = f"the ledger has nobody with the DID {did}"
+        hint = "register the patient first"
         raise ProblemError(422, problem.code, detail, field="identifier", hint=hint) from None
     if person.get("kind") != "patient":
         raise ProblemError(422, "identity.not_patient", f"{did} is not a patient", field="identifier")
@@ -481,7 +489,8 @@ async def read_patient(request: FhirRequest) -> Response:
 
 async def search_patients(request: FhirRequest) -> Response:
     """Find patients by their MRNs, or by the ids of the resources."""
-    identifiers, ids = request.search.any_of("identifier"), request.search.any_of("_id")
+    identifiers = request.search.any_of("identifier")
+    ids = request.search.any_of("_id")
     if not identifiers and not ids:
         raise ProblemError(400, "fhir.not_enforced", "give an identifier: patients are not listed", field="identifier")
     by_id = [await find_patient(request, id=each) for each in ids]

@@ -94,7 +94,9 @@ from node.servers.gateway.token_socket import (
 # --- Which record a write is meant for --------------------------------------------------------------------------------
 # Its URL, its conditions and the resource's id say this.
 
-IF_MATCH, IF_NONE_EXIST, NEW = "if-match", "if-none-exist", "x-caretrace-new"
+IF_MATCH = "if-match"
+IF_NONE_EXIST = "if-none-exist"
+NEW = "x-caretrace-new"
 _VERSION = re.compile(r'(?:W/)?"?([1-9][0-9]{0,8})"?')
 
 
@@ -134,7 +136,9 @@ def _read_update(resource: Resource, name: str, query: Sequence[tuple[str, str]]
     Raises:
         ProblemError: the resource has another id, or a condition is not supported.
     """
-    kind, stated, version = resource["resourceType"], str(resource.get("id", "")), _VERSION.fullmatch(if_match.strip())
+    kind = resource["resourceType"]
+    stated = str(resource.get("id", ""))
+    version = _VERSION.fullmatch(if_match.strip())
     if if_match and version is None:
         raise ProblemError(400, "request.invalid", 'If-Match must be an ETag, such as W/"2"', field=IF_MATCH)
     write = WriteConditions(if_version=int(version[1]) if version else 0)
@@ -319,7 +323,8 @@ class PreparedResource:
 
     def to_upload(self, name: str = "") -> RecordUpload:
         """Return the upload for the node. Later resources of a request refer to it by ``name``."""
-        write, is_conditional = self.write, self.write.put == "identifier"
+        write = self.write
+        is_conditional = self.write.put == "identifier"
         identifier = write.identifier or next(iter(identifiers_of(self.resource)), "")
         return RecordUpload(
             content=write_json(self.resource),
@@ -448,7 +453,8 @@ def _drafted(
     """
     kind = str(resource["resourceType"])
     # Name the patient by DID: at another hospital, Patient/17 is another person.
-    called, person = resource[patient_element_of(kind)].get("reference"), build_patient_reference(patient.patient)
+    called = resource[patient_element_of(kind)].get("reference")
+    person = build_patient_reference(patient.patient)
     written = {**_without_own_marks(resource), patient_element_of(kind): person}
     if "contained" in resource and names.judge({"reference": called}, {}) != "this":
         # Resources within this one call the patient as this one does, such as by an entry of the Bundle.
@@ -521,7 +527,8 @@ async def _await_commit(request: FhirRequest, made: UploadResult) -> None:
     """
     if not made.transaction:
         return
-    deadline, outcome = trio.current_time() + COMMIT_S, {"status": made.status} if made.status else Json()
+    deadline = trio.current_time() + COMMIT_S
+    outcome = {"status": made.status} if made.status else Json()
     while not outcome:
         try:
             outcome = await request.get(f"/v1/transactions/{made.transaction}", Json, wait=_LOOK_S)
@@ -602,7 +609,8 @@ async def process_bundle(request: FhirRequest) -> Response:
 
 async def _batch(request: FhirRequest, listed: Mapping[int, object], labels: tuple[str, ...]) -> dict[int, Json]:
     """Store each entry by itself. All are sent before the first is awaited, so that they share blocks."""
-    sent, responses = dict[int, _StoredEntries](), dict[int, Json]()
+    sent = dict[int, _StoredEntries]()
+    responses = dict[int, Json]()
     for place, entry in listed.items():
         try:
             sent[place] = await _store_entries(request, {place: entry}, labels)
@@ -672,7 +680,8 @@ async def _paired(
     references: Mapping[str, Json],
 ) -> dict[int, PreparedResource]:
     """Let the node see all entries of a patient before it gets them in groups, as it does for an import."""
-    named, files = dict(references), defaultdict[str, list[int]](list)
+    named = dict(references)
+    files = defaultdict[str, list[int]](list)
     for entry in records:
         named |= _referring(entry, f"{_ENTRY_URN}{entry.position}")
         files[drafts[entry.position].patient.patient].append(entry.position)
@@ -742,14 +751,16 @@ def _groups(
     request: FhirRequest, order: Sequence[ParsedBundleEntry], drafts: Mapping[int, PreparedResource]
 ) -> Iterator[list[ParsedBundleEntry]]:
     """Split entries into groups that the node accepts in one request: one patient, limited number and size."""
-    group, size_bytes = list[ParsedBundleEntry](), 0
+    group = list[ParsedBundleEntry]()
+    size_bytes = 0
     for entry in order:
         draft = drafts[entry.position]
         its_bytes = _size_bytes(draft)
         is_full = len(group) == REGISTERED_MAX or size_bytes + its_bytes > _bytes_max(request)
         if group and (is_full or drafts[group[0].position].patient != draft.patient):
             yield group
-            group, size_bytes = [], 0
+            group = []
+            size_bytes = 0
         group.append(entry)
         size_bytes += its_bytes
     if group:
@@ -787,7 +798,8 @@ def _with_references(
     """Return the drafts of a group by the names that later entries call them, which are added to ``references``."""
     written = dict[str, PreparedResource]()
     for entry in group:
-        draft, urn = drafts[entry.position], f"{_ENTRY_URN}{entry.position}"
+        draft = drafts[entry.position]
+        urn = f"{_ENTRY_URN}{entry.position}"
         written[urn] = replace(draft, resource=replace_references(draft.resource, references))
         references |= _referring(entry, urn)
     return written
@@ -815,9 +827,11 @@ def _read_bundle(body: bytes) -> tuple[str, list[object], tuple[str, ...]]:
 
 
 def _read_entries(request: FhirRequest, sent: Mapping[int, object]) -> list[ParsedBundleEntry]:
-    entries, updated = [_read_entry(request, *each) for each in sent.items()], set[tuple[str, object]]()
+    entries = [_read_entry(request, *each) for each in sent.items()]
+    updated = set[tuple[str, object]]()
     for entry in (each for each in entries if each.kind in RECORD_TYPES):
-        write, act = entry.write, "u" if entry.write.put else "c"
+        write = entry.write
+        act = "u" if entry.write.put else "c"
         if not request.caller.may(entry.kind, act):
             detail = f"the token does not permit {'updating' if write.put else 'creating'} {entry.kind} (scope {act})"
             raise ProblemError(403, "token.scope", detail)
@@ -856,7 +870,9 @@ def _read_entry(fhir_request: FhirRequest, place: int, entry: object) -> ParsedB
 
 
 def _read_request(fhir_request: FhirRequest, resource: Resource, request: Json) -> WriteConditions:
-    kind, method, url = resource["resourceType"], request.get("method"), str(request.get("url"))
+    kind = resource["resourceType"]
+    method = request.get("method")
+    url = str(request.get("url"))
     address, _, query = url.removeprefix(fhir_request.base).removeprefix("/").partition("?")
     stated, _, name = address.partition("/")
     if stated != kind or "/" in name or (method != "PUT" and (method != "POST" or name or query)):
@@ -946,7 +962,8 @@ async def _drafts(
         stated.append((request, entry.resource, patient, _names_of(request, patient, entries), entry.write, labels))
 
     def drafted() -> list[PreparedResource]:
-        named, others = [entry.in_bundle for entry in records], {*entries, *references} - {*patients}
+        named = [entry.in_bundle for entry in records]
+        others = {*entries, *references} - {*patients}
         if not labels and not any(refers_to(each.content, others) for each in named):
             return [_drafted(*each, by_node=_node_classifies(request, each[1])) for each in stated]
         drafts = [_drafted(*each) for each in stated]

@@ -229,7 +229,8 @@ class ReferenceRewriter:
         if not isinstance(value, dict):
             return value
         found = {name: self.rewritten(each) for name, each in value.items()}
-        text, url = found.get("reference"), found.get("url")
+        text = found.get("reference")
+        url = found.get("url")
         if isinstance(url, str) and url.startswith(RECORD_URN):
             found["url"] = f"Binary/{url.removeprefix(RECORD_URN)}"
         elif isinstance(url, str) and self.source and _OF_SOURCE.fullmatch(url):
@@ -256,7 +257,8 @@ class ReferenceRewriter:
         kind = re.split("[/?]", text)[0]
         system, _, value = unquote(text.partition("?identifier=")[2]).partition("|")
         if not system or not value:
-            system, value = URI_SYSTEM if text.startswith("urn:") else f"{MEMBER_URN}{self.source}", text
+            system = URI_SYSTEM if text.startswith("urn:") else f"{MEMBER_URN}{self.source}"
+            value = text
         named = {"identifier": {"system": system, "value": value}, "display": f"{text} at {self.source}"}
         return named | ({"type": kind} if kind in R4_TYPES else {})
 
@@ -412,7 +414,8 @@ def parse_operation_query(
     """
     given = [(name, value.replace(" ", "+") if name == "_since" else value) for name, value in query if value]
     for each in objects_in_element(parse_request_resource(body, "Parameters"), "parameter") if body.strip() else ():
-        name, value = str(each.get("name")), next((each[key] for key in each if key.startswith("value")), None)
+        name = str(each.get("name"))
+        value = next((each[key] for key in each if key.startswith("value")), None)
         if isinstance(value, dict):
             value = value.get("reference") or next(iter(identifiers_of({"identifier": value})), None)
         if not isinstance(value, str | int):
@@ -429,7 +432,8 @@ def parse_operation_query(
 
 
 def _check_form(search: FhirSearch) -> None:
-    count, order = search.get("_count", "1"), search.get("_sort")
+    count = search.get("_count", "1")
+    order = search.get("_sort")
     if not (count.isascii() and count.isdecimal() and len(count) < 10):
         raise ProblemError(400, "request.invalid", "_count must be a whole number", field="_count")
     if order and order not in SUPPORTED[search.kind].orders:

@@ -113,7 +113,8 @@ async def find_search_page(
     scans = [make_scan(request, *each) for each in (await _searched_patients(request)).items()]
     # Ids name at most a page of records, but possibly of several patients.
     wants_all = is_unpaged or search.wants_total or bool(search.get("_id"))
-    after, result = _read_page(search.page), SearchResult(SearchGaps(request.kind))
+    after = _read_page(search.page)
+    result = SearchResult(SearchGaps(request.kind))
     for scan in scans:
         await (scan.run(result, None, None) if wants_all else scan.run(result, after, search.length))
     is_whole = wants_all or not (after or result.next_rank)
@@ -178,8 +179,12 @@ class ChartSearchScan:
         self, reader: FhirRecordReader, request: FhirRequest, patient: LocalPatient, named: dict[str, str]
     ) -> None:
         """``named`` restricts the search to some versions, and has the id by which the caller asked for each."""
-        search, kind = request.search, request.kind
-        self._reading, self._asked, self._patient, self._named = reader, request, patient, named
+        search = request.search
+        kind = request.kind
+        self._reading = reader
+        self._asked = request
+        self._patient = patient
+        self._named = named
         order = search.get("_sort") or ("-date" if kind == "Observation" else f"-{ADDED}")
         dates = tuple(pair for pair in search.parameters if pair[0] in (ADDED, *DATES[kind]))
         try:
@@ -202,9 +207,11 @@ class ChartSearchScan:
 
     async def run(self, result: SearchResult, after: Rank | None, length: int | None) -> None:
         """Add at least ``length`` matches after a rank, if there are so many and time permits. None finds all."""
-        deadline, reached = trio.current_time() + LOOK_S, after
+        deadline = trio.current_time() + LOOK_S
+        reached = after
         # The first round reads no more than a page. If that is not enough, records are read in full groups.
-        limit, is_first = length or CANDIDATES_MAX, True
+        limit = length or CANDIDATES_MAX
+        is_first = True
         while True:
             found = await find_candidate_records(
                 self._asked, msgspec.structs.replace(self._request, after=reached, limit=limit)
@@ -219,13 +226,16 @@ class ChartSearchScan:
             reached = found.sorted[-1].position, found.sorted[-1].record
             certain = [each for each in result.matches if each[0] <= reached]
             if length is not None and (len(certain) >= length or trio.current_time() > deadline):
-                result.matches, result.next_rank = certain, reached
+                result.matches = certain
+                result.next_rank = reached
                 return
-            limit, is_first = max(limit, READS_MAX), False
+            limit = max(limit, READS_MAX)
+            is_first = False
 
     async def _open(self, candidates: list[Candidate], result: SearchResult) -> None:
         """Read records, and add those that match to the result."""
-        request, is_list = self._asked, self._asked.kind == DOCUMENT
+        request = self._asked
+        is_list = self._asked.kind == DOCUMENT
         letters = {each.record for each in candidates if is_list and self._may_be_letter(each)}
         # A mere list must not use up the reads that the clinician needs for other records.
         may_count = bool(self._named or request.search.all(*_IN_LETTERS))
@@ -241,7 +251,8 @@ class ChartSearchScan:
             request, self._patient, wanted, are_counted=are_counted, kinds=[request.kind]
         )
         for candidate in candidates:
-            resource, problem = opened.resources.get(candidate.record), opened.problems.get(candidate.record)
+            resource = opened.resources.get(candidate.record)
+            problem = opened.problems.get(candidate.record)
             if candidate.record in others or candidate.record in opened.unsearched:
                 result.gaps.add_unsearched(candidate.custodian, candidate.record)
             elif problem:
@@ -291,7 +302,8 @@ class ChartSearchScan:
 
 async def _searched_patients(request: FhirRequest) -> dict[LocalPatient, dict[str, str]]:
     """Return the patients of a search. With ``_id``, each has the versions to read, and the ids that named them."""
-    patient, names = await resolve_search_patient(request, "patient", "subject"), request.search.any_of("_id")
+    patient = await resolve_search_patient(request, "patient", "subject")
+    names = request.search.any_of("_id")
     if not names:
         if patient is None:
             raise ProblemError(400, "fhir.not_enforced", "name a patient: patient=Patient/ID", field="patient")

@@ -117,7 +117,8 @@ class StaffPagesMiddleware(Authenticator):
             # Somebody else may have logged in in another tab. The first person's page must not act in their name.
             if session is None or session.who.person != request.headers.get(PERSON_HEADER):
                 raise _ended()
-            request.scope["staff_session"], request.scope["who"] = session, _logged_as(session.who)
+            request.scope["staff_session"] = session
+            request.scope["who"] = _logged_as(session.who)
         yield
 
     async def _answer(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -131,7 +132,8 @@ class StaffPagesMiddleware(Authenticator):
             # Without a previous one, the FHIR server gets the request, and reports that the node is down.
             with suppress(ProblemError):
                 about = await self._node.request_json("", "GET", CONFIGURATION, Configuration)
-                pages, secret = about.pages, self._client_secret
+                pages = about.pages
+                secret = self._client_secret
                 self._client = OpenIdClient(about.issuer, about.provider, pages, secret) if pages else None
         return self._client
 
@@ -242,7 +244,8 @@ class StaffPagesMiddleware(Authenticator):
     @route("DELETE /session", reveals=DisclosureLevel.NOTHING, tokens=True)
     async def _sign_out(self, request: Request, client: OpenIdClient) -> Response:
         """End the session. With ``next``, the page goes to that address, which ends the provider's session too."""
-        session, answer = request.scope["staff_session"], dict[str, str]()
+        session = request.scope["staff_session"]
+        answer = dict[str, str]()
         if client.pages.provider_logout:
             try:
                 answer["next"] = client.logout_url(session.tokens)
@@ -263,7 +266,8 @@ class StaffPagesMiddleware(Authenticator):
 
     @_FORWARDED
     async def _forward(self, request: Request, client: OpenIdClient) -> Response:
-        session, body = request.scope["staff_session"], await request.body()
+        session = request.scope["staff_session"]
+        body = await request.body()
         target = b"?".join(filter(None, (request.scope["raw_path"], request.scope["query_string"]))).decode("latin-1")
         headers = {name: request.headers[name] for name in ("content-type", OFFICE_HEADER) if name in request.headers}
         headers[PROTOCOL_HEADER] = request.headers.get(PROTOCOL_HEADER, "0")  # The page verifies receipts itself.
@@ -312,7 +316,8 @@ def _ended() -> ProblemError:
 
 async def _answer_problem(request: Request, problem: Exception) -> Response:
     assert isinstance(problem, ProblemError)
-    request.scope["problem"], response = problem.code, problem.response()
+    request.scope["problem"] = problem.code
+    response = problem.response()
     response.headers.update(_OF_ANSWERS)
     return response
 

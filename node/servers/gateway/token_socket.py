@@ -92,12 +92,15 @@ class _Connection:
     async def exchange(
         self, request: h11.Request, body: bytes, timeout_s: float, sink: Sink | None = None
     ) -> NodeResponse:
-        is_new, self.idle_since, self._patience_s = self.idle_since is None, None, timeout_s
+        is_new = self.idle_since is None
+        self.idle_since = None
+        self._patience_s = timeout_s
         if is_new:
             await self._patiently(self.socket.connect, str(self._path))
         # h11 gets the whole body at once: it does not read the response to a request that was cut short.
         events = (request, h11.Data(data=body), h11.EndOfMessage())
-        data, sent = memoryview(b"".join(self._http.send(event) or b"" for event in events)), 0
+        data = memoryview(b"".join(self._http.send(event) or b"" for event in events))
+        sent = 0
         # The node may refuse a large body before it has read all of it. Its response can still be read.
         with suppress(ConnectionError):
             while sent < len(data):
@@ -109,7 +112,10 @@ class _Connection:
         return response
 
     async def _read_answer(self, sink: Sink | None) -> NodeResponse:
-        status, headers, pieces, size = 0, dict[str, str](), list[bytes](), 0
+        status = 0
+        headers = dict[str, str]()
+        pieces = list[bytes]()
+        size = 0
         while True:
             event = self._http.next_event()
             if event is h11.NEED_DATA:
@@ -170,7 +176,8 @@ class ConnectionPool:
         own = {"host": "node", "content-length": str(len(body))}
         # Clients may send letters outside ASCII, such as in a malformed token, which the node refuses for that.
         fields = [(name.encode(), value.encode("latin-1")) for name, value in {**own, **headers}.items()]
-        request, connection = h11.Request(method=method, target=target, headers=fields), self._take()
+        request = h11.Request(method=method, target=target, headers=fields)
+        connection = self._take()
         try:
             return await connection.exchange(request, body, self._patience_s, sink)
         except OSError:

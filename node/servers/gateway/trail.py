@@ -70,10 +70,13 @@ async def _find_events(request: FhirRequest, patient: LocalPatient | None) -> Re
     total, bundle = await _count(request, query, filters) if search.wants_total else (None, None)
     if search.only_counts:
         return build_searchset(request.base, search, [], total=total, source=bundle)
-    is_wanted, deadline, following = all_of_filters(filters), trio.current_time() + _LOOK_S, search.page
+    is_wanted = all_of_filters(filters)
+    deadline = trio.current_time() + _LOOK_S
+    following = search.page
     while True:
         bundle = await _page(request, query, following, search.length)
-        kept, following = list(filter(is_wanted, _events(bundle))), next_page_token(bundle)
+        kept = list(filter(is_wanted, _events(bundle)))
+        following = next_page_token(bundle)
         if kept or not following or trio.current_time() > deadline:
             return build_searchset(request.base, search, kept, following, total, bundle)
 
@@ -139,7 +142,10 @@ async def _count(request: FhirRequest, query: Json, filters: list[Filter]) -> tu
     if not filters:
         bundle = await request.get(_EVENTS, Json, **query, _count=0)
         return int(bundle["total"]), bundle
-    total, following, is_wanted, deadline = 0, "", all_of_filters(filters), trio.current_time() + _COUNT_S
+    total = 0
+    following = ""
+    is_wanted = all_of_filters(filters)
+    deadline = trio.current_time() + _COUNT_S
     while True:
         bundle = await _page(request, query, following, PAGE_LENGTH_MAX)
         total += sum(map(is_wanted, _events(bundle)))

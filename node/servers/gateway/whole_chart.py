@@ -184,7 +184,8 @@ async def _build_patient_entry(request: FhirRequest, patient: LocalPatient) -> J
 
 def _build_summary(request: FhirRequest, patient: Json, pages: list[tuple[str, SearchPage]]) -> Resource:
     """Return the document Bundle. Its first section lists the gaps, if there are any."""
-    subject, now = {"reference": patient["fullUrl"]}, format_time_ms(request.now_ms)
+    subject = {"reference": patient["fullUrl"]}
+    now = format_time_ms(request.now_ms)
     found = {
         f"{kind}/{each['id']}": SummaryEntry(
             each | {patient_element_of(kind): subject}, title_of(each), page.custodians[each["id"]]
@@ -203,7 +204,8 @@ def _build_summary(request: FhirRequest, patient: Json, pages: list[tuple[str, S
             }
         )
         text = build_narrative(list(dict.fromkeys(each["diagnostics"] for each in issues)))
-        title, reference = "Missing information", {"reference": entries[-1]["fullUrl"]}
+        title = "Missing information"
+        reference = {"reference": entries[-1]["fullUrl"]}
         sections.insert(0, {"title": title, "code": {"text": title}, "text": text, "entry": [reference]})
     author = {
         "fullUrl": f"urn:uuid:{request.derive_uuid('author')}",

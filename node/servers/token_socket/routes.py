@@ -234,7 +234,8 @@ class TokenSocketRoutes:
     @route(f"GET {CONFIGURATION}", reveals=DisclosureLevel.NETWORK, anybody=True)
     async def configuration(self) -> Configuration:
         """Return the node's member, and where clients get tokens."""
-        provider, document = self._logins.authentication.provider, dict[str, Any]()
+        provider = self._logins.authentication.provider
+        document = dict[str, Any]()
         # ``ProviderMetadataCache`` logs the failure. Service clients need no provider.
         with suppress(ProviderError):
             document = (await provider.get()).document if provider else document
@@ -250,7 +251,8 @@ class TokenSocketRoutes:
                 raise TokenRequestError("invalid_request", f"the body must be {FORM.media_type}")
             issued = self._logins.authentication.token_issuer.issue(await request.body())
         except TokenRequestError as error:
-            refusal, status = TokenRefusal(error=error.code, error_description=str(error)), 400
+            refusal = TokenRefusal(error=error.code, error_description=str(error))
+            status = 400
             status = _TOKEN_STATUSES.get(error.code, status)
             self._logins.events.write("login.failed", request.scope, status=status, code=error.code)
             if status == 429:
@@ -355,7 +357,8 @@ class TokenSocketRoutes:
     )
     async def consent_requests(self, request: Request) -> ConsentRequestId:
         """Ask a patient for a consent."""
-        body, login = decode_json(await request.body(), ConsentRequest), _person(request)
+        body = decode_json(await request.body(), ConsentRequest)
+        login = _person(request)
         return await self._logins.consent_requests.request_consent(
             await self._logins.people.identify_with_keys(login), body
         )
@@ -459,7 +462,8 @@ class _Dispatcher:
 
     async def _have_signed(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Have the member sign a transaction for a staff role. The signature is journalled before it is sent."""
-        body, answer = await read_whole_body(receive), list[Message]()
+        body = await read_whole_body(receive)
+        answer = list[Message]()
 
         async def hold(message: Message) -> None:
             answer.append(message)
@@ -489,12 +493,14 @@ def create_token_socket_app(
     Raises:
         ConfigError: a service client's key or scope cannot be used.
     """
-    settings, custodian = config.gateway, services.custodian
+    settings = config.gateway
+    custodian = services.custodian
 
     def wall_s() -> float:
         return services.wall_ms() / 1000
 
-    about, provider = _configuration(home, settings, services), None
+    about = _configuration(home, settings, services)
+    provider = None
     if settings.issuer:
         provider = ProviderMetadataCache(
             partial(fetch_provider_metadata, home, settings), user_token_rules(settings), wall_s

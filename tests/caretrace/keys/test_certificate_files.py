@@ -12,7 +12,8 @@ from tests.support.tls_proxy import make_certificate
 
 def test_every_form_gives_the_same_certificate(tmp_path: Path) -> None:
     pem = make_certificate(tmp_path, "localhost").read_bytes()
-    certificate, key = x509.load_pem_x509_certificate(pem), (tmp_path / "front.key").read_bytes()
+    certificate = x509.load_pem_x509_certificate(pem)
+    key = (tmp_path / "front.key").read_bytes()
     chain = pkcs7.serialize_certificates([certificate], Encoding.PEM)
     forms = {
         "with a title and its key": "Behörde Süd\n".encode() + key + pem,

@@ -114,7 +114,8 @@ def test_a_blob_that_ends_between_two_chunks_is_called_truncated() -> None:
 
 def test_two_chunks_that_changed_places_are_an_error() -> None:
     blob = blob_of(CONTENT)
-    first, second = HEADER, HEADER + SEALED_CHUNK
+    first = HEADER
+    second = HEADER + SEALED_CHUNK
     swapped = blob[:first] + blob[second : second + SEALED_CHUNK] + blob[first:second] + blob[second + SEALED_CHUNK :]
 
     with pytest.raises(BlobChangedError, match="chunk 0"):
@@ -170,7 +171,8 @@ def test_the_commitment_is_blake2b_keyed_by_a_key_derived_from_the_data_key() ->
 
 
 def test_equal_contents_under_two_data_keys_have_nothing_in_common() -> None:
-    one, other = new_data_key(), new_data_key()
+    one = new_data_key()
+    other = new_data_key()
 
     assert commitment_of(CONTENT, one) != commitment_of(CONTENT, other)
     assert blob_of(CONTENT, one)[HEADER:] != blob_of(CONTENT, other)[HEADER:]
@@ -187,7 +189,9 @@ def test_the_sealer_knows_size_and_commitment_of_what_it_was_given() -> None:
 
 
 def test_memory_stays_constant_however_large_the_record_is() -> None:
-    sealer, whole, mebibyte = BlobSealer(KEY), BlobSealer(KEY), bytes(1 << 20)
+    sealer = BlobSealer(KEY)
+    whole = BlobSealer(KEY)
+    mebibyte = bytes(1 << 20)
     whole.update(mebibyte * 24)
     opener = BlobOpener(KEY, whole.commitment)
     tracemalloc.start()

@@ -47,7 +47,8 @@ def test_root_paths_and_peaks_are_those_of_the_vectors(tree: dict[str, Any]) -> 
 
 
 def test_leaves_and_nodes_are_hashed_apart() -> None:
-    left, right = leaf_hash(b"left"), leaf_hash(b"right")
+    left = leaf_hash(b"left")
+    right = leaf_hash(b"right")
 
     assert leaf_hash(b"left") == sha256(b"\x00left").digest()
     assert node_hash(left, right) == sha256(b"\x01" + left + right).digest()
@@ -77,7 +78,8 @@ def test_a_frontier_goes_on_from_its_peaks_and_its_copy_is_apart(leaves: list[by
     for leaf in leaves:
         frontier.append(leaf)
 
-    taken_up, copy = Frontier(frontier.size, frontier.peaks), frontier.copy()
+    taken_up = Frontier(frontier.size, frontier.peaks)
+    copy = frontier.copy()
     taken_up.append(more)
     copy.append(more)
 
@@ -101,7 +103,8 @@ def test_a_path_leads_from_its_leaf_to_the_root(leaves: list[bytes], data: st.Da
 
 @given(st.lists(hashes, min_size=2, max_size=40, unique=True), st.data())
 def test_no_other_leaf_place_or_path_leads_to_the_root(leaves: list[bytes], data: st.DataObject) -> None:
-    size, index = len(leaves), data.draw(st.integers(0, len(leaves) - 1))
+    size = len(leaves)
+    index = data.draw(st.integers(0, len(leaves) - 1))
     other = data.draw(st.integers(0, size + 3).filter(lambda place: place != index))
     bit = data.draw(st.integers(0, 255))
     path = inclusion_path(leaves, index)

@@ -88,7 +88,8 @@ def test_parts_have_the_hashes_of_the_vectors_and_lead_to_the_root(state: dict[s
 def test_after_each_set_of_writes_the_root_is_that_of_a_dictionary_with_the_same_entries(
     depth: int, blocks: list[dict[bytes, bytes | None]]
 ) -> None:
-    stored, model = Stored(depth), dict[bytes, bytes]()
+    stored = Stored(depth)
+    model = dict[bytes, bytes]()
     for block in blocks:
         for key, leaf in block.items():
             if leaf is None:
@@ -107,7 +108,8 @@ def test_after_each_set_of_writes_the_root_is_that_of_a_dictionary_with_the_same
 def test_what_was_prepared_and_dropped_changes_nothing(
     kept: dict[bytes, bytes | None], dropped: dict[bytes, bytes | None]
 ) -> None:
-    stored, undisturbed = Stored(2), Stored(2)
+    stored = Stored(2)
+    undisturbed = Stored(2)
 
     stored.tree.prepare(dropped)
 
@@ -136,7 +138,8 @@ def test_sibling_groups_lead_from_each_bucket_to_the_root(entries: dict[bytes, b
         assert stored.tree.bucket_hash(index) == current
         for family in stored.tree.families_of(index):
             assert family[32 * (index % 16) : 32 * (index % 16 + 1)] == current
-            current, index = node_hash(family), index // 16
+            current = node_hash(family)
+            index = index // 16
         assert current == stored.tree.root
 
 

@@ -71,7 +71,9 @@ def test_a_vote_signs_the_137_bytes_of_the_vectors(vote: dict[str, Any]) -> None
 
 @given(st.integers(0, UINT_MAX), st.sampled_from(VoteType), st.integers(0, UINT_MAX), st.integers(0, UINT_MAX))
 def test_a_vote_preimage_can_be_taken_apart_again(epoch: int, vote_type: VoteType, view: int, height: int) -> None:
-    chain_id, digest, result = b"c" * 32, b"d" * 32, b"r" * 32
+    chain_id = b"c" * 32
+    digest = b"d" * 32
+    result = b"r" * 32
 
     preimage = vote_preimage(chain_id, epoch, vote_type, view, height, digest, result)
 

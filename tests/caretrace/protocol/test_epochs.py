@@ -21,7 +21,8 @@ def known() -> Epochs:
 
 def signed(link: EpochLink, by: ValidatorSet) -> EpochLink:
     """The link with a certificate for whatever it now says, by all of a set: what dishonest validators could sign."""
-    header, result = link.header, link.result.digest()
+    header = link.header
+    result = link.result.digest()
     statement = (by.epoch, VoteType.COMMIT, 0, header.height, header.digest(), result)
     preimage = vote_preimage(vector_genesis().chain_id, *statement)
     signatures = tuple(sign(seed_of(f"{validator.name}/node"), preimage) for validator in by.validators)
@@ -98,7 +99,8 @@ def test_a_link_that_says_something_else_than_was_signed_is_refused(
 
 
 def test_not_even_a_quorum_can_hand_over_to_a_set_of_another_epoch_than_the_next() -> None:
-    first, genesis = links()[0], vector_genesis()
+    first = links()[0]
+    genesis = vector_genesis()
     skipping = replace(first.validators, epoch=7)
     result = replace(first.result, next_validators_hash=skipping.digest())
 
@@ -107,7 +109,8 @@ def test_not_even_a_quorum_can_hand_over_to_a_set_of_another_epoch_than_the_next
 
 
 def test_those_who_have_ceased_to_validate_can_add_no_link() -> None:
-    epochs, second = known(), links()[1]
+    epochs = known()
+    second = links()[1]
     before = epochs.of(1)
     header = replace(second.header, epoch=2, validators_hash=epochs.newest.digest())
     after = replace(before, epoch=3)

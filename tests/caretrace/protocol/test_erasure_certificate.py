@@ -23,7 +23,8 @@ from tests.support.live_node import LiveChain
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 
-PIA, BEN = Actor("pia"), Actor("ben")
+PIA = Actor("pia")
+BEN = Actor("ben")
 
 
 class Erased:

@@ -19,9 +19,15 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.signatures import public_key_of, sign
 from tests.support.vectors import vector_genesis, vectors
 
-CHAIN_ID, DIGEST, RESULT = b"c" * 32, b"d" * 32, b"r" * 32
-EPOCH, VIEW, HEIGHT = 2, 5, 9
-COMMIT, PREPARE, PROPOSAL = VoteType.COMMIT, VoteType.PREPARE, VoteType.PROPOSAL
+CHAIN_ID = b"c" * 32
+DIGEST = b"d" * 32
+RESULT = b"r" * 32
+EPOCH = 2
+VIEW = 5
+HEIGHT = 9
+COMMIT = VoteType.COMMIT
+PREPARE = VoteType.PREPARE
+PROPOSAL = VoteType.PROPOSAL
 
 
 def seed(position: int) -> bytes:
@@ -57,7 +63,8 @@ def refused(value: Certificate, vote_type: VoteType = COMMIT, by: ValidatorSet |
 
 @pytest.mark.parametrize(("name", "vote_type"), [("prepared_certificate", PREPARE), ("commit_certificate", COMMIT)])
 def test_the_certificates_of_the_vectors_prove_their_statement(name: str, vote_type: VoteType) -> None:
-    genesis, data = vector_genesis(), bytes.fromhex(vectors("block")[name])
+    genesis = vector_genesis()
+    data = bytes.fromhex(vectors("block")[name])
     value = CERTIFICATE.decode(data)
 
     verify_certificate(value, vote_type, genesis.chain_id, genesis.validators)

@@ -28,7 +28,8 @@ def refused(receipt: Receipt) -> str:
 
 def certified(receipt: Receipt) -> Receipt:
     """The receipt with a certificate by a quorum for whatever it now says: what dishonest validators could sign."""
-    header, result = receipt.header, receipt.result.digest()
+    header = receipt.header
+    result = receipt.result.digest()
     stated = replace(receipt.certificate, height=header.height, digest=header.digest(), result=result)
     preimage = vote_preimage(
         vector_genesis().chain_id, stated.epoch, VoteType.COMMIT, stated.view, stated.height, stated.digest, result
@@ -66,7 +67,8 @@ def test_a_receipt_signed_anew_over_the_same_content_verifies() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", NAMES)
 def test_a_receipt_with_any_bit_of_any_byte_flipped_is_refused(name: str) -> None:
-    original, genesis = vector_bytes(name), vector_genesis()
+    original = vector_bytes(name)
+    genesis = vector_genesis()
     accepted = []
     for at in range(len(original)):
         for bit in range(8):
@@ -83,7 +85,8 @@ def test_a_receipt_with_any_bit_of_any_byte_flipped_is_refused(name: str) -> Non
 
 @pytest.mark.parametrize("name", NAMES)
 def test_a_receipt_with_a_byte_put_in_or_left_out_is_refused(name: str) -> None:
-    original, genesis = vector_bytes(name), vector_genesis()
+    original = vector_bytes(name)
+    genesis = vector_genesis()
     for at in range(len(original)):
         for changed in (original[:at] + original[at + 1 :], original[:at] + b"\x00" + original[at:]):
             with pytest.raises(ReceiptError):
@@ -202,7 +205,8 @@ def test_the_same_receipt_under_another_genesis_is_refused() -> None:
 
 
 def test_a_transaction_that_its_signer_did_not_sign_is_refused_though_a_quorum_says_ok() -> None:
-    seed, genesis = bytes(range(32)), load_file(vector_bytes("genesis.json"))
+    seed = bytes(range(32))
+    genesis = load_file(vector_bytes("genesis.json"))
     body = encode_body(
         genesis.chain_id, bytes(16), 1, "north", [public_key_of(seed)], "access.served", ServeAccess(bytes(32))
     )

@@ -44,7 +44,8 @@ def large_genesis() -> Genesis:
 def receipt_of_a_full_block(genesis: Genesis) -> bytes:
     made = [make_transaction(genesis, number) for number in range(TRANSACTIONS)]
     outcomes = [Outcome("transaction", t.id, "ok", (PatientRegistered(t.body.signers[0], "north"),)) for t in made]
-    leaves, outcome_leaves = [each.leaf for each in made], [list_tree.leaf_hash(encode(each)) for each in outcomes]
+    leaves = [each.leaf for each in made]
+    outcome_leaves = [list_tree.leaf_hash(encode(each)) for each in outcomes]
     header = replace(genesis.header, height=9, tx_root=list_tree.root(leaves), tx_count=len(leaves))
     result = Result(bytes(32), list_tree.root(outcome_leaves), len(outcomes), genesis.validators.digest())
     voters = list(enumerate(genesis.validators.validators))[-genesis.validators.quorum :]

@@ -64,7 +64,8 @@ def test_the_recovery_of_the_vectors_opens_the_next_epoch() -> None:
 
 
 def test_no_byte_of_it_can_be_changed() -> None:
-    data, start = vector_bytes("recovery.bin"), len(vector_bytes("epochs.bin"))
+    data = vector_bytes("recovery.bin")
+    start = len(vector_bytes("epochs.bin"))
 
     for place in range(start, len(data)):
         changed = data[:place] + bytes([data[place] ^ 1]) + data[place + 1 :]
@@ -167,7 +168,8 @@ def test_an_epoch_that_is_over_is_not_ended_again() -> None:
 
 
 def test_it_builds_on_a_certified_block_of_the_epoch_that_it_ends() -> None:
-    link, epochs = recovered(), before()
+    link = recovered()
+    epochs = before()
     earlier = epochs.links[0]
     assert isinstance(earlier, EpochLink)
     uncertified = replace(link, certificate=replace(link.certificate, signers=(), signatures=()))
@@ -186,7 +188,8 @@ def test_it_builds_on_a_certified_block_of_the_epoch_that_it_ends() -> None:
 
 def on_the_handover(epochs: Epochs, link: ReopenedLink, names: list[str]) -> ReopenedLink:
     """A recovery of the newest epoch, in which nothing was certified yet: it builds on the block that opened it."""
-    last, ended = epochs.links[-1], epochs.newest
+    last = epochs.links[-1]
+    ended = epochs.newest
     after = replace(link.recovery.validators, epoch=ended.epoch + 1, validators=ended.validators)
     named = Reopening(
         chain_id=epochs.chain_id,

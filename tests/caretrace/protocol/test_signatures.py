@@ -62,7 +62,8 @@ def test_a_public_key_follows_from_its_seed(key: dict[str, str]) -> None:
 
 @given(st.binary(min_size=32, max_size=32), st.binary(max_size=200))
 def test_what_is_signed_verifies_and_for_no_other_message(seed: bytes, message: bytes) -> None:
-    public, signature = public_key_of(seed), sign(seed, message)
+    public = public_key_of(seed)
+    signature = sign(seed, message)
 
     verify_signature(public, message, signature)
     with pytest.raises(SignatureError):
@@ -100,7 +101,8 @@ def test_a_library_that_accepts_an_edge_case_keeps_a_node_from_starting(monkeypa
 def test_a_library_that_judges_any_one_edge_case_otherwise_keeps_a_node_from_starting(
     monkeypatch: pytest.MonkeyPatch, odd: int
 ) -> None:
-    genuine, calls = bindings.crypto_sign_open, iter(range(7))
+    genuine = bindings.crypto_sign_open
+    calls = iter(range(7))
 
     def otherwise(signed: bytes, public: bytes) -> bytes:
         is_odd = next(calls) == odd

@@ -29,7 +29,8 @@ def prove(state: dict[bytes, bytes], key: bytes, depth: int = 1) -> tuple[StateP
 
 @pytest.mark.parametrize("vector", PROOFS["present"])
 def test_a_proof_of_the_vectors_shows_its_value_and_no_other(vector: dict[str, str]) -> None:
-    proof, key = STATE_PROOF.decode(bytes.fromhex(vector["proof"])), bytes.fromhex(vector["key"])
+    proof = STATE_PROOF.decode(bytes.fromhex(vector["proof"]))
+    key = bytes.fromhex(vector["key"])
     value = bytes.fromhex(vector["value"])
 
     verify_state_proof(proof, key, value, ROOT)
@@ -41,7 +42,8 @@ def test_a_proof_of_the_vectors_shows_its_value_and_no_other(vector: dict[str, s
 
 @pytest.mark.parametrize("vector", PROOFS["absent"])
 def test_a_proof_of_the_vectors_shows_that_a_key_is_absent(vector: dict[str, str]) -> None:
-    proof, key = STATE_PROOF.decode(bytes.fromhex(vector["proof"])), bytes.fromhex(vector["key"])
+    proof = STATE_PROOF.decode(bytes.fromhex(vector["proof"]))
+    key = bytes.fromhex(vector["key"])
 
     verify_state_proof(proof, key, None, ROOT)
 
@@ -51,7 +53,8 @@ def test_a_proof_of_the_vectors_shows_that_a_key_is_absent(vector: dict[str, str
 
 @pytest.mark.parametrize("vector", [*PROOFS["present"], *PROOFS["absent"]])
 def test_no_proof_with_a_changed_byte_shows_anything(vector: dict[str, str]) -> None:
-    good, key = bytes.fromhex(vector["proof"]), bytes.fromhex(vector["key"])
+    good = bytes.fromhex(vector["proof"])
+    key = bytes.fromhex(vector["key"])
     value = bytes.fromhex(vector["value"]) if "value" in vector else None
 
     for at in range(len(good)):
@@ -80,7 +83,8 @@ def test_a_bucket_with_an_entry_left_out_added_or_moved_shows_nothing(
 ) -> None:
     key = data.draw(st.sampled_from(sorted(state)))
     proof, root = prove(state, key)
-    entries, extra = proof.entries, StateEntry(sha256(b"extra key").digest(), bytes(32))
+    entries = proof.entries
+    extra = StateEntry(sha256(b"extra key").digest(), bytes(32))
     for changed in (entries[1:], (*entries, extra), (extra, *entries), entries + entries, entries[::-1]):
         if changed == entries:
             continue

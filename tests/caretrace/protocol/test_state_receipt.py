@@ -36,7 +36,9 @@ def test_it_is_told_from_the_receipt_of_a_transaction_by_its_first_bytes(name: s
 
 @pytest.mark.parametrize("name", NAMES)
 def test_no_byte_of_it_can_be_changed_or_left_out_but_to_prove_that_another_key_is_absent_too(name: str) -> None:
-    data, genesis, proven = vector_bytes(name), vector_genesis(), []
+    data = vector_bytes(name)
+    genesis = vector_genesis()
+    proven = []
     for at in range(0, len(data), 2):
         for changed in (data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :], data[:at] + data[at + 1 :], data[:at]):
             try:
@@ -70,7 +72,8 @@ def test_a_proof_of_a_tree_of_another_depth_is_refused() -> None:
 
 
 def test_a_result_that_the_quorum_did_not_sign_is_refused() -> None:
-    receipt, other = good(), replace(good().result, outcome_count=7)
+    receipt = good()
+    other = replace(good().result, outcome_count=7)
 
     assert "another result" in refused(replace(receipt, result=other))
 

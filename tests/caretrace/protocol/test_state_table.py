@@ -68,7 +68,8 @@ def test_no_two_tables_share_a_word() -> None:
 
 
 def test_a_short_value_is_decoded_once_and_a_long_one_is_not_kept() -> None:
-    short, long = encode((bytes(32),)), encode((bytes(KEPT_BYTES_MAX),))
+    short = encode((bytes(32),))
+    long = encode((bytes(KEPT_BYTES_MAX),))
 
     assert PAGES.decode(short) is PAGES.decode(bytes(bytearray(short)))
     assert PAGES.decode(long) == PAGES.decode(long)

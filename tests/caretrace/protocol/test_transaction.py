@@ -49,7 +49,8 @@ def test_a_transaction_decodes_to_what_the_vectors_say(vector: dict[str, Any]) -
 
 @named
 def test_ids_leaves_and_preimages_are_those_of_the_vectors(vector: dict[str, Any]) -> None:
-    body, envelope = bytes.fromhex(vector["body"]), bytes.fromhex(vector["envelope"])
+    body = bytes.fromhex(vector["body"])
+    envelope = bytes.fromhex(vector["envelope"])
     transaction = decode_transaction(envelope)
 
     assert transaction_id(body).hex() == transaction.id.hex() == vector["id"]

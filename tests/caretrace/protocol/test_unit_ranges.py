@@ -19,7 +19,8 @@ def runs_of(numbers: frozenset[int]) -> Runs:
 
 @given(some, some)
 def test_runs_are_sets_of_numbers(one: frozenset[int], other: frozenset[int]) -> None:
-    runs, others = runs_of(one), runs_of(other)
+    runs = runs_of(one)
+    others = runs_of(other)
 
     assert joined(runs, others) == runs_of(one | other)
     assert without(runs, others) == runs_of(one - other)

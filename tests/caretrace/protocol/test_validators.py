@@ -48,7 +48,8 @@ def test_the_quorum_of_a_set_is_that_of_its_engine() -> None:
 
 
 def test_the_set_of_the_vectors_has_its_digest() -> None:
-    founding, validators = vectors("founding"), vector_genesis().validators
+    founding = vectors("founding")
+    validators = vector_genesis().validators
 
     assert validators.digest().hex() == founding["validators_hash"]
     assert [validator.name for validator in validators.validators] == ["east", "north", "south", "west"]

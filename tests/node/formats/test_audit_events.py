@@ -13,10 +13,8 @@ from tests.support.source_tree import ROOT
 
 EXAMPLES = ROOT.parent / "shared" / "data" / "balp"
 BALP = "IHE.BasicAudit."
-PIA, BEN = (
-    "did:key:z6MkhkEBupS4UsVKQsKJ2VKYm2E3U97b2ThW7Jajbrpywhhr",
-    "did:key:z6MkkN5TiDmj3t5HRx2NtdmuoKWwACsfKQEWXgE2qQhtsodg",
-)
+PIA = "did:key:z6MkhkEBupS4UsVKQsKJ2VKYm2E3U97b2ThW7Jajbrpywhhr"
+BEN = "did:key:z6MkkN5TiDmj3t5HRx2NtdmuoKWwACsfKQEWXgE2qQhtsodg"
 MEMBERS = [
     {"name": "south", "addresses": ["/ip4/10.0.0.2/tcp/4101"]},
     {"name": "north", "addresses": ["/dns4/n.example/tcp/1"]},

@@ -12,7 +12,11 @@ from node.formats.conversion.originals import assign_fact_ids, convert_cda_or_hl
 from tests.support.clinical_files import ccd, cda_allergy, cda_code, cda_medicine, hl7_message, letter, oru
 from tests.support.r4_schema import faults
 
-ALLERGIES, MEDICINES, PROBLEMS, RESULTS, VACCINES = "48765-2", "10160-0", "11450-4", "30954-2", "11369-6"
+ALLERGIES = "48765-2"
+MEDICINES = "10160-0"
+PROBLEMS = "11450-4"
+RESULTS = "30954-2"
+VACCINES = "11369-6"
 NEGATED = 'negationInd="true"'
 
 
@@ -250,7 +254,8 @@ def test_a_message_gives_the_same_facts_however_it_was_saved():
 
 
 def test_no_odd_value_stops_a_conversion():
-    chance, odd = random.Random(79), (b"", b"0", b"-1", b"1e99", b"h", b"true", b"99999999", b"^", b"~", b"ED", b"W")
+    chance = random.Random(79)
+    odd = (b"", b"0", b"-1", b"1e99", b"h", b"true", b"99999999", b"^", b"~", b"ED", b"W")
     dosed = cda_medicine("A", '<doseQuantity value="1" unit="mg"/>' + every('<period value="8" unit="h"/>'))
     document = ccd((MEDICINES, dosed), (ALLERGIES, cda_allergy("B")), (RESULTS, observation('<value value="1"/>')))
     for content in (document, oru(("K", 4, "F")), mdm("T10", "D2", "D1", "New")) * 60:
@@ -332,7 +337,8 @@ def test_a_unit_keeps_its_power(written, unit):
 
 
 def test_a_prescription_keeps_its_schedule_wherever_it_stands():
-    drug, steps = "RXE||^A|5||mg", ("TQ1|1||BID|||||20260307", "TQ1|2||QD||||20260308")
+    drug = "RXE||^A|5||mg"
+    steps = ("TQ1|1||BID|||||20260307", "TQ1|2||QD||||20260308")
 
     assert prescribed("TQ1|1||Q1W||||||R~PRN", drug)["text"] == "5 mg; Q1W, PRN"
     assert prescribed(drug, *steps)["text"] == "5 mg; BID, until 2026-03-07; QD, from 2026-03-08"

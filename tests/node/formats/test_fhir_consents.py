@@ -17,7 +17,9 @@ from tests.support.provisions import provision
 from tests.support.source_tree import ROOT
 
 EXAMPLES = ROOT.parent / "shared" / "data" / "fhir-r4-pcf-basic"
-PATIENT, MOTHER, BEN = b"p" * 32, b"m" * 32, b"b" * 32
+PATIENT = b"p" * 32
+MOTHER = b"m" * 32
+BEN = b"b" * 32
 TAGS = {code: bytes([number]) * 16 for number, code in enumerate(SENSITIVITIES, start=1)}
 SYSTEM = "urn:caretrace:5eed"
 NAMES = LedgerNameMapper(
@@ -254,7 +256,8 @@ def test_the_grant_of_such_a_document_is_for_the_purposes_and_days_that_its_perm
 def test_such_a_document_without_a_purpose_excludes_the_others_and_grants_nothing() -> None:
     resource = document() | {"provision": {"type": "deny", "provision": [to_south()]}}
 
-    stated, with_purpose = parse_fhir_consent(resource, NAMES), parse_fhir_consent(resource, NAMES, ("TREAT",))
+    stated = parse_fhir_consent(resource, NAMES)
+    with_purpose = parse_fhir_consent(resource, NAMES, ("TREAT",))
 
     exclusion = Exclude(provision("deny", provisions=(provision(members=("south",)),)), False, None, "2022-06-13")
     assert (stated.calls, stated.lacks_purpose) == ([exclusion], True)
@@ -274,7 +277,8 @@ def test_a_policy_rule_that_repeats_the_type_of_the_root_is_taken(code: str, eff
 
 
 def test_a_consent_may_be_filed_under_any_category() -> None:
-    usual, own = {"system": "http://loinc.org", "code": "59284-0"}, {"system": "urn:ward", "code": "7", "version": "2"}
+    usual = {"system": "http://loinc.org", "code": "59284-0"}
+    own = {"system": "urn:ward", "code": "7", "version": "2"}
     categories = [{"coding": [usual]}, {"coding": [usual, own]}, {"text": "Einwilligung"}]
 
     stated = parse_fhir_consent(document() | {"category": categories}, NAMES)
@@ -390,7 +394,8 @@ def bundle(*resources: dict[str, Any], **elements: Any) -> dict[str, Any]:
 
 
 def test_the_only_active_consent_of_a_bundle_is_taken() -> None:
-    ended, patient = document() | {"status": "inactive"}, {"resourceType": "Patient"}
+    ended = document() | {"status": "inactive"}
+    patient = {"resourceType": "Patient"}
 
     assert extract_consent(document()) == (document(), [])
     assert extract_consent(bundle(document())) == (document(), [])

@@ -42,7 +42,8 @@ def test_a_genetic_context_closes_its_entry_but_no_other_in_the_section(parts):
 
 
 def test_a_genetic_title_closes_its_section_or_all_results_of_its_document():
-    title, sections = "<title>Genetic testing</title>", [(RESULTS, panel("Finding")), (RESULTS, panel("Sodium"))]
+    title = "<title>Genetic testing</title>"
+    sections = [(RESULTS, panel("Finding")), (RESULTS, panel("Sodium"))]
 
     assert open_facts(ccd(*sections).replace(b"<section>", f"<section>{title}".encode(), 1)) == ["Sodium"]
     assert open_facts(ccd(*sections, ("10160-0", cda_medicine("Ramipril")), header=title)) == ["MedicationStatement"]

@@ -219,7 +219,8 @@ def test_the_name_of_an_institution_is_no_topic_of_an_image():
 
 @pytest.mark.parametrize("name", ["ultrasound.dcm", "result.hl7"])
 def test_any_damage_to_a_file_gives_a_filing_and_no_crash(name):
-    content, chance = (FILES / name).read_bytes(), random.Random(name)
+    content = (FILES / name).read_bytes()
+    chance = random.Random(name)
     for _ in range(300):
         damaged = bytearray(content[: chance.choice([len(content), chance.randrange(4, len(content))])])
         for _ in range(3):

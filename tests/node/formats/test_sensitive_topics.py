@@ -187,7 +187,8 @@ def pdf(text: str) -> bytes:
         b"<</Length %d/Filter/FlateDecode>>stream\n%s\nendstream" % (len(stream), stream),
         b"<</Type/Font/Subtype/Type1/BaseFont/Helvetica>>",
     )
-    body, places = b"%PDF-1.4\n", []
+    body = b"%PDF-1.4\n"
+    places = []
     for number, each in enumerate(objects, 1):
         places.append(len(body))
         body += b"%d 0 obj\n%s\nendobj\n" % (number, each)

@@ -4,7 +4,8 @@ import pytest
 
 from node.formats.fhir.patient_summary import SummaryEntry, build_sections
 
-DOSE, DAY = {"value": 7.5, "unit": "mg"}, {"value": 1, "unit": "day"}
+DOSE = {"value": 7.5, "unit": "mg"}
+DAY = {"value": 1, "unit": "day"}
 
 
 @pytest.mark.parametrize(

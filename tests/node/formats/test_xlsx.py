@@ -29,7 +29,8 @@ def saved(folder: Path, *sheets: list[list[object]], number_format: str = "Gener
 
 def test_a_folder_of_lists_is_read_by_name_and_hidden_sheets_and_repeated_packs_are_named(tmp_path: Path) -> None:
     book = load_workbook(file := saved(tmp_path, [[7100], [7101]], [[7200]]))
-    book.worksheets[2].title, book.worksheets[2].sheet_state = "Old", "hidden"
+    book.worksheets[2].title = "Old"
+    book.worksheets[2].sheet_state = "hidden"
     book.save(file)
     (tmp_path / "~$list.xlsx").write_bytes(b"\0 the lock of an open workbook")
     (tmp_path / "more.csv").write_text("Serial;Lot\n7102;A-17\n7101;A-17")

@@ -25,7 +25,8 @@ def twin(transaction: Transaction) -> Transaction:
 
 
 def test_a_transaction_is_found_by_its_id_and_by_its_exact_envelope() -> None:
-    pool, transaction = Mempool(), waiting(1)
+    pool = Mempool()
+    transaction = waiting(1)
 
     assert pool.add(transaction)
 
@@ -35,7 +36,8 @@ def test_a_transaction_is_found_by_its_id_and_by_its_exact_envelope() -> None:
 
 
 def test_a_second_envelope_of_the_same_transaction_is_not_taken() -> None:
-    pool, transaction = Mempool(), waiting(1)
+    pool = Mempool()
+    transaction = waiting(1)
     pool.add(transaction)
 
     assert not pool.add(twin(transaction))
@@ -117,7 +119,8 @@ def test_a_revocation_comes_before_all_that_is_not_urgent() -> None:
 
 
 def test_what_was_committed_is_forgotten_and_its_room_is_free_again() -> None:
-    pool, transaction = Mempool(transactions_max=2), waiting(1)
+    pool = Mempool(transactions_max=2)
+    transaction = waiting(1)
     pool.add(transaction)
 
     pool.remove([transaction.id, bytes(32)])
@@ -129,7 +132,9 @@ def test_what_was_committed_is_forgotten_and_its_room_is_free_again() -> None:
 
 
 def test_who_waits_for_what_is_dropped_is_told_and_may_ask_why_until_it_is_handed_in_again() -> None:
-    pool, one, other = Mempool(), waiting(1), waiting(2)
+    pool = Mempool()
+    one = waiting(1)
+    other = waiting(2)
     told: list[bytes] = []
     pool.on_drop(told.extend)
     pool.add(one)
@@ -143,7 +148,9 @@ def test_who_waits_for_what_is_dropped_is_told_and_may_ask_why_until_it_is_hande
 
 def test_an_emergency_passes_the_backlog_of_its_own_hospital_and_takes_no_turn_from_others() -> None:
     pool = Mempool(RESERVED_PARTS, 1, lambda call: is_emergency_transaction(call, {}))
-    backlog, other, emergency = waiting(0), waiting(1, "south"), waiting(2, case=bytes(32))
+    backlog = waiting(0)
+    other = waiting(1, "south")
+    emergency = waiting(2, case=bytes(32))
     pool.add(backlog)
     pool.add(other)
     with pytest.raises(MempoolFullError):

@@ -41,7 +41,8 @@ async def test_a_full_disk_is_still_there(tmp_path, monkeypatch):
 
 
 async def test_the_node_is_not_live_while_its_disk_hangs(tmp_path, monkeypatch):
-    answering, proof = Event(), DiskHeartbeat(tmp_path)
+    answering = Event()
+    proof = DiskHeartbeat(tmp_path)
     monkeypatch.setattr(os, "fdatasync", lambda _file: answering.wait(PATIENCE_S))
     monkeypatch.setattr(disk_proof, "SILENT_S", 0)
     app = create_health_app(list, None, lambda: not proof.problem)

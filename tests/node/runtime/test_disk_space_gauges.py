@@ -17,7 +17,8 @@ async def test_a_disk_that_hangs_or_is_gone_keeps_nobody_waiting(
 ) -> None:
     folders = {name: tmp_path / name for name in ("data", "hanging", "gone")}
     folders["data"].mkdir()
-    measure, over = shutil.disk_usage, Event()
+    measure = shutil.disk_usage
+    over = Event()
 
     def measure_or_hang(path: Path) -> Any:
         if path == folders["hanging"]:

@@ -51,7 +51,8 @@ pytestmark = pytest.mark.slow
 GENESIS = make_genesis()
 CONFIG = Config(name="north", listen=("/ip4/127.0.0.1/tcp/0",))
 MONTH = f"own_log/{month_file_name(wall_ms())}"
-STORE, ROW_KEYS = "vault/store/store.db", "datakeys/caretrace.keys"
+STORE = "vault/store/store.db"
+ROW_KEYS = "datakeys/caretrace.keys"
 WRITTEN_ONCE = [
     *("genesis.json", "keys/node.key", "keys/retired-0123.key", "keys/source.pem", "keys/source-es384.pem"),
     f"logins/{'ab' * 32}",
@@ -96,7 +97,8 @@ def set_up(home: Home) -> None:
 
 def use(folder: Path, number: int) -> None:
     """Store something in each kind of file."""
-    home, patient = Home(folder), bytes([number]) * 32
+    home = Home(folder)
+    patient = bytes([number]) * 32
     with parts_of(folder) as parts:
         parts.data_keys.put_value(patient, b"a name")
         parts.trade.stock_store.new_key()
@@ -174,7 +176,8 @@ def cut(path: Path) -> None:
 
 def change(path: Path) -> None:
     """Change a bit in the head of a database's last page, or in the middle of another file."""
-    size_bytes, page_bytes = path.stat().st_size, 8192 if path.name == "store.db" else 4096
+    size_bytes = path.stat().st_size
+    page_bytes = 8192 if path.name == "store.db" else 4096
     flip(path, size_bytes - page_bytes if path.suffix == ".db" else 70 if path.suffix == ".keys" else size_bytes // 2)
 
 
@@ -222,7 +225,8 @@ def test_no_kind_of_file_stays_outside_the_sweep(home: Path) -> None:
     names = {str(path.relative_to(home)) for path in paths if isinstance(path, Path)}
     names |= {str(path.relative_to(home)) for path in home.rglob("*") if path.is_file()}
     in_source = {name for path in ROOT.glob("node/**/*.py") for name in re.findall(r'"(\w+\.db)"', path.read_text())}
-    swept, others = {name for name, _ in CASES}, " ".join(OTHERS).split()
+    swept = {name for name, _ in CASES}
+    others = " ".join(OTHERS).split()
 
     assert {kind_of_file(name) for name in (*DATABASES, *PLAIN, *LINES)} == set(KINDS)
     assert [name for name in names - swept if not any(fnmatchcase(name, each) for each in others)] == []
@@ -271,7 +275,8 @@ async def test_notes_that_shrink_when_a_patient_is_forgotten_are_no_loss(home: P
 
 
 async def test_a_month_that_has_expired_is_not_missed(home: Path) -> None:
-    inventory, old = FileInventory(Home(home), CONFIG), shutil.copyfile(home / MONTH, home / "own_log" / "2001-01.db")
+    inventory = FileInventory(Home(home), CONFIG)
+    old = shutil.copyfile(home / MONTH, home / "own_log" / "2001-01.db")
     inventory.update("2001-02")
     old.unlink()
 
@@ -330,9 +335,11 @@ async def test_the_damage_that_a_backup_has_met_is_a_duty_without_the_daily_chec
 
 
 async def test_a_duty_names_each_patient_whose_exclusion_closes_more_after_a_loss(home: Path) -> None:
-    with_lost_record, with_lost_key = service("east").key, service("west").key
+    with_lost_record = service("east").key
+    with_lost_key = service("west").key
     with parts_of(home) as parts:
-        parts.sampling.closed_in_doubt, parts.label_keys.outdated_rules = [with_lost_record], {with_lost_key}
+        parts.sampling.closed_in_doubt = [with_lost_record]
+        parts.label_keys.outdated_rules = {with_lost_key}
 
         named = [(each.kind, each.what.split()[-1]) for each in NodeStatusReporter(parts, Home(home)).alerts()]
 

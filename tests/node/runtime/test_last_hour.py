@@ -80,7 +80,8 @@ def test_blocks_that_are_fetched_late_count_at_their_own_time() -> None:
 
 async def test_the_node_looks_each_second_and_first_after_the_other_tasks_have_started(autojump_clock) -> None:
     looks = []
-    node, context = Node(), SimpleNamespace(wall_ms=lambda: START_MS)
+    node = Node()
+    context = SimpleNamespace(wall_ms=lambda: START_MS)
     with trio.move_on_after(3.5):
         await NetworkSampler(
             context, node.recorder, lambda: looks.append(trio.current_time()) or replace(WELL, lag=2)

@@ -21,7 +21,8 @@ from tests.support.libp2p_members import free_port
 from tests.support.patience import PATIENCE_S
 from tests.support.tls_proxy import make_certificate, tls_front
 
-DAY_S, URL = 86_400, "http://localhost:8120"
+DAY_S = 86_400
+URL = "http://localhost:8120"
 
 
 @asynccontextmanager
@@ -76,7 +77,8 @@ async def test_a_gateway_counts_as_down_only_after_its_silence_and_only_if_there
 async def test_of_several_gateways_the_earliest_end_counts_until_it_is_renewed(
     tmp_path: Path, autojump_clock: trio.abc.Clock
 ) -> None:
-    ending, renewed = GatewayReport({"atna.pem": 13 * DAY_S}), GatewayReport({"atna.pem": 15 * DAY_S})
+    ending = GatewayReport({"atna.pem": 13 * DAY_S})
+    renewed = GatewayReport({"atna.pem": 15 * DAY_S})
     async with watching(tmp_path, gateway=GatewaySettings(url=URL)) as watch:
         watch.record_report(ending)
         watch.record_report(renewed)
@@ -91,17 +93,17 @@ async def test_of_several_gateways_the_earliest_end_counts_until_it_is_renewed(
 
 @pytest.mark.usefixtures("often")
 async def test_certificates_are_read_from_files_and_servers_and_a_missing_one_is_named(tmp_path: Path) -> None:
-    began_s, file, closed = (
-        int(time.time()),
-        make_certificate(tmp_path, "localhost"),
-        f"https://127.0.0.1:{free_port()}",
-    )
+    began_s = int(time.time())
+    file = make_certificate(tmp_path, "localhost")
+    closed = f"https://127.0.0.1:{free_port()}"
     with OpenIdProvider() as behind, tls_front(file, int(behind.issuer.rpartition(":")[2])) as port:
-        served, gateway = f"https://127.0.0.1:{port}", GatewaySettings(ca="front.pem")
+        served = f"https://127.0.0.1:{port}"
+        gateway = GatewaySettings(ca="front.pem")
         own = ServerCertificate(file, file.with_suffix(".key"))
         async with watching(tmp_path, own, gateway=gateway, watch_certificates=(served, closed, "gone.pem")) as watch:
             await soon(lambda: len(watch.certificate_ends_s()) == 3 and len(watch.unreadable) == 2)
-            ends_s, unreadable = watch.certificate_ends_s(), set(watch.unreadable)
+            ends_s = watch.certificate_ends_s()
+            unreadable = set(watch.unreadable)
             (tmp_path / "gone.pem").write_bytes(file.read_bytes())
             await soon(lambda: "gone.pem" not in watch.unreadable)
 

@@ -12,7 +12,8 @@ LOG = logging.getLogger("caretrace.test")
 @pytest.fixture(autouse=True)
 def own_logging() -> Iterator[None]:
     """Give back the handlers and levels that the test run had."""
-    root, ours = logging.getLogger(), logging.getLogger("caretrace")
+    root = logging.getLogger()
+    ours = logging.getLogger("caretrace")
     before = root.handlers[:], root.level, ours.level
     yield
     root.handlers[:], root.level, ours.level = before

@@ -43,7 +43,8 @@ async def node_status_of(
 ) -> AsyncIterator[NodeStatusReporter]:
     member = genesis.member(name)
     listen = member.addresses if member is not None else ("/ip4/127.0.0.1/tcp/0",)
-    home, config = Home(folder), Config(name=name, listen=listen, **settings)
+    home = Home(folder)
+    config = Config(name=name, listen=listen, **settings)
     data = folder / "data"
     ledger = open_ledger(data, genesis)
     try:
@@ -81,7 +82,8 @@ async def test_a_node_that_has_long_been_alone_names_the_command_that_reopens_th
 
 
 async def test_a_node_alone_says_that_it_waits_and_how_many_it_lacks(tmp_path: Path) -> None:
-    genesis, before_ms = make_genesis(), wall_ms() - 1
+    genesis = make_genesis()
+    before_ms = wall_ms() - 1
     async with node_status_of_west(tmp_path, genesis) as node_status:
         status = as_json(node_status.status())
 
@@ -209,7 +211,8 @@ async def test_a_node_is_not_ready_while_one_of_the_quorum_that_it_reaches_only_
             await until(lambda: not node_status.why_not_ready())
         await north.submit(registration(genesis, 1))
         await until(lambda: bool(node_status.why_not_ready()))
-        reasons, quorum = node_status.why_not_ready(), as_json(node_status.status())["quorum"]
+        reasons = node_status.why_not_ready()
+        quorum = as_json(node_status.status())["quorum"]
     for node in others:
         node.close()
 
@@ -218,7 +221,8 @@ async def test_a_node_is_not_ready_while_one_of_the_quorum_that_it_reaches_only_
 
 
 async def test_a_reached_validator_that_only_follows_does_not_count_for_the_quorum(tmp_path: Path) -> None:
-    genesis, key = make_genesis(), of_member("east", "node")
+    genesis = make_genesis()
+    key = of_member("east", "node")
     async with node_status_of(tmp_path / "east", genesis, "east", key):
         pass
     vote_log_file(tmp_path / "east" / "data", key.key).unlink()
@@ -231,7 +235,8 @@ async def test_a_reached_validator_that_only_follows_does_not_count_for_the_quor
     ):
         await until(lambda: as_json(west.status())["quorum"]["have"] == 2 and len(west.why_not_ready()) > 2)
         await until(lambda: any("but non-voting" in reason for reason in west.why_not_ready()))
-        reasons, of_east = west.why_not_ready(), as_json(east.status())["quorum"]
+        reasons = west.why_not_ready()
+        of_east = as_json(east.status())["quorum"]
     north.close()
 
     assert "a quorum is 3 validators, and 2 vote" in reasons
@@ -259,7 +264,8 @@ async def test_a_node_is_not_ready_while_a_folder_takes_no_writes(
 async def test_registering_without_a_key_under_older_rules_is_a_warning(
     tmp_path: Path, version: int, is_on: bool, warnings: int
 ) -> None:
-    genesis, settings = make_genesis(version=version), {"register_without_key": is_on, "draft_protocol": True}
+    genesis = make_genesis(version=version)
+    settings = {"register_without_key": is_on, "draft_protocol": True}
     async with node_status_of(tmp_path, genesis, "west", of_member("west", "node"), **settings) as node_status:
         assert sum("register_without_key has no effect" in each for each in node_status.warnings()) == warnings
 
@@ -301,7 +307,8 @@ async def test_a_member_whose_key_was_replaced_says_that_it_is_refused(tmp_path:
     east = WiredNode("east", genesis, tmp_path / "east")
     async with east.run(), node_status_of(tmp_path / "w", genesis, "west", Actor("another")) as node_status:
         await until(lambda: "1 of 3 members refuse its key" in node_status.membership())
-        words, reasons = node_status.membership(), node_status.why_not_ready()
+        words = node_status.membership()
+        reasons = node_status.why_not_ready()
     east.close()
 
     assert words.startswith("its node key is not the one that the ledger states, so it is non-voting")
@@ -316,7 +323,8 @@ async def test_a_validator_that_all_refuse_is_not_advised_to_recover_a_network_t
     east.network.set_peers([])
     async with east.run(), node_status_of_west(tmp_path / "w", genesis) as node_status:
         await until(lambda: "members refuse its key" in node_status.membership())
-        words, reasons = node_status.membership(), node_status.why_not_ready()
+        words = node_status.membership()
+        reasons = node_status.why_not_ready()
     east.close()
 
     assert words in reasons

@@ -60,7 +60,8 @@ async def test_a_node_prepares_version_3_once_it_is_accepted_and_stops_when_it_h
     monkeypatch.setattr("node.runtime.ledger_upkeep._POLL_EVERY_S", 0)
     caplog.set_level("INFO", "caretrace.state")
     council = Council(path=tmp_path / "ledger", version=2)
-    state, upgrade = council.ledger.state, Upgrade(3, (council.time_ms // 60_000 + 2) * 60_000)
+    state = council.ledger.state
+    upgrade = Upgrade(3, (council.time_ms // 60_000 + 2) * 60_000)
 
     with closing(council.ledger):
         async with trio.open_nursery() as nursery:

@@ -61,7 +61,8 @@ def test_a_pass_rebuilds_an_index_with_a_changed_entry(home: Path, byte: int) ->
 
 @pytest.mark.parametrize("part", ["by_tag", "items"])
 def test_after_a_pass_no_bit_in_the_head_of_a_page_makes_a_row_absent(home: Path, tmp_path: Path, part: str) -> None:
-    chance, pages = random.Random(part), pages_of(store_in(home).place, part)
+    chance = random.Random(part)
+    pages = pages_of(store_in(home).place, part)
     for byte in range(12):
         with closing(store_in(shutil.copytree(home, tmp_path / str(byte)))) as store:
             flip(store.place.database, chance.choice(pages) * PAGE_BYTES + byte, 1 << chance.randrange(8))

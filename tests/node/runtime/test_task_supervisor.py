@@ -10,7 +10,8 @@ from storage.database import DatabaseError
 
 
 async def test_a_task_starts_again_after_an_internal_error_and_is_named(autojump_clock: MockClock) -> None:
-    sustained, ended = TaskSupervisor(), trio.Event()
+    sustained = TaskSupervisor()
+    ended = trio.Event()
     errors = [LookupError("first"), OSError(errno.ESTALE, "Stale file handle"), sqlite3.OperationalError("locked")]
 
     async def announce() -> None:

@@ -39,7 +39,8 @@ def sealed_blob(why: str, content: bytes, chunk_bytes: int) -> dict[str, str]:
 
 def seals() -> dict[str, Any]:
     key = next(key for key in vectors("keys")["sealing"] if key["name"] == "physician berg/sealing")
-    did, reader = inception_of_berg(), bytes.fromhex(key["public"])
+    did = inception_of_berg()
+    reader = bytes.fromhex(key["public"])
     chain_id = vector_genesis().chain_id
     release = Release(
         chain_id=chain_id,

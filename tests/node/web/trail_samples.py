@@ -30,7 +30,8 @@ from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 from tests.support.story import Story
 
-FIRST_PAGE, LATER_PAGE = 150, 1000
+FIRST_PAGE = 150
+LATER_PAGE = 1000
 WORDS = (SealedWords(bytes(32), bytes(WORDS_SEALED_BYTES)),)
 
 
@@ -49,7 +50,8 @@ def proof_of(story: Story) -> dict[str, Any]:
 
 def answers_of(story: Story) -> dict[str, Any]:
     """Return the proof, and the lists that the node shows beside it."""
-    ledger, pia = story.ledger, story.pia.key
+    ledger = story.ledger
+    pia = story.pia.key
     header = ledger.head.header
     lines = Accesses(ledger.state, header.time_ms, {}, is_folded=False)
     for line in audit(ledger, pia, header.height):
@@ -63,7 +65,8 @@ def answers_of(story: Story) -> dict[str, Any]:
 def busy_week(story: Glass) -> dict[str, Any]:
     """Let every kind of reading happen. Then fill more than a page, which begins between a permit and its serving."""
     samples = {"unread": answers_of(story)}
-    ben, clerk = story.ben, Actor("clerk")
+    ben = story.ben
+    clerk = Actor("clerk")
     story.enrol(clerk, "east", role="clerk")
     story.grant(provision(practitioners=(ben.key,), purposes=("TREAT",), categories=("laboratory",)))
     records = (story.record, story.add_record("laboratory"), story.add_record("imaging"))
@@ -124,7 +127,8 @@ def events_of_patients(union: Any = Event) -> dict[str, str]:
 
 def trail_samples(folder: Path) -> dict[str, Any]:
     """Return the answers at several moments of two networks."""
-    new, old = Glass(path=folder / "new", version=3), Council(path=folder / "old", version=2)
+    new = Glass(path=folder / "new", version=3)
+    old = Council(path=folder / "old", version=2)
     try:
         return busy_week(new) | upgraded(old) | disclosed(folder / "disclosed") | {"events": events_of_patients()}
     finally:

@@ -40,15 +40,20 @@ class Burst:
     """A network in which a patient of the member ``home`` has a record there."""
 
     def __init__(self, net: ManyMembers, home: str) -> None:
-        self.net, self.home = net, home
+        self.net = net
+        self.home = home
         self.refusals = 0
         self._patient = Actor("pia")
         self._record = b""
 
     async def prepare(self, hardware: Mapping[str, Hardware]) -> None:
         """Register the patient and the record, on these machines."""
-        wires, patient, member = self.net.wires, self._patient, service(self.home)
-        wires.weather, wires.costs.hardware, wires.on_sent = BETWEEN_HOSPITALS, hardware, lambda *_: None
+        wires = self.net.wires
+        patient = self._patient
+        member = service(self.home)
+        wires.weather = BETWEEN_HOSPITALS
+        wires.costs.hardware = hardware
+        wires.on_sent = lambda *_: None
         await self.commit("identity.register_patient", RegisterPatient(patient.sealing_key), patient, member)
         record = RegisterRecord(patient.key, "laboratory", (), 2020, b"c" * 32, b"pointer")
         self._record = await self.commit("record.register", record, member)
@@ -140,7 +145,9 @@ class BurstReport:
 async def watch_burst(burst: Burst, senders: Sequence[str], count: int) -> BurstReport:
     """Read and revoke during a burst. Demand that these go first, and that no view changes."""
     consents = [await burst.grant() for _ in range(4)]
-    reads_s, revocations_s, ended = [0.0], [0.0], trio.Event()
+    reads_s = [0.0]
+    revocations_s = [0.0]
+    ended = trio.Event()
 
     async def keep_reading() -> None:
         while not ended.is_set():
@@ -157,7 +164,8 @@ async def watch_burst(burst: Burst, senders: Sequence[str], count: int) -> Burst
         nursery.start_soon(keep_revoking)
         burst_s = await seconds_of(burst.flood(senders, count))
         ended.set()
-    report, demand = BurstReport(burst_s, max(reads_s), max(revocations_s), burst.refusals), burst.net.checks.demand
+    report = BurstReport(burst_s, max(reads_s), max(revocations_s), burst.refusals)
+    demand = burst.net.checks.demand
     demand(burst.view == 0, f"view {burst.view} without a fault: {report}")
     demand(report.read_s <= READ_S_MAX and report.revocation_s <= REVOCATION_S_MAX, f"too slow: {report}")
     return report
@@ -166,8 +174,10 @@ async def watch_burst(burst: Burst, senders: Sequence[str], count: int) -> Burst
 def live_through_burst(seed: int) -> BurstReport:
     """Draw engine, machines, senders and size of a burst, and watch it. A backup may be down from the start."""
     chance = random.Random(f"burst {seed}")
-    hardware, running = draw_hardware(chance, VALIDATORS), VALIDATORS[: chance.choice((3, 4))]
-    senders, count = chance.sample(running, chance.randint(1, len(running))), chance.choice((1_200, 2_400, 4_800))
+    hardware = draw_hardware(chance, VALIDATORS)
+    running = VALIDATORS[: chance.choice((3, 4))]
+    senders = chance.sample(running, chance.randint(1, len(running)))
+    count = chance.choice((1_200, 2_400, 4_800))
 
     async def story(burst: Burst) -> BurstReport:
         for name in VALIDATORS[len(running) :]:

@@ -107,8 +107,10 @@ class Checks:
 
     def on_commit(self, name: str, committed: NewlyCommittedBlock, epochs: Epochs) -> None:
         """One block and one result at each height, under a quorum; each transaction in one place."""
-        header, certificate = committed.header, committed.certificate
-        digest, result = header.digest(), certificate.result
+        header = committed.header
+        certificate = committed.certificate
+        digest = header.digest()
+        result = certificate.result
         self.world.note(name, f"commits {header.height} {digest.hex()[:8]} of {len(committed.transactions)}")
         if header.height not in self.agreed:
             # Once for all: whoever commits it has the very same certified words, or is found out below.

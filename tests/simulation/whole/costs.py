@@ -18,7 +18,10 @@ from node.runtime.replica import ReplicaComponents
 from tests.simulation.whole.world import speaker
 
 # Of the size that docs/scaling.md measures. They stay fixed, so that each seed keeps its schedule.
-VERIFY_S, EXECUTE_S, STORE_S, BLOCK_S = 0.00009, 0.00009, 0.00004, 0.0049
+VERIFY_S = 0.00009
+EXECUTE_S = 0.00009
+STORE_S = 0.00004
+BLOCK_S = 0.0049
 MBIT = 1e6
 
 
@@ -33,7 +36,8 @@ class Hardware:
 
 def draw_hardware(chance: random.Random, names: tuple[str, ...]) -> dict[str, Hardware]:
     """Draw the machines of a network. They differ: cores up to 8 times slower, uplinks down to 4 Mbit/s."""
-    slowest, narrowest = chance.choice((1, 4, 8)), chance.choice((4, 20, 100))
+    slowest = chance.choice((1, 4, 8))
+    narrowest = chance.choice((4, 20, 100))
     rates = {name: narrowest * MBIT * chance.choice((1, 1, 5)) for name in names}
     return {name: Hardware(slowest * chance.choice((0.5, 1, 1)), rate, 2 * rate) for name, rate in rates.items()}
 
@@ -72,7 +76,8 @@ class Costs:
 
             return run
 
-        chain, verify = replica.chain, charged(replica.intake.verify, lambda calls: VERIFY_S * len(calls))
+        chain = replica.chain
+        verify = charged(replica.intake.verify, lambda calls: VERIFY_S * len(calls))
         replica.intake.verify = replica.bodies._verify = replica.catch_up._verify = verify
         chain.execute = charged(chain.execute, lambda _, calls: EXECUTE_S * len(calls))
         chain.commit = charged(chain.commit, lambda _, calls, *_more: BLOCK_S + STORE_S * len(calls))

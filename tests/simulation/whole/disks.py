@@ -52,7 +52,8 @@ class _CallsOs:
         self._machines = machines
 
     def open(self, path: Path, flags: int, mode: int) -> int:
-        self._path, self._machine = path, machine_of(self._machines, path)
+        self._path = path
+        self._machine = machine_of(self._machines, path)
         self._machine.act("calls")
         return os.open(path, flags, mode)
 

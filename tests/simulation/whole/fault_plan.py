@@ -111,14 +111,17 @@ def cut_off(at_s: float, name: str, for_s: float, names: tuple[str, ...]) -> Fau
 
 
 def _draw_fault(chance: random.Random, kind: str, names: tuple[str, ...]) -> Fault:
-    at_s, name = chance.uniform(0.2, FAULTY_S), chance.choice(names)
+    at_s = chance.uniform(0.2, FAULTY_S)
+    name = chance.choice(names)
     fault = Fault(at_s, kind, name, chance.uniform(0.2, 4.0))
     match kind:
         case "power" | "kill":
-            acts, again = chance.choice((0, chance.randint(1, 40))), chance.choice((0, 0, chance.randint(1, 30)))
+            acts = chance.choice((0, chance.randint(1, 40)))
+            again = chance.choice((0, 0, chance.randint(1, 30)))
             counts = chance.choice(("", "promises", "blocks", "calls"))
             if counts:
-                acts, again = chance.randint(1, 3 if counts == "blocks" else 6), min(again, 6)
+                acts = chance.randint(1, 3 if counts == "blocks" else 6)
+                again = min(again, 6)
             return Fault(at_s, kind, name, fault.for_s, acts=acts, again=again, counts=counts)
         case "partition":
             group = set(chance.sample(names, chance.randint(1, 2)))

@@ -68,7 +68,9 @@ class Machine:
         assert not self.is_on
         self.apply_losses()
         self.has_refused = False
-        self.is_on, self.cut_in, self.cut_in_next = True, self.cut_in_next, None
+        self.is_on = True
+        self.cut_in = self.cut_in_next
+        self.cut_in_next = None
 
     def act(self, kind: str = "") -> None:
         """Something is about to be written or sent: now the power may fail."""
@@ -84,7 +86,8 @@ class Machine:
         """End this life, between two acts."""
         if not self.is_on:
             return
-        self.is_on, self.cut_in = False, None
+        self.is_on = False
+        self.cut_in = None
         if self.loses_power:
             self.writes_lost += len(self._pages)
             for page in self._pages:
@@ -98,7 +101,8 @@ class Machine:
 
     def end(self) -> None:
         """The process has ended by itself: what it wrote stays."""
-        self.is_on, self.cut_in = False, None
+        self.is_on = False
+        self.cut_in = None
         self._pages.clear()
         self._databases.clear()
 
@@ -120,7 +124,8 @@ class Machine:
                 os.pwrite(page.file, page.before[at : at + SECTOR_BYTES], page.offset + at)
 
     def _cut_log(self, database: "WatchedLevelDb") -> None:
-        path, synced = database.log_path, database.synced_bytes
+        path = database.log_path
+        synced = database.synced_bytes
         size = path.stat().st_size if path.exists() else 0
         if size > synced:
             self.writes_lost += 1

@@ -86,7 +86,8 @@ class ManyMembers:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(world.run)
             for name, member in self.members.items():
-                member.mempool_max, member.blocks_behind_max = 20_000, 200
+                member.mempool_max = 20_000
+                member.blocks_behind_max = 200
                 member.on_boot = partial(self._on_boot, name)
                 member.start()
                 nursery.start_soon(member.run)
@@ -114,7 +115,8 @@ class ManyMembers:
 
     def signed(self, method: str, arguments: Value, payer: str, *signers: Actor) -> Transaction:
         """Sign a call with a nonce of its own."""
-        nonce, not_after_s = next(self._numbers).to_bytes(16, "big"), self.world.wall_ms() // 1000 + 600
+        nonce = next(self._numbers).to_bytes(16, "big")
+        not_after_s = self.world.wall_ms() // 1000 + 600
         keys = [signer.key for signer in signers]
         body = encode_body(self.genesis.chain_id, nonce, not_after_s, payer, keys, method, arguments)
         return decode_transaction(encode_envelope(body, [sign_body(body, signer.seed) for signer in signers]))

@@ -47,7 +47,8 @@ class Member:
         self.machine = Machine(name, folder, world.random, on_cut=self._on_cut)
         self.key = of_member(name, "node")
         self.clock_ms = 0
-        self.mempool_max, self.blocks_behind_max = MEMPOOL_MAX, BLOCKS_BEHIND_MAX
+        self.mempool_max = MEMPOOL_MAX
+        self.blocks_behind_max = BLOCKS_BEHIND_MAX
         self.on_boot: Callable[[ReplicaComponents, Port], None] = lambda *_: None
         """May change a replica before it starts."""
         self.replica: ReplicaComponents | None = None
@@ -97,7 +98,8 @@ class Member:
             await self._may_run.wait()
             self.machine.turn_on()
             self.lives += 1
-            self._scope, self._ended = trio.CancelScope(), trio.Event()
+            self._scope = trio.CancelScope()
+            self._ended = trio.Event()
             with self._scope:
                 await self._live()
             self.replica = None
@@ -163,7 +165,8 @@ class Member:
         self.checks.on_send(self.name, channel, message, is_on_disk=not self.machine.has_unsynced_promises)
 
     def _sign(self, not_after_s: int, method: str, arguments: Value) -> tuple[bytes, bytes]:
-        key, nonce = service(self.name), self.world.random.randbytes(16)
+        key = service(self.name)
+        nonce = self.world.random.randbytes(16)
         body = encode_body(self.genesis.chain_id, nonce, not_after_s, self.name, [key.key], method, arguments)
         return body, encode_envelope(body, [sign_body(body, key.seed)])
 
@@ -173,7 +176,9 @@ class Member:
         Raises:
             NodeGoneError: it is down, or dies before it has answered.
         """
-        replica, nursery, ended = self.replica, self._nursery, self._ended
+        replica = self.replica
+        nursery = self._nursery
+        ended = self._ended
         if replica is None or nursery is None or not self.machine.is_on or nursery.cancel_scope.cancel_called:
             raise NodeGoneError
         answers: list[T] = []

@@ -30,7 +30,8 @@ def _tell_before_commit(patch: pytest.MonkeyPatch) -> None:
     commit = Blockchain.commit
 
     def commit_later(chain: Any, header: Any, transactions: Any, execution: Any, certificate: Any) -> None:
-        listeners, chain._listeners = chain._listeners, []
+        listeners = chain._listeners
+        chain._listeners = []
         for listener in listeners:
             listener(
                 NewlyCommittedBlock(header, certificate, tuple(transactions), execution.outcomes, members_changed=False)

@@ -135,23 +135,29 @@ class Port:
     async def request(self, peer: str, service: str, payload: bytes, timeout_s: float) -> bytes:
         await trio.lowlevel.checkpoint()
         self._machine.act()
-        done, answers = trio.Event(), list[bytes | PeerRequestError]()
+        done = trio.Event()
+        answers = list[bytes | PeerRequestError]()
 
         def answer(found: bytes | PeerRequestError) -> None:
             answers.append(found)
             done.set()
 
-        line, number = self._wires.line(self.name, peer), next(_numbers)
+        line = self._wires.line(self.name, peer)
+        number = next(_numbers)
         ask = partial(self._ask, peer, service, payload, answer)
         if not self._carry(peer, REQUESTS, payload, ask):
             raise PeerUnreachableError(f"{peer} is not connected")
         line.waiting[number] = (self.name, partial(answer, PeerUnreachableError("the connection ended")))
-        began_s, before, allowed_s, waited_s = trio.current_time(), line.sent_bytes[peer], timeout_s, -1.0
+        began_s = trio.current_time()
+        before = line.sent_bytes[peer]
+        allowed_s = timeout_s
+        waited_s = -1.0
         while not answers and waited_s < allowed_s:
             with trio.move_on_at(began_s + allowed_s):
                 await done.wait()
             bought_s = (line.sent_bytes[peer] - before) / BYTES_FOR_A_SECOND
-            waited_s, allowed_s = allowed_s, min(timeout_s + bought_s, TIMEOUTS_MAX * timeout_s)
+            waited_s = allowed_s
+            allowed_s = min(timeout_s + bought_s, TIMEOUTS_MAX * timeout_s)
         line.waiting.pop(number, None)
         found = answers[0] if answers else RequestTimeoutError(f"no answer within {timeout_s:g} s")
         if isinstance(found, PeerRequestError):

@@ -9,7 +9,8 @@ from tests.simulation.whole.member import Member
 
 def ruin(member: Member, number: int, chance: random.Random) -> str:
     """Do one of these to what a member's node left on its disk; says what was done."""
-    ledger, votes = member.ledger, member.votes
+    ledger = member.ledger
+    votes = member.votes
     if not ledger.is_dir() or not votes.exists():
         return "nothing yet to ruin"
     match number:

@@ -79,7 +79,8 @@ def _decision(change: Change, members: Sequence[str]) -> Batches:
 
 
 def _registration(number: int) -> Transaction:
-    patient, payer = Actor(f"patient {number % PATIENTS}"), NAMES[number % len(NAMES)]
+    patient = Actor(f"patient {number % PATIENTS}")
+    payer = NAMES[number % len(NAMES)]
     return _signed(
         number, "identity.register_patient", RegisterPatient(patient.sealing_key), payer, [patient, service(payer)]
     )

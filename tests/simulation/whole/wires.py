@@ -141,7 +141,8 @@ class Wires:
         line.up.clear()
         line.last_s.clear()
         line.held.clear()
-        waiting, line.waiting = line.waiting, {}
+        waiting = line.waiting
+        line.waiting = {}
         for _, tell in waiting.values():
             tell()
 

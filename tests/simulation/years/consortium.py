@@ -77,7 +77,9 @@ class Consortium:
 
     async def send(self, site: Site, call: Value, signers: Sequence[Actor], payer: str = "") -> Outcome:
         """Send a call through a site's node, and return its outcome."""
-        node, nonce, keys = site.node, self.calendar.random.randbytes(16), [signer.key for signer in signers]
+        node = site.node
+        nonce = self.calendar.random.randbytes(16)
+        keys = [signer.key for signer in signers]
         body = encode_call(
             self.chain_id, nonce, self.now_s + 600, payer or site.name, keys, DECLARED[type(call)].name, call
         )

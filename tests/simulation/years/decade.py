@@ -53,7 +53,8 @@ class Decade:
                 await step(site)
 
     async def upgrade(self) -> None:
-        network, proposer = self.network, self._some()
+        network = self.network
+        proposer = self._some()
         version = version_in_force(network.state) + 1
         await network.decide(Upgrade(version, (network.now_s // 60 + 60) * 60_000).proposed_by(proposer.name), proposer)
         await network.skip(1)
@@ -121,7 +122,8 @@ class Decade:
 
     async def replace_node_keys(self, site: Site | None = None) -> None:
         site = site or self._some()
-        keys, other = site.new_keys(), self._some(but=site)
+        keys = site.new_keys()
+        other = self._some(but=site)
         call = ReplaceKeys(*(keys.public[kind] for kind in ("node", "service", "encryption")))
         assert (await self.network.send(other, call, site.officers, site.name)).code == "ok"
         await site.restart(keys)
@@ -151,7 +153,8 @@ class Decade:
 
     async def lose_organisation_key(self, *, is_stolen: bool = False) -> None:
         """The others appoint officers, who prove their power by replacing the node's keys."""
-        network, site = self.network, self._some()
+        network = self.network
+        site = self._some()
         officers = self._new_officers(site, 3)
         change = Reappoint(site.name, Officers(tuple(each.key for each in officers), 2), is_stolen)
         await network.decide(change, self._some(but=site), site)

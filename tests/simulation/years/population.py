@@ -80,14 +80,17 @@ class Population:
         await self._enrol(self.physicians[-1])
 
     async def _enrol(self, physician: Person) -> None:
-        actor, site, now_s = physician.actor, physician.site, self._network.now_s
+        actor = physician.actor
+        site = physician.site
+        now_s = self._network.now_s
         enrolment = EnrolPractitioner(actor.sealing_key, "physician", now_s, now_s + ENROLLED_S)
         await self._network.do(site, enrolment, [actor, ServiceKey(site)])
 
     async def admit(self, site: Site) -> None:
         """Register a patient with consents for the hospital and a physician elsewhere. Exclude records about HIV."""
         others = [each for each in self.physicians if each.site is not site]
-        actor, physician = Actor(f"patient of {site.name}"), self._chance.choice(others)
+        actor = Actor(f"patient of {site.name}")
+        physician = self._chance.choice(others)
         patient = Patient(actor, site.name, site, site.name, physician)
         await self._network.do(site, RegisterPatient(actor.sealing_key), [actor, ServiceKey(site)])
         self.patients.append(patient)
@@ -130,10 +133,12 @@ class Population:
 
     async def move_patient(self, patient: Patient, site: Site) -> None:
         await self._network.do(site, ChooseMember(None), [patient.actor, ServiceKey(site)])
-        patient.member, patient.site = site.name, site
+        patient.member = site.name
+        patient.site = site
 
     async def move_physician(self, physician: Person, site: Site) -> None:
-        physician.member, physician.site = site.name, site
+        physician.member = site.name
+        physician.site = site
         await self._enrol(physician)
         for patient in self.patients:
             patient.is_asleep |= patient.physician is physician
@@ -183,13 +188,17 @@ class Population:
 
     async def _read(self, reader: Person, record: bytes, purpose: str) -> bytes | str:
         """Return a record's content, fetched through the reader's hospital, or the code of the refusal."""
-        actor, node, network = reader.actor, reader.site.node, self._network
+        actor = reader.actor
+        node = reader.site.node
+        network = self._network
         outcome = await network.send(reader.site, RequestAccess(record, purpose), [actor], reader.member)
         if outcome.code != "ok":
             return outcome.code
-        access, commitment = derived_id(outcome.id), RECORDS.get(network.state, record).commitment
+        access = derived_id(outcome.id)
+        commitment = RECORDS.get(network.state, record).commitment
         try:
-            released, blob = await node.reader.fetch_key(access), await blob_of(node, access)
+            released = await node.reader.fetch_key(access)
+            blob = await blob_of(node, access)
         except ReleaseRefusedError as withheld:
             return withheld.code
         release = Release(

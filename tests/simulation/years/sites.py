@@ -68,7 +68,8 @@ class KeyedPort(Port):
         self.expected: dict[str, bytes] = {}
 
     def set_peers(self, peers: Sequence[Peer]) -> None:
-        before, self.expected = self.expected, {peer.name: peer.node_key for peer in peers}
+        before = self.expected
+        self.expected = {peer.name: peer.node_key for peer in peers}
         for name, key in before.items():
             if self.expected.get(name) != key:
                 self._wires.end(self._wires.line(self.name, name))
@@ -116,8 +117,10 @@ class Site:
         self.node: wiring.NodeComponents | None = None
         self._calendar = calendar
         self._nursery = nursery
-        self._backups, self._backup_key = BackupFolder(folder / f"{name}-backups"), x25519.Identity.generate()
-        self._scope, self._ended = trio.CancelScope(), trio.Event()
+        self._backups = BackupFolder(folder / f"{name}-backups")
+        self._backup_key = x25519.Identity.generate()
+        self._scope = trio.CancelScope()
+        self._ended = trio.Event()
         wanted = NewHomeSettings(
             home=self.home,
             name=name,
@@ -136,7 +139,8 @@ class Site:
         return self.node.votes()
 
     def start(self) -> None:
-        self._scope, self._ended = trio.CancelScope(), trio.Event()
+        self._scope = trio.CancelScope()
+        self._ended = trio.Event()
         self._nursery.start_soon(self._run, name=self.name)
 
     async def stop(self) -> None:
@@ -146,7 +150,9 @@ class Site:
     async def _run(self) -> None:
         """Do what ``process.run`` does, within the simulation's trio."""
         speaker.set(self.name)
-        home, config, secrets = self.home, load_config(self.home, {}), self.secrets()
+        home = self.home
+        config = load_config(self.home, {})
+        secrets = self.secrets()
         older = [load_key_file(path).open_secrets(None)["encryption"] for path in home.retired_key_files]
         genesis_file = home.genesis_file.read_bytes()
         genesis = load_file(genesis_file)
@@ -168,9 +174,12 @@ class Site:
 
     def invite(self, other: "Site", members: Sequence["Site"]) -> None:
         """Put an invite into another home, as ``members invite`` and ``join`` do."""
-        ledger, genesis = self.node.opened.ledger, self.home.genesis_file.read_bytes()
+        ledger = self.node.opened.ledger
+        genesis = self.home.genesis_file.read_bytes()
         contacts = tuple(Contact(each.name, each.node.node_key, (ADDRESS,)) for each in members)
-        head, now_s, custodian = ledger.head, self._calendar.wall_ms() // 1000, self.node.custodian
+        head = ledger.head
+        now_s = self._calendar.wall_ms() // 1000
+        custodian = self.node.custodian
         invite = Invite(
             version=INVITE_VERSION,
             name=other.name,
@@ -200,8 +209,10 @@ class Site:
         self.start()
 
     def back_up(self) -> None:
-        now, to = datetime.fromtimestamp(self._calendar.wall_ms() / 1000, UTC), [self._backup_key.to_public()]
-        home, chain_id = self.home, self.node.genesis.chain_id
+        now = datetime.fromtimestamp(self._calendar.wall_ms() / 1000, UTC)
+        to = [self._backup_key.to_public()]
+        home = self.home
+        chain_id = self.node.genesis.chain_id
         made = create_backup(home, load_config(home, {}), chain_id, self._backups, to, now, now - BACKUPS_KEPT, ignored)
         assert made.damaged == {}
 

@@ -72,8 +72,10 @@ class Hospitals:
 
     async def _in_real_time(self, work: Callable[[], Any]) -> Any:
         """Let a client work in a thread. Meanwhile the nodes' time passes like the client's."""
-        clock, token = trio.lowlevel.current_clock(), trio.lowlevel.current_trio_token()
-        now_s, done = self.network.now_s, trio.Event()
+        clock = trio.lowlevel.current_clock()
+        token = trio.lowlevel.current_trio_token()
+        now_s = self.network.now_s
+        done = trio.Event()
         with pytest.MonkeyPatch.context() as patch, ThreadPoolExecutor(1) as thread:
             patch.setattr(time, "time", lambda: now_s)
             patch.setattr(clock, "autojump_threshold", math.inf)
@@ -104,7 +106,8 @@ class Hospitals:
 
     async def counter(self, name: str, path: str, sent: Json | None = None) -> Json:
         """Ask as the page for pharmacists does."""
-        home, headers = self.sites[name].home, {"Content-Type": "application/json", PROTOCOL_HEADER: OWN_VERSION}
+        home = self.sites[name].home
+        headers = {"Content-Type": "application/json", PROTOCOL_HEADER: OWN_VERSION}
 
         def ask() -> Json:
             with closing(UnixConnection(home.socket(load_config(home, {})), PATIENCE_S)) as connection:
@@ -143,7 +146,8 @@ class Hospitals:
         self.network.sites.append(self.sites[name])
 
     async def hand_over(self, leaving: str, to: str) -> None:
-        old, successor = self.sites[leaving], self.sites[to]
+        old = self.sites[leaving]
+        successor = self.sites[to]
         old.back_up()
         self.network.sites.remove(old)
         await old.lose_home()
@@ -181,7 +185,8 @@ async def six_hospitals_begin_with_version_2(at: Hospitals) -> None:
 
 
 async def a_revocation_outlives_its_node_and_the_change_of_version(at: Hospitals) -> None:
-    network, harbour = at.network, at.sites["harbour"]
+    network = at.network
+    harbour = at.sites["harbour"]
     consent = (await at.do("harbour", "consent grant --patient pia --to wim --purpose TREAT"))["consent"]
     with at.cut_off("harbour"):
         await at.type_at("harbour", f"consent revoke {consent} --as pia --timeout 2")
@@ -267,7 +272,8 @@ async def pia_chooses_west_whose_records_fall_under_her_exclusion_too(at: Hospit
 
 
 async def pia_takes_back_the_copy_at_east(at: Hospitals) -> None:
-    keys, record = at.sites["east"].node.data_keys, parse_typed_id("r", at.records["result"])
+    keys = at.sites["east"].node.data_keys
+    record = parse_typed_id("r", at.records["result"])
     assert record in keys.records()
 
     await at.do("west", f"record take-back {at.records['result']} --from east --as pia")

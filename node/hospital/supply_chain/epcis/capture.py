@@ -120,7 +120,8 @@ class CaptureService:
         With the behaviour ``rollback``, the first error ends the job. With ``proceed``, an error affects only its
         event.
         """
-        job_id, created_ms = token_hex(16), self._tools.wall_ms()
+        job_id = token_hex(16)
+        created_ms = self._tools.wall_ms()
         job = {
             "running": True,
             "createdAt": created_ms,
@@ -258,7 +259,8 @@ class DocumentCapture:
         found: list[tuple[int, ValidEvent]] = []
         earliest_ms: float = inf
         for each in reversed(checked):
-            event_ms, result = parse_timestamp_ms(each.event.event_time), self._results[each.place]
+            event_ms = parse_timestamp_ms(each.event.event_time)
+            result = self._results[each.place]
             if result["transactions"]:
                 earliest_ms = min(earliest_ms, event_ms)
             elif event_ms > earliest_ms and (
@@ -346,8 +348,10 @@ class DocumentCapture:
         if before is not None and (is_wrong or before.transactions or not before.observed):
             self._results[each.place] = _result(each, "known", before.transactions, before)
             return
-        sent, observed = list(before.transactions if before else ()), tuple[ObservationReason, ...]()
-        status, missing = "captured", tuple[str, ...]()
+        sent = list(before.transactions if before else ())
+        observed = tuple[ObservationReason, ...]()
+        status = "captured"
+        missing = tuple[str, ...]()
         if (each.id, True) in self._known:
             observed = ("declared_wrong",)
         elif not is_wrong:  # An event that was declared wrong is only marked. Another event replaces it.
@@ -432,7 +436,8 @@ def _groups(checked: Sequence[ValidEvent]) -> Iterator[list[ValidEvent]]:
         opens = isinstance(event, AggregationEvent) and event.action == "DELETE"
         if group and (its_kind != kind or opens or len(group) == TOGETHER_MAX or seen & things):
             yield group
-            group, seen = [], set()
+            group = []
+            seen = set()
         kind = its_kind
         group.append(each)
         seen |= things

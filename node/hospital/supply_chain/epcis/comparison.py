@@ -162,7 +162,8 @@ class TrackedGoodsFilter:
             named_count += len(things)
             missing_count += found.count([])
         if not named_count and isinstance(event, AggregationEvent) and event.parent_id:
-            named_count, missing_count = 1, not self._followed(event.parent_id, contents, set())
+            named_count = 1
+            missing_count = not self._followed(event.parent_id, contents, set())
         if named_count and missing_count == named_count:
             return EventWithTrackedGoods(None, ("goods",))
         part: AnyEvent = msgspec.structs.replace(event, **changes) if changes else event
@@ -175,7 +176,8 @@ class TrackedGoodsFilter:
 
     def _unproven_quantities(self, event: AnyEvent) -> Iterator[ObservationReason]:
         """Yield why the ledger cannot move or give out amounts that an event names."""
-        step, is_packing = business_step_of(event), isinstance(event, AggregationEvent) and event.action != "OBSERVE"
+        step = business_step_of(event)
+        is_packing = isinstance(event, AggregationEvent) and event.action != "OBSERVE"
         is_moved = step in SHIPPING | RECEIVING
         if commissions_packs(event) or not (is_moved or is_packing or step in DISPENSING | DECOMMISSIONING):
             return
@@ -192,7 +194,8 @@ class TrackedGoodsFilter:
     async def fetch_serial_lists(self, event: AnyEvent) -> None:
         """Fetch the lists that tell whether the lots in an event's quantities have serial numbers."""
         for each in lots_in(quantities_of(event)):
-            gtin, lot = each["01"], each["10"]
+            gtin = each["01"]
+            lot = each["10"]
             if LOTS.get(self._ledger.state, lot_id(gtin, lot)) and not self._supply_chain.lot_stock.series(gtin, lot):
                 with trio.move_on_after(LEARN_TIMEOUT_S):
                     await self._supply_chain.lists.fetch_missing(gtin)
@@ -245,7 +248,8 @@ class TrackedGoodsFilter:
 
     def _followed(self, uri: str, contents: ContainerContents, seen: set[str]) -> list[str]:
         """Return a pack or container if the ledger tracks it. For a case with an SGTIN, return its contents."""
-        elements, inside = gs1_identifiers(uri) or {}, list[str]()
+        elements = gs1_identifiers(uri) or {}
+        inside = list[str]()
         name = canonical_uri(uri) if contents else ""
         if name in contents and name not in seen:
             seen.add(name)
@@ -385,7 +389,8 @@ class EventActorResolver:
 
     def has_inside(self, sscc: str, packs: list[Pack], containers: list[str]) -> bool:
         """Tell whether a closed container with this label contains all these goods."""
-        stock_store, stock = self._supply_chain.stock_store, self._supply_chain.stock
+        stock_store = self._supply_chain.stock_store
+        stock = self._supply_chain.stock
         for entry in filter(
             None, (HOLDINGS.get(self._ledger.state, holding) for holding in stock_store.labelled(sscc))
         ):
@@ -456,7 +461,9 @@ class EventActorResolver:
 
     def is_taken_out(self, sscc: str, packs: list[Pack], containers: list[str]) -> bool:
         """Tell whether these goods are in an opened container with this label, so that they are already taken out."""
-        stock_store, stock, state = self._supply_chain.stock_store, self._supply_chain.stock, self._ledger.state
+        stock_store = self._supply_chain.stock_store
+        stock = self._supply_chain.stock
+        state = self._ledger.state
         known = [(holding, HOLDINGS.get(state, holding)) for holding in stock_store.labelled(sscc)]
         opened = {holding: entry for holding, entry in known if entry is not None and not entry.is_closed}
         held = [stock.find(stock.unit(pack)) for pack in packs]
@@ -516,7 +523,8 @@ class EventActorResolver:
 
     async def wait_until_announced(self, packs: list[Pack], containers: list[str]) -> None:
         """Give the sender's node some time to announce its shipments."""
-        stock, stock_store = self._supply_chain.stock, self._supply_chain.stock_store
+        stock = self._supply_chain.stock
+        stock_store = self._supply_chain.stock_store
         for _ in range(ANNOUNCEMENT_TRIES):
             places = (stock.find(stock.unit(pack), arriving=True) for pack in packs[:1])
             if all(places) and all(map(stock_store.labelled, containers)):
@@ -542,7 +550,8 @@ class EventActorResolver:
         """Tell whether this member has shipped these goods, to ``receiver`` if given, and has not got them back."""
         outermost = self.shipments_of(packs, containers)
         for shipment in outermost:
-            terms, entry = self._supply_chain.stock_store.terms_of(shipment), HOLDINGS.get(self._ledger.state, shipment)
+            terms = self._supply_chain.stock_store.terms_of(shipment)
+            entry = HOLDINGS.get(self._ledger.state, shipment)
             if terms is None or entry is None or self._supply_chain.stock.key_of(self._ledger.state, entry):
                 return False
             sender, its_receiver = self.parties(terms)
@@ -745,7 +754,9 @@ class PartnerEventChecker:
             SupplyChainError: the event names packs that nobody has commissioned.
             UnconfirmedEventError: the ledger does not confirm the event.
         """
-        found, dispositions, step = goods_in_event(event), dispositions_of(event), business_step_of(event)
+        found = goods_in_event(event)
+        dispositions = dispositions_of(event)
+        step = business_step_of(event)
         await self.require_commissioned(found)
         if isinstance(event, AggregationEvent) and event.action != "OBSERVE":
             if not self._origin.have_arrived(*found) and not self._is_still_inside(event):

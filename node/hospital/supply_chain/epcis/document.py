@@ -121,7 +121,8 @@ def read_document(data: bytes) -> EpcisDocument:
         raise EpcisError(f"schemaVersion: must be {SCHEMA_VERSION}; XML may also have 1.0 to 1.2")
     body = document.epcis_body
     events = (body if isinstance(body, _Events) else body.query_results.results_body).event_list
-    prefixes, named = _standard_prefixes(document.context), tuple(sorted(left_out)[:LEFT_OUT_MAX])
+    prefixes = _standard_prefixes(document.context)
+    named = tuple(sorted(left_out)[:LEFT_OUT_MAX])
     return EpcisDocument(tuple(map(normalise_event, events)), prefixes, document.context, named)
 
 
@@ -519,7 +520,8 @@ class _XmlReader:
             free = prefix
             while free in self.prefixes or free in PREFIXES or free in _SCHEMES:
                 free += "_"
-            self.prefixes[free], self._names[namespace] = namespace, free
+            self.prefixes[free] = namespace
+            self._names[namespace] = free
         return f"{self._names[namespace]}:{local}"
 
 
@@ -552,7 +554,8 @@ def _fields_in(element: _Element) -> Json:
     fields: Json = {name: _scalar(name, value.strip()) for name, value in element.attributes.items()}
     repeated = set[str]()
     for child in element.children:
-        name, value = child.name, _value_in(child)
+        name = child.name
+        value = _value_in(child)
         if value == "" and ":" not in name:
             continue  # An empty element says nothing.
         if name in repeated:

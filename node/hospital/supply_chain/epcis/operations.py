@@ -160,7 +160,8 @@ class EventExecutor:
 
         If the goods are in a closed container, the result names the container instead.
         """
-        inside, outer = goods_in_uris(things), goods_in_uris([event.parent_id] if event.parent_id else []).containers
+        inside = goods_in_uris(things)
+        outer = goods_in_uris([event.parent_id] if event.parent_id else []).containers
         await self._partners.require_commissioned(inside)
         if event.parent_id and outer and (not things or self._origin.has_inside(outer[0], *inside)):
             things = (event.parent_id,)
@@ -176,7 +177,9 @@ class EventExecutor:
             raise SupplyChainError("epcis.incomplete", detail, "disposition")
 
     async def _object(self, event: ObjectEvent, fields: Json, ilmd: RawLotAndExpiry) -> list[Submission] | None:
-        found, dispositions, step = goods_in_uris(event.epc_list or ()), dispositions_of(event), business_step_of(event)
+        found = goods_in_uris(event.epc_list or ())
+        dispositions = dispositions_of(event)
+        step = business_step_of(event)
         if dispositions.ended or dispositions.is_recalled:
             await self._partners.require_commissioned(found)
             if step == "receiving":
@@ -219,7 +222,8 @@ class EventExecutor:
 
     def _new_counts(self, quantities: Iterable[Quantity], packs: Iterable[Pack]) -> PackCounts:
         """Return the new packs without serial numbers. Other quantities only count packs that have such numbers."""
-        numbered, state = {pack.gtin for pack in packs}, self._ledger.state
+        numbered = {pack.gtin for pack in packs}
+        state = self._ledger.state
         return PackCounts(
             {
                 lot: count
@@ -236,7 +240,8 @@ class EventExecutor:
             raise SupplyChainError(
                 "epcis.incomplete", f"the quantity is of lot {other}, but the ilmd has another lot", "ilmd"
             )
-        made, reason = await self._quantities.commission(event, counts, ilmd.expiry), dispositions_of(event).reason
+        made = await self._quantities.commission(event, counts, ilmd.expiry)
+        reason = dispositions_of(event).reason
         return await self._counted_aside(made, counts, reason) if made and reason else made
 
     async def _counted_aside(self, before: list[Submission], counts: PackCounts, reason: Reason) -> list[Submission]:
@@ -248,7 +253,9 @@ class EventExecutor:
 
     async def _act_on_counted(self, event: ObjectEvent, counts: PackCounts, fields: Json) -> list[Submission] | None:
         """Execute an event about packs without serial numbers."""
-        dispositions, step, quantities = dispositions_of(event), business_step_of(event), self._quantities
+        dispositions = dispositions_of(event)
+        step = business_step_of(event)
+        quantities = self._quantities
         is_ended = step != "void_shipping" and decommissions_goods(event, dispositions)
         if quantities.is_partners(event, counts):
             raise UnconfirmedEventError("partner")
@@ -278,7 +285,8 @@ class EventExecutor:
         outer = goods_in_uris([event.parent_id] if event.parent_id else []).containers
         if not outer:
             raise SupplyChainError("epcis.incomplete", "the parentID of a container must be an SSCC", "parentID")
-        sscc, contents = outer[0], self._supply_chain.contents
+        sscc = outer[0]
+        contents = self._supply_chain.contents
         if event.action == "DELETE":
             if self._origin.is_unpacked(event, sscc):
                 return None
@@ -334,7 +342,8 @@ class EventExecutor:
             return None
         if business_step_of(event) == "accepting" and self._origin.is_shipped(None, *found):
             return None  # A carrier has accepted the goods from this member.
-        is_here, is_return = self._origin.is_here(*found), "returned" in dispositions.current
+        is_here = self._origin.is_here(*found)
+        is_return = "returned" in dispositions.current
         may_be_partners = is_return or (is_here and self._origin.had_others(*found))
         if may_be_partners and self._origin.is_before_arrival(event, *found):
             return None
@@ -363,7 +372,8 @@ class EventExecutor:
         """Refuse a lot without the serial numbers of its packs, or without their count if they have none."""
         for each in quantities:
             for elements in lots_in([each]):
-                gtin, lot = elements["01"], elements["10"]
+                gtin = elements["01"]
+                lot = elements["10"]
                 if self._origin.is_unserialised(gtin, lot):
                     if pack_count_of(each) is None:
                         raise SupplyChainError("epcis.incomplete", f"give the number of packs of lot {lot}", "quantity")
@@ -384,7 +394,8 @@ class EventExecutor:
 
         Packs are ended when they are tested (``sampling``). A later event may then report that they were destroyed.
         """
-        done, containers = list[Submission](), self._supply_chain.containers
+        done = list[Submission]()
+        containers = self._supply_chain.containers
         packs = [pack for pack in found.packs if not self._conditions.is_ended(pack)]
         if found.packs and not packs and not found.containers:
             return None
@@ -437,7 +448,8 @@ class EventExecutor:
         self, event: TransformationEvent, ilmd: RawLotAndExpiry, others: FactsFromRelatedEvents, counted: Sequence[Pack]
     ) -> list[Submission] | None:
         """Commission packs with serial numbers, and decommission such inputs. The ``counted`` ones are only checked."""
-        found, new = goods_in_uris(event.input_epc_list), goods_in_uris(event.output_epc_list).packs
+        found = goods_in_uris(event.input_epc_list)
+        new = goods_in_uris(event.output_epc_list).packs
         is_repackaged = business_step_of(event) == "repackaging"
 
         def check_used(expiry_s: int) -> None:
@@ -501,7 +513,9 @@ class EventExecutor:
         products: dict[str, list[Pack]] = defaultdict(list)
         for pack in packs:
             products[pack.gtin].append(pack)
-        desk, lot, expiry_s = self._supply_chain.shipping, gs1.lot(lot), parse_expiry_s(expiry)
+        desk = self._supply_chain.shipping
+        lot = gs1.lot(lot)
+        expiry_s = parse_expiry_s(expiry)
         new = {
             gtin: [pack.serial for pack in its_packs]
             for gtin, its_packs in products.items()
@@ -564,7 +578,8 @@ class EventExecutor:
         if step not in RECALLING_STEPS:
             detail = "the ledger does not have this recall. An event with the step holding, or without one, starts it"
             raise SupplyChainError("product.not_recalled", detail, "disposition")
-        recall, done = self._supply_chain.dispensing.recall, list[Submission]()
+        recall = self._supply_chain.dispensing.recall
+        done = list[Submission]()
         for gtin, lot in lots:
             done += await recall(gtin, lot, [], level)
         for sscc in found.containers:
@@ -638,7 +653,8 @@ class EventExecutor:
         await self._partners.require_commissioned(found)
         found = await trio.to_thread.run_sync(self._missing, found)
         await self._origin.wait_until_announced(*found)
-        shipments, done = self._supply_chain.partial_shipments.shipments(*found), list[Submission]()
+        shipments = self._supply_chain.partial_shipments.shipments(*found)
+        done = list[Submission]()
         for shipment, things in shipments.items():
             done += await self._supply_chain.partial_shipments.receive(shipment, things)
         return done
@@ -656,7 +672,8 @@ class EventExecutor:
         found = await trio.to_thread.run_sync(self._missing, found)
         if not found.packs and not found.containers:
             return None
-        shipments, done = self._supply_chain.partial_shipments.shipments(*found), list[Submission]()
+        shipments = self._supply_chain.partial_shipments.shipments(*found)
+        done = list[Submission]()
         for shipment, things in shipments.items():
             done += await self._supply_chain.partial_shipments.cancel(shipment, things)
         return done

@@ -166,7 +166,9 @@ def lots_in(quantities: Iterable[Quantity]) -> list[Mapping[str, str]]:
 
 def pack_count_of(quantity: Quantity) -> int | None:
     """Return a quantity as a number of packs; None if it is missing, or a measure such as a weight."""
-    is_counted, number = quantity.uom in (None, "C62", "EA", "H87"), quantity.quantity  # One, each, and piece.
+    # One, each, and piece.
+    is_counted = quantity.uom in (None, "C62", "EA", "H87")
+    number = quantity.quantity
     return int(min(number, 1 << 40)) if is_counted and number and number % 1 == 0 else None
 
 
@@ -287,7 +289,8 @@ class ShippingEventIndex:
         """Return the later shipping events of an event's goods, or of containers around them."""
         if not self._shipped:
             return []
-        found, waiting = set[int](), _names(self._events[place])
+        found = set[int]()
+        waiting = _names(self._events[place])
         seen = set(waiting)
         while waiting:
             name = waiting.pop()

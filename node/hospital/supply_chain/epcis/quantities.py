@@ -104,7 +104,9 @@ class QuantityEventExecutor:
 
     def _first_arrival_ms(self, lot: Lot, *, is_shipment_enough: bool) -> int | None:
         """Return when packs of a lot first came here; None if this member made them, or the time is unknown."""
-        stock_store, state, times = self._supply_chain.stock_store, self._ledger.state, list[int]()
+        stock_store = self._supply_chain.stock_store
+        state = self._ledger.state
+        times = list[int]()
         if is_member_or_successor(self._supply_chain.member, self._supply_chain.lot_stock.entry(*lot).member, state):
             return None
         holdings = (
@@ -165,7 +167,8 @@ class QuantityEventExecutor:
             raise SupplyChainError(
                 "product.not_receiver" if is_arriving else "product.not_holder", detail, "quantityList"
             )
-        answers, done = self._supply_chain.partial_shipments, list[Submission]()
+        answers = self._supply_chain.partial_shipments
+        done = list[Submission]()
         for shipment, share in shares.items():
             things = answers.inside(shipment, self.choose(share, "usable first", shipment), [])
             done += await (answers.receive if is_arriving else answers.cancel)(shipment, things)
@@ -180,7 +183,8 @@ class QuantityEventExecutor:
 
         If the event's documents are those of some shipments, it means only these.
         """
-        stock_store, state = self._supply_chain.stock_store, self._ledger.state
+        stock_store = self._supply_chain.stock_store
+        state = self._ledger.state
         documents = {each.biz_transaction[:128] for each in event.biz_transaction_list}
         ends = (
             [each.source for each in event.source_list]
@@ -202,8 +206,10 @@ class QuantityEventExecutor:
         is_named = bool(documents and in_transit) and (
             any(map(is_cited, in_transit)) or any(map(is_cited, stock_store.shipments_mentioning(documents)))
         )
-        shares, missing = dict[bytes, PackCounts](), counts.copy()
+        shares = dict[bytes, PackCounts]()
+        missing = counts.copy()
         for shipment, entry in in_transit.items():
             if is_cited(shipment) == is_named and (share := missing & self._directly_in(entry)):
-                shares[shipment], missing = share, missing - share
+                shares[shipment] = share
+                missing = missing - share
         return shares, missing

@@ -168,7 +168,8 @@ class EventStore:
         query = "SELECT number, id, context, content FROM main.events WHERE number > ? ORDER BY number"
         with closing(self._file.execute(query, (done,))) as rows:
             for number, its_id, context, content in rows:
-                event, last = msgspec.json.decode(content, type=Json), number
+                event = msgspec.json.decode(content, type=Json)
+                last = number
                 plain = normalised_event_hash_id(
                     event, stored_event_namespaces(event, _decode_context(context)), its_id
                 )
@@ -178,7 +179,8 @@ class EventStore:
             self._file.execute("INSERT OR REPLACE INTO main.plain_ids_until (rowid, number) VALUES (1, ?)", (last,))
 
     def _add(self, new: NewEvent, record_ms: int) -> None:
-        event, transactions = new.event, " ".join(new.transactions)
+        event = new.event
+        transactions = " ".join(new.transactions)
         row = (
             *new.key,
             event.event_id,
@@ -415,7 +417,8 @@ _ROLES = {
 
 Mentions = Callable[[str, str, int], int]
 """Counts how often events name things in a range of URIs, up to a maximum."""
-MANY, VERY_MANY = 10_000, 40_000
+MANY = 10_000
+VERY_MANY = 40_000
 """How to find the events that name certain things, by the number of mentions.
 
 Below ``MANY``, collect the events and sort them. Below ``VERY_MANY``, read all events in order, and look up each in the
@@ -461,7 +464,8 @@ def parse_event_query(parameters: Iterable[tuple[str, str]], mentions: Mentions 
         if len(texts) > most:
             raise InvalidEventQueryError(f"{name}: takes at most {most} value{'s' if most > 1 else ''}")
     paging = {name: given.pop(name, [default])[0] for name, default in _PAGING.items()}
-    conditions, values = ["1"], list[Any]()
+    conditions = ["1"]
+    values = list[Any]()
     for name, wanted in given.items():
         try:
             condition, found = _condition(name, wanted, mentions)
@@ -469,7 +473,8 @@ def parse_event_query(parameters: Iterable[tuple[str, str]], mentions: Mentions 
             raise InvalidEventQueryError(f"{name}: {error}") from None
         conditions.append(condition)
         values += found
-    column, direction = _one_of(_ORDERS, "orderBy", paging), _one_of(_DIRECTIONS, "orderDirection", paging)
+    column = _one_of(_ORDERS, "orderBy", paging)
+    direction = _one_of(_DIRECTIONS, "orderDirection", paging)
     newest = None
     if paging["nextPageToken"]:
         token = _TOKEN.fullmatch(paging["nextPageToken"])

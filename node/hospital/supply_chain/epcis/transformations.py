@@ -91,7 +91,9 @@ class TransformationTracker:
         part = _part(event)
         if part.name is None or not part.uses or "hash" not in result:
             return []
-        earlier, event_id, code = self._earlier_of(part.name), result["hash"], result.get("code")
+        earlier = self._earlier_of(part.name)
+        event_id = result["hash"]
+        code = result.get("code")
         if code in _BARRING:
             self._keep(part.name, event_id, code)
             return earlier.made
@@ -200,7 +202,8 @@ class RecallPropagator:
         """
         refusals = 0
         while refusals < REFUSALS_MAX:
-            made, errors = await self._made_from(event), list[SupplyChainError]()
+            made = await self._made_from(event)
+            errors = list[SupplyChainError]()
             for stop in (self._put_aside_after, self._recall_dispensed):
                 try:
                     await stop(event, made)
@@ -227,7 +230,9 @@ class RecallPropagator:
         Raises:
             SupplyChainError: a transaction is refused, or is in no block in time.
         """
-        made, put_aside, calls = list(dict.fromkeys(self._packs_of(uris))), 0, list[Submission]()
+        made = list(dict.fromkeys(self._packs_of(uris)))
+        put_aside = 0
+        calls = list[Submission]()
         for first in range(0, len(made), PACKS_TOGETHER_MAX):
             packs = [pack for pack in made[first : first + PACKS_TOGETHER_MAX] if await self._is_in_use(pack)]
             if packs:

@@ -21,11 +21,16 @@ from tests.support.hospitals import PIA
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 
-LINES, MONTHS, OUTCOMES, TOGETHER, PATIENTS = 10_000, 12, 10_000, 25, 8000
+LINES = 10_000
+MONTHS = 12
+OUTCOMES = 10_000
+TOGETHER = 25
+PATIENTS = 8000
 
 
 def look(logged: Logged, number: int, patient: str = NUMBER) -> Access:
-    time_ms, who = logged.chain.time_ms - number * 3_000_000, f"nurse {number % 90}"
+    time_ms = logged.chain.time_ms - number * 3_000_000
+    who = f"nurse {number % 90}"
     return Access(
         patient,
         Line(
@@ -43,7 +48,8 @@ def look(logged: Logged, number: int, patient: str = NUMBER) -> Access:
 
 async def fill(logged: Logged) -> None:
     """Give pia a long log, then an hour with many patients, and a long trail."""
-    chain, own_log = logged.chain, logged.north.own_log
+    chain = logged.chain
+    own_log = logged.north.own_log
     await logged.north.patient_numbers.link(PIA.key, [NUMBER])
     for _ in range(MONTHS):
         chain.time_ms += 31 * DAY_MS

@@ -30,7 +30,8 @@ else:
     from node.hospital.access_log import anomaly_rules as rules
     from node.hospital.access_log import entries, store
 
-NOW, DAY = 1_797_000_000_000, 86_400_000
+NOW = 1_797_000_000_000
+DAY = 86_400_000
 PATIENTS = ("urn:north|0planted1", "urn:north|planted2", "|planted3")
 KEY = PrivateKey(b"k" * 32)
 CUSTODIAN = SimpleNamespace(member="north", encryption_key=bytes(KEY.public_key), encryption_secrets=[bytes(KEY)])

@@ -39,7 +39,9 @@ from tests.support.log_tampering import forge
 from tests.support.signing_clients import By, letting_people_in
 from tests.support.small_ledger import Actor
 
-DID, HOUR_S, DAY_MS = encode_did(PIA.key), 3600, 86_400_000
+DID = encode_did(PIA.key)
+HOUR_S = 3600
+DAY_MS = 86_400_000
 NUMBER = "urn:north|17"
 
 
@@ -112,7 +114,8 @@ def logged(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Logged]:
 
 
 async def test_each_key_after_the_first_is_a_line_also_after_a_restart(logged: Logged) -> None:
-    access, counts = logged.permit(), []
+    access = logged.permit()
+    counts = []
 
     for fetch in (logged.south.reader.fetch_key, lambda one: logged.south.reader.fetch_keys([one], with_contents=True)):
         await fetch(access)
@@ -128,7 +131,9 @@ async def test_each_key_after_the_first_is_a_line_also_after_a_restart(logged: L
 
 
 async def test_a_seal_signed_while_the_clock_was_days_ahead_does_not_delay_the_next(logged: Logged) -> None:
-    chain, north, ahead_ms = logged.chain, logged.north, 0
+    chain = logged.chain
+    north = logged.north
+    ahead_ms = 0
     north.sealer = CheckpointWorker(
         dataclasses.replace(north.context, wall_ms=lambda: chain.wall_ms() + ahead_ms), north.own_log
     )
@@ -325,7 +330,8 @@ def shown_by_command(logged: Logged, get: Callable[..., Any]) -> Any:
 
 
 async def test_the_command_shows_the_repeats_and_which_of_them_are_checked(logged: Logged, tmp_path: Path) -> None:
-    access, path = logged.permit(), f"/v1/audit/patients/{DID}/log"
+    access = logged.permit()
+    path = f"/v1/audit/patients/{DID}/log"
     for _ in range(3):
         await logged.south.reader.fetch_key(access)
     await logged.seal(0)
@@ -359,7 +365,8 @@ async def test_over_the_network_only_the_patient_gets_their_lines(logged: Logged
 
 
 async def test_a_delegate_who_may_read_sees_the_list_and_a_clinician_does_not(logged: Logged, tmp_path: Path) -> None:
-    reader, chooser = Actor("dora"), Actor("carl")
+    reader = Actor("dora")
+    chooser = Actor("carl")
     for who, scope in ((reader, "read"), (chooser, "consent")):
         logged.chain.register(who)
         until_s = max(logged.chain.time_s, int(time.time())) + 86_400

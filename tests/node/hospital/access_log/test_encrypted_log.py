@@ -128,7 +128,8 @@ def test_a_damaged_text_is_shown_as_such_and_fails_the_check_of_its_seal(tmp_pat
 
 
 async def test_addresses_and_key_boxes_of_the_previous_release_move_to_the_store_and_back(tmp_path: Path) -> None:
-    home, pia = Home(tmp_path), b"p" * 32
+    home = Home(tmp_path)
+    pia = b"p" * 32
     to = NotificationAddress(
         id="m", address="pia@example.org", language="en", names=False, key=pia, code="", asked_ms=NOW
     )
@@ -136,7 +137,8 @@ async def test_addresses_and_key_boxes_of_the_previous_release_move_to_the_store
 
     def stored() -> tuple[object, ...]:
         with closing(store_in(tmp_path)) as store:
-            mail, boxes = MailStore(home.mail_file, CUSTODIAN, store), WrappedKeyBackupStore(home.key_boxes_file, store)
+            mail = MailStore(home.mail_file, CUSTODIAN, store)
+            boxes = WrappedKeyBackupStore(home.key_boxes_file, store)
             return mail.subscriber(pia), mail.due(NOW, 1)[0].notifications, boxes.find(b"place"), boxes.missed(pia)
 
     with closing(store_in(tmp_path)) as store:

@@ -18,7 +18,8 @@ from node.hospital.access_log.entries import Access, Line
 from node.hospital.access_log.store import AccessLogStorageError, AccessLogUser
 from tests.support.store_damage import store_in
 
-NOW, DAY = 1_797_754_500_000, 86_400_000
+NOW = 1_797_754_500_000
+DAY = 86_400_000
 
 
 def look(time_ms: int, patient: str = "mrn|1", who: str = "nils", name: str = "Nils Berg", **more: object) -> Access:
@@ -95,7 +96,8 @@ async def test_old_months_are_deleted_each_hour_also_after_a_failure(
     log: AccessLog, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     log.ingest([look(NOW)], NOW)
-    tried, expire = [], log.expire
+    tried = []
+    expire = log.expire
 
     def failing_once(now_ms: int, years: int) -> list[str]:
         tried.append(now_ms)

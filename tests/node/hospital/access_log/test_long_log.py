@@ -37,7 +37,9 @@ async def add_patients(logged: Logged, count: int) -> None:
 @contextmanager
 def counting_steps(log: AccessLog) -> Iterator[list[int]]:
     """Count SQLite's steps in the patient database, for each time that the log is locked."""
-    steps, using, people = list[int](), log._using, log._files.people
+    steps = list[int]()
+    using = log._using
+    people = log._files.people
 
     def count() -> None:
         steps[-1] += 1
@@ -51,7 +53,8 @@ def counting_steps(log: AccessLog) -> Iterator[list[int]]:
 async def test_ten_times_the_patients_lock_the_log_no_longer_for_the_daily_tree_or_its_first_proof(
     logged: Logged,
 ) -> None:
-    longest_turns, proofs = [], []
+    longest_turns = []
+    proofs = []
     for count in (20, 200):
         await add_patients(logged, count)
         with counting_steps(logged.north.own_log) as steps:
@@ -128,7 +131,8 @@ async def test_a_month_that_was_complete_is_found_when_it_is_an_old_copy_or_miss
     (old_copy,) = logged.back_up().glob("2*.db")
     await logged.seal()
     await logged.seal(31 * 24)
-    month, found = logged.north.folder / "own_log" / old_copy.name, []
+    month = logged.north.folder / "own_log" / old_copy.name
+    found = []
 
     for change in (lambda: None, lambda: shutil.copy2(old_copy, month), month.unlink):
         logged.restart()

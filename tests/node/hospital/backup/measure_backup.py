@@ -36,7 +36,10 @@ from tests.support.live_node import LiveChain
 from tests.support.operated_nodes import founded
 from tests.support.store_damage import store_in
 
-NEW, LARGE_EVERY, REPLACED, TURNS = 100, 100, 3, 7
+NEW = 100
+LARGE_EVERY = 100
+REPLACED = 3
+TURNS = 7
 IDENTITY = x25519.Identity.generate()
 RECIPIENT = str(IDENTITY.to_public())
 
@@ -60,7 +63,8 @@ def fill(folder: Path, size: int) -> None:
         north.home.genesis_file.write_bytes(founded(chain))
     vault = Vault(BlobFolder(PrivateFolder(north.home.path / "vault")))
     with closing(StoreFiles(north.store.place, writable=True)) as files:
-        database, keys = files.writer, files.keys
+        database = files.writer
+        keys = files.keys
         database.executescript("PRAGMA synchronous = OFF; DROP INDEX by_tag")
         for first in range(1000, size + 1000, 1000):
             rows = [
@@ -80,7 +84,8 @@ def fill(folder: Path, size: int) -> None:
 
 def add_earlier_sets(backups: BackupFolder) -> None:
     """Let the newest set stand for those of the last four weeks."""
-    newest, now = backups.newest(), datetime.now(UTC)
+    newest = backups.newest()
+    now = datetime.now(UTC)
     ages = [timedelta(minutes=5 * each) for each in range(1, 12)] + [timedelta(hours=each) for each in range(1, 24)]
     for age in ages + [timedelta(days=each) for each in range(1, 28)]:
         for ending in ("age", "json"):
@@ -89,7 +94,8 @@ def add_earlier_sets(backups: BackupFolder) -> None:
 
 
 def add_records(home: Home, store: CustodyStore, size: int) -> None:
-    vault, first = Vault(BlobFolder(PrivateFolder(home.path / "vault"))), random.getrandbits(100)
+    vault = Vault(BlobFolder(PrivateFolder(home.path / "vault")))
+    first = random.getrandbits(100)
     for number in range(first, first + NEW):
         store.change(rows_of(number, vault))
     for number in random.sample(range(1000, size), REPLACED):

@@ -32,13 +32,16 @@ INSERT INTO lines SELECT abs(random()) % 30000, ms, 0, abs(random()) % 1500, '',
 
 def main(folder: Path, lines: int) -> None:
     fill(folder, 1000)
-    backups, month, turns = BackupFolder(folder / "backups"), f"own_log/{datetime.now(UTC):%Y-%m}.db", []
+    backups = BackupFolder(folder / "backups")
+    month = f"own_log/{datetime.now(UTC):%Y-%m}.db"
+    turns = []
     with closing(MONTH_SCHEMA.open(folder / "north" / month)) as file:
         file.execute("PRAGMA cache_size = -500000")
         for turn, count in enumerate([lines, *[NEW] * TURNS]):
             with file:
                 file.execute(ADD, (turn * (lines + NEW), count))
-            before, seconds = {*backups.months_folder.glob("*")}, back_up(folder)
+            before = {*backups.months_folder.glob("*")}
+            seconds = back_up(folder)
             turns.append((seconds, sum(path.stat().st_size for path in {*backups.months_folder.glob("*")} - before)))
     for name, some in (("first of a day", turns[:1]), ("later ones", turns[1:])):
         seconds, size_bytes = map(median, zip(*some, strict=True))

@@ -56,14 +56,16 @@ from tests.support.small_ledger import Actor
 from tests.support.snapshot_imports import drop_old_blocks
 from tests.support.story import DAY_S
 
-PAT, NUMBER = Actor("pat"), "urn:oid:2.999.1|4712"
+PAT = Actor("pat")
+NUMBER = "urn:oid:2.999.1|4712"
 
 
 class Merger(Hospitals):
     """North has a home with pia's record. East's node has north's encryption key, as after a restart."""
 
     def __init__(self, folder: Path, version: int = 3) -> None:
-        self.old, self.home = Home(folder / "north"), Home(folder / "east")
+        self.old = Home(folder / "north")
+        self.home = Home(folder / "east")
         address = "/ip4/127.0.0.1/tcp/4101"
         for home in (self.old, self.home):
             name = home.path.name
@@ -84,13 +86,15 @@ class Merger(Hospitals):
         (old_secret,) = self.north.custodian.encryption_secrets
         create_key_file(self.old.key_file, "node", secrets | {"encryption": old_secret}, None)
         self.east = self.east.with_key_of(self.north)
-        self.backups, self.identity = BackupFolder(folder / "backups"), x25519.Identity.generate()
+        self.backups = BackupFolder(folder / "backups")
+        self.identity = x25519.Identity.generate()
 
     def names(self, node: MemberNode) -> DemographicsStore:
         return DemographicsStore(node.data_keys, node.patient_numbers)
 
     def back_up(self) -> None:
-        now, to = NOW + timedelta(days=len(self.backups.names())), [self.identity.to_public()]
+        now = NOW + timedelta(days=len(self.backups.names()))
+        to = [self.identity.to_public()]
         create_backup(
             self.old, load_config(self.old, {}), self.chain.genesis.chain_id, self.backups, to, now, NOW, ignored
         )
@@ -130,16 +134,15 @@ class Merger(Hospitals):
             stale_keys=ErasedRecordKeyCleaner(east.context, east.vault, east.data_keys, lambda: None),
         )
         async with erasing(self.chain, east) as parts.erasures:
-            adoptions, parts.workers = (
-                PredecessorBackupImporter(self.home, parts),
-                [parts.erasures, east.deposits.registrations, *east.trade.followers],
-            )
+            adoptions = PredecessorBackupImporter(self.home, parts)
+            parts.workers = [parts.erasures, east.deposits.registrations, *east.trade.followers]
             await adoptions.step()
         return list(adoptions.warnings.values())
 
     async def is_served(self) -> bool:
         access = self.permit()
-        released, blob = await self.south.reader.fetch_key(access), await blob_of(self.south, access)
+        released = await self.south.reader.fetch_key(access)
+        blob = await blob_of(self.south, access)
         return read(released, blob, self.release(access), BEN) == CONTENT
 
 
@@ -235,7 +238,8 @@ async def test_a_successor_confirms_no_erasure_while_the_backup_still_has_the_ke
 
 
 async def test_a_successor_keeps_the_objections_and_the_checks_of_identity(merger: Merger) -> None:
-    cause, desk = mrn_index.ChangeAttribution(1, "Carla", ""), merger.north.registrar
+    cause = mrn_index.ChangeAttribution(1, "Carla", "")
+    desk = merger.north.registrar
     desk.objections.add(RegistrationOptOut("urn:north|4712", cause))
     desk.checks.add(PIA.key, IdentityCheck(bytes(32), "photo-id", cause))
     merger.back_up()
@@ -265,7 +269,10 @@ async def test_a_backup_of_another_network_or_with_unknown_keys_is_not_taken(mer
 
 
 async def test_all_that_north_kept_for_people_arrives_once_and_nobody_gets_anothers_number(merger: Merger) -> None:
-    north, east, chain, now_ms = merger.north, merger.east, merger.chain, merger.chain.time_ms
+    north = merger.north
+    east = merger.east
+    chain = merger.chain
+    now_ms = merger.chain.time_ms
     chain.register(PAT, "east")
     for node, who, person in ((north, PIA, Demographics("Pia", "Weiss")), (east, PAT, Demographics("Pat", "Ost"))):
         await node.patient_numbers.link(who.key, [NUMBER])
@@ -301,7 +308,8 @@ async def test_all_that_north_kept_for_people_arrives_once_and_nobody_gets_anoth
         await trio.to_thread.run_sync(merger.adopt)
         assert await merger.take_in() == []
 
-    pia, pat = merger.names(east).by_did(PIA.key), merger.names(east).by_mrn(NUMBER)
+    pia = merger.names(east).by_did(PIA.key)
+    pat = merger.names(east).by_mrn(NUMBER)
     assert (pia.person.family, pia.mrns, pat.did) == (
         "Weiss",
         (f"urn:caretrace:patient-number:north:{NUMBER}",),
@@ -324,7 +332,9 @@ async def test_all_that_north_kept_for_people_arrives_once_and_nobody_gets_anoth
 
 
 async def test_the_successor_reports_the_recalled_packs_that_it_adopts(merger: Merger) -> None:
-    north, east, lot = merger.north.trade, merger.east.trade, lot_id(GTIN, LOT)
+    north = merger.north.trade
+    east = merger.east.trade
+    lot = lot_id(GTIN, LOT)
     vote_for(merger.chain, AssignPrefix("north", PREFIX, True), "north", "south", "west")
     await north.shipping.commission(GTIN, LOT, merger.chain.time_s + DAY_S, ["A1", "A2"])
     await north.dispensing.recall(GTIN, LOT, [], 1)
@@ -360,7 +370,8 @@ def test_adopted_events_get_new_numbers_and_keep_their_things(tmp_path: Path) ->
 
 
 def test_the_successors_node_signs_for_old_staff_under_their_old_payer(merger: Merger) -> None:
-    nora, east = Actor("nora"), merger.east.custodian
+    nora = Actor("nora")
+    east = merger.east.custodian
     merger.chain.enrol(nora, "north")
     merger.vote()
 
@@ -409,7 +420,8 @@ async def test_adopted_records_get_their_links_and_keep_their_facts_after_an_era
 
 
 async def test_the_successor_gets_small_records_and_registers_those_that_were_only_accepted(merger: Merger) -> None:
-    chain, about = merger.chain, RecordMetadata(patient=PIA.key, categories=("note",))
+    chain = merger.chain
+    about = RecordMetadata(patient=PIA.key, categories=("note",))
     small = (await merger.north.deposits.upload(content_of(b"registered"), about)).record
     chain.is_holding = True
     accepted = (await merger.north.deposits.upload(content_of(b"only accepted"), about)).record
@@ -429,7 +441,8 @@ async def test_the_successor_gets_small_records_and_registers_those_that_were_on
 
 
 async def test_an_older_backup_does_not_remove_a_record_that_has_got_another_id_since(merger: Merger) -> None:
-    chain, about = merger.chain, RecordMetadata(patient=PIA.key, categories=("note",), amends=merger.record)
+    chain = merger.chain
+    about = RecordMetadata(patient=PIA.key, categories=("note",), amends=merger.record)
     old = await accept_without_quorum(chain, merger.north, b"correction", about)
     merger.back_up()
     merger.adopt()

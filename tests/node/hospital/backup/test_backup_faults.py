@@ -45,7 +45,8 @@ def north(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hospital]
 @contextmanager
 def stale_share(folder: Path, failing: Callable[[int], bool]) -> Iterator[list[str]]:
     """Number the file operations in a folder, and let the ``failing`` ones fail. Yield those that have failed."""
-    numbers, failed = count(), list[str]()
+    numbers = count()
+    failed = list[str]()
 
     def wrap(real: Callable[..., Any]) -> Callable[..., Any]:
         def operate(file: Any, *arguments: Any, **options: Any) -> Any:

@@ -52,7 +52,8 @@ def north(tmp_path: Path) -> Iterator[Hospital]:
 
 
 def test_a_home_comes_back_as_it_was_but_for_its_ledger_and_its_vote(north: Hospital, tmp_path: Path) -> None:
-    made, other = north.back_up(), Home(tmp_path / "other")
+    made = north.back_up()
+    other = Home(tmp_path / "other")
 
     restored = north.restore(made.name, other)
 
@@ -90,12 +91,11 @@ def test_patients_names_and_the_notes_of_searches_come_back(north: Hospital, tmp
     def names(home: Home) -> DemographicsStore:
         return DemographicsStore(north.data_keys(home), MrnIndex(north.data_keys(home)))
 
-    keys, other = load_key_file(north.home.key_file), Home(tmp_path / "other")
+    keys = load_key_file(north.home.key_file)
+    other = Home(tmp_path / "other")
     custodian = Custodian("north", b"", b"", keys.public["encryption"], b"", (keys.open_secrets(None)["encryption"],))
-    otto, note = (
-        Demographics("Otto", "Weiss", "1951-02-09"),
-        SearchLogEntry(time_ms=0, who="kim", member="north", number="4712"),
-    )
+    otto = Demographics("Otto", "Weiss", "1951-02-09")
+    note = SearchLogEntry(time_ms=0, who="kim", member="north", number="4712")
     names(north.home).store_manually_entered("kis|4712", otto)
     PatientSearchLog(north.home.logins_folder, custodian).add(note)
 
@@ -228,7 +228,8 @@ def test_records_whose_ciphertext_is_in_an_object_store_are_not_called_damaged(n
 
 
 def test_an_interrupted_restoration_is_no_home_yet_and_goes_on(north: Hospital, tmp_path: Path) -> None:
-    made, other = north.back_up(), Home(tmp_path / "other")
+    made = north.back_up()
+    other = Home(tmp_path / "other")
 
     def interrupted(done: int, _of: int) -> None:
         if done == 1:
@@ -244,7 +245,9 @@ def test_an_interrupted_restoration_is_no_home_yet_and_goes_on(north: Hospital, 
 
 
 def test_another_backup_does_not_go_on_where_one_was_interrupted(north: Hospital, tmp_path: Path) -> None:
-    first, second, other = north.back_up(), north.back_up(day=1), Home(tmp_path / "other")
+    first = north.back_up()
+    second = north.back_up(day=1)
+    other = Home(tmp_path / "other")
 
     def interrupted(_done: int, _of: int) -> None:
         raise KeyboardInterrupt
@@ -259,7 +262,8 @@ def test_another_backup_does_not_go_on_where_one_was_interrupted(north: Hospital
 
 
 def test_nothing_is_restored_over_something(north: Hospital) -> None:
-    made, before = north.back_up(), files_of(north.home)
+    made = north.back_up()
+    before = files_of(north.home)
 
     with pytest.raises(BackupError) as refused:
         north.restore(made.name, north.home)
@@ -315,7 +319,8 @@ def test_what_an_interrupted_backup_has_left_is_none_and_goes_with_the_next(nort
 def test_what_somebody_else_has_sealed_writes_nowhere_but_into_the_home(
     north: Hospital, tmp_path: Path, name: str
 ) -> None:
-    made, other = north.back_up(), Home(tmp_path / "other")
+    made = north.back_up()
+    other = Home(tmp_path / "other")
 
     def forged(file: io.BufferedWriter) -> None:
         with tarfile.open(fileobj=file, mode="w|") as archive:
@@ -349,12 +354,14 @@ def test_another_key_opens_nothing(north: Hospital, tmp_path: Path) -> None:
 def test_the_access_log_comes_back_from_a_backup_that_was_made_while_it_was_open(
     north: Hospital, tmp_path: Path, by_older_release: bool
 ) -> None:
-    keys, other = load_key_file(north.home.key_file), Home(tmp_path / "other")
+    keys = load_key_file(north.home.key_file)
+    other = Home(tmp_path / "other")
     custodian = Custodian("north", b"", b"", keys.public["encryption"], b"", (keys.open_secrets(None)["encryption"],))
     line = Line(time_ms=0, who="nurse", name="", act="read", what="chart", purpose="TREAT", outcome="ok", source="ehr")
     with closing(AccessLog(north.home.access_log_folder, custodian, north.store)) as own_log:
         own_log.add([("pia", line)], 0)
-        name, before = north.back_up().name, own_log.page("pia")
+        name = north.back_up().name
+        before = own_log.page("pia")
     if by_older_release:
         unpack_backup_set(north.backups, name, [north.identity], lambda _: other.path.joinpath)
         # The first release refuses a backup with any other folder.

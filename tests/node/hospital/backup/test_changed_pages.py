@@ -23,7 +23,8 @@ from tests.support.store_damage import flip
 
 pytestmark = pytest.mark.slow
 
-MONTH, DAY_MINUTES = "own_log/2026-11.db", 24 * 60
+MONTH = "own_log/2026-11.db"
+DAY_MINUTES = 24 * 60
 
 
 class Logging(Hospital):
@@ -31,7 +32,9 @@ class Logging(Hospital):
 
     def __init__(self, folder: Path, file: str) -> None:
         super().__init__(folder)
-        self.file, self.path, self._minutes = file, self.home.path / file, count(0, 5)
+        self.file = file
+        self.path = self.home.path / file
+        self._minutes = count(0, 5)
         self.path.parent.mkdir(exist_ok=True)
         self.log = sqlite3.connect(self.path, isolation_level=None)
         self.log.executescript("PRAGMA journal_mode = WAL; CREATE TABLE lines (what BLOB)")
@@ -41,7 +44,8 @@ class Logging(Hospital):
         self.log.execute("INSERT INTO lines SELECT randomblob(200) FROM json_each(?)", (str([0] * lines),))
 
     def own_backup(self, later_minutes: int = 0) -> CreatedBackup:
-        now, to = NOW + timedelta(minutes=next(self._minutes) + later_minutes), [self.identity.to_public()]
+        now = NOW + timedelta(minutes=next(self._minutes) + later_minutes)
+        to = [self.identity.to_public()]
         return create_backup(
             self.home, load_config(self.home, {}), CHAIN, self.backups, to, now, NOW, ignored, thins=True
         )
@@ -75,7 +79,8 @@ def north(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.Fixtu
 def test_one_new_line_costs_a_few_pages_and_no_new_line_costs_none(north: Logging) -> None:
     north.own_backup()
     north.note(1)
-    second, third = north.own_backup(), north.own_backup()
+    second = north.own_backup()
+    third = north.own_backup()
 
     whole, changes = north.parts(second)
     assert changes.stat().st_size < 5 * PAGE_BYTES
@@ -138,7 +143,8 @@ def test_each_day_begins_with_a_whole_copy_and_thinning_removes_the_changes(nort
 
     later = north.own_backup(2 * DAY_MINUTES)
 
-    (old,), (new,) = north.parts(first), north.parts(later)
+    (old,) = north.parts(first)
+    (new,) = north.parts(later)
     assert {path.stem for path in north.backups.months_folder.iterdir()} == {old.stem, new.stem}
 
 
@@ -179,7 +185,8 @@ def test_damage_of_the_home_is_named_within_an_hour_and_does_not_come_back_from_
     north.log.close()
     flip(north.path, 50 * PAGE_BYTES)
     names = [f"log/{north.parts(north.own_backup())[-1].name}"]
-    not_opening, next_hour = north.not_opening(), north.own_backup(45)
+    not_opening = north.not_opening()
+    next_hour = north.own_backup(45)
 
     config = load_config(north.home, {})
     *_, missing = restore_file(north.backups, next_hour.name, [north.identity], north.home, config, MONTH)

@@ -17,7 +17,8 @@ from node.hospital.vault.vault import blob_row_name
 from tests.support.backup_home import Hospital
 from tests.support.store_damage import flip, slot_of, store_in
 
-CHUNK_BYTES, REREAD = 512, 2
+CHUNK_BYTES = 512
+REREAD = 2
 
 
 def rows_of(record: int) -> tuple[str, str]:

@@ -65,7 +65,8 @@ def test_a_damaged_database_is_named_and_comes_back_from_the_last_backup_that_ha
 
 
 def test_a_missing_book_is_named_by_every_backup_until_it_is_put_back(north: Hospital) -> None:
-    config, book = load_config(north.home, {}), north.home.path / "trade" / "book.db"
+    config = load_config(north.home, {})
+    book = north.home.path / "trade" / "book.db"
     first = north.back_up()
     with north.book:
         north.book.execute("INSERT INTO keys VALUES ('a key that no backup has')")
@@ -110,7 +111,8 @@ def test_a_damaged_retired_key_stops_no_backup_and_comes_from_an_earlier_one(nor
 
 @pytest.mark.parametrize("name", ["keys/node.key", "genesis.json"])
 def test_a_damaged_file_that_a_start_needs_is_put_back_alone(north: Hospital, name: str) -> None:
-    made, whole = north.back_up(), (north.home.path / name).read_bytes()
+    made = north.back_up()
+    whole = (north.home.path / name).read_bytes()
     flip(north.home.path / name, len(whole) // 2)
 
     restore_file(north.backups, made.name, [north.identity], north.home, load_config(north.home, {}), name)
@@ -172,7 +174,8 @@ def test_a_backup_names_a_new_row_that_its_page_does_not_list(north: Hospital) -
     north.store.change({"test-01": b"an objection"})
     north.store.close()
     place = north.store.place
-    slot, (page,) = slot_of(place, "test-01"), pages_of(place, "items")
+    slot = slot_of(place, "test-01")
+    (page,) = pages_of(place, "items")
     flip(place.database, page * PAGE_BYTES + 4)  # The number of rows, which is 3.
 
     assert list(north.back_up().damaged) == [f"row {slot}"]
@@ -181,7 +184,8 @@ def test_a_backup_names_a_new_row_that_its_page_does_not_list(north: Hospital) -
 def test_a_backup_searches_the_whole_index_only_if_a_new_slot_is_not_explained(
     north: Hospital, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    explained, explains = [], _Rows._explains_new_slots
+    explained = []
+    explains = _Rows._explains_new_slots
     monkeypatch.setattr(_Rows, "_explains_new_slots", lambda *given: explained.append(explains(*given)))
     north.store.change({"test-01": b"replaced", "test-02": b"erased"})
     north.store.erase("test-02")

@@ -41,7 +41,8 @@ async def test_a_node_backs_itself_up_and_counts_the_records_that_exist_only_onc
 ) -> None:
     with closing(LiveChain(tmp_path / "chain")) as chain:
         north.home.genesis_file.write_bytes(founded(chain))
-    own, counts = own_backups(north), []
+    own = own_backups(north)
+    counts = []
 
     def count() -> None:
         own.count()
@@ -66,7 +67,8 @@ async def test_a_node_backs_itself_up_and_counts_the_records_that_exist_only_onc
 async def test_backups_repeat_unless_the_home_is_a_restored_copy(
     north: Hospital, autojump_clock: object, is_in_service: bool, expected: list[int]
 ) -> None:
-    own, times = own_backups(north, is_in_service=is_in_service), []
+    own = own_backups(north, is_in_service=is_in_service)
+    times = []
 
     async def back_up() -> None:
         times.append(trio.current_time())
@@ -80,7 +82,8 @@ async def test_backups_repeat_unless_the_home_is_a_restored_copy(
 
 
 def test_thinning_keeps_the_last_hour_each_hour_of_a_day_and_each_day() -> None:
-    kept, now = list[str](), datetime(2026, 11, 1, tzinfo=UTC)
+    kept = list[str]()
+    now = datetime(2026, 11, 1, tzinfo=UTC)
     for _ in range(3 * 288):
         now += timedelta(minutes=5)
         kept.append(now.strftime(TIME_FORMAT))

@@ -27,9 +27,11 @@ def north(tmp_path: Path) -> Iterator[Hospital]:
 def test_a_full_disk_keeps_its_backups_unless_the_oldest_may_go_and_the_newest_never_goes(
     north: Hospital, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    first, second = north.back_up(), north.back_up(day=1)
+    first = north.back_up()
+    second = north.back_up(day=1)
     north.add(b"\x03" * 32, CONTENT)
-    real, left_max = Vault.copy_from, [1]
+    real = Vault.copy_from
+    left_max = [1]
 
     def full(vault: Vault, source: Vault, blob: bytes, size_bytes: int) -> None:
         if len(north.backups.names()) > left_max[0]:
@@ -86,7 +88,8 @@ def test_an_erasure_that_the_stores_full_disk_stops_is_no_damage_and_hides_none(
 
 
 def test_the_last_file_of_a_backup_also_finds_room(north: Hospital, monkeypatch: pytest.MonkeyPatch) -> None:
-    first, second = north.back_up(), north.back_up(day=1)
+    first = north.back_up()
+    second = north.back_up(day=1)
     real = BackupFolder.save
 
     def full(backups: BackupFolder, name: str, content: BackupSetManifest) -> None:

@@ -82,8 +82,10 @@ def north(tmp_path: Path) -> Iterator[Hospital]:
 def test_unchanged_months_are_not_read_again_and_outlive_their_first_backup(
     north: Hospital, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    first, months = north.back_up(), sealed_months(north)
-    copied, real = list[str](), snapshots.find_corruption
+    first = north.back_up()
+    months = sealed_months(north)
+    copied = list[str]()
+    real = snapshots.find_corruption
     monkeypatch.setattr(snapshots, "find_corruption", lambda copy: copied.append(copy.name) or real(copy))
     with log_of(north.home) as log:
         # A running node opens old months to read them.
@@ -145,8 +147,10 @@ def test_a_deleted_month_goes_with_its_last_backup(north: Hospital) -> None:
 def test_a_damaged_month_is_named_and_copied_again_and_the_rest_is_restored(
     north: Hospital, tmp_path: Path, damage: str
 ) -> None:
-    made, (september, october) = north.back_up(), sealed_months(north)
-    content, names = september.read_bytes(), [f"log/{september.name}"]
+    made = north.back_up()
+    september, october = sealed_months(north)
+    content = september.read_bytes()
+    names = [f"log/{september.name}"]
     september.unlink()
     wrong = {
         "cut": content[:-1],
@@ -171,9 +175,13 @@ def test_a_damaged_month_is_named_and_copied_again_and_the_rest_is_restored(
 def test_a_record_that_release_0_5_0_has_accepted_and_not_yet_registered_comes_back(
     north: Hospital, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_committed_meanwhile: bool
 ) -> None:
-    record, keys, other = b"\x02" * 32, north.data_keys(north.home), Home(tmp_path / "other")
-    data_key, real = keys.get(record), Path.read_bytes
-    pending, sealed = north.home.path / "datakeys" / f"{record.hex()}.pending", north.store.get(record.hex())
+    record = b"\x02" * 32
+    keys = north.data_keys(north.home)
+    other = Home(tmp_path / "other")
+    data_key = keys.get(record)
+    real = Path.read_bytes
+    pending = north.home.path / "datakeys" / f"{record.hex()}.pending"
+    sealed = north.store.get(record.hex())
     keys.destroy(record)
     pending.write_bytes(sealed)
 

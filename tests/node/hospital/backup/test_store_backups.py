@@ -50,7 +50,8 @@ def test_only_changes_are_copied_and_an_erased_key_expires_with_its_last_set(
     monkeypatch.setattr(store_copy, "PIECE_BYTES", 1024)
     monkeypatch.setattr(store_copy, "SEGMENT_BYTES", 100_000)
     north.store.change({f"test-{number:04x}": b"old" * 300 for number in range(500)})
-    key, first = key_of(north.store.place, SMALL.hex()), north.back_up()
+    key = key_of(north.store.place, SMALL.hex())
+    first = north.back_up()
     before = store_files(north)
     north.store.erase(SMALL.hex(), blob_row_name(bytes.fromhex(north.records[2])))
     north.store.change({"test-0100": b"replaced", "test-ffff": b"new"})
@@ -60,7 +61,8 @@ def test_only_changes_are_copied_and_an_erased_key_expires_with_its_last_set(
         return any(key in piece for piece in pieces)
 
     second = north.back_up(day=1)
-    added, had_key = sum(size for path, size in store_files(north).items() if path not in before), has_key()
+    added = sum(size for path, size in store_files(north).items() if path not in before)
+    had_key = has_key()
     assert SMALL.hex() in restored_rows(north, first.name, tmp_path / "first")
     north.back_up(day=2, keep_days=1)
 
@@ -145,7 +147,8 @@ def test_a_home_without_its_database_makes_no_backup(north: Hospital) -> None:
 
 
 def test_a_backup_in_the_middle_of_an_interrupted_migration_has_every_record(north: Hospital, tmp_path: Path) -> None:
-    rows, blob = dict(north.store.rows()), bytes.fromhex(north.records[2])
+    rows = dict(north.store.rows())
+    blob = bytes.fromhex(north.records[2])
     # The small record is still in files. Another key is a row already, and its file was not removed yet.
     north.store.erase(SMALL.hex(), blob_row_name(blob))
     for name in (SMALL.hex(), "01" * 32):

@@ -22,7 +22,8 @@ class North(Hospital):
     def back_up_changes(self, days: int = 0) -> list[str]:
         """Return the names of the damaged files."""
         self.now += timedelta(days=days, seconds=1)
-        config, to = load_config(self.home, {}), [self.identity.to_public()]
+        config = load_config(self.home, {})
+        to = [self.identity.to_public()]
         return [*create_backup(self.home, config, CHAIN, self.backups, to, self.now, NOW, ignored, thins=True).damaged]
 
     def count_copied(self, member: str = "north") -> int:
@@ -41,7 +42,9 @@ def north(tmp_path):
 
 
 def test_ten_times_the_tombstones_add_no_work(north, monkeypatch):
-    steps, costs, connect = Counter(), [], sqlite3.connect
+    steps = Counter()
+    costs = []
+    connect = sqlite3.connect
 
     def counting_connect(path, **named):
         connection = connect(path, **named)

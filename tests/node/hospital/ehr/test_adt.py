@@ -57,7 +57,8 @@ async def test_an_admission_registers_a_patient_once_declares_the_treatment_and_
     town.ehr.put(patient("p7", "5007", "Müller", "Una"), entry("AllergyIntolerance", "a7", "Latex", of="p7"))
 
     assert await send(town, message("ADT^A01", UNA, "PV1|1|I")) == "AA"
-    did, height = owner(town, "5007"), town.chain.kept.head.height
+    did = owner(town, "5007")
+    height = town.chain.kept.head.height
     assert (await send(town, message("ADT^A01", UNA, "PV1|1|I")), town.chain.kept.head.height) == ("AA", height)
 
     assert (is_unclaimed_patient(town.chain.kept.state, did), treatment(town, did).reason) == (True, "inpatient")
@@ -83,7 +84,8 @@ def visit(event, number="", kind="I", at="", also=""):
     return message(f"ADT^{event}", f"EVN|{event}|{at}||{also}", pia, f"PV1|1|{kind}{'|' * 17}{number}")
 
 
-IN, OUT = visit("A01", "V1"), visit("A03", "V1")
+IN = visit("A01", "V1")
+OUT = visit("A03", "V1")
 STORIES = {
     "an admission is repeated after its discharge": ([IN, OUT, IN], None),
     "the same, with no visit and a new time": (
@@ -241,7 +243,8 @@ async def test_a_message_that_is_refused_is_named_to_its_sender_and_to_the_opera
 
 
 async def test_a_message_is_to_be_sent_again_while_the_ledger_stands_still(town, autojump_clock):
-    autojump_clock.autojump_threshold, town.chain.is_holding = 0.2, True
+    autojump_clock.autojump_threshold = 0.2
+    town.chain.is_holding = True
     enhanced = message("ADT^A01", UNA, header="P|2.5|||AL|NE")
     assert ((await send(town, enhanced))[0], len(await town.problems())) == ("CR", 1)
 

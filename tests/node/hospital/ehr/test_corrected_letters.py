@@ -8,7 +8,9 @@ from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
 from tests.support.mock_ehr import entry, outcome
 
-LETTERS, DAILY, WEEKLY = "DocumentReference", "15 mg every day", "15 mg once a week"
+LETTERS = "DocumentReference"
+DAILY = "15 mg every day"
+WEEKLY = "15 mg once a week"
 
 
 @pytest.fixture

@@ -27,7 +27,8 @@ from tests.support.mock_ehr import entry, outcome
 from tests.support.patience import PATIENCE_S
 from tests.support.small_ledger import service
 
-OWN, HIV = SyncCoverageQuery(is_own=True), entry("Condition", "c1", "HIV disease")
+OWN = SyncCoverageQuery(is_own=True)
+HIV = entry("Condition", "c1", "HIV disease")
 NO_DIAGNOSES = Provision(effect="deny", categories=("condition",))
 RESULTS = ["DiagnosticReport", "Observation"]
 
@@ -116,7 +117,8 @@ async def test_a_read_by_id_gets_the_corrected_prescription(town):
 async def test_if_the_ehr_is_slow_the_reader_gets_the_copy_and_its_age_and_the_next_one_the_answer(town, monkeypatch):
     await copy(town, PENICILLIN)
     town.ehr.put(entry(ALLERGY, "a2", "Cefazolin"))
-    copied, released = age(town), threading.Event()
+    copied = age(town)
+    released = threading.Event()
     town.ehr.intercept = lambda _: released.wait(PATIENCE_S) and None
     monkeypatch.setattr(refresh, "REREAD_S", 0.05)
 

@@ -7,7 +7,8 @@ from tests.support.mock_ehr import SYSTEM, patient
 
 
 async def test_a_death_follows_the_ehr_and_so_does_its_correction(tmp_path):
-    pia, deaths = patient("p1", "4711"), []
+    pia = patient("p1", "4711")
+    deaths = []
     async with ehr_town(tmp_path) as town:
         town.start(searches=("AllergyIntolerance",))
         names = town.north.patient_search.names

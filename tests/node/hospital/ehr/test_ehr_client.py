@@ -25,7 +25,8 @@ SEARCH = "Condition?patient=p1"
 
 class Clock:
     def __init__(self):
-        self.now_s, self.pauses = int(time.time()), []
+        self.now_s = int(time.time())
+        self.pauses = []
 
     def wall_ms(self):
         return self.now_s * 1000
@@ -126,7 +127,8 @@ def test_it_waits_ever_longer_if_the_ehr_names_no_time_and_sends_nothing_during_
         client.search(SEARCH)
     assert clock.pauses == [1, 2, 4, 8, 16]
 
-    server.intercept, count = lambda _: outcome(429, "later", **{"Retry-After": "600"}), len(server.requests)
+    server.intercept = lambda _: outcome(429, "later", **{"Retry-After": "600"})
+    count = len(server.requests)
     for _ in range(2):
         with pytest.raises(EhrDownError, match="to wait 600 s"):
             client.search(SEARCH)

@@ -18,7 +18,9 @@ from tests.support.mock_ehr import SYSTEM, entry, outcome, patient
 from tests.support.patience import PATIENCE_S
 from tests.support.small_ledger import Actor
 
-LETTER, REPORT, HOUR_S = "DocumentReference", "DiagnosticReport", 3600
+LETTER = "DocumentReference"
+REPORT = "DiagnosticReport"
+HOUR_S = 3600
 RESTRICTED = {
     "resourceType": "OperationOutcome",
     "issue": [{"severity": "information", "code": "processing", "details": by_epic("4134")}],

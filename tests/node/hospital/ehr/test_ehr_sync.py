@@ -22,9 +22,11 @@ from tests.support.small_ledger import Actor
 
 pytestmark = pytest.mark.slow
 
-ALLERGY, MEDICINE = "AllergyIntolerance", "MedicationRequest"
+ALLERGY = "AllergyIntolerance"
+MEDICINE = "MedicationRequest"
 PENICILLIN = entry(ALLERGY, "a1", "Penicillin")
-BEN, MAX = Actor("ben"), Actor("max")
+BEN = Actor("ben")
+MAX = Actor("max")
 
 
 @pytest.fixture
@@ -126,7 +128,8 @@ async def test_a_search_starts_the_copy_if_the_number_was_linked_after_the_conse
 
 
 async def test_an_emergency_gets_allergies_while_other_files_hang(town):
-    released, hanging = threading.Event(), []
+    released = threading.Event()
+    hanging = []
 
     def hang(path):
         if "patient=slow" in path:
@@ -347,7 +350,8 @@ async def test_an_outage_shows_in_searches_and_in_the_status_and_ends_by_itself(
     await town.settle()
     assert (await town.texts(ALLERGY), town.source.warning(), town.source.metrics().waiting) == (["Penicillin"], "", 0)
 
-    town.ehr.intercept, town.source.ehr.answered_ms = lambda _: outcome(502, "bad gateway"), 0
+    town.ehr.intercept = lambda _: outcome(502, "bad gateway")
+    town.source.ehr.answered_ms = 0
     await town.source.refreshes.pending_jobs()
     assert "status 502" in town.source.warning()
 
@@ -435,7 +439,11 @@ async def test_an_ehr_that_requires_the_family_name_is_asked_with_it(town, uncon
 
 
 async def test_an_ehr_that_is_down_is_no_answer_but_hides_no_patient_whom_the_node_knows(town, unconscious):
-    working, down = town.ehr.intercept, lambda _: outcome(502, "bad gateway")
+    working = town.ehr.intercept
+
+    def down(_):
+        return outcome(502, "bad gateway")
+
     town.ehr.intercept = down
     assert await unconscious() == ([], True)
 

@@ -9,7 +9,8 @@ from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
 from tests.support.mock_ehr import entry
 
-LATEX, LOOKALIKE = entry(ALLERGY, "a1", "Latex"), entry(ALLERGY, "a2", "Wasps")
+LATEX = entry(ALLERGY, "a1", "Latex")
+LOOKALIKE = entry(ALLERGY, "a2", "Wasps")
 CORRECTED = entry(ALLERGY, "a1", "Latex gloves")
 
 

@@ -14,14 +14,14 @@ from tests.support.small_ledger import Actor
 pytestmark = pytest.mark.slow
 
 ALLERGY = "AllergyIntolerance"
-OWN, BRUNO, NAMESAKE = (
-    patient("p1", "4711"),
-    patient("p2", "4800", "Klee", "Bruno", "1981-11-30"),
-    patient("p2", "4800"),
-)
-PENICILLIN, LATEX = entry(ALLERGY, "a1", "Penicillin"), entry(ALLERGY, "a2", "Latex", of="p2")
+OWN = patient("p1", "4711")
+BRUNO = patient("p2", "4800", "Klee", "Bruno", "1981-11-30")
+NAMESAKE = patient("p2", "4800")
+PENICILLIN = entry(ALLERGY, "a1", "Penicillin")
+LATEX = entry(ALLERGY, "a2", "Latex", of="p2")
 IDS = count()
-BOTH, ONLY_HERS = (["Latex", "Penicillin"], False), (["Penicillin"], True)
+BOTH = (["Latex", "Penicillin"], False)
+ONLY_HERS = (["Penicillin"], True)
 
 
 @pytest.fixture
@@ -39,7 +39,8 @@ def linked(person, kind, other):
 
 
 def pid(person):
-    (name,), number = person["name"], person["identifier"][0]["value"]
+    (name,) = person["name"]
+    number = person["identifier"][0]["value"]
     return f"PID|1||{number}||{name['family']}^{name['given'][0]}||{person['birthDate'].replace('-', '')}"
 
 
@@ -235,7 +236,8 @@ async def test_an_undone_merge_leaves_each_patient_only_their_own_objection(town
 
 @pytest.mark.parametrize(("survivor", "duplicate"), [(BRUNO, "4711"), (OWN, "4800")])
 async def test_a_person_who_separates_two_patients_ends_what_their_merge_has_passed_on(town, survivor, duplicate):
-    protections, both = town.north.protections, [f"{SYSTEM}|{each}" for each in ("4711", "4800")]
+    protections = town.north.protections
+    both = [f"{SYSTEM}|{each}" for each in ("4711", "4800")]
     await note_objection(town, duplicate)
     await protections.learn([f"{SYSTEM}|{duplicate}"], {"ARV LOC": True})
     await send(town, "A40", pid(survivor), f"MRG|{duplicate}")

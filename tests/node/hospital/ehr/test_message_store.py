@@ -62,7 +62,8 @@ async def test_a_discarded_result_is_a_gap_and_a_problem_until_it_is_stored(town
 
 @pytest.mark.slow
 async def test_a_result_that_came_before_its_patient_is_a_gap_until_it_is_sent_again(town):
-    early, ida = oru(POTASSIUM, person="9123||Holm^Ida||19800101"), Actor("ida")
+    early = oru(POTASSIUM, person="9123||Holm^Ida||19800101")
+    ida = Actor("ida")
     assert await send(town, early) == "AE"
     await town.town.link(ida, "9123")
     town.town.grant(ida)
@@ -73,7 +74,8 @@ async def test_a_result_that_came_before_its_patient_is_a_gap_until_it_is_sent_a
 
 @pytest.mark.slow
 async def test_an_allergy_in_adt_without_a_chart_is_refused_and_a_gap_until_it_is_sent_again(town):
-    person, ida = "9123||Holm^Ida||19800101", Actor("ida")
+    person = "9123||Holm^Ida||19800101"
+    ida = Actor("ida")
     early = hl7_message("ADT^A08", "AL1|1|DA|^Penicillin", person=person)
     assert [await send(town, each) for each in (hl7_message("ADT^A08", person=person), early)] == ["AA", "AE"]
     await town.town.link(ida, "9123")
@@ -126,7 +128,8 @@ def test_the_setting_refuses_a_second_channel_for_a_type(kind, why):
 async def test_an_outpatients_result_registers_her_without_a_treatment_if_it_says_who_she_is(town):
     await town.start(registers=True, **STORING)
     town.town.vote_for_treatments()
-    index, ida = town.north.source.index, "9123||Holm^Ida||19800101"
+    index = town.north.source.index
+    ida = "9123||Holm^Ida||19800101"
     assert await send(town, oru(POTASSIUM, person="9123||Holm^Ida")) == "AE"
 
     assert await send(town, oru(POTASSIUM, person=ida)) == "AA"

@@ -69,7 +69,9 @@ async def test_an_overlaid_mrn_is_held_until_the_desk_has_decided(north, decisio
 @pytest.mark.parametrize("has_name", [True, False])
 @in_region
 async def test_what_an_earlier_release_has_stored_is_the_baseline(north, has_name):
-    ida, mrns, person = Actor("ida"), [f"{north.system}|183"], Demographics("Ida", "Alt", "1991-02-01")
+    ida = Actor("ida")
+    mrns = [f"{north.system}|183"]
+    person = Demographics("Ida", "Alt", "1991-02-01")
     north.region.chain.register(ida)
     await north.node.patient_numbers.link(ida.key, mrns)
     await north.node.patient_numbers.learn(ida.key, mrns, traits_of([person.resource()]))
@@ -160,7 +162,8 @@ async def test_a_record_that_came_under_a_wrongly_merged_mrn_is_a_gap_until_it_i
 async def test_a_restore_opens_no_private_topic_of_a_patient_whose_mrn_it_has_lost(north, is_kim):
     north.region.chain.register(Actor("an older patient without an MRN"))
     await north.admit("100", "Ida Alt")
-    store, backup_ms = north.node.store, north.region.chain.wall_ms()
+    store = north.node.store
+    backup_ms = north.region.chain.wall_ms()
     backup = dict(store.rows())
     await north.keep_private(kim := await north.register_with_key("203", "Kim Key"))
     store.change(dict.fromkeys(dict(store.rows())) | backup)
@@ -211,7 +214,8 @@ async def test_an_update_through_the_gateway_passes_the_overlay_check_of_an_adt_
 
     async def update(mrn, *person):
         north.put_patient(mrn, *person)
-        sent, query = north.ehr.resources[f"Patient/p{mrn}"], {"identifier": f"{north.system}|{mrn}"}
+        sent = north.ehr.resources[f"Patient/p{mrn}"]
+        query = {"identifier": f"{north.system}|{mrn}"}
         return (await gateway.send(LABORATORY, "PUT", "/Patient", params=query, json=sent)).status_code
 
     for mrn, change in enumerate(("birth date", "newborn", "identified"), 181):

@@ -16,11 +16,16 @@ from tests.support.mock_ehr import SYSTEM, entry, patient
 from tests.support.small_ledger import Actor, service
 from tests.support.sso_hospital import LABORATORY
 
-ALLERGY, BEN, IDS = "AllergyIntolerance", Actor("ben"), count()
-UNA, NUMBER = patient("p7", "5007", "Müller", "Una"), f"{SYSTEM}|5007"
+ALLERGY = "AllergyIntolerance"
+BEN = Actor("ben")
+IDS = count()
+UNA = patient("p7", "5007", "Müller", "Una")
+NUMBER = f"{SYSTEM}|5007"
 PID = "PID|1||5007||Müller^Una||19510209"
-PROTECT, END = f"PD1{'|' * 12}Y", f"PD1{'|' * 12}N"
-OPEN, CLOSED = (["Latex"], False), "patient.protected"
+PROTECT = f"PD1{'|' * 12}Y"
+END = f"PD1{'|' * 12}N"
+OPEN = (["Latex"], False)
+CLOSED = "patient.protected"
 
 
 @pytest.fixture

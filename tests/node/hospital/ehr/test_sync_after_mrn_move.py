@@ -15,7 +15,8 @@ from tests.support.small_ledger import Actor
 
 pytestmark = pytest.mark.slow
 
-SECOND, THIRD = Actor("second key"), Actor("third key")
+SECOND = Actor("second key")
+THIRD = Actor("third key")
 LATEX = entry(ALLERGY, "a2", "Latex")
 
 

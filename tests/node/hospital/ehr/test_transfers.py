@@ -186,7 +186,9 @@ async def test_two_unmerged_patients_with_one_identifier_are_left_to_the_desk(no
 @in_region
 async def test_only_the_desk_matches_an_adolescent_whose_parent_would_see_the_treatment(north, south):
     south.start(discovery_partners=("north",))
-    chain, kim, parent = north.region.chain, Actor("kim"), Actor("parent")
+    chain = north.region.chain
+    kim = Actor("kim")
+    parent = Actor("parent")
     born = f"{time.gmtime(chain.time_s).tm_year - 17}-01-01"
     for each in (kim, parent):
         chain.register(each)
@@ -206,7 +208,8 @@ async def test_only_the_desk_matches_an_adolescent_whose_parent_would_see_the_tr
 @in_region
 async def test_a_partner_with_an_older_release_is_a_gap_and_a_warning_until_it_compares_patients(north, south):
     await transfer(north, south)
-    request, discovery = south.node.peers.request, south.node.source.discovery
+    request = south.node.peers.request
+    discovery = south.node.source.discovery
 
     async def as_older_release(member, service, *more):
         if service.startswith("identity."):
@@ -273,8 +276,10 @@ async def test_a_chart_with_only_a_national_identifier_gets_a_task_for_its_possi
 @in_region
 async def test_she_sees_the_reads_of_her_unclaimed_chart_at_either_node(north, south, unclaimed_at):
     south.start(discovery_partners=("north",))
-    ada, chain = await north.register_with_key("101", "Ada Berg", "X123"), north.region.chain
-    site, did = getattr(north.region, unclaimed_at), encode_did(ada.key)
+    ada = await north.register_with_key("101", "Ada Berg", "X123")
+    chain = north.region.chain
+    site = getattr(north.region, unclaimed_at)
+    did = encode_did(ada.key)
     await site.admit("901", "Ada Berg", national="X123", allergy="Contrast")
     if site is north:
         await north.merge("901", "101")
@@ -286,7 +291,8 @@ async def test_she_sees_the_reads_of_her_unclaimed_chart_at_either_node(north, s
         page = await at.desk(f"/v1/looks?patient={did}&pass={did}.{did}.{until_s}.{signature.hex()}")
         return [(each["patient"], each.get("what") or each["action"]) for each in page["looks"]]
 
-    read, discovery = (encode_did(site.chart("901")), "read"), (did, "name, in a search by another hospital")
+    read = (encode_did(site.chart("901")), "read")
+    discovery = (did, "name, in a search by another hospital")
     for accesses in (await list_accesses(north), await list_accesses(south)):
         assert (read in accesses, discovery in accesses) == (True, site is south)
 

@@ -20,7 +20,8 @@ from tests.support.vendor_ehrs import VENDORS, Athenahealth, Epic, UsCore
 
 pytestmark = pytest.mark.slow
 
-ALLERGY, MEDICINE = "AllergyIntolerance", "MedicationRequest"
+ALLERGY = "AllergyIntolerance"
+MEDICINE = "MedicationRequest"
 BEN = Actor("ben")
 
 

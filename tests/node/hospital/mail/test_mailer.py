@@ -31,14 +31,19 @@ from tests.support.smtp_server import SmtpServer
 from tests.support.story import DAY_S, Story
 from tests.support.tls_proxy import make_certificate
 
-PIA, BEN, DORA, EMIL = Actor("pia"), Actor("ben"), Actor("dora"), Actor("emil")
-HERS, THIEFS = "pia@example.org", "thief@example.org"
+PIA = Actor("pia")
+BEN = Actor("ben")
+DORA = Actor("dora")
+EMIL = Actor("emil")
+HERS = "pia@example.org"
+THIEFS = "thief@example.org"
 
 
 class Town(LiveChain):
     """Pia, dora and emil are patients of north, which sends mail. North has a record of pia; south employs ben."""
 
-    pia, ben = PIA, BEN
+    pia = PIA
+    ben = BEN
     add_record, replace_key, emergency_call, emergency = (
         *(Story.add_record, Story.replace_key),
         *(Glass.emergency_call, Glass.emergency),
@@ -59,7 +64,8 @@ class Town(LiveChain):
     def restart(self) -> None:
         settings = MailSettings(server=f"localhost:{self.smtp.port}", sender="ct@north.example", ca="front.pem")
         self.mailer = self.node.mailer = self.node.new_mailer(settings, self.metrics)
-        self.mailer.pages, self.mail = "https://north.example", self.mailer.subscriptions
+        self.mailer.pages = "https://north.example"
+        self.mail = self.mailer.subscriptions
 
     async def sent(self) -> list[tuple[str, str]]:
         assert await self.mailer.send(), self.mailer.problem
@@ -175,7 +181,9 @@ async def test_each_kind_of_event_is_told_without_its_content(town: Town, langua
 async def test_a_disclosure_is_one_piece_of_news_unless_its_emergency_was_told(town: Town) -> None:
     await town.subscribe()
     town.grant(PIA, Provision(effect="permit", practitioners=(BEN.key,), purposes=("TREAT",)))
-    records, case, told = (town.record, town.add_record("imaging")), town.break_glass(), []
+    records = (town.record, town.add_record("imaging"))
+    case = town.break_glass()
+    told = []
     await town.sent()
 
     for call in (DiscloseRecords(records, "north", "ETREAT", case), DiscloseRecords(records, "north", "TREAT")):
@@ -254,7 +262,8 @@ async def test_a_delegate_is_not_told_of_hidden_reads_and_the_patient_that_he_ha
     town.grant(PIA, Provision(effect="permit", practitioners=(BEN.key,), purposes=("TREAT",)))
     await town.subscribe()
     await town.subscribe(DORA, "dora@example.org")
-    of_dora, of_east = exclude(practitioners=(DORA.key,)), exclude(members=("east",))
+    of_dora = exclude(practitioners=(DORA.key,))
+    of_east = exclude(members=("east",))
 
     town.read()
     assert [to for to, _ in await town.sent()] == [HERS]
@@ -270,7 +279,8 @@ async def test_a_guardian_is_not_told_of_the_read_of_a_record_that_is_closed_to_
     town.ok("identity.appoint_guardian", guardian, service("south"), service("north"))
     town.grant(PIA, Provision(effect="permit", practitioners=(BEN.key,), purposes=("TREAT",)))
     about = RecordMetadata(patient=PIA.key, categories=("note",), sensitivities=("NOPAT",))
-    ordinary, town.record = town.record, (await town.node.deposits.upload(content_of(b"a note"), about)).record
+    ordinary = town.record
+    town.record = (await town.node.deposits.upload(content_of(b"a note"), about)).record
     await town.subscribe(EMIL, "emil@example.org")
 
     town.read()
@@ -370,7 +380,8 @@ async def test_a_silent_server_delays_neither_requests_nor_the_end_of_the_node(t
 async def test_only_the_person_sees_and_changes_their_address_until_it_is_forgotten(town: Town, tmp_path: Path) -> None:
     town.ok("identity.delegate", Delegate(DORA.key, ("read", "consent"), town.time_s + DAY_S), PIA)
     town.register(sam := Actor("sam"), "south")
-    services, path = services_of(town.node, town), f"/v1/people/{encode_did(PIA.key)}/mail"
+    services = services_of(town.node, town)
+    path = f"/v1/people/{encode_did(PIA.key)}/mail"
     async with letting_people_in(services, tmp_path / "p") as people, operating(services, tmp_path / "o") as operator:
         choice = {"address": " Pia@Müller.example"}
         others = [await people.get(path, auth=By(DORA))]

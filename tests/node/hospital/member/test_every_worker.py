@@ -95,11 +95,13 @@ class Trial:
     before_adoption = None
 
     def __init__(self, world, closing):
-        self.chain, self.closing = getattr(world, "chain", world), closing
+        self.chain = getattr(world, "chain", world)
+        self.closing = closing
 
     async def begin(self, member, followers_of):
         """Let the followers run once, before there is work."""
-        self.node, self._followers_of = member, followers_of
+        self.node = member
+        self._followers_of = followers_of
         self.start()
         await self.settle()
         self.first_height = self.chain.kept.head.height + 1
@@ -136,7 +138,8 @@ class Trial:
 
     async def snapshot(self):
         """The node starts without the blocks, and is restarted before they arrive."""
-        ledger, lowest = self.chain.kept, self.chain.kept.history_from
+        ledger = self.chain.kept
+        lowest = self.chain.kept.history_from
         ledger.history_from = ledger.head.height + 1
         await self.restart()
         await self.restart()
@@ -214,7 +217,8 @@ async def record_links(world, trial):
 
 @case(hospitals)
 async def closures(world, trial):
-    world.north.peers.nodes, world.east.peers.nodes = {}, {}
+    world.north.peers.nodes = {}
+    world.east.peers.nodes = {}
     await trial.begin(world.east, lambda node: [node.closures])
     await world.north.closures.freeze(PIA.key, ChangeAttribution(0, "Carla", "doubt"))
     trial.node.peers.nodes["north"] = world.north
@@ -226,7 +230,8 @@ async def link_notices(world, trial):
     other = Actor("pia at east")
     world.chain.register(other, "east")
     await trial.begin(world.north, lambda node: [node.link_notices])
-    same, readers = Same(world.chain.genesis.chain_id, PIA.key, other.key), [world.north.custodian.encryption_key]
+    same = Same(world.chain.genesis.chain_id, PIA.key, other.key)
+    readers = [world.north.custodian.encryption_key]
     world.chain.do("identity.link", LinkIdentity(make_link(same, other.seed, other.key, readers)), [PIA])
     return lambda: len(trial.node.clearance.relation_store.relations(other.key).links)
 
@@ -315,7 +320,9 @@ async def log_expiry(world, trial):
 class Research(Sealing):
     def __init__(self, folder):
         super().__init__(folder)
-        self.kept, self.followers, self.close = self.ledger.ledger, [], self.ledger.ledger.close
+        self.kept = self.ledger.ledger
+        self.followers = []
+        self.close = self.ledger.ledger.close
 
 
 @case(Research)
@@ -421,7 +428,8 @@ async def owed_calls(world, trial):
     await trial.begin(world.nodes["north"], lambda node: [node.trade.outbox])
     world.chain.is_holding = True
     await trial.node.trade.dispensing.recall(GTIN, LOT, [], 1)
-    world.chain.is_holding, world.chain.held = False, []
+    world.chain.is_holding = False
+    world.chain.held = []
     trial.followers[0].pending.clear()
     world.chain.wait(DAY_S)
     return lambda: calls(world.chain, "product.recall")

@@ -53,7 +53,8 @@ class Network(Hospitals):
         return record
 
     async def write(self, patient: Actor = PIA, author: bytes = b"") -> None:
-        kind, details = "complaint" if author else "recall", PrivateMessageDetails()
+        kind = "complaint" if author else "recall"
+        details = PrivateMessageDetails()
         message = StoredMessage(id=bytes(16), kind=kind, time_ms=1, details=details, author=author)
         await self.east.messages.store.add(patient.key, message)
 
@@ -165,7 +166,8 @@ async def test_the_sweep_finds_what_the_indexes_have_lost(network: Network, monk
 
 
 async def test_a_link_that_arrives_after_an_exclusion_destroys_the_copy_of_the_part(network: Network) -> None:
-    whole, part = await network.copy(), await network.copy()
+    whole = await network.copy()
+    part = await network.copy()
     network.exclude_east(records=(whole,))
     for _ in range(2):
         await network.start()
@@ -179,7 +181,8 @@ async def test_a_link_that_arrives_after_an_exclusion_destroys_the_copy_of_the_p
 
 async def test_a_label_key_that_arrives_later_has_its_patients_copies_checked(network: Network) -> None:
     network.chain.register(dora := Actor("dora"))
-    record, _ = await network.copy(), await network.copy(dora)
+    record = await network.copy()
+    _ = await network.copy(dora)
     for _ in range(2):
         await network.start()
 
@@ -192,7 +195,8 @@ async def test_a_label_key_that_arrives_later_has_its_patients_copies_checked(ne
 
 async def test_retained_records_are_read_again_only_when_their_time_ends(network: Network) -> None:
     worker = erasures_of(network.chain, network.east, retain_years=1)
-    records, reads = [await network.copy() for _ in range(5)], []
+    records = [await network.copy() for _ in range(5)]
+    reads = []
     for record in records:
         network.chain.do("record.request_erasure", RequestErasure(record), [PIA])
         with patch.object(erasure, "load_pending_erasure_at", wraps=erasure.load_pending_erasure_at) as load:
@@ -212,7 +216,9 @@ async def test_retained_records_are_read_again_only_when_their_time_ends(network
 async def test_a_request_that_takes_the_place_of_a_retained_one_is_answered(
     network: Network, is_block_skipped: bool
 ) -> None:
-    chain, first, second = network.chain, await network.copy(), await network.copy()
+    chain = network.chain
+    first = await network.copy()
+    second = await network.copy()
     worker = erasures_of(chain, network.east, retain_years=1)
     chain.do("record.take_back", TakeBackCopy(first, "east"), [PIA])
     assert [await worker.do(), await worker.do()] == [False, True]

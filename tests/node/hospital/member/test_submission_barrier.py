@@ -26,7 +26,8 @@ async def test_tasks_wait_for_each_other_but_not_long(autojump_clock, preparatio
 
 
 async def test_a_task_that_fails_releases_the_others_and_its_error_is_raised_after_them(autojump_clock) -> None:
-    gathering, ended_s = SubmissionBarrier(), []
+    gathering = SubmissionBarrier()
+    ended_s = []
 
     async def fail() -> None:
         with gathering.preparing():

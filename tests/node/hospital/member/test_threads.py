@@ -6,7 +6,8 @@ from node.hospital.member.threads import THREADS_MAX, in_thread
 
 
 def test_reads_that_hung_before_a_restart_take_no_threads_away_after_it() -> None:
-    disk_is_back, hanging = threading.Event(), threading.Semaphore(0)
+    disk_is_back = threading.Event()
+    hanging = threading.Semaphore(0)
 
     def read() -> None:
         hanging.release()

@@ -15,7 +15,11 @@ class Chores(Worker[str]):
 
     def __init__(self, *due, is_current=lambda: True):
         super().__init__(SimpleNamespace(wall_ms=lambda: int(trio.current_time() * 1000), is_current=is_current))
-        self.due, self.failing, self.errors, self.turns, self.takes_s = list(due), set(), [], [], 0
+        self.due = list(due)
+        self.failing = set()
+        self.errors = []
+        self.turns = []
+        self.takes_s = 0
 
     async def pending_jobs(self):
         return self.due

@@ -45,7 +45,8 @@ async def measure(town: Hospitals, matches: int) -> dict[str, float]:
     began_s = process_time()
     town.north.forgetting.rescan()
     await town.north.forgetting.step()
-    times["background round"], began_s = process_time() - began_s, process_time()
+    times["background round"] = process_time() - began_s
+    began_s = process_time()
     ChartRelationStore(town.north.data_keys).record_move(matches.to_bytes(32), b"n" * 32)
     town.north.namesakes.on_found()
     await town.north.forgetting.step()

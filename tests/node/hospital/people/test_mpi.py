@@ -89,7 +89,8 @@ def test_late_stale_and_empty_reports_overwrite_nothing(text, facts):
 
 @pytest.mark.parametrize("is_same", [True, False])
 def test_an_admission_waits_for_the_desk_and_counts_only_for_the_same_person(is_same):
-    held, admission = after(IDA, "Eva,Alt,1991-02-01"), mpi.PatientAdmitted("1", "inpatient")
+    held = after(IDA, "Eva,Alt,1991-02-01")
+    admission = mpi.PatientAdmitted("1", "inpatient")
     (waiting,), effects = mpi.apply_mpi_event({"1": held}, admission)
 
     decided = mpi.apply_mpi_event(

@@ -12,7 +12,8 @@ from tests.support.live_node import LiveChain, MemberNode
 from tests.support.patient_match_cases import TUNDE, person
 from tests.support.small_ledger import Actor
 
-PIA, PAT = Actor("pia"), Actor("pat")
+PIA = Actor("pia")
+PAT = Actor("pat")
 
 
 @pytest.fixture
@@ -65,7 +66,9 @@ async def test_numbers_that_come_at_once_are_all_kept(north: MemberNode) -> None
 async def test_names_and_birth_dates_are_stored_only_as_keyed_digests(
     north: MemberNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    numbers, stored, keep = ["urn:oid:2.999.1|N-1"], list[bytes](), north.data_keys.put_value
+    numbers = ["urn:oid:2.999.1|N-1"]
+    stored = list[bytes]()
+    keep = north.data_keys.put_value
     monkeypatch.setattr(north.data_keys, "put_value", lambda name, value: (stored.append(value), keep(name, value)))
     await north.patient_numbers.link(PIA.key, numbers)
     await north.patient_numbers.learn(PIA.key, numbers, traits_of([person("N-1")]))

@@ -139,10 +139,12 @@ async def test_reads_searches_and_copies_of_a_claimed_file_need_a_consent_from_a
     await town.with_record()
     await town.check(town.did, NEW)
     assert await town.sign(FinishRecovery(town.did, NEW.sealing_key), NEW, "north") == "ok"
-    chain, everything = town.chain, provision(members=("south",), actions=("read", "share"), purposes=("TREAT",))
+    chain = town.chain
+    everything = provision(members=("south",), actions=("read", "share"), purposes=("TREAT",))
 
     async def ways_out() -> list[str]:
-        state, (_, clearance) = chain.kept.state, await town.north.gatekeeper.find(town.record)
+        state = chain.kept.state
+        _, clearance = await town.north.gatekeeper.find(town.record)
         treatment = PractitionerChartRights(state, BEN.key, PEOPLE.get(state, BEN.key), town.did, chain.time_ms)
         codes = [
             clearance.for_search(state, BEN.key, treatment, chain.time_s),

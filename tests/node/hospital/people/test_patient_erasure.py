@@ -35,8 +35,11 @@ from tests.support.hospitals import PIA
 from tests.support.live_node import MemberNode
 from tests.support.store_damage import damage_row, key_of
 
-DID, NUMBER, OTHER = encode_did(PIA.key), "urn:north|880021", "urn:north|7"
-FRIDA, OTTO = Demographics("Frida", "Vergessen", "1972-08-07"), Demographics("Otto", "Bleibt", "1950-01-01")
+DID = encode_did(PIA.key)
+NUMBER = "urn:north|880021"
+OTHER = "urn:north|7"
+FRIDA = Demographics("Frida", "Vergessen", "1972-08-07")
+OTTO = Demographics("Otto", "Bleibt", "1950-01-01")
 EVERYTHING = {"name", "mail", "log", "complaint", "search"}
 
 
@@ -44,7 +47,8 @@ class Town(Merger):
     """North knows Frida and Otto in every way."""
 
     async def fill(self) -> None:
-        north, now_ms = self.north, self.chain.time_ms
+        north = self.north
+        now_ms = self.chain.time_ms
         self.connect()
         await north.patient_numbers.link(PIA.key, [NUMBER])
         line = Line(time_ms=now_ms, who="u1", name="", act="read", what="chart", purpose="", outcome="ok", source="ehr")
@@ -87,7 +91,8 @@ class Town(Merger):
         self.north.own_log.close()
         self.north.store.close()
         (path,) = self.old.path.glob(pattern)
-        config, name = load_config(self.old, {}), str(path.relative_to(self.old.path))
+        config = load_config(self.old, {})
+        name = str(path.relative_to(self.old.path))
         restore_file(self.backups, self.backups.newest(), [self.identity], self.old, config, name)
         self.north = MemberNode("north", self.old.path, self.chain)
         self.connect()
@@ -99,7 +104,8 @@ class Town(Merger):
 
     def known(self, node: MemberNode) -> set[str]:
         """What a node has of Frida. It must have all of Otto."""
-        names, searches = node.patient_search.names, str([*node.patient_search.search_log.read(date.min, date.max)])
+        names = node.patient_search.names
+        searches = str([*node.patient_search.search_log.read(date.min, date.max)])
         assert names.by_birth_date(OTTO.birth_date)
         assert (searches.count("Bleibt"), searches.count("who='desk'")) == (1, 3)
         assert node.own_log.entries_of([OTHER]).lines
@@ -158,8 +164,12 @@ async def test_a_match_and_a_move_get_one_tombstone_each(town: Town) -> None:
 async def test_a_comparison_repairs_both_copies_and_fetches_only_differing_buckets(
     town: Town, monkeypatch: pytest.MonkeyPatch, has_buckets: bool
 ) -> None:
-    stored, pages, read = [number.to_bytes(8) for number in range(200)], [], TombstoneFile.of
-    own, theirs, request = TombstoneFile(town.old.path), TombstoneFile(town.south.folder), town.north.peers.request
+    stored = [number.to_bytes(8) for number in range(200)]
+    pages = []
+    read = TombstoneFile.of
+    own = TombstoneFile(town.old.path)
+    theirs = TombstoneFile(town.south.folder)
+    request = town.north.peers.request
     own.add("north", stored[2:])
     theirs.add("north", stored[:-2])
 
@@ -183,7 +193,9 @@ async def test_a_comparison_repairs_both_copies_and_fetches_only_differing_bucke
 def test_digests_read_only_new_rows_and_notice_a_damaged_or_lost_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    file, read, bucket_of = TombstoneFile(tmp_path), [], tombstones.bucket_of
+    file = TombstoneFile(tmp_path)
+    read = []
+    bucket_of = tombstones.bucket_of
     monkeypatch.setattr(tombstones, "bucket_of", lambda name: read.append(name) or bucket_of(name))
     monkeypatch.setattr(tombstones, "UNSAVED_ROWS_MAX", 0)
     for each in (b"a", b"b", b"b", b"c"):
@@ -239,7 +251,8 @@ async def test_a_full_quota_is_fetched_completely_and_without_a_summary_for_each
 
 async def test_after_a_forget_no_file_of_the_home_has_the_keys_of_what_was_forgotten(town: Town) -> None:
     await town.fill()
-    north, boxes = town.north, WrappedKeyBackupStore(town.old.key_boxes_file, town.north.store)
+    north = town.north
+    boxes = WrappedKeyBackupStore(town.old.key_boxes_file, town.north.store)
     boxes.keep(PIA.key, "", b"her sealed key", [b"a place"], b"")
     before = {name: key_of(north.store.place, name) for name, _ in north.store.rows()}
     mail_key = north.store.get(f"mail-{PIA.key.hex()}")
@@ -293,7 +306,8 @@ async def test_a_damaged_access_log_does_not_keep_a_restored_node_from_showing_n
 
 async def test_a_newer_backup_carries_the_tombstones_if_no_other_member_has_them(town: Town) -> None:
     await town.fill()
-    older, town.north.peers.nodes = await backed_up(town), {}
+    older = await backed_up(town)
+    town.north.peers.nodes = {}
     assert (await town.forget()).kept_by == []
     await backed_up(town)
 

@@ -15,7 +15,8 @@ from node.hospital.vault.folder import PrivateFolder
 from tests.support.live_node import LiveChain, MemberNode, all_is_done
 from tests.support.small_ledger import Actor
 
-PIA, BEN = Actor("pia"), Actor("ben")
+PIA = Actor("pia")
+BEN = Actor("ben")
 
 
 @pytest.fixture

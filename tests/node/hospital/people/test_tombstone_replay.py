@@ -98,7 +98,10 @@ def town(tmp_path):
 @pytest.fixture
 def work(monkeypatch):
     """Counts decrypted rows and tombstones, and SQLite's steps at all members."""
-    counts, connect, decrypt_row, decrypt = Counter(), sqlite3.connect, store.decrypt_row, TombstoneCipher.decrypt
+    counts = Counter()
+    connect = sqlite3.connect
+    decrypt_row = store.decrypt_row
+    decrypt = TombstoneCipher.decrypt
 
     def counting_connect(*given, **named):
         connection = connect(*given, **named)
@@ -249,7 +252,8 @@ async def test_a_copied_objection_remains_after_a_restart_when_another_copy_is_w
 
 @pytest.mark.parametrize("is_damaged", [False, True])
 async def test_indexed_and_newer_charts_are_found_for_a_move_and_for_a_start(town, is_damaged):
-    old, new = chart(9), chart(8)
+    old = chart(9)
+    new = chart(8)
     known = StoredChartRelations(namesakes=(old,), former=frozenset({(chart(7), "south")}))
     town.relations.change(chart(0), lambda _: known)
     await town.restart()
@@ -266,7 +270,8 @@ async def test_indexed_and_newer_charts_are_found_for_a_move_and_for_a_start(tow
 async def test_the_background_check_adds_lost_index_entries_and_removes_outdated_ones(town, monkeypatch):
     for module in (linked_charts, tombstone_replay):
         monkeypatch.setattr(module, "SWEEP_ROWS", 1)
-    old, new = chart(9), chart(8)
+    old = chart(9)
+    new = chart(8)
     waiting = StoredChartRelations(former=frozenset({(chart(7), "south")}))
     for each in range(3):
         town.relations.change(chart(each), lambda _: waiting)

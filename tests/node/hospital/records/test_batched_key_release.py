@@ -108,7 +108,8 @@ async def test_the_reader_alone_is_told_what_the_records_are(ward: Ward) -> None
 async def test_the_same_permit_is_answered_again_without_a_second_serving(ward: Ward) -> None:
     accesses = ward.ask(*ward.records)
 
-    first, again = await fetched(ward, accesses), await fetched(ward, accesses)
+    first = await fetched(ward, accesses)
+    again = await fetched(ward, accesses)
 
     assert [read.served for read in first.reads] == [read.served for read in again.reads]
 
@@ -161,7 +162,8 @@ async def test_another_member_gets_nothing(ward: Ward) -> None:
 
 
 async def test_a_slow_vault_is_asked_for_several_records_at_once(ward: Ward, monkeypatch: pytest.MonkeyPatch) -> None:
-    both, read = Barrier(2), ward.north.vault.read
+    both = Barrier(2)
+    read = ward.north.vault.read
 
     def read_beside_another(blob: bytes, offset: int) -> bytes:
         both.wait(timeout=60)

@@ -23,7 +23,8 @@ from tests.support.live_node import LiveChain, MemberNode
 from tests.support.patience import PATIENCE_S
 from tests.support.small_ledger import Actor, service
 
-PIA, BEN = Actor("pia"), Actor("ben")
+PIA = Actor("pia")
+BEN = Actor("ben")
 WHY = ChangeAttribution(0, "Carla", "claim in doubt")
 
 
@@ -31,7 +32,8 @@ class Town:
     """Pia is north's patient. Ben of south may read, and east may add records and have copies."""
 
     def __init__(self, folder: Path) -> None:
-        self.chain, self.folder = LiveChain(folder, version=4), folder
+        self.chain = LiveChain(folder, version=4)
+        self.folder = folder
         self.chain.register(PIA)
         self.chain.enrol(BEN)
         self.chain.grant(PIA, Provision(effect="permit", members=("south",), actions=("read",), purposes=("TREAT",)))
@@ -69,7 +71,8 @@ def town(tmp_path: Path) -> Iterator[Town]:
 
 
 async def test_a_freeze_by_the_patients_hospital_closes_all_hospitals_records_until_it_ends(town: Town) -> None:
-    own, other = await town.add("north"), await town.add("east")
+    own = await town.add("north")
+    other = await town.add("east")
 
     await town.north.closures.freeze(PIA.key, WHY)
     assert await town.read(own, "north") == "file.frozen"
@@ -84,7 +87,8 @@ async def test_a_freeze_by_the_patients_hospital_closes_all_hospitals_records_un
 
 
 async def test_another_hospital_closes_only_what_it_has_itself(town: Town) -> None:
-    own, other = await town.add("north"), await town.add("east")
+    own = await town.add("north")
+    other = await town.add("east")
 
     await town.east.closures.freeze(PIA.key, WHY)
     await town.east.closures.mark_misfiled([own], 1, None)
@@ -94,7 +98,8 @@ async def test_another_hospital_closes_only_what_it_has_itself(town: Town) -> No
 
 
 async def test_a_misfiled_record_closes_at_the_holder_of_a_copy_and_no_new_copy_leaves(town: Town) -> None:
-    copied, wanted = await town.add("north"), await town.add("north")
+    copied = await town.add("north")
+    wanted = await town.add("north")
     town.hold(copied), town.hold(wanted)
     await town.east.copies.fetch(copied)
 
@@ -156,7 +161,8 @@ async def test_a_start_and_a_new_freeze_read_no_more_with_ten_times_the_holds(to
             node.closures.rescan()
             await node.closures.step()
         with patch.object(chart_hold_store, "_decode", wraps=chart_hold_store._decode) as decode:
-            north, east = town.start("north").closures, town.start("east").closures
+            north = town.start("north").closures
+            east = town.start("east").closures
             await east.step()
             await north.step()
             await north.freeze(PIA.key, WHY)
@@ -183,7 +189,8 @@ async def test_a_hold_that_the_stored_summary_lacks_is_listed_and_sent_after_a_k
 
 
 async def test_a_lost_hold_returns_at_a_start_and_a_damaged_one_without_it(town: Town) -> None:
-    record, rows = await town.add("north"), ErasableRows(town.north.store, "closure")
+    record = await town.add("north")
+    rows = ErasableRows(town.north.store, "closure")
     await town.north.closures.freeze(PIA.key, WHY)
     await town.north.closures.step()
 

@@ -22,7 +22,8 @@ from tests.support.clinical_files import ccd, cda_allergy, cda_medicine, hl7_mes
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
 
-HEPARIN, RAMIPRIL = ("48765-2", cda_allergy("Heparin")), ("10160-0", cda_medicine("Ramipril"))
+HEPARIN = ("48765-2", cda_allergy("Heparin"))
+RAMIPRIL = ("10160-0", cda_medicine("Ramipril"))
 PRIVATE = ("11450-4", "<text>HIV infection</text>")
 FRACTURE = (
     '<observation moodCode="EVN"><code code="18748-4" codeSystem="2.16.840.1.113883.6.1" displayName="Study"/>'
@@ -63,7 +64,8 @@ async def add_file(town, content):
 @pytest.mark.parametrize("send", [import_file, add_file])
 async def test_a_summary_with_an_x_ray_and_a_sensitive_topic_takes_one_parse_and_two_blocks(town, monkeypatch, send):
     await town.north.labels.for_record(PIA.key, ("HIV",))
-    parses, before = spy_on(monkeypatch, expat, "ParserCreate"), height_of(town)
+    parses = spy_on(monkeypatch, expat, "ParserCreate")
+    before = height_of(town)
 
     await send(town, ccd(HEPARIN, RAMIPRIL, PRIVATE, X_RAY))
 
@@ -81,7 +83,8 @@ async def test_a_new_summary_and_each_of_its_facts_are_classified_once(town, mon
 
 
 async def test_results_by_mllp_take_one_parse_and_two_blocks(town, monkeypatch):
-    parses, before = spy_on(monkeypatch, hl7, "parse"), height_of(town)
+    parses = spy_on(monkeypatch, hl7, "parse")
+    before = height_of(town)
 
     await town.north.source.admissions.handle_message(ELECTROLYTES)
     await town.settle()
@@ -132,7 +135,8 @@ async def test_a_converted_original_does_not_stay_in_memory(town):
 @pytest.mark.slow
 async def test_an_original_that_is_erased_before_its_conversion_leaves_no_facts_and_no_parse(town):
     town.stop()
-    original, waiting = await town.ingest(ELECTROLYTES), town.north.filing.held.just_parsed
+    original = await town.ingest(ELECTROLYTES)
+    waiting = town.north.filing.held.just_parsed
     await town.erase(original)
     assert waiting.get(original)
 

@@ -147,7 +147,8 @@ async def test_who_gave_something_else_is_not_asked_for_ever_while_the_others_ar
 
 
 async def test_what_does_not_open_to_what_the_ledger_commits_to_is_not_kept(hospitals: Hospitals) -> None:
-    vault, blob = hospitals.north.vault, hospitals.north.data_keys.get(hospitals.record).blob
+    vault = hospitals.north.vault
+    blob = hospitals.north.data_keys.get(hospitals.record).blob
     changed = bytearray(vault.read(blob, 0) + vault.read(blob, 1 << 20))
     changed[len(changed) // 2] ^= 1
     vault.remove(blob)
@@ -165,7 +166,8 @@ async def test_what_does_not_open_to_what_the_ledger_commits_to_is_not_kept(hosp
 async def test_nothing_stays_of_a_copy_that_comes_while_the_patient_has_it_erased(
     hospitals: Hospitals, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    chain, keys = hospitals.chain, hospitals.east.data_keys
+    chain = hospitals.chain
+    keys = hospitals.east.data_keys
     keep = keys.keep
 
     def keep_late(record: bytes, data_key: DataKey) -> None:

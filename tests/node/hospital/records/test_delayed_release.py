@@ -18,7 +18,8 @@ from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S
 
-CARA, DORA = Actor("cara"), Actor("dora")
+CARA = Actor("cara")
+DORA = Actor("dora")
 HOURS_72_S = 72 * 3600
 
 

@@ -18,7 +18,8 @@ STAGES = {
 
 def statement(text):
     """``1Fa`` is the final value "a" at the time 1."""
-    value, stage = text[2:], STAGES[text[1]]
+    value = text[2:]
+    stage = STAGES[text[1]]
     return SourceFactStatement(
         original=text.encode(), content=value and text[1:], value=value, stage=stage, issued_s=int(text[0]), sent_s=0
     )

@@ -31,8 +31,11 @@ from tests.support.provisions import provision
 from tests.support.small_ledger import Actor
 from tests.support.sso_hospital import TOKEN_URL, bearer, token_form
 
-ALLERGY, MEDICINE, RESULT = "AllergyIntolerance", "MedicationStatement", "Observation"
-HEPARIN, RAMIPRIL = ("48765-2", cda_allergy("Heparin")), ("10160-0", cda_medicine("Ramipril"))
+ALLERGY = "AllergyIntolerance"
+MEDICINE = "MedicationStatement"
+RESULT = "Observation"
+HEPARIN = ("48765-2", cda_allergy("Heparin"))
+RAMIPRIL = ("10160-0", cda_medicine("Ramipril"))
 PRIVATE = ("11450-4", "<text>HIV infection</text>")
 REPLACES = (
     '<relatedDocument typeCode="RPLC"><parentDocument><id root="2.999.7" extension="1"/></parentDocument>'
@@ -114,7 +117,8 @@ async def test_a_final_value_against_a_correction_is_a_gap_until_the_sender_corr
 async def test_status_u_keeps_the_value_and_a_correction_with_another_time_is_a_gap(town):
     await town.ingest(oru(("K", 4.1, "P")))
     await town.ingest(oru(("K", "", "U"), hour=13))
-    ((result,), _), ((report,), _) = await town.resources(RESULT), await town.resources("DiagnosticReport")
+    (result,), _ = await town.resources(RESULT)
+    (report,), _ = await town.resources("DiagnosticReport")
     assert (result["status"], result["valueQuantity"]["value"]) == ("final", 4.1)
     assert report["result"][0]["reference"].endswith(result["id"])
 
@@ -210,7 +214,8 @@ async def test_an_x_ray_in_a_summary_hides_its_other_facts_only_if_imaging_is_de
         "</observation></component></organizer>"
     )
     original = await town.ingest(ccd(HEPARIN, RAMIPRIL, ("30954-2", x_ray)))
-    medicine, finding = await town.record_of(MEDICINE, "Ramipril"), await town.record_of(RESULT, "Finding")
+    medicine = await town.record_of(MEDICINE, "Ramipril")
+    finding = await town.record_of(RESULT, "Finding")
     town.chain.do("consent.revoke", Revoke(town.consent), [PIA])
     usual = town.chain.grant(PIA, DEFAULT_CONSENT)
 
@@ -235,7 +240,8 @@ async def test_a_genetic_result_closes_its_document_but_no_allergy_or_medicine_t
     row = "<tr><td>Codeine</td><td><content>Avoid</content><content>CYP2D6</content></td></tr>"
     revealing = ("10183-2", f"<text><table><tbody>{row}</tbody></table></text>", cda_medicine("Codeine"))
     original = await town.ingest(ccd(HEPARIN, RAMIPRIL, revealing, GENETIC_PANEL), *labels)
-    medicine, finding = await town.record_of(MEDICINE, "Ramipril"), await town.record_of(RESULT, "Finding")
+    medicine = await town.record_of(MEDICINE, "Ramipril")
+    finding = await town.record_of(RESULT, "Finding")
     town.chain.do("consent.revoke", Revoke(town.consent), [PIA])
 
     if ground == "emergency":
@@ -368,7 +374,8 @@ async def test_an_original_is_a_gap_until_a_restarted_node_has_converted_it(town
 
 @slow
 async def test_a_fact_whose_row_is_lost_is_a_gap_until_its_original_is_converted_again(town):
-    original, table = await town.ingest(oru(("K", 4.1, "F"), ("Na", 140, "F"))), town.north.held.derivations
+    original = await town.ingest(oru(("K", 4.1, "F"), ("Na", 140, "F")))
+    table = town.north.held.derivations
     town.north.data_keys.erase_value(table._history_row([*table.find_original(original).records][1]))
     assert await town.search(RESULT) == ["K 4.1", "gap"]
 
@@ -379,7 +386,8 @@ async def test_a_fact_whose_row_is_lost_is_a_gap_until_its_original_is_converted
 
 @slow
 async def test_a_successor_gets_the_table_under_its_own_keys(town):
-    original, table = await town.ingest(ccd(HEPARIN)), town.north.held.derivations
+    original = await town.ingest(ccd(HEPARIN))
+    table = town.north.held.derivations
     successor = DerivationTable(town.town.south.data_keys)
 
     successor.adopt_chart(table, town.chain.kept.state, PIA.key)
@@ -391,7 +399,8 @@ async def test_a_successor_gets_the_table_under_its_own_keys(town):
 async def test_a_chart_learns_what_is_unconverted_outdated_and_withheld(town):
     summary = await town.ingest(ccd(HEPARIN, RAMIPRIL, ("11450-4", "<text>Gout</text>")))
     result, correction = [await town.ingest(oru(("K", *each))) for each in ((6.8, "F"), (4.1, "C"))]
-    catalogue, requests = town.town.south.catalogue, []
+    catalogue = town.town.south.catalogue
+    requests = []
     select = catalogue.select
     catalogue.select = lambda request: requests.append(request) or select(request)
     medicine = await town.record_of(MEDICINE, "Ramipril")
@@ -414,8 +423,10 @@ async def test_no_other_hospital_gets_a_copy_of_a_derived_record(town):
 
 @slow
 async def test_a_node_signs_no_hold_of_a_record_that_its_custodian_calls_derived(town, tmp_path):
-    chain, south = town.chain, town.town.south
-    original, derived = await town.ingest(ccd(HEPARIN)), await town.record_of(ALLERGY, "Heparin")
+    chain = town.chain
+    south = town.town.south
+    original = await town.ingest(ccd(HEPARIN))
+    derived = await town.record_of(ALLERGY, "Heparin")
     assert not await south.copies.is_derived_elsewhere(derived), "without a consent, north says nothing"
     chain.grant(PIA, provision(members=("south",), actions=("share",), purposes=("TREAT",)))
     head = chain.genesis.chain_id, bytes(16), chain.time_s + 60, "south", [south.custodian.service_key]
@@ -452,7 +463,8 @@ async def test_beside_a_hidden_fact_a_new_original_is_withheld_as_a_gap_until_it
         town.exclude(records=(medicine,))
     town.stop()
 
-    repeating, other = await town.ingest(ccd(RAMIPRIL, own_id="2")), await town.ingest(oru(("K", 4.1, "F")))
+    repeating = await town.ingest(ccd(RAMIPRIL, own_id="2"))
+    other = await town.ingest(oru(("K", 4.1, "F")))
     assert (await town.can_read(repeating), await town.search(RESULT)) == (False, ["gap"])
     await town.start()
 
@@ -492,7 +504,8 @@ async def test_a_service_clients_document_is_converted_only_if_it_may_create_the
 
 @slow
 async def test_a_document_in_the_ehr_is_converted_without_reviving_a_medicine_and_takes_its_facts_along(town):
-    ehr, content = town.town.ehr, ccd(HEPARIN, RAMIPRIL).replace(b"completed", b"active")
+    ehr = town.town.ehr
+    content = ccd(HEPARIN, RAMIPRIL).replace(b"completed", b"active")
     document = letter(b"Summary", contentType="text/plain") | {"id": "d1", "subject": {"reference": "Patient/p1"}}
     document["content"].append({"attachment": {"contentType": "text/xml", "url": "Binary/b1"}})
     ehr.put(document, {"resourceType": "Binary", "id": "b1", "contentType": "text/xml", "data": encoded(content)})
@@ -531,7 +544,8 @@ async def test_allergy_prose_that_names_an_excluded_topic_is_withheld(town):
 
 @slow
 async def test_the_us_core_search_for_clinical_notes_finds_a_cda_document_but_no_result(town):
-    summary, _ = await town.ingest(ccd(HEPARIN)), await town.ingest(oru(("K", 4.1, "F")))
+    summary = await town.ingest(ccd(HEPARIN))
+    _ = await town.ingest(oru(("K", 4.1, "F")))
     query = {"patient.identifier": f"{URI_SYSTEM}|{encode_did(PIA.key)}", "category": "clinical-note"}
 
     bundle = await town.town.gateway.ask("ito", "GET", "/DocumentReference", params=query)
@@ -686,7 +700,9 @@ async def test_a_message_is_superseded_while_another_one_replaces_or_cancels_its
 @slow
 async def test_a_custodian_tells_a_status_only_to_the_hospital_of_a_permitted_reader(town):
     withdrawal = await withdraw(town, await town.ingest(ccd(HEPARIN)))
-    catalogue, requests, answer = town.town.south.catalogue, [], town.north.catalogue.on_status_request
+    catalogue = town.town.south.catalogue
+    requests = []
+    answer = town.north.catalogue.on_status_request
     statuses = catalogue.statuses
     catalogue.statuses = lambda request: requests.append(request) or statuses(request)
     await town.resources("DocumentReference")

@@ -95,7 +95,8 @@ async def test_nothing_is_erased_or_signed_while_a_disk_is_missing(
     hospitals: Hospitals, missing: str, retain_years: int
 ) -> None:
     north = hospitals.north
-    part, before = erasures(hospitals, north, retain_years), north.files()
+    part = erasures(hospitals, north, retain_years)
+    before = north.files()
     await part.step()
     away = (north.folder / missing).rename(north.folder / "away")
     ask(hospitals)
@@ -158,7 +159,8 @@ async def test_what_the_operator_said_before_stands_against_the_settings(hospita
 async def test_a_key_that_comes_back_with_an_old_copy_of_the_store_is_destroyed_at_the_next_start(
     hospitals: Hospitals, tmp_path: Path, copy: str
 ) -> None:
-    north, chain = hospitals.north, hospitals.chain
+    north = hospitals.north
+    chain = hospitals.chain
     if copy != "of a backup":
         await ErasedRecordKeyCleaner(north.context, north.vault, north.data_keys, lambda: None).step()
     shutil.copytree(north.folder, tmp_path / "copy")
@@ -176,7 +178,8 @@ async def test_a_key_that_comes_back_with_an_old_copy_of_the_store_is_destroyed_
 
 
 async def test_a_usual_start_does_not_list_all_keys(hospitals: Hospitals, monkeypatch: pytest.MonkeyPatch) -> None:
-    north, listings = hospitals.north, []
+    north = hospitals.north
+    listings = []
     monkeypatch.setattr(north.data_keys, "records", lambda: listings.append(1) or ())
 
     for _ in range(2):
@@ -187,7 +190,8 @@ async def test_a_usual_start_does_not_list_all_keys(hospitals: Hospitals, monkey
 
 
 async def test_an_answer_that_did_not_land_is_given_again(hospitals: Hospitals) -> None:
-    chain, north = hospitals.chain, erasures(hospitals, hospitals.north)
+    chain = hospitals.chain
+    north = erasures(hospitals, hospitals.north)
     ask(hospitals)
     chain.is_holding = True
     await settled(north)
@@ -204,7 +208,8 @@ async def test_an_answer_that_did_not_land_is_given_again(hospitals: Hospitals) 
 
 
 async def test_a_key_that_cannot_be_overwritten_is_not_reported_as_destroyed(hospitals: Hospitals) -> None:
-    north, part = hospitals.north, erasures(hospitals, hospitals.north)
+    north = hospitals.north
+    part = erasures(hospitals, hospitals.north)
     key = key_of(north.store.place, hospitals.record.hex())
     ask(hospitals)
 

@@ -199,7 +199,8 @@ async def test_a_denial_that_lacks_a_hospitals_tags_shuts_all_its_labelled_recor
     ward: Labelling, how: str
 ) -> None:
     ward.let_read()
-    record, plain = await ward.add(ward.east, "HIV"), await ward.add(ward.east)
+    record = await ward.add(ward.east, "HIV")
+    plain = await ward.add(ward.east)
     await ward.copy(record, ward.north)
 
     if how == "by an old program":
@@ -282,7 +283,8 @@ async def test_under_a_hospitals_key_a_denial_names_exactly_the_labels_that_may_
     }
 
     for topic in (*GENERAL_LABELS, "OPIOIDUD", "PSY", "COGN", "HIV"):
-        meant, rule = {*labels_meant(topic, "deny")}, await ward.written(draft("deny", topic))
+        meant = {*labels_meant(topic, "deny")}
+        rule = await ward.written(draft("deny", topic))
         named = {label for label, tags in stated.items() if {*tags} & {*rule.tags}}
         assert named == meant | {label for label in stated if meant & {*labels_within(label)}}
     assert {len(tags) for tags in stated.values()} == {TAGS_PER_LABEL}
@@ -296,7 +298,8 @@ async def test_neither_an_emergency_nor_a_list_shows_a_labelled_record_of_the_ex
     rule = await ward.written(draft("deny", "HIV", members=("south",)))
     assert ward.chain.do("consent.exclude", Exclude(rule, True), [PIA]).code == "ok"
     state = ward.chain.kept.state
-    ben, in_emergency = PEOPLE.get(state, BEN.key), []
+    ben = PEOPLE.get(state, BEN.key)
+    in_emergency = []
 
     for record, holder in zip(records, (ward.south, ward.east, ward.east), strict=True):
         asked = build_read_request(state, BEN.key, ben, record, RECORDS.get(state, record), "ETREAT", ward.chain.time_s)
@@ -328,7 +331,8 @@ async def test_a_label_that_a_hospital_cannot_read_is_inherited_as_hidden(ward: 
 
 
 async def test_a_result_waits_at_a_hospital_with_a_copy_whose_key_does_not_reveal_the_label(ward: Labelling) -> None:
-    own, waiting = await ward.add(ward.east, "HIV"), await ward.add(ward.north, "TBOO")
+    own = await ward.add(ward.east, "HIV")
+    waiting = await ward.add(ward.north, "TBOO")
     await ward.copy(waiting, ward.east)
 
     assert [bool(until) for until in await ward.east.gatekeeper.waiting.until([own, waiting])] == [False, True]
@@ -402,7 +406,8 @@ async def test_before_version_3_the_ledger_alone_enforces_a_denial_and_only_one_
     """A holder may run an older release, which decides by the ledger alone."""
     ward.let_read()
     ward.exclude(await ward.written(draft("deny", "BH", members=("south",), actions=("read",))))
-    hidden, other = await ward.add(ward.south, "PSY"), await ward.add(ward.south, "PREGNANT")
+    hidden = await ward.add(ward.south, "PSY")
+    other = await ward.add(ward.south, "PREGNANT")
     correction = await ward.add(ward.east, amends=hidden)
 
     asked = [
@@ -468,7 +473,8 @@ async def test_a_chosen_hospital_gets_the_key_from_the_one_before_and_old_exclus
 
     move(ward, "east")
     assert await ward.east.labels.take_over(PIA.key) == key == key_at(ward.east)
-    hiv, psy = await ward.add(ward.east, "HIV"), await ward.add(ward.east, "PSY")
+    hiv = await ward.add(ward.east, "HIV")
+    psy = await ward.add(ward.east, "PSY")
 
     assert (await ward.reads(BEN, hiv), await ward.reads(BEN, psy)) == (False, True)
     assert ward.releases() == ["north", "north"]
@@ -492,7 +498,9 @@ async def test_a_start_checks_only_some_label_keys_and_each_minute_the_next(
     ward: Labelling, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("node.hospital.records.label_keys.KEYS_PER_MINUTE", 2)
-    worker, started, counts = ward.north.label_keys, trio.current_time(), []
+    worker = ward.north.label_keys
+    started = trio.current_time()
+    counts = []
     for number in range(3):
         await worker.get_or_create(bytes([number]) * 32)
 

@@ -100,7 +100,8 @@ async def test_a_name_opens_only_the_facts_of_its_record(file: File) -> None:
 
 @pytest.mark.parametrize("page", [None, b"no page"], ids=["missing", "damaged"])
 async def test_a_lost_page_is_built_again(file: File, page: bytes | None, caplog: pytest.LogCaptureFixture) -> None:
-    name, rows = PIA.key + bytes(4), file.node.data_keys.rows(INDEX)
+    name = PIA.key + bytes(4)
+    rows = file.node.data_keys.rows(INDEX)
     rows.put(name, page) if page else rows.erase(name)
     file.restart()
 

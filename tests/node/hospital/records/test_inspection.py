@@ -59,7 +59,8 @@ def test_where_nothing_is_wrong_every_record_of_the_member_was_opened(hospitals:
 
 def test_a_lost_record_is_found_although_its_block_is_not_stored(hospitals: Hospitals) -> None:
     """As after a restoration, while the node fetches old blocks; or after it has pruned them."""
-    old, held = added(hospitals), hospitals.north.held
+    old = added(hospitals)
+    held = hospitals.north.held
     lose_the_blob(hospitals, old)
     for count in (4, 6):
         added(hospitals)  # Its block is pruned too, so the second round must read the state again.
@@ -111,9 +112,11 @@ def test_what_is_damaged_comes_back_from_a_backup_that_has_it_whole(
 
 
 def test_a_backup_that_is_damaged_itself_takes_the_place_of_nothing(hospitals: Hospitals, tmp_path: Path) -> None:
-    record, vault = added(hospitals, CONTENT), hospitals.north.folder / "vault"
+    record = added(hospitals, CONTENT)
+    vault = hospitals.north.folder / "vault"
     blob = hospitals.north.data_keys.get(record).blob
-    path, backup = file_of(vault, blob), shutil.copytree(vault, tmp_path / "backup")
+    path = file_of(vault, blob)
+    backup = shutil.copytree(vault, tmp_path / "backup")
     change_blob(Vault(BlobFolder(PrivateFolder(backup))), blob, 5)
     change_record(hospitals.north, record)
     before = path.read_bytes()
@@ -127,7 +130,9 @@ def test_a_backup_that_is_damaged_itself_takes_the_place_of_nothing(hospitals: H
 
 @pytest.mark.parametrize("loss", ["key", "ciphertext", "database"])
 def test_rows_come_back_from_a_backup_without_its_key(hospitals: Hospitals, tmp_path: Path, loss: str) -> None:
-    record, north, backups = added(hospitals), hospitals.north, BackupFolder(tmp_path / "backups")
+    record = added(hospitals)
+    north = hospitals.north
+    backups = BackupFolder(tmp_path / "backups")
     back_up_custody_store(north.store.place, backups, [x25519.Identity.generate().to_public()])
     if loss == "database":
         north.store.place.remove_database()

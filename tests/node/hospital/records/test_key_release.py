@@ -37,7 +37,8 @@ async def test_no_key_and_no_content_without_a_permit(hospitals: Hospitals) -> N
 async def test_nothing_leaves_a_node_that_does_not_know_yet_which_of_its_keys_were_destroyed(
     hospitals: Hospitals, autojump_clock: trio.testing.MockClock
 ) -> None:
-    access, north = hospitals.permit(), hospitals.north
+    access = hospitals.permit()
+    north = hospitals.north
     hospitals.chain.grant(PIA, provision(members=("east",), actions=("share",), purposes=("TREAT",)))
     hospitals.chain.do("record.hold", HoldRecord(hospitals.record), [service("east")], "east")
     north.gatekeeper.checked = trio.Event()
@@ -76,7 +77,8 @@ async def test_after_a_revocation_neither_key_nor_content_leave_the_custodian(ho
 
 
 async def test_a_revocation_that_still_waits_for_its_block_is_heeded_already(hospitals: Hospitals) -> None:
-    chain, consent = hospitals.chain, hospitals.grant()
+    chain = hospitals.chain
+    consent = hospitals.grant()
     access = chain.request(BEN, hospitals.record)
     chain.is_holding = True
     await chain.submit([chain.sign("consent.revoke", Revoke(consent), [PIA]).envelope])
@@ -144,7 +146,8 @@ async def test_of_a_record_of_the_right_year_the_custodian_gives_the_key_on_the_
     hospitals: Hospitals,
 ) -> None:
     hospitals.grant(days=Period(2019_06_15, None))
-    released, refused = [], []
+    released = []
+    refused = []
 
     for day in (2019_06_14, 2019_06_15):
         about = RecordMetadata(patient=PIA.key, categories=("laboratory",), days=(day, day))

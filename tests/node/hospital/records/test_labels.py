@@ -190,7 +190,8 @@ async def settled(hospitals: Hospitals, *nodes: MemberNode) -> list[bool]:
 async def test_the_key_goes_everywhere_with_the_last_record_that_bears_a_label(hospitals: Hospitals) -> None:
     let_write(hospitals, "south")
     both = (hospitals.north, hospitals.south)
-    first, last = await labelled(hospitals, hospitals.north, "PSY"), await labelled(hospitals, hospitals.south, "HIV")
+    first = await labelled(hospitals, hospitals.north, "PSY")
+    last = await labelled(hospitals, hospitals.south, "HIV")
 
     left = []
     for record in (first, last):
@@ -203,7 +204,8 @@ async def test_the_key_goes_everywhere_with_the_last_record_that_bears_a_label(h
 async def test_the_key_stays_while_a_rule_names_a_label_or_something_labelled_may_still_land(
     hospitals: Hospitals,
 ) -> None:
-    chain, north = hospitals.chain, hospitals.north
+    chain = hospitals.chain
+    north = hospitals.north
     record = await labelled(hospitals, north, "PSY")
     tag = (await north.labels.for_rule(PIA.key, "PSY")).tag
     chain.do("record.request_erasure", RequestErasure(record), [PIA])
@@ -217,7 +219,8 @@ async def test_the_key_stays_while_a_rule_names_a_label_or_something_labelled_ma
 
 
 async def test_a_hospital_destroys_the_key_by_itself_once_a_block_ends_what_bore_labels(hospitals: Hospitals) -> None:
-    chain, north = hospitals.chain, hospitals.north
+    chain = hospitals.chain
+    north = hospitals.north
     record = await labelled(hospitals, north, "PSY")
     erasing = chain.sign("record.request_erasure", RequestErasure(record), [PIA])
 

@@ -34,7 +34,9 @@ from tests.support.hospitals import content_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.small_ledger import Actor, service
 
-VERA, CLAIMED, ELI = Actor("vera"), Actor("vera at south's desk"), Actor("eli")
+VERA = Actor("vera")
+CLAIMED = Actor("vera at south's desk")
+ELI = Actor("eli")
 PERSON = Demographics("Vera", "Lindqvist", "1980-04-05")
 IN_DOUBT = "record.in_doubt"
 
@@ -43,7 +45,8 @@ class Town:
     """Vera has a key at north. South has a file without a key under her name, and eli is a physician at east."""
 
     def __init__(self, folder: Path) -> None:
-        self.chain, self.folder = LiveChain(folder, version=4), folder
+        self.chain = LiveChain(folder, version=4)
+        self.folder = folder
         self.chain.time_ms = int(time.time() * 1000) - 120_000
         self.chain.register(VERA)
         self.chain.enrol(ELI, "east")
@@ -53,7 +56,8 @@ class Town:
 
     def start(self, name: str) -> MemberNode:
         node = self.nodes[name] = MemberNode(name, self.folder / name, self.chain)
-        node.peers.nodes, node.registrar.is_on = self.nodes, True
+        node.peers.nodes = self.nodes
+        node.registrar.is_on = True
         return node
 
     async def fill(self) -> None:
@@ -89,7 +93,8 @@ class Town:
 
     async def reads(self, *records: bytes, patient: bytes = b"", at: str = "south") -> list[str]:
         """Return what comes of eli's reads in an emergency."""
-        patient, codes = patient or self.second, []
+        patient = patient or self.second
+        codes = []
         case = self.cases[patient] = self.cases.get(patient) or self.open_emergency(patient)
         for record in records:
             access = self.do("access.request", RequestAccess(record, "ETREAT", case), ELI, "east")
@@ -287,7 +292,8 @@ async def test_a_restoration_does_not_undo_the_move_of_a_number(town: Town, hold
 
     town.folder /= "backup"
     (town.folder / "north" / "restored").touch()
-    north, lookup = town.start("north"), ("north", "GET", "/v1/patient-numbers?number=urn:north|1")
+    north = town.start("north")
+    lookup = ("north", "GET", "/v1/patient-numbers?number=urn:north|1")
     assert (await town.ask(*lookup))["status"] == 503
     for follower in (north.tombstones, north.forgetting):
         await follower.step()

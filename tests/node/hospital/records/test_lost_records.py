@@ -66,7 +66,8 @@ async def test_what_a_holder_has_lost_comes_back_from_another_and_is_served_agai
     hospitals: Hospitals, damage: Damage, name: str
 ) -> None:
     await copied(hospitals, hospitals.east)
-    access, node = hospitals.permit(), hospitals.south.peers.nodes[name]
+    access = hospitals.permit()
+    node = hospitals.south.peers.nodes[name]
     damage(node, hospitals.record)
     before = inspected(node)
 
@@ -123,7 +124,8 @@ async def test_what_nobody_else_holds_is_lost_and_that_is_said_at_once(hospitals
 
 async def test_who_should_have_destroyed_a_record_gets_it_from_nobody(hospitals: Hospitals) -> None:
     """Attack: a hospital that wants back what its patient had erased asks one that has not got round to it."""
-    chain, record = hospitals.chain, hospitals.record
+    chain = hospitals.chain
+    record = hospitals.record
     await copied(hospitals, hospitals.east)
     lose_all(hospitals.north, record)
     asked = encode(RecordCopyRequest(record, 0, None))

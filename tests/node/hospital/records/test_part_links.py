@@ -64,7 +64,8 @@ async def test_a_denial_inside_a_grant_shuts_them_too_until_another_grant_permit
 
 
 async def test_a_grant_for_a_whole_opens_none_of_its_parts(hospitals: Hospitals) -> None:
-    report, genes = await deposit(hospitals, "laboratory"), await deposit(hospitals, "laboratory", "genetics")
+    report = await deposit(hospitals, "laboratory")
+    genes = await deposit(hospitals, "laboratory", "genetics")
     await hospitals.north.wholes.link(PIA.key, {report: [genes]})
     hospitals.grant(categories=("laboratory",))
     hospitals.grant(records=(report,))
@@ -73,7 +74,8 @@ async def test_a_grant_for_a_whole_opens_none_of_its_parts(hospitals: Hospitals)
 
 
 async def test_later_versions_of_both_stay_shut_also_in_an_emergency(hospitals: Hospitals) -> None:
-    records, chain = await chain_of(hospitals), hospitals.chain
+    records = await chain_of(hospitals)
+    chain = hospitals.chain
     letter, marker = [await deposit(hospitals, "note", amends=records[name]) for name in ("letter", "marker")]
     chain.do("consent.exclude", Exclude(provision("deny", records=(letter,)), emergency=True), [PIA])
     case = derived_id(chain.do("access.emergency", OpenEmergency(PIA.key, "OVRER", (), ()), [BEN], "south").id)
@@ -114,7 +116,8 @@ async def missed_link(hospitals: Hospitals) -> Link:
 
 
 async def test_links_are_fetched_after_a_long_outage_of_the_custodian(hospitals: Hospitals) -> None:
-    east, link = hospitals.east, await missed_link(hospitals)
+    east = hospitals.east
+    link = await missed_link(hospitals)
     for _ in range(20):
         await east.wholes.step()
 
@@ -137,7 +140,8 @@ async def test_a_custodian_that_has_left_is_not_asked_again(hospitals: Hospitals
 async def test_links_that_were_not_fetched_before_a_restart_are_fetched_after_it(
     hospitals: Hospitals, monkeypatch: pytest.MonkeyPatch, *, is_disk_late: bool
 ) -> None:
-    east, link = hospitals.east, await missed_link(hospitals)
+    east = hospitals.east
+    link = await missed_link(hospitals)
     east.peers.nodes["north"] = hospitals.north
 
     restarted = WholePartLinkService(east.context, east.data_keys)
@@ -186,7 +190,8 @@ async def test_checks_at_the_readers_hospital_promise_nothing_that_the_custodian
 async def test_a_member_without_a_record_of_the_patient_learns_only_the_links_of_denied_records(
     hospitals: Hospitals,
 ) -> None:
-    records, request = await chain_of(hospitals), encode(WholePartLinksRequest(PIA.key, 0))
+    records = await chain_of(hospitals)
+    request = encode(WholePartLinksRequest(PIA.key, 0))
     before = WHOLES.decode(await hospitals.north.wholes.on_request("south", request))
 
     exclude(hospitals, records=(records["marker"],))

@@ -154,7 +154,8 @@ async def test_a_serving_that_is_not_committed_in_time_gives_no_key(
 
 
 async def test_a_serving_that_no_block_takes_is_told_by_its_reason(hospitals: Hospitals) -> None:
-    access, pool = hospitals.permit(), Mempool()
+    access = hospitals.permit()
+    pool = Mempool()
     hospitals.chain.is_holding = True
     hospitals.chain.commits.why_dropped = pool.why_dropped
     pool.on_drop(hospitals.chain.commits.wake)
@@ -194,7 +195,8 @@ async def test_a_custodian_that_lags_waits_for_the_block_of_the_permit(hospitals
 async def test_a_custodian_that_lags_too_far_says_that_it_may_be_asked_again(
     hospitals: Hospitals, autojump_clock: trio.testing.MockClock
 ) -> None:
-    access, height = hospitals.permit(), hospitals.chain.kept.head.header.height
+    access = hospitals.permit()
+    height = hospitals.chain.kept.head.header.height
 
     answer = await hospitals.north.gatekeeper.on_key_request("south", encode(RecordKeyRequest(access, height + 1)))
 
@@ -279,7 +281,8 @@ async def test_a_node_that_lags_accuses_no_custodian(
     monkeypatch: pytest.MonkeyPatch,
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    access, height = hospitals.permit(), hospitals.chain.kept.head.header.height
+    access = hospitals.permit()
+    height = hospitals.chain.kept.head.header.height
 
     async def ahead(_peer: str, _payload: bytes) -> bytes:
         return encode(ReleasedKey(bytes(80), bytes(32), height + 1, 100))
@@ -293,7 +296,8 @@ async def test_a_node_that_lags_accuses_no_custodian(
 async def test_a_vault_that_hangs_takes_no_thread_from_the_rest_of_the_node(
     hospitals: Hospitals, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    access, answers = hospitals.permit(), threading.Event()
+    access = hospitals.permit()
+    answers = threading.Event()
     read = hospitals.north.vault.read
     monkeypatch.setattr(hospitals.north.vault, "read", lambda *where: answers.wait(300) and read(*where))
 

@@ -63,7 +63,8 @@ async def settle(node: MemberNode) -> None:
 
 def records_of_pia(chain: LiveChain, node: MemberNode) -> list[bytes]:
     """The contents of her records on the ledger, oldest first."""
-    record, contents = PEOPLE.get(chain.kept.state, PIA.key).newest_record, []
+    record = PEOPLE.get(chain.kept.state, PIA.key).newest_record
+    contents = []
     while record:
         entry = RECORDS.get(chain.kept.state, record)
         contents.insert(0, b"".join(node.held.content(record, entry)))
@@ -75,7 +76,8 @@ def records_of_pia(chain: LiveChain, node: MemberNode) -> list[bytes]:
 async def test_after_two_days_without_quorum_records_are_registered_once_in_order_under_their_ids(
     chain: LiveChain, north: MemberNode, restarts: bool
 ) -> None:
-    contents, records = [b"result %d" % number for number in range(5)], []
+    contents = [b"result %d" % number for number in range(5)]
+    records = []
     for content in contents:
         records.append(await accept_without_quorum(chain, north, content))
         chain.wait(1)
@@ -191,7 +193,8 @@ async def test_a_late_refusal_is_named_and_keeps_the_content_for_30_days(chain: 
     south = await refused_late(chain, tmp_path)
     first_block_after(chain, (REFUSED_DAYS - 1) * DAY_S)
     await settle(south)
-    codes, kept = [each.refusal for each in south.deposits.registrations.refused()], list(south.data_keys.records())
+    codes = [each.refusal for each in south.deposits.registrations.refused()]
+    kept = list(south.data_keys.records())
 
     first_block_after(chain, 2 * DAY_S)
     await settle(south)
@@ -230,7 +233,8 @@ async def test_a_restored_home_does_not_discard_a_refused_record_that_was_regist
 async def test_a_pending_key_of_release_0_5_0_is_kept_and_named_if_its_call_has_expired(
     chain: LiveChain, north: MemberNode, tmp_path: Path
 ) -> None:
-    registered, expired = (await north.deposits.upload(content_of(b"result"), ABOUT)).record, b"e" * 32
+    registered = (await north.deposits.upload(content_of(b"result"), ABOUT)).record
+    expired = b"e" * 32
     (folder := tmp_path / "old" / "datakeys").mkdir(parents=True)
     for record in (registered, expired):
         key = encode(DataKey(b"k" * 32, b"b" * 16, chain.time_s + 600))

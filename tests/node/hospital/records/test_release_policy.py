@@ -37,7 +37,8 @@ def exclude(hospitals: Hospitals, **criteria: Any) -> None:
 
 async def is_served(hospitals: Hospitals, record: bytes) -> bool:
     """Have ben request the record, which the ledger permits, and fetch its key; False if consent is denied."""
-    access, code = hospitals.chain.request(BEN, record), "ok"
+    access = hospitals.chain.request(BEN, record)
+    code = "ok"
     try:
         await hospitals.south.reader.fetch_key(access)
     except ReleaseRefusedError as error:
@@ -237,12 +238,14 @@ async def test_a_denial_of_a_purpose_covers_those_below_it_and_keeps_its_excepti
 
     exclude(hospitals, purposes=("HRESCH",), provisions=(provision("permit", purposes=("BIORCH",)),))
 
-    denied, served = ("consent.denied",) * 2, ("ok",) * 2
+    denied = ("consent.denied",) * 2
+    served = ("ok",) * 2
     assert [await served_for(hospitals, purpose) for purpose in purposes] == [denied, denied, served, served]
 
 
 async def test_a_delegate_is_shut_out_only_by_an_exclusion_that_names_them(hospitals: Hospitals) -> None:
-    kim, chain = Actor("kim"), hospitals.chain
+    kim = Actor("kim")
+    chain = hospitals.chain
     chain.register(kim, "south")
     assert chain.do("identity.delegate", Delegate(kim.key, ("read",), chain.time_ms // 1000 + 600), [PIA]).code == "ok"
     exclude(hospitals, categories=("laboratory",))

@@ -171,7 +171,8 @@ async def test_a_copy_stays_shut_until_the_custodian_confirms_that_it_has_the_re
     sharing: Sharing, how: str, trouble: str
 ) -> None:
     await whole(sharing, sharing.east)
-    north, access = sharing.north, sharing.permit()
+    north = sharing.north
+    access = sharing.permit()
     if trouble == "offline":
         sharing.east.peers.nodes = {}
     elif trouble == "key lost":

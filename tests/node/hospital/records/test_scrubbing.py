@@ -91,7 +91,8 @@ async def test_after_a_restoration_all_records_are_checked_although_their_blocks
     hospitals: Hospitals, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(VaultScrubber, "_next_sample", lambda _: ([], 0))
-    north, marker = hospitals.north, restore_marker_file(Home(hospitals.north.folder))
+    north = hospitals.north
+    marker = restore_marker_file(Home(hospitals.north.folder))
     old, _, _ = await add(north, 3)
     north.data_keys.destroy(old)
     drop_old_blocks(hospitals.chain.kept)
@@ -101,14 +102,17 @@ async def test_after_a_restoration_all_records_are_checked_although_their_blocks
 
 
 async def test_a_failed_read_counts_at_once_and_until_the_record_is_back(hospitals: Hospitals, tmp_path: Path) -> None:
-    north, watch = hospitals.north, started(hospitals.north)
-    north.inspection.on_findings, north.gatekeeper.on_failed_read = watch.on_findings, watch.on_failed_read
+    north = hospitals.north
+    watch = started(hospitals.north)
+    north.inspection.on_findings = watch.on_findings
+    north.gatekeeper.on_failed_read = watch.on_failed_read
     shutil.copytree(north.folder / "vault", tmp_path / "backup")
     change_record(north, hospitals.record)
 
     with pytest.raises(ReleaseRefusedError):
         await hospitals.south.reader.fetch_chunk(hospitals.permit(), 0)
-    at_once, later = set(watch.missing), await missing_after_a_round(watch)
+    at_once = set(watch.missing)
+    later = await missing_after_a_round(watch)
     north.inspection.run(lambda *_: None, tmp_path / "backup")
 
     assert at_once == later == {hospitals.record}
@@ -116,7 +120,8 @@ async def test_a_failed_read_counts_at_once_and_until_the_record_is_back(hospita
 
 
 def test_vault_verify_updates_the_list_that_backups_read_at_once(hospitals: Hospitals, tmp_path: Path) -> None:
-    north, listed = hospitals.north, hospitals.north.folder / "missing-records.txt"
+    north = hospitals.north
+    listed = hospitals.north.folder / "missing-records.txt"
     north.inspection.on_findings = started(north).on_findings
     shutil.copytree(north.folder / "vault", tmp_path / "backup")
     change_record(north, hospitals.record)
@@ -129,7 +134,8 @@ def test_vault_verify_updates_the_list_that_backups_read_at_once(hospitals: Hosp
 
 
 async def test_records_that_are_being_erased_or_are_listed_as_lost_raise_no_alarm(hospitals: Hospitals) -> None:
-    north, watch = hospitals.north, started(hospitals.north)
+    north = hospitals.north
+    watch = started(hospitals.north)
     erased, lost = await add(north, 2)
     assert hospitals.chain.do("record.request_erasure", RequestErasure(erased), [PIA]).code == "ok"
     for record in (erased, lost):

@@ -188,7 +188,8 @@ def test_a_unit_passes_as_hospitals_write_it(typed, unit):
     ],
 )
 def test_a_coded_result_or_a_usual_word_passes_and_other_words_are_counted(value, terms):
-    by, stated = deidentifier(), {name: each for name, each in result("a").items() if name != "valueQuantity"}
+    by = deidentifier()
+    stated = {name: each for name, each in result("a").items() if name != "valueQuantity"}
 
     assert codes_at_paths(view_of(stated | value, by), "valueCodeableConcept") == terms
     assert by.left_out["results in words"] == (not terms)
@@ -201,7 +202,8 @@ def test_a_local_code_passes_as_the_loinc_code_that_the_hospital_has_for_it():
     assert view_of(result("a", code=concept("urn:other", "HBA1C")), by) is None
 
 
-SNOMED, ATC = "http://snomed.info/sct", "http://www.whocc.no/atc"
+SNOMED = "http://snomed.info/sct"
+ATC = "http://www.whocc.no/atc"
 
 
 def stating(code="4548-4", **value):

@@ -66,7 +66,8 @@ class Sealing(Cohorts):
         self.hospitals = {name: self.matching(self.custodian(name)) for name in ("north", "south", "east")}
 
     def custodian(self, name: str) -> Custodian:
-        keys, signer = of_member(name, "encryption"), service(name)
+        keys = of_member(name, "encryption")
+        signer = service(name)
         return Custodian(
             name, self.genesis.chain_id, signer.key, keys.sealing_key, signer.seed, (sealing_secret(keys),)
         )
@@ -137,7 +138,8 @@ def world(tmp_path: Path) -> Iterator[Sealing]:
 
 async def test_only_the_first_read_needs_a_ticket(world: Sealing) -> None:
     world.seal(rule(**ON_DIABETES))
-    study, other = world.approved(**ON_DIABETES), world.approved(permission=DS, diseases=(ASTHMA,))
+    study = world.approved(**ON_DIABETES)
+    other = world.approved(permission=DS, diseases=(ASTHMA,))
     assert world.read_for(study).code == "consent.denied"
 
     ticket = await world.ticket(study)
@@ -176,7 +178,8 @@ async def test_a_patients_change_stops_reads_at_once_whatever_her_hospital_signs
 
 async def test_a_withdrawal_outlasts_a_new_rule_and_leaves_other_studies_alone(world: Sealing) -> None:
     world.seal(rule())
-    left, kept = world.approved(), world.approved()
+    left = world.approved()
+    kept = world.approved()
     world.seal(left)
     world.seal(rule())
 
@@ -188,7 +191,8 @@ async def test_a_withdrawal_outlasts_a_new_rule_and_leaves_other_studies_alone(w
 
 async def test_withdrawals_reach_a_new_hospital_with_the_next_rule(world: Sealing) -> None:
     world.seal(rule())
-    left, kept = world.approved(), world.approved()
+    left = world.approved()
+    kept = world.approved()
     world.seal(left)
     assert world.do("identity.choose_member", ChooseMember(None), [world.pia, service("east")], "east").code == "ok"
     assert await world.ticket(kept) is None
@@ -247,8 +251,11 @@ async def test_a_hospital_opens_a_rule_only_for_its_patient_and_those_who_may_re
 
 async def test_a_hospital_with_new_keys_matches_the_rules_that_were_sealed_to_its_old_ones(world: Sealing) -> None:
     world.seal(rule())
-    study, old = world.approved(), world.custodian("north")
-    stale, signer, keys = await world.ticket(study), Actor("new service"), Actor("new encryption")
+    study = world.approved()
+    old = world.custodian("north")
+    stale = await world.ticket(study)
+    signer = Actor("new service")
+    keys = Actor("new encryption")
     assert world.replace_keys("north", service_key=signer.key, encryption_key=keys.sealing_key).code == "ok"
 
     secrets = (sealing_secret(keys), *old.encryption_secrets)
@@ -261,7 +268,8 @@ async def test_a_hospital_with_new_keys_matches_the_rules_that_were_sealed_to_it
 async def test_hospitals_list_participants_after_a_pull_and_one_that_is_away_delays_only_its_own(
     world: Sealing,
 ) -> None:
-    (ana, max_), eva = world.patients(2), Actor("eva")
+    ana, max_ = world.patients(2)
+    eva = Actor("eva")
     world.register(eva, "east")
     world.seal(rule(), ana)
     world.seal(rule(**ON_DIABETES), max_)
@@ -309,7 +317,8 @@ async def test_the_length_of_a_hospitals_answer_does_not_tell_who_takes_part(wor
 
 
 async def test_a_count_never_shows_that_one_patient_has_joined_or_left(world: Sealing) -> None:
-    study, people = world.approved(), world.patients(6)
+    study = world.approved()
+    people = world.patients(6)
     seen = []
     for patient in people[:5]:
         world.seal(rule(), patient)
@@ -325,7 +334,9 @@ async def test_a_count_never_shows_that_one_patient_has_joined_or_left(world: Se
 
 
 async def test_a_start_and_a_further_count_read_no_more_with_ten_times_the_rules(world: Sealing) -> None:
-    study, people, north = world.approved(), iter(world.patients(38)), world.hospitals["north"]
+    study = world.approved()
+    people = iter(world.patients(38))
+    north = world.hospitals["north"]
     running = ParticipantCountWorker(north._context, north, 3)
 
     async def count_reads(worker: ParticipantCountWorker, new_rules: int) -> int:
@@ -349,8 +360,11 @@ async def test_a_start_and_a_further_count_read_no_more_with_ten_times_the_rules
 
 @pytest.mark.parametrize("has_blocks", [True, False])
 async def test_a_running_count_drops_each_patient_who_has_left(world: Sealing, *, has_blocks: bool) -> None:
-    study, people, north = world.approved(), world.patients(14), world.hospitals["north"]
-    worker, ledger = ParticipantCountWorker(north._context, north, 3), world.ledger.ledger
+    study = world.approved()
+    people = world.patients(14)
+    north = world.hospitals["north"]
+    worker = ParticipantCountWorker(north._context, north, 3)
+    ledger = world.ledger.ledger
     for patient in people[:6]:
         world.seal(rule(), patient)
     assert await worker.count()

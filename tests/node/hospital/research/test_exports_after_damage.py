@@ -11,7 +11,8 @@ from tests.support.store_damage import damage_row
 def test_a_result_that_only_may_belong_to_an_excluded_one_counts_as_damaged(tmp_path_factory):
     with operated(tmp_path_factory.mktemp("e"), version=4, names=HOSPITALS) as network:
         studies = Exporting(network, results=2)
-        patient, keys = studies.patients[0], network.nodes["north"].data_keys
+        patient = studies.patients[0]
+        keys = network.nodes["north"].data_keys
         exclusion = Exclude(provision("deny", records=(IdKind.RECORD.parse(studies.records[0][1]),)), False)
         assert studies.chain.do("consent.exclude", exclusion, [patient]).code == "ok"
         keys.put_value(links := b"wholes " + patient.key, b"")

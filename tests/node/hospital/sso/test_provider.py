@@ -37,7 +37,8 @@ def known(provider: OpenIdProvider, issuer: str = "") -> ProviderMetadataCache:
 def test_a_private_authority_is_trusted_from_its_file_or_its_text(provider: OpenIdProvider, tmp_path: Path) -> None:
     certificate = make_certificate(tmp_path, "localhost")
     with tls_front(certificate, int(provider.issuer.rpartition(":")[2])) as port:
-        address, text = f"https://localhost:{port}/jwks", f"Our authority\n{certificate.read_text()}"
+        address = f"https://localhost:{port}/jwks"
+        text = f"Our authority\n{certificate.read_text()}"
 
         assert send_provider_request(address, read_provider_ca(certificate)) == send_provider_request(address, text)
         with pytest.raises(ProviderError, match=r"not trusted .* gateway\.ca"):
@@ -106,7 +107,8 @@ async def test_while_the_provider_is_gone_its_last_keys_serve_for_a_day(
 async def test_keys_that_are_too_old_do_not_serve_while_newer_ones_are_fetched(
     provider: OpenIdProvider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    has_failed, told = Event(), list[str]()
+    has_failed = Event()
+    told = list[str]()
 
     def fetch() -> ProviderMetadata:
         if told:

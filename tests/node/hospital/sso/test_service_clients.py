@@ -183,7 +183,8 @@ def test_a_program_whose_key_has_no_name_chooses_its_own(tmp_path: Path, clock: 
     loaded = load_service_clients(
         Home(tmp_path), {LABORATORY: ServiceClientSettings(keys="key", scopes=("system/*.cu",))}
     )
-    programs, other = ServiceTokenIssuer(loaded, TOKEN_URL, clock), RSAKey.generate_key(2048, {"kid": PROGRAM_KEY.kid})
+    programs = ServiceTokenIssuer(loaded, TOKEN_URL, clock)
+    other = RSAKey.generate_key(2048, {"kid": PROGRAM_KEY.kid})
 
     assert PROGRAM_KEY.kid != PROGRAM_KEY.thumbprint()
     assert programs.issue(form(token_form())).scope == "system/*.cu"

@@ -32,10 +32,8 @@ def test_every_failure_has_a_status_of_its_own() -> None:
 def test_a_custodians_refusal_is_answered_alike_with_a_login_and_with_a_key(
     error: ReleaseRefusedError | CustodianUnreachableError,
 ) -> None:
-    with_login, with_key = (
-        error_to_problem(record_unavailable_error(error)).response(),
-        read_error_to_problem(error).response(),
-    )
+    with_login = error_to_problem(record_unavailable_error(error)).response()
+    with_key = read_error_to_problem(error).response()
 
     assert (with_login.status_code, with_login.body) == (with_key.status_code, with_key.body)
     assert with_login.headers == with_key.headers

@@ -47,7 +47,8 @@ from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 from tests.support.sso_hospital import AUDIT, FHIR, TOKEN_URL, URL, bearer, letting_logins_in, program_token, token_form
 
-PIA, PAT = Actor("pia"), Actor("pat")
+PIA = Actor("pia")
+PAT = Actor("pat")
 CONTENT_OF_RECORD = b'{"resourceType": "Observation", "status": "final"}'
 OF_SOUTH = provision(members=("south",), purposes=("TREAT",))
 
@@ -56,7 +57,11 @@ class Hospital:
     """South, whose staff log in. Pia is a patient of north, which holds her records."""
 
     def __init__(self, chain: LiveChain, north: MemberNode, south: MemberNode, provider: OpenIdProvider, folder: Path):
-        self.chain, self.north, self.south, self.provider, self.folder = chain, north, south, provider, folder
+        self.chain = chain
+        self.north = north
+        self.south = south
+        self.provider = provider
+        self.folder = folder
         # Tokens are made by this machine's clock.
         chain.time_ms = int(time.time() * 1000)
         self.metrics = Metrics()
@@ -196,7 +201,8 @@ async def test_a_search_reads_several_records_and_refuses_each_by_itself_without
         found = await read(client, hospital.as_("ito"), granted, other, of_pat, missing, "r-1", is_search=True)
 
     (opened,) = found.read
-    key, commitment = bytes.fromhex(opened.key), bytes.fromhex(opened.permit.commitment)
+    key = bytes.fromhex(opened.key)
+    commitment = bytes.fromhex(opened.permit.commitment)
     assert b"".join(decrypt_stream(key, [opened.content or b""], commitment)) == CONTENT_OF_RECORD + b"0"
     assert (opened.permit.record, opened.patient) == (granted, encode_did(PIA.key))
     denied = (403, "consent.denied", None)
@@ -228,7 +234,8 @@ async def test_reading_again_needs_no_new_permit_and_ends_with_the_consent(hospi
 async def test_a_record_that_was_read_is_returned_though_another_permit_ends_and_cannot_be_renewed(
     hospital: Hospital, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    records, ito = await hospital.records(2), hospital.as_("ito")
+    records = await hospital.records(2)
+    ito = hospital.as_("ito")
     first, second = (
         provision(members=("south",), purposes=("TREAT",), records=(parse_typed_id("r", r),)) for r in records
     )
@@ -472,7 +479,8 @@ async def test_who_says_what_a_token_permits_and_writes_nothing(hospital: Hospit
 
 async def test_many_first_requests_at_once_enrol_a_person_once(hospital: Hospital) -> None:
     height = hospital.chain.kept.head.header.height
-    ito, answers = hospital.as_("ito"), []
+    ito = hospital.as_("ito")
+    answers = []
     async with hospital.client() as client:
 
         async def enrol() -> None:
@@ -524,9 +532,11 @@ async def test_keys_are_kept_over_a_restart_and_many_new_people_raise_an_alarm(h
 async def test_reading_many_records_raises_an_alarm_and_stops_no_consent_and_no_emergency(
     hospital: Hospital, caplog: pytest.LogCaptureFixture
 ) -> None:
-    records, (of_pat,) = await hospital.records(3), await hospital.records(1, PAT)
+    records = await hospital.records(3)
+    (of_pat,) = await hospital.records(1, PAT)
     hospital.grant()
-    ito, wanted = hospital.as_("ito"), {"patient": encode_did(PAT.key), "reason": "OVRER", "words": "no pulse"}
+    ito = hospital.as_("ito")
+    wanted = {"patient": encode_did(PAT.key), "reason": "OVRER", "words": "no pulse"}
     async with hospital.client(reads_per_hour=1) as client:
         found = [await read(client, ito, *records[:2]), await read(client, hospital.as_("ana"), records[2])]
         found.append(await read(client, ito, *records))
@@ -613,7 +623,10 @@ async def test_a_read_waits_longer_while_the_custodians_answer_arrives(
 ) -> None:
     (record,) = await hospital.records()
     hospital.grant()
-    ito, peers, rounds, arrived = hospital.as_("ito"), hospital.south.peers, [], trio.Event()
+    ito = hospital.as_("ito")
+    peers = hospital.south.peers
+    rounds = []
+    arrived = trio.Event()
     request = peers.request
 
     async def request_slowly(*arguments: object) -> bytes:
@@ -630,7 +643,8 @@ async def test_a_read_waits_longer_while_the_custodians_answer_arrives(
     async with hospital.client() as client:
         (permit,) = (await permits_for(client, ito, record)).permits
         monkeypatch.setattr("node.hospital.sso.access.PATIENCE_S", 0.01)
-        peers.request, peers.is_answering = request_slowly, is_answering
+        peers.request = request_slowly
+        peers.is_answering = is_answering
         answer = await client.post(KEYS, json={"accesses": [permit.access]}, headers=ito)
 
     assert answer.status_code == status
@@ -642,14 +656,17 @@ async def test_a_read_waits_longer_while_the_custodians_answer_arrives(
 async def test_a_read_is_confirmed_once_after_a_restart(
     hospital: Hospital, monkeypatch: pytest.MonkeyPatch, is_lost: bool
 ) -> None:
-    records, chain, ito = await hospital.records(), hospital.chain, hospital.as_("ito")
+    records = await hospital.records()
+    chain = hospital.chain
+    ito = hospital.as_("ito")
     hospital.grant()
     async with hospital.client() as client:
         (permit,) = (await permits_for(client, ito, *records)).permits
         asked = {"accesses": [permit.access]}
         await client.get(CONTENT.format(access=permit.access), headers=ito)
         await client.post(KEYS, json=asked, headers=ito)
-        height, chain.is_holding = chain.kept.head.header.height, True
+        height = chain.kept.head.header.height
+        chain.is_holding = True
         monkeypatch.setattr(users, "PATIENCE_S", 0.01)
         late = [await client.post(RECEIVED, json=asked, headers=ito) for _ in range(2)]
     if is_lost:
@@ -675,7 +692,8 @@ async def test_who_asks_again_because_no_answer_came_gets_one_permit_and_one_eme
 ) -> None:
     records = await hospital.records(2)
     hospital.grant()
-    ito, chain = hospital.as_("ito"), hospital.chain
+    ito = hospital.as_("ito")
+    chain = hospital.chain
     wanted = {"patient": encode_did(PIA.key), "reason": "OVRER", "words": "found unconscious"}
     async with hospital.client() as client:
         await client.post(ENROLMENT, headers=ito)

@@ -248,7 +248,8 @@ def test_other_algorithms_that_providers_use_verify(provider: OpenIdProvider, al
 
 
 def test_a_key_set_is_read_without_the_keys_that_cannot_verify() -> None:
-    good, weak = new_key("good").as_dict(private=False), {"kty": "RSA", "n": "AQAB", "e": "AQAB", "kid": "weak"}
+    good = new_key("good").as_dict(private=False)
+    weak = {"kty": "RSA", "n": "AQAB", "e": "AQAB", "kid": "weak"}
     others = [{"kty": "oct", "k": "c2VjcmV0"}, good | {"use": "enc"}, {"kty": "EC", "crv": "P-256"}, {"kty": "new"}, 7]
 
     keys = parse_jwks(msgspec.json.encode({"keys": [*others, weak, good]}))

@@ -38,7 +38,8 @@ def node_with(secret: str, provider: OpenIdProvider, folder: Path, **more: Any) 
 
 
 def proof_of(provider: OpenIdProvider, secret: str = SECRET, **claims: Any) -> LoginCredential:
-    key, header = OctKey.import_key(secret), {"alg": "HS512", "typ": "JWT", "kid": "any"}
+    key = OctKey.import_key(secret)
+    header = {"alg": "HS512", "typ": "JWT", "kid": "any"}
     return LoginCredential(
         provider.token("ito", PAGES_CLIENT, key=key, header=header, client_id=None, **claims), True, "opaque"
     )

@@ -54,7 +54,8 @@ def logins_in_journal(hospital: Hospital) -> int:
 async def test_the_access_id_of_a_disclosure_works_for_its_reader_and_for_no_colleague(hospital: Hospital) -> None:
     (record,) = await hospital.records()
     hospital.grant()
-    ito, ana = hospital.as_("ito"), hospital.as_("ana")
+    ito = hospital.as_("ito")
+    ana = hospital.as_("ana")
     async with hospital.client() as client:
         access = (await read(client, ito, record)).read[0].permit.access
         paths = (f"/v1/accesses/{access}", f"/v1/accesses/{access}/content")
@@ -89,7 +90,8 @@ async def test_three_logins_at_the_same_moment_are_three_lines_and_a_repeat_is_i
 async def test_the_key_of_another_logins_permit_needs_a_line_of_its_own(hospital: Hospital, restarts: bool) -> None:
     (record,) = await hospital.records()
     hospital.grant()
-    first, renewed = hospital.as_("ito"), hospital.as_("ito")
+    first = hospital.as_("ito")
+    renewed = hospital.as_("ito")
     async with hospital.client() as client:
         (opened,) = (await read(client, first, record)).read
         asked = {"accesses": [opened.permit.access]}
@@ -109,7 +111,8 @@ async def test_a_token_that_is_renewed_while_reading_finishes_the_read_even_if_t
 ) -> None:
     (record,) = await hospital.records()
     hospital.chain.do("consent.grant", Grant(OF_SOUTH, uses), [PIA])
-    first, renewed = hospital.as_("ito"), hospital.as_("ito")
+    first = hospital.as_("ito")
+    renewed = hospital.as_("ito")
     async with hospital.client() as client:
         (permit,) = (await permits_for(client, first, record)).permits
         asked = {"accesses": [permit.access]}

@@ -20,7 +20,8 @@ from tests.support.small_ledger import Actor
 from tests.support.trading_members import Traders, packs
 
 SERIALS = [f"{number:04}" for number in range(40)]
-PIA, QUINN = Actor("pia"), Actor("quinn")
+PIA = Actor("pia")
+QUINN = Actor("quinn")
 
 
 class Hospitals(Traders):
@@ -135,7 +136,8 @@ def test_no_device_is_linked_to_a_patient_who_has_not_let_the_hospital(hospitals
 def test_a_device_that_one_does_not_hold_or_that_is_in_somebody_or_recalled_or_expired_is_not_implanted(
     hospitals: Hospitals,
 ) -> None:
-    north, south = hospitals.houses["north"], hospitals.houses["south"]
+    north = hospitals.houses["north"]
+    south = hospitals.houses["south"]
     for patient in (PIA, QUINN):
         hospitals.let(patient, "south")
 
@@ -160,7 +162,8 @@ def test_a_device_that_one_does_not_hold_or_that_is_in_somebody_or_recalled_or_e
 
 
 def test_a_device_that_is_taken_out_concerns_its_patient_no_more(hospitals: Hospitals) -> None:
-    north, south = hospitals.houses["north"], hospitals.houses["south"]
+    north = hospitals.houses["north"]
+    south = hospitals.houses["south"]
     hospitals.let(PIA, "south")
 
     async def story() -> None:
@@ -199,7 +202,8 @@ def test_a_device_whose_serial_number_is_unknown_is_possibly_among_the_recalled_
 
 
 def test_a_removed_device_leaves_the_list_of_a_hospital_that_follows_again(hospitals: Hospitals) -> None:
-    south, west = hospitals.houses["south"], hospitals.houses["west"]
+    south = hospitals.houses["south"]
+    west = hospitals.houses["west"]
     hospitals.let(PIA, "west")
     hospitals.let(PIA, "south")
 
@@ -220,7 +224,8 @@ def test_a_removed_device_leaves_the_list_of_a_hospital_that_follows_again(hospi
 def test_each_recall_in_its_lot_lists_an_implant_whose_number_an_earlier_release_may_have_chosen(
     hospitals: Hospitals, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    north, west = hospitals.houses["north"], hospitals.houses["west"]
+    north = hospitals.houses["north"]
+    west = hospitals.houses["west"]
     hospitals.let(PIA, "west")
     hospitals.let(QUINN, "west")
 
@@ -296,7 +301,9 @@ def test_a_hospital_whose_program_asks_without_leave_is_told_nothing(hospitals: 
 def test_a_request_for_implants_is_a_look_in_the_trail_and_version_3_requires_it(
     hospitals: Hospitals, tells_without_a_line: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    south, west, ledger = hospitals.houses["south"], hospitals.houses["west"], hospitals.chain.kept
+    south = hospitals.houses["south"]
+    west = hospitals.houses["west"]
+    ledger = hospitals.chain.kept
     for member in ("south", "west"):
         hospitals.let(PIA, member)
 
@@ -316,7 +323,8 @@ def test_a_request_for_implants_is_a_look_in_the_trail_and_version_3_requires_it
 
 
 def test_a_hospital_that_names_a_device_which_the_patient_never_got_is_not_believed(hospitals: Hospitals) -> None:
-    south, west = hospitals.houses["south"], hospitals.houses["west"]
+    south = hospitals.houses["south"]
+    west = hospitals.houses["west"]
     for patient, member in ((PIA, "south"), (PIA, "west"), (QUINN, "south"), (QUINN, "west")):
         hospitals.let(patient, member)
 

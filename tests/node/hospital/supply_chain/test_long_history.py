@@ -23,7 +23,8 @@ from tests.support.small_ledger import Actor
 from tests.support.state_reads import state_reads
 from tests.support.trading_members import SSCC, Traders, packs
 
-PIA, QUINN = Actor("pia"), Actor("quinn")
+PIA = Actor("pia")
+QUINN = Actor("quinn")
 LISTS: dict[str, Callable[[SupplyChainComponents], object]] = {
     "stock": lambda house: house.inventory.held().lots,
     "arrivals": lambda house: house.arrivals.listed().shipments,
@@ -42,7 +43,8 @@ def traders(tmp_path: Path) -> Iterator[Traders]:
     """Pia has devices of a recalled lot, and of one whose recalled series south has never had."""
 
     async def story() -> None:
-        north, south = world.houses["north"], world.houses["south"]
+        north = world.houses["north"]
+        south = world.houses["south"]
         await world.commission(["1", "2"])
         await world.commission(["3"], "PART")
         await north.dispensing.recall(GTIN, "PART", packs(["3"]), 2)
@@ -85,7 +87,10 @@ def count_work(traders: Traders, new_lots: range) -> dict[str, tuple[int, int]]:
     show_lists(traders)
     traders.leave("south")
     traders.come_back("south")
-    south, ledger, steps, work = traders.houses["south"], traders.chain.kept, [], {}
+    south = traders.houses["south"]
+    ledger = traders.chain.kept
+    steps = []
+    work = {}
     south.stock_store._file.set_progress_handler(lambda: steps.append(1), 1)
     at_start = {
         "reports": lambda house: trio.run(house.reports.pending_jobs),
@@ -101,7 +106,8 @@ def count_work(traders: Traders, new_lots: range) -> dict[str, tuple[int, int]]:
 
 
 def test_no_list_costs_more_with_ten_times_the_used_lots(traders: Traders) -> None:
-    small, large = count_work(traders, range(2)), count_work(traders, range(2, 20))
+    small = count_work(traders, range(2))
+    large = count_work(traders, range(2, 20))
 
     assert [
         name for name, (reads, steps) in small.items() if large[name][0] > reads or large[name][1] > 1.3 * steps
@@ -118,10 +124,12 @@ def test_the_lists_are_complete_while_the_index_fails(traders: Traders, error: E
 
 def test_an_index_without_old_blocks_finds_the_same_goods_in_the_state(traders: Traders) -> None:
     def find() -> list[list | None]:
-        of_lot, made = index.find_series_of_lot(GTIN, "PART"), index.find_commissions("north", 0)
+        of_lot = index.find_series_of_lot(GTIN, "PART")
+        made = index.find_commissions("north", 0)
         return [index.find_recalled_lots(), index.find_recalled_series(), index.find_quarantined_series(), of_lot, made]
 
-    ledger, index = traders.chain.kept, LedgerIndex(traders.chain.kept)
+    ledger = traders.chain.kept
+    index = LedgerIndex(traders.chain.kept)
     from_blocks = find()
     assert [*map(len, from_blocks)] == [2, 3, 1, 2, 3]
     ledger.index_store.clear()
@@ -176,7 +184,8 @@ def test_a_container_that_was_gone_is_in_stock_when_it_comes_back(traders: Trade
 
 
 def test_a_makers_start_looks_up_no_commission_that_its_stock_store_has(traders: Traders) -> None:
-    north, ledger = traders.houses["north"], traders.chain.kept
+    north = traders.houses["north"]
+    ledger = traders.chain.kept
     list(LedgerIndex(ledger).update())
 
     with state_reads(ledger) as keys:
@@ -209,7 +218,8 @@ def test_shipments_in_transit_are_shown_as_in_the_whole_list(traders: Traders, m
 
 def finish_recall(traders: Traders, lot: str, dispensed: int) -> None:
     """South dispenses all packs of a new lot but number 0, and does all tasks of its recall."""
-    south, serials = traders.houses["south"], [f"{lot}{number}" for number in range(dispensed + 1)]
+    south = traders.houses["south"]
+    serials = [f"{lot}{number}" for number in range(dispensed + 1)]
 
     async def story() -> None:
         await traders.commission(serials, lot)
@@ -249,8 +259,11 @@ def test_a_finished_recall_costs_no_more_with_ten_times_the_packs(traders: Trade
 @pytest.mark.parametrize("change", ["class", "return", "undo", "destroyed", "part", "offline", "reopened", "name"])
 def test_a_finished_recall_shows_each_change(traders: Traders, change: str) -> None:
     finish_recall(traders, "A", 2)
-    south, (held, given) = traders.houses["south"], packs(["A0", "A1"])
-    store, before, unit = south.stock_store, south.recall_work.listed(), south.stock.unit(held)
+    south = traders.houses["south"]
+    held, given = packs(["A0", "A1"])
+    store = south.stock_store
+    before = south.recall_work.listed()
+    unit = south.stock.unit(held)
     (handover,) = store.handovers(south.stock.unit(given))
     offline = replace(handover, serial="A0", number=unit.number, recipient=QUINN.key, tx_id=None)
     in_store: dict[str, Callable[[], None]] = {

@@ -30,7 +30,8 @@ def is_newer(traders: Traders) -> bool:
 
 async def shipped(traders: Traders) -> bytes:
     """Have north ship a case of ten packs and five single ones to south."""
-    north, south = traders.houses["north"], traders.houses["south"]
+    north = traders.houses["north"]
+    south = traders.houses["south"]
     await traders.commission(SERIALS)
     await traders.settled(north.shipping.pack(packs(SERIALS[:10]), [], SSCC))
     agreed = ShippingAgreement(("PO-1",), "12 EUR", traders.chain.time_s + 3 * DAY_S)
@@ -71,7 +72,8 @@ def test_who_missed_the_list_of_serial_numbers_gets_it_with_the_shipment(traders
 
 
 def test_a_part_is_received_and_the_rest_stays_on_its_way_or_goes_back(traders: Traders) -> None:
-    north, south = traders.houses["north"], traders.houses["south"]
+    north = traders.houses["north"]
+    south = traders.houses["south"]
 
     async def story() -> None:
         shipment = await shipped(traders)
@@ -79,7 +81,8 @@ def test_a_part_is_received_and_the_rest_stays_on_its_way_or_goes_back(traders: 
         done = await south.partial_shipments.receive(shipment, part)
         accepted(traders, done)
         assert (stock(north), stock(south)) == (5, 13)
-        rest, last = packs(SERIALS[13:14])[0], done[0].holding
+        rest = packs(SERIALS[13:14])[0]
+        last = done[0].holding
         assert last is not None
         if is_newer(traders):
             accepted(traders, [await south.shipping.receive(shipment, accept=True)])
@@ -101,7 +104,8 @@ def test_a_part_is_received_and_the_rest_stays_on_its_way_or_goes_back(traders: 
 
 
 def test_a_sender_cancels_what_never_left(traders: Traders) -> None:
-    north, south = traders.houses["north"], traders.houses["south"]
+    north = traders.houses["north"]
+    south = traders.houses["south"]
 
     async def story() -> None:
         shipment = await shipped(traders)
@@ -126,7 +130,8 @@ def test_a_sender_cancels_what_never_left(traders: Traders) -> None:
 
 def test_only_the_sender_cancels_a_shipment_and_only_while_the_receiver_answers(tmp_path: Path) -> None:
     traders = Traders(tmp_path)
-    north, south = traders.houses["north"], traders.houses["south"]
+    north = traders.houses["north"]
+    south = traders.houses["south"]
 
     async def story() -> None:
         shipment = await shipped(traders)

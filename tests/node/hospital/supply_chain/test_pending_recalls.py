@@ -28,7 +28,8 @@ def traders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Traders
 
 @pytest.mark.parametrize("is_lost", [True, False], ids=["lost", "committed while the node was away"])
 def test_a_recall_counts_once_after_a_restart_a_day_later(traders: Traders, is_lost: bool) -> None:
-    chain, height = traders.chain, traders.chain.kept.head.header.height
+    chain = traders.chain
+    height = traders.chain.kept.head.header.height
     chain.is_holding = True
     first, repeated = (
         traders.run(lambda: traders.houses["north"].dispensing.recall(GTIN, LOT, [], 1)) for _ in range(2)

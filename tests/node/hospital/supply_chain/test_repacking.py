@@ -38,7 +38,8 @@ def containers(house: SupplyChainComponents) -> dict[str, tuple[int, int]]:
 
 
 def test_one_pack_leaves_a_closed_container_and_the_rest_moves_on_as_one(traders: Traders) -> None:
-    south, west = traders.houses["south"], traders.houses["west"]
+    south = traders.houses["south"]
+    west = traders.houses["west"]
 
     async def story() -> None:
         await traders.commission(SERIALS)

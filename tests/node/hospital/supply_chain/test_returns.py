@@ -79,7 +79,8 @@ def test_the_receiver_reports_one_pack_as_missing_and_the_sender_the_rest(trader
 
 
 def test_a_recall_finds_the_patient_who_got_a_pack_while_the_node_was_cut_off(traders, tmp_path):
-    pia, lot = Actor("pia").key, lot_id(GTIN, LOT)
+    pia = Actor("pia").key
+    lot = lot_id(GTIN, LOT)
 
     async def story():
         north, south, _ = await supplied(traders)

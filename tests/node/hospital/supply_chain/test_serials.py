@@ -55,7 +55,8 @@ def test_what_is_known_outlives_the_node_and_is_nobody_elses(tmp_path: Path) -> 
 
 
 def test_a_list_is_kept_by_as_many_steps_however_many_units_there_are(tmp_path: Path) -> None:
-    kept, steps = SerialListStore(tmp_path / "serials.db"), Counter[bytes]()
+    kept = SerialListStore(tmp_path / "serials.db")
+    steps = Counter[bytes]()
 
     def keep(series: bytes, count: int) -> None:
         kept._file.set_progress_handler(lambda: steps.update([series]), 100)

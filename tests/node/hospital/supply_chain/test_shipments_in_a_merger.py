@@ -23,7 +23,9 @@ def traders(tmp_path: Path) -> Iterator[Traders]:
 
 @pytest.mark.parametrize("was_announced", [True, False])
 def test_the_successor_receives_it(traders: Traders, was_announced: bool) -> None:
-    north, south, chain = traders.houses["north"], traders.nodes["south"], traders.chain
+    north = traders.houses["north"]
+    south = traders.nodes["south"]
+    chain = traders.chain
 
     async def ship() -> bytes:
         await traders.commission(["A1"])

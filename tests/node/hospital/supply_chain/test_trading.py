@@ -65,7 +65,8 @@ def test_packs_go_from_the_maker_to_the_patient_and_everybody_can_tell_what_they
 
 
 def test_a_label_is_used_again_after_its_container_was_opened(traders: Traders) -> None:
-    north, south = traders.houses["north"], traders.houses["south"]
+    north = traders.houses["north"]
+    south = traders.houses["south"]
 
     async def story() -> None:
         await traders.commission(SERIALS)
@@ -82,7 +83,8 @@ def test_a_label_is_used_again_after_its_container_was_opened(traders: Traders) 
 
 
 def test_a_long_list_is_refused_with_the_pack_that_is_not_here(traders: Traders) -> None:
-    north, south = traders.houses["north"], traders.houses["south"]
+    north = traders.houses["north"]
+    south = traders.houses["south"]
     agreed = ShippingAgreement((), "", traders.chain.time_s + DAY_S)
 
     async def story() -> None:
@@ -100,7 +102,8 @@ def test_a_long_list_is_refused_with_the_pack_that_is_not_here(traders: Traders)
 
 
 def test_what_was_sent_back_has_not_changed_hands(traders: Traders) -> None:
-    north, south = traders.houses["north"], traders.houses["south"]
+    north = traders.houses["north"]
+    south = traders.houses["south"]
     unit = Pack(GTIN, SERIALS[0])
 
     def transfers() -> list[tuple[str, bool]]:
@@ -219,7 +222,8 @@ def test_whoever_pays_for_a_holders_call_is_somebody_else(traders: Traders) -> N
 
 
 def test_a_second_dispensing_is_told_which_was_the_first(traders: Traders) -> None:
-    north, pia = traders.houses["north"], Actor("pia")
+    north = traders.houses["north"]
+    pia = Actor("pia")
 
     async def story() -> tuple[str, str]:
         await traders.commission(SERIALS)
@@ -258,7 +262,8 @@ def test_a_recall_finds_who_has_the_lot_and_tells_only_recaller_and_regulator(tr
 
 
 def test_a_receiver_sees_that_recalled_packs_are_on_their_way(traders: Traders) -> None:
-    north, west = traders.houses["north"], traders.houses["west"]
+    north = traders.houses["north"]
+    west = traders.houses["west"]
     agreed = ShippingAgreement((), "", traders.chain.time_s + DAY_S)
 
     async def story() -> None:
@@ -272,7 +277,8 @@ def test_a_receiver_sees_that_recalled_packs_are_on_their_way(traders: Traders) 
 
 
 def test_a_recall_of_single_packs_names_only_the_patients_who_got_them(traders: Traders) -> None:
-    north, patients = traders.houses["north"], [Actor("pia"), Actor("quinn"), Actor("rosa")]
+    north = traders.houses["north"]
+    patients = [Actor("pia"), Actor("quinn"), Actor("rosa")]
     lot = lot_id(GTIN, LOT)
 
     def named() -> list[str]:
@@ -292,7 +298,8 @@ def test_a_recall_of_single_packs_names_only_the_patients_who_got_them(traders: 
 
 
 def test_recalled_packs_on_their_way_are_counted_at_their_sender(traders: Traders) -> None:
-    north, south = traders.houses["north"], traders.houses["south"]
+    north = traders.houses["north"]
+    south = traders.houses["south"]
 
     async def story() -> None:
         await traders.commission(SERIALS)
@@ -312,7 +319,8 @@ def test_recalled_packs_on_their_way_are_counted_at_their_sender(traders: Trader
 def test_who_was_away_during_a_recall_reports_its_stock_when_it_is_back(
     traders: Traders, recalled: list[str], held: int
 ) -> None:
-    north, east = traders.houses["north"], traders.houses["east"]
+    north = traders.houses["north"]
+    east = traders.houses["east"]
     lot = lot_id(GTIN, LOT)
 
     async def supply() -> None:
@@ -398,8 +406,10 @@ def test_a_delivery_waits_until_its_receiver_is_there(traders: Traders) -> None:
 
 
 def test_a_lot_that_is_commissioned_while_a_list_is_fetched_gets_its_list_fetched_too(traders: Traders) -> None:
-    north, south = traders.houses["north"], traders.houses["south"]
-    is_asked, may_answer = trio.Event(), trio.Event()
+    north = traders.houses["north"]
+    south = traders.houses["south"]
+    is_asked = trio.Event()
+    may_answer = trio.Event()
 
     async def answer_late(peer: str, series: bytes) -> bytes:
         if peer == "south":

@@ -79,7 +79,8 @@ def test_a_pack_that_is_scanned_again_at_one_till_is_not_taken_for_a_copy(trader
 
 
 def test_a_maker_undoes_a_commission_and_uses_the_serial_numbers_again(traders: Traders) -> None:
-    north, west = traders.houses["north"], traders.houses["west"]
+    north = traders.houses["north"]
+    west = traders.houses["west"]
 
     async def story() -> None:
         await traders.commission([*SERIALS, "Serial;Lot"])
@@ -96,8 +97,10 @@ def test_a_maker_undoes_a_commission_and_uses_the_serial_numbers_again(traders: 
 
 
 def test_a_node_goes_on_if_a_commission_is_undone_while_it_asks_for_the_list(traders: Traders) -> None:
-    north, south = traders.houses["north"], traders.houses["south"]
-    is_asked, is_undone = trio.Event(), trio.Event()
+    north = traders.houses["north"]
+    south = traders.houses["south"]
+    is_asked = trio.Event()
+    is_undone = trio.Event()
 
     async def answer_late(peer: str, series: bytes) -> bytes:
         if peer == "south" and not is_undone.is_set():

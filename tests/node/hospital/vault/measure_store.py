@@ -29,7 +29,10 @@ from node.hospital.vault.store import CustodyStore, deferred_fsync
 from node.hospital.vault.store_files import StorePaths
 from tests.support.store_damage import store_in
 
-BATCH, MEASURED, ERASED, TURNS = 50, 2000, 100, 400
+BATCH = 50
+MEASURED = 2000
+ERASED = 100
+TURNS = 400
 _BYTES = random.Random(0).randbytes(2000)
 
 
@@ -59,7 +62,8 @@ def milliseconds(work: Callable[[], object], count: int) -> float:
 
 def count_syncs(store: CustodyStore, work: Callable[[], object]) -> int:
     """Count synced commits and syncs of the key file. SQLite adds three for each 64 MiB that it writes."""
-    syncs, sync = [], RowKeyFile.sync
+    syncs = []
+    sync = RowKeyFile.sync
     RowKeyFile.sync = lambda keys: syncs.append(sync(keys))
     store._files.writer.set_trace_callback(lambda sql: syncs.append(sql) if sql.endswith("= FULL") else None)
     work()
@@ -70,7 +74,8 @@ def count_syncs(store: CustodyStore, work: Callable[[], object]) -> int:
 
 def measure(store: CustodyStore, home: Path, size: int) -> None:
     batches = [range(first, first + BATCH) for first in range(size - MEASURED, size, BATCH)]
-    half, chosen = len(batches) // 2, random.Random(size).sample(range(size), ERASED)
+    half = len(batches) // 2
+    chosen = random.Random(size).sample(range(size), ERASED)
     filing = milliseconds(lambda: [file_batch(store, each) for each in batches[:half]], MEASURED // 2)
     syncs = count_syncs(store, lambda: [file_batch(store, each) for each in batches[half:]]) / half
     erasing = milliseconds(lambda: [store.erase(*stored(number)) for number in chosen], ERASED)
@@ -97,7 +102,9 @@ def read_some(store: CustodyStore, numbers: list[int]) -> None:
 
 
 def measure_reading(stores: dict[int, CustodyStore]) -> None:
-    chooser, times, calls = random.Random(0), defaultdict(list), defaultdict(list)
+    chooser = random.Random(0)
+    times = defaultdict(list)
+    calls = defaultdict(list)
     for _ in range(TURNS):
         for size, store in stores.items():
             before = count_disk_reads()
@@ -108,7 +115,9 @@ def measure_reading(stores: dict[int, CustodyStore]) -> None:
 
 
 def measure_backup(place: StorePaths, folder: Path, size: int) -> None:
-    backups, identity, copies = BackupFolder(folder / "backups"), x25519.Identity.generate(), []
+    backups = BackupFolder(folder / "backups")
+    identity = x25519.Identity.generate()
+    copies = []
     copying = milliseconds(
         lambda: copies.append(back_up_custody_store(place, backups, [identity.to_public()]).copy), size
     )

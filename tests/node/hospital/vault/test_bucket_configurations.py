@@ -60,7 +60,8 @@ def test_nothing_stays_of_a_removed_record_in_a_bucket_with_versions(server: Obj
     ask(server, "PUT", "/versioned")
     ask(server, "PUT", "/versioned?versioning", VERSIONED)
     vault, _ = vault_at(server.endpoint, tmp_path, "versioned")
-    blob, kept = store(vault, bytes(9 << 20)), store(vault, b"stays")
+    blob = store(vault, bytes(9 << 20))
+    kept = store(vault, b"stays")
 
     vault.remove(blob)
 
@@ -121,7 +122,8 @@ class Overloaded(BaseHTTPRequestHandler):
 @contextmanager
 def overloaded(server: ObjectStore, refusals: int, handler: type[Overloaded] = Overloaded) -> Iterator[str]:
     front: Any = ThreadingHTTPServer(("127.0.0.1", 0), handler)
-    front.refusals, front.behind = refusals, server.endpoint.partition("//")[2]
+    front.refusals = refusals
+    front.behind = server.endpoint.partition("//")[2]
     threading.Thread(target=front.serve_forever, args=(0.01,), daemon=True).start()
     try:
         yield f"http://127.0.0.1:{front.server_port}"
@@ -189,7 +191,8 @@ def test_all_requests_go_to_the_one_endpoint_of_the_settings_or_the_environment(
         environment = {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "secret", variable: os.environ[variable]}
         settings = BucketSettings(url=f"s3://{name}/north", endpoint=server.endpoint if is_set else "")
         vault = Vault(open_bucket(Home(tmp_path), settings, environment))
-        removed, kept = store(vault, b"goes"), store(vault, b"stays")
+        removed = store(vault, b"goes")
+        kept = store(vault, b"stays")
         vault.remove(removed)
 
     listed = ask(server, "GET", f"/{name}?versions")
@@ -227,7 +230,8 @@ def replace_ca(settings: BucketSettings, name: str) -> BucketSettings:
 
 
 def test_temporary_credentials_are_taken_from_their_file_as_it_is_renewed(server: ObjectStore, tmp_path: Path) -> None:
-    file, seen = tmp_path / "vault.toml", list[str]()
+    file = tmp_path / "vault.toml"
+    seen = list[str]()
 
     class Watching(Overloaded):
         def do_GET(self) -> None:
@@ -242,7 +246,8 @@ def test_temporary_credentials_are_taken_from_their_file_as_it_is_renewed(server
 
     renew("first")
     front: Any = ThreadingHTTPServer(("127.0.0.1", 0), Watching)
-    front.refusals, front.behind = 0, server.endpoint.partition("//")[2]
+    front.refusals = 0
+    front.behind = server.endpoint.partition("//")[2]
     threading.Thread(target=front.serve_forever, daemon=True).start()
     try:
         endpoint = f"http://127.0.0.1:{front.server_port}"

@@ -51,7 +51,8 @@ def refusal(call: Callable[[], object]) -> VaultError:
 
 @pytest.mark.parametrize("size", [1, 1 << 20, OBJECT_BYTES, 2 * OBJECT_BYTES + 5])
 def test_a_blob_of_any_length_comes_back_as_it_was(bucket: S3Bucket, size: int) -> None:
-    vault, content = Vault(bucket), (bytes(range(251)) * (size // 251 + 1))[:size]
+    vault = Vault(bucket)
+    content = (bytes(range(251)) * (size // 251 + 1))[:size]
 
     blob = stored(vault, content)
 
@@ -62,7 +63,8 @@ def test_a_blob_of_any_length_comes_back_as_it_was(bucket: S3Bucket, size: int) 
 
 def test_a_removed_blob_leaves_no_object(bucket: S3Bucket, server: ObjectStore, tmp_path: Path) -> None:
     vault = Vault(bucket)
-    blob, other = stored(vault, bytes(OBJECT_BYTES + 1)), stored(vault, b"stays")
+    blob = stored(vault, bytes(OBJECT_BYTES + 1))
+    other = stored(vault, b"stays")
 
     vault.remove(blob)
     vault.remove(blob)
@@ -95,7 +97,8 @@ def test_what_a_broken_upload_left_is_removed_at_the_next_look(
 def test_what_could_not_be_removed_while_the_store_was_gone_goes_when_it_is_back(
     bucket: S3Bucket, server: ObjectStore, tmp_path: Path
 ) -> None:
-    blob, kept = stored(Vault(bucket), b"to be erased"), stored(Vault(bucket), b"stays")
+    blob = stored(Vault(bucket), b"to be erased")
+    kept = stored(Vault(bucket), b"stays")
 
     error = refusal(lambda: Vault(bucket_at("http://127.0.0.1:9", tmp_path)).remove(blob))
     Vault(bucket).tidy()
@@ -108,8 +111,10 @@ def test_a_blob_that_is_uploaded_again_stays_although_broken_uploads_are_removed
     bucket: S3Bucket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     vault = Vault(bucket)
-    blob, is_back = stored(vault, b"as in the backup"), Event()
-    tidier, real = Thread(target=vault.tidy), BucketObjectVersions.remove
+    blob = stored(vault, b"as in the backup")
+    is_back = Event()
+    tidier = Thread(target=vault.tidy)
+    real = BucketObjectVersions.remove
 
     def slowly(versions: BucketObjectVersions, prefix: str) -> None:
         if current_thread() is tidier:

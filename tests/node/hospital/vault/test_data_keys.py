@@ -14,7 +14,9 @@ from tests.support.store_damage import damage_row, store_in
 
 SECRET = b"e" * 32
 PUBLIC = bytes(PrivateKey(SECRET).public_key)
-RECORD, OTHER_RECORD, PATIENT = b"r" * 32, b"o" * 32, b"p" * 32
+RECORD = b"r" * 32
+OTHER_RECORD = b"o" * 32
+PATIENT = b"p" * 32
 DATA_KEY = DataKey(b"k" * 32, b"b" * 16, 1_700_000_000)
 
 
@@ -142,7 +144,8 @@ def test_what_was_sealed_to_an_encryption_key_before_opens_and_new_keys_are_seal
 def test_from_protocol_version_5_on_a_row_needs_no_key_agreement_and_all_earlier_rows_still_open(
     store: CustodyStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    version, new_secret = [4], b"n" * 32
+    version = [4]
+    new_secret = b"n" * 32
     keys = DataKeyStore(store, PUBLIC, (SECRET,), lambda: version[0])
     keys.keep(RECORD, DATA_KEY)
     version[0] = 5
@@ -150,9 +153,11 @@ def test_from_protocol_version_5_on_a_row_needs_no_key_agreement_and_all_earlier
         patch.setattr(encryption, "_HPKE", None)
         keys.keep(OTHER_RECORD, DATA_KEY)
         assert keys.get(OTHER_RECORD) == DATA_KEY
-    old, new = store.get(RECORD.hex()), store.get(OTHER_RECORD.hex())
+    old = store.get(RECORD.hex())
+    new = store.get(OTHER_RECORD.hex())
     new_key = bytes(PrivateKey(new_secret).public_key)
-    rekeyed, stranger = DataKeyStore(store, new_key, (new_secret, SECRET)), DataKeyStore(store, new_key, (new_secret,))
+    rekeyed = DataKeyStore(store, new_key, (new_secret, SECRET))
+    stranger = DataKeyStore(store, new_key, (new_secret,))
 
     assert (rekeyed.get(RECORD), rekeyed.get(OTHER_RECORD), len(new)) == (DATA_KEY, DATA_KEY, len(old))
     assert encryption.open_at_rest((SECRET,), old, RECORD), "as release 0.6.0 opens it"

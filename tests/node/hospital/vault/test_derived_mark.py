@@ -37,7 +37,8 @@ print(*(attempt(backups.load, name) for name in backups.names()))
 
 @pytest.mark.slow
 def test_the_mark_survives_a_restore_and_a_repair_and_stops_only_the_old_release(tmp_path):
-    north, history = Hospital(tmp_path), ClinicalFactHistory("Observation/1", "sender")
+    north = Hospital(tmp_path)
+    history = ClinicalFactHistory("Observation/1", "sender")
     with closing(north.book), closing(north.store):
         north.restore(north.back_up().name, Home(tmp_path / "before"))
         DerivationTable(north.data_keys(north.home)).store_history(history)

@@ -20,7 +20,8 @@ from tests.support.store_damage import damage_row, files_with, store_in
 
 KEYS = {"11" * 32: b"key one", "22" * 32 + ".pending": b"key two", "label-" + "33" * 32: b"label", "names.key": b"n"}
 BLOBS = {b"s" * 16: b"small", b"l" * 16: b"large" * SMALL_BYTES_MAX}
-ERASED, SMALL = "11" * 32, b"s" * 16
+ERASED = "11" * 32
+SMALL = b"s" * 16
 
 
 def old_home(home: Path, keys: dict[str, bytes] = KEYS) -> Path:

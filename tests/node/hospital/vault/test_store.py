@@ -31,7 +31,8 @@ def name(number: int) -> str:
 
 
 def test_rows_of_a_kind_are_written_replaced_listed_and_erased(store: CustodyStore) -> None:
-    mail, boxes = ErasableRows(store, "mail"), ErasableRows(store, "box")
+    mail = ErasableRows(store, "mail")
+    boxes = ErasableRows(store, "box")
     for key, content in ((b"pia", b"old"), (b"pia", b"new"), (b"ben", b"his")):
         mail.put(key, content)
     boxes.put(b"pia", b"box")
@@ -183,7 +184,8 @@ def test_a_damaged_row_is_an_error_and_can_be_erased(store: CustodyStore) -> Non
     assert (store.get(name(0)), store.get(name(1))) == (None, b"other")
 
 
-KEY_FILE, DATABASE = "datakeys/caretrace.keys", "vault/store/store.db"
+KEY_FILE = "datakeys/caretrace.keys"
+DATABASE = "vault/store/store.db"
 
 
 def homes(folder: Path) -> Path:

@@ -44,7 +44,8 @@ def keys_in(store: CustodyStore) -> DataKeyStore:
 @pytest.mark.parametrize("byte", [0, 4, 17, 18])
 @pytest.mark.parametrize("use", ["read", "list", "erase", "add"])
 def test_a_changed_entry_of_the_index_hides_no_row(store: CustodyStore, byte: int, use: str) -> None:
-    name, expected = "test-00000100", dict(ROWS)
+    name = "test-00000100"
+    expected = dict(ROWS)
     key = key_of(store.place, name)
     flip_in_index(store.place, name, byte)
 
@@ -64,7 +65,8 @@ def test_a_changed_entry_of_the_index_hides_no_row(store: CustodyStore, byte: in
 
 @pytest.mark.parametrize("part", ["by_tag", "items"])
 def test_after_a_check_no_bit_in_the_head_of_a_page_makes_a_row_absent(whole: Path, tmp_path: Path, part: str) -> None:
-    chance, pages = random.Random(part), pages_of(store_in(whole).place, part)
+    chance = random.Random(part)
+    pages = pages_of(store_in(whole).place, part)
     for byte in range(12):
         with closing(store_in(shutil.copytree(whole, tmp_path / str(byte)))) as store:
             flip(store.place.database, chance.choice(pages) * PAGE_BYTES + byte, 1 << chance.randrange(8))
@@ -88,8 +90,10 @@ def test_a_row_that_claims_a_gibibyte_is_damaged_and_costs_no_other(
     content = bytearray(store.place.database.read_bytes())
     # In SQLite's format, the places of a page's cells follow its 8 bytes of head. This is cell 50.
     cell = page + int.from_bytes(content[page + 108 : page + 110])
-    slot, tag = content[cell + 1 : cell + 2], content[cell + 6 : cell + 24]
-    length, columns = bytes.fromhex("848080801a"), bytes.fromhex("08 00 30 888080800c")
+    slot = content[cell + 1 : cell + 2]
+    tag = content[cell + 6 : cell + 24]
+    length = bytes.fromhex("848080801a")
+    columns = bytes.fromhex("08 00 30 888080800c")
     changed = length + slot + columns + tag
     content[cell : cell + len(changed)] = changed
     store.place.database.write_bytes(content)

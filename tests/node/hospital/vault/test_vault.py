@@ -130,7 +130,8 @@ def test_a_byte_that_changed_at_rest_is_found_where_it_is_and_nowhere_else(tmp_p
 def test_a_blob_under_another_name_or_with_its_pieces_moved_is_damaged(tmp_path: Path) -> None:
     vault = Vault(PrivateFolder(tmp_path / "vault"))
     one, other, moved = (stored(vault, each * PIECE_BYTES + b"x" * PIECE_BYTES) for each in (b"a", b"b", b"c"))
-    folder, stored_bytes = tmp_path / "vault", PIECE_BYTES + 16
+    folder = tmp_path / "vault"
+    stored_bytes = PIECE_BYTES + 16
     (folder / one.hex()).write_bytes((folder / other.hex()).read_bytes())
     content = (folder / moved.hex()).read_bytes()
     (folder / moved.hex()).write_bytes(content[stored_bytes:] + content[:stored_bytes])

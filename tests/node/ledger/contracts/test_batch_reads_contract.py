@@ -96,7 +96,9 @@ def test_a_permit_for_several_records_is_served_and_received_once() -> None:
     ward.let(*CATEGORIES)
     accesses = ward.ask(*ward.records).events[0].accesses
 
-    early, served, received = ward.receive_all(*accesses), ward.serve_all(*accesses), ward.receive_all(*accesses)
+    early = ward.receive_all(*accesses)
+    served = ward.serve_all(*accesses)
+    received = ward.receive_all(*accesses)
 
     assert (early.code, served.code, received.code) == ("access.unserved", "ok", "ok")
     assert codes_of(served) == codes_of(received) == dict.fromkeys(ward.records, "ok")
@@ -138,7 +140,8 @@ def test_a_call_is_about_one_patient_and_one_custodian() -> None:
     registration = RegisterRecord(paul.key, "laboratory", (), 2020, b"c" * 32, b"pointer")
     other = derived_id(ward.do("record.register", registration, [service("north")]).id)
 
-    strange, unknown = ward.ask(ward.record, other), ward.ask(ward.record, b"?" * 32)
+    strange = ward.ask(ward.record, other)
+    unknown = ward.ask(ward.record, b"?" * 32)
 
     assert (strange.code, strange.events[0].field) == ("access.not_alike", "records[1]")
     assert (unknown.code, unknown.events[0].field) == ("record.not_found", "records[1]")
@@ -192,7 +195,8 @@ def test_one_call_for_many_decides_what_single_calls_decide(
     order: list[int],
     is_revoked: bool,
 ) -> None:
-    joint, single = acted(before), acted(before)
+    joint = acted(before)
+    single = acted(before)
     records = [joint.records[number] for number in order]
 
     together = joint.ask(*records)

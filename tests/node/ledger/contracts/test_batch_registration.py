@@ -67,10 +67,12 @@ def together(story: Story, *said: NewRecord, member: str = "north", salt: bytes 
 @settings(max_examples=25, deadline=None)
 @given(records, st.sampled_from(["north", "south"]))
 def test_each_record_looks_as_if_it_were_registered_alone(said: list[NewRecord], member: str) -> None:
-    alone, joint = Story(version=2), Story(version=2)
+    alone = Story(version=2)
+    joint = Story(version=2)
     for story in (alone, joint):
         story.grant(provision(members=("south",), actions=("correct",), purposes=("TREAT",)))
-    patient, signers = alone.pia.key, [service(member)]
+    patient = alone.pia.key
+    signers = [service(member)]
     calls = [RegisterRecordOfKinds(patient, each.kinds, each.tags, each.commitment, each.pointer) for each in said]
 
     outcomes = alone.order(*(alone.sign("record.register/2", call, signers, member) for call in calls))
@@ -178,7 +180,8 @@ def test_the_trails_of_the_patient_and_of_an_erased_record_show_that_it_was_adde
 
     outcome = again(story, story.record, None)
 
-    erased, head = typed_id("r", story.record), story.ledger.head.header.height
+    erased = typed_id("r", story.record)
+    head = story.ledger.head.header.height
     *_, first, second = audit(story.ledger, story.pia.key, head)
     assert [type(event) for event in outcome.events] == [RecordAddedAgain, RecordRegistered]
     assert [(line["action"], line.get("repeats")) for line in (first, second)] == [
@@ -194,7 +197,8 @@ def test_the_trails_of_the_patient_and_of_an_erased_record_show_that_it_was_adde
 
 
 def test_only_an_erased_record_of_the_same_patient_is_repeated() -> None:
-    story, pat = RecordStory(version=3), Actor("pat")
+    story = RecordStory(version=3)
+    pat = Actor("pat")
     story.register(pat)
     of_pat = derived_id(
         story.do("record.register/2", RegisterRecordOfKinds(pat.key, *astuple(new())), [service("north")]).id

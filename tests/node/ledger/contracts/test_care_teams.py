@@ -9,7 +9,8 @@ from tests.support.provisions import provision
 from tests.support.small_ledger import Actor
 from tests.support.story import DAY_S, Story
 
-EVE, DORA = Actor("eve"), Actor("dora")
+EVE = Actor("eve")
+DORA = Actor("dora")
 
 
 def change(

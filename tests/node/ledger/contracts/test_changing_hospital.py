@@ -68,7 +68,8 @@ def story() -> Moving:
 
 
 def test_a_patient_chooses_a_hospital_alone_or_through_a_delegate_for_consents(story: Moving) -> None:
-    son, friend = Actor("son"), Actor("friend")
+    son = Actor("son")
+    friend = Actor("friend")
     for who, scope in ((son, "consent"), (friend, "read")):
         story.register(who)
         story.delegate(who, scope)
@@ -125,7 +126,8 @@ def test_a_grant_by_name_sleeps_after_each_move_until_the_patient_agrees(story: 
     ],
 )
 def test_lists_and_fhir_say_for_whom_a_consent_is_paused(story: Moving, more: dict, status: str) -> None:
-    consent, names = story.grant(story.for_ben(**READING, **more)), LedgerNameMapper("urn:caretrace:test")
+    consent = story.grant(story.for_ben(**READING, **more))
+    names = LedgerNameMapper("urn:caretrace:test")
     before = show_as_fhir(story.ledger.state, consent, names, story.time_s)
     story.enrol(story.ben, "west")
 
@@ -175,7 +177,8 @@ def test_a_grant_after_the_move_and_one_for_the_new_hospital_need_no_yes(story: 
 
 @pytest.mark.parametrize("way", ["team", "with a role at west", "exception of an exclusion", "exception of a denial"])
 def test_no_way_of_naming_a_physician_stays_awake(story: Moving, way: str) -> None:
-    everybody, but_ben = {"members": ("south", "west"), **READING}, (story.for_ben(),)
+    everybody = {"members": ("south", "west"), **READING}
+    but_ben = (story.for_ben(),)
     if way == "team":
         team = story.do("consent.change_care_team", ChangeCareTeam(None, (story.ben.key,), ()), [story.pia])
         story.grant(provision(care_teams=(derived_id(team.id),), **READING))
@@ -262,7 +265,8 @@ def test_only_the_new_hospital_lists_and_revokes_a_physician_who_has_moved(story
 
 
 def test_a_key_that_a_hospital_keeps_cannot_move_and_no_key_moves_before_version_3(story: Moving) -> None:
-    kim, earlier = Actor("kim"), Moving(version=2)
+    kim = Actor("kim")
+    earlier = Moving(version=2)
     kept = EnrolWithKeeper(kim.sealing_key, "physician", story.time_s, story.time_s + DAY_S, True)
     assert story.do("identity.enrol_practitioner/2", kept, [kim, service("south")], "south").code == "ok"
 

@@ -37,7 +37,8 @@ def test_a_study_reads_what_a_patient_grants_it_without_taking_part_until_the_gr
     assert world.read_for(study).code == "consent.denied"
 
     consent = world.grant(provision(studies=(study,), purposes=("HRESCH",)))
-    permit, late = world.read_for(study), world.read_for(study)
+    permit = world.read_for(study)
+    late = world.read_for(study)
 
     assert (permit.events[0].consent, permit.events[0].study) == (consent, study)
     assert world.serve_read(permit) == "ok"

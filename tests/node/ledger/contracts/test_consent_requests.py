@@ -72,7 +72,8 @@ def listed(story: Story, person: Actor, *, is_open: bool = False) -> list[str]:
 def test_a_yes_grants_a_consent_in_the_same_step(story: Story) -> None:
     before = story.request()
     asked = ask(story)
-    request, open_before = derived_id(asked.id), status(story, asked)
+    request = derived_id(asked.id)
+    open_before = status(story, asked)
 
     answered = answer(story, asked, yes(story))
 

@@ -19,7 +19,9 @@ from tests.support.small_ledger import Actor, service
 from tests.support.story import Story
 
 PERMIT_S = 30
-CASE_S, REVIEW_S, OPEN_CASES_MAX = 60, 65, 3
+CASE_S = 60
+REVIEW_S = 65
+OPEN_CASES_MAX = 3
 PEOPLE = ("ben", "eve")
 whom = st.sampled_from((*PEOPLE, "south", "all"))
 categories = st.sampled_from(("laboratory", "laboratory", "note"))
@@ -106,7 +108,8 @@ class Play:
     def end(self, number: int) -> None:
         if self.deeds:
             number %= len(self.deeds)
-            deed, excludes = self.deeds[number], self.model.deeds[number].excludes
+            deed = self.deeds[number]
+            excludes = self.model.deeds[number].excludes
             method = "consent.end_exclusion" if excludes else "consent.revoke"
             arguments = EndExclusion(deed) if excludes else Revoke(deed)
             self.do(method, arguments, self.story.pia, self.model.end(number))
@@ -130,7 +133,8 @@ class Play:
     def receive(self, number: int) -> None:
         if self.accesses:
             number %= len(self.accesses)
-            access, who = self.accesses[number], self.model.permits[number].who
+            access = self.accesses[number]
+            who = self.model.permits[number].who
             expected = self.model.receive(number)
             self.do("access.received", ReceiveAccess(access), Actor(who), expected, "south")
 

@@ -47,7 +47,8 @@ def test_of_a_thousand_consents_of_five_provisions_twenty_decide_within_2_ms(tmp
 def decided_s(chain: LiveChain, reader: Actor, record: bytes) -> float:
     """How long one decision takes the processor, with the reading of what it depends on."""
     state = chain.kept.state
-    person, entry = PEOPLE.get(state, reader.key), RECORDS.get(state, record)
+    person = PEOPLE.get(state, reader.key)
+    entry = RECORDS.get(state, record)
     assert isinstance(person, Practitioner)
     assert entry is not None
     start_s = time.process_time()

@@ -9,7 +9,8 @@ from tests.support.governance_ledger import merge, organisation
 from tests.support.small_ledger import Actor, service
 from tests.support.story import Story
 
-DESK, DAY_S = organisation("north"), 86_400
+DESK = organisation("north")
+DAY_S = 86_400
 
 
 @pytest.fixture

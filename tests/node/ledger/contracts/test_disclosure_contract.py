@@ -57,7 +57,9 @@ def stored(tmp_path: Path) -> Iterator[Story]:
 
 
 def test_a_disclosure_writes_no_state_and_each_trail_shows_its_own_records(story: Story) -> None:
-    consent, image, unread = story.grant(RESULTS), story.add_record("imaging"), story.add_record("laboratory")
+    consent = story.grant(RESULTS)
+    image = story.add_record("imaging")
+    unread = story.add_record("laboratory")
     story.grant(provision(members=("south",), purposes=("TREAT",), categories=("imaging",)))
     records = [story.record, image]
     assert story.apply(disclosure(story, records)).writes == {}
@@ -70,7 +72,8 @@ def test_a_disclosure_writes_no_state_and_each_trail_shows_its_own_records(story
 
 
 def test_one_refused_record_refuses_all_and_spends_no_use(story: Story) -> None:
-    consent, image = story.grant(RESULTS, uses=5), story.add_record("imaging")
+    consent = story.grant(RESULTS, uses=5)
+    image = story.add_record("imaging")
 
     disclose(story, [story.record, image])
 
@@ -94,7 +97,8 @@ def test_a_revocation_in_the_same_block_refuses_it(story: Story) -> None:
 
 
 def test_break_glass_access_discloses_only_its_categories(story: Glass) -> None:
-    genes, case = story.add_record("genetics"), story.open_case(words=WORDS)
+    genes = story.add_record("genetics")
+    case = story.open_case(words=WORDS)
 
     disclose(story, [story.record], case)
     disclose(story, [genes], case)
@@ -120,7 +124,8 @@ def test_a_holder_must_sign_and_the_readers_member_must_pay(story: Story, holder
 
 
 def test_a_patient_needs_no_consent_for_her_own_records(story: Story) -> None:
-    records, signers = (story.record, story.add_record("genetics")), [story.pia, service("north")]
+    records = (story.record, story.add_record("genetics"))
+    signers = [story.pia, service("north")]
 
     story.do("access.disclose", DiscloseRecords(records, "north", "PATRQT"), signers, "north")
 
@@ -153,7 +158,9 @@ def test_more_grounds_than_an_outcome_holds_need_two_disclosures(story: Story) -
 
 
 def test_the_largest_disclosure_fits_the_outcome_that_released_verifiers_accept() -> None:
-    some, name, places = bytes(32), "n" * 32, range(DISCLOSED_MAX)
+    some = bytes(32)
+    name = "n" * 32
+    places = range(DISCLOSED_MAX)
     grounds = tuple(DisclosureGround(some, UINT_MAX, tuple(places[at::GROUNDS_MAX])) for at in range(GROUNDS_MAX))
     event = RecordsDisclosed(
         some, some, name, custodian=name, purpose="P" * 32, case=some, records=(some,) * len(places), grounds=grounds
@@ -179,10 +186,12 @@ def test_a_verifier_derives_each_read_from_the_proof_and_notices_a_hidden_one(st
 
 def test_the_ids_are_stored_once_and_an_access_id_leads_to_its_record(stored: Story) -> None:
     stored.grant(RESULTS)
-    records, ledger = [stored.add_record("laboratory") for _ in range(30)], stored.ledger.ledger
+    records = [stored.add_record("laboratory") for _ in range(30)]
+    ledger = stored.ledger.ledger
     outcome = disclose(stored, records)
     name = list(audit(stored.ledger, records[7], ledger.head.height))[-1]["access"]
-    access, state = IdKind.ACCESS.parse(name), StateWithDisclosurePermits(ledger)
+    access = IdKind.ACCESS.parse(name)
+    state = StateWithDisclosurePermits(ledger)
 
     assert ledger.outcome(ledger.head.height, 0) == outcome
     assert len(ledger.database.get(OUTCOMES + height_key(ledger.head.height))) < 10 * len(records)

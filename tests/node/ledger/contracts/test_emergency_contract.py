@@ -38,7 +38,8 @@ def test_an_emergency_opens_at_once_for_four_hours_and_is_to_be_reviewed_within_
     outcome = story.emergency()
 
     case = derived_id(outcome.id)
-    until_ms, review_by_ms = story.time_ms + 4 * HOUR_S * 1000, story.time_ms + 72 * HOUR_S * 1000
+    until_ms = story.time_ms + 4 * HOUR_S * 1000
+    review_by_ms = story.time_ms + 72 * HOUR_S * 1000
     assert outcome.events[0] == EmergencyOpened(
         case=case,
         patient=story.pia.key,
@@ -89,7 +90,8 @@ def test_an_outcome_has_room_for_the_notices_to_a_patients_custodians_however_ma
 
 def test_an_emergency_is_listed_with_all_whom_it_concerns() -> None:
     story = Glass()
-    first, second = story.open_case(), story.open_case()
+    first = story.open_case()
+    second = story.open_case()
 
     state = story.ledger.state
     for subject in (story.pia.key, story.ben.key, *(of_member(m, "organisation").key for m in ("south", "north"))):
@@ -159,8 +161,10 @@ def test_an_emergency_about_one_patient_opens_no_other_patients_file() -> None:
 
 def test_an_emergency_is_about_its_categories_only_and_never_about_genetics() -> None:
     story = Glass()
-    note, genetics = story.add_record("note"), story.add_record("genetics")
-    narrow, wide = story.open_case(categories=("laboratory",)), story.open_case()
+    note = story.add_record("note")
+    genetics = story.add_record("genetics")
+    narrow = story.open_case(categories=("laboratory",))
+    wide = story.open_case()
 
     codes = [story.cite(case, record).code for case in (narrow, wide) for record in (story.record, note, genetics)]
 

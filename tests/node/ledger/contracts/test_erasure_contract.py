@@ -29,7 +29,8 @@ def test_a_member_gets_a_copy_only_where_the_patient_lets_it_have_one_and_then_s
 
     refused = story.hold("west")
     story.let("west", "share")
-    held, again = story.hold("west"), story.hold("west")
+    held = story.hold("west")
+    again = story.hold("west")
     access = derived_id(story.request().id)
 
     assert refused.code == "record.not_permitted"

@@ -20,7 +20,9 @@ from tests.support.story import World
 
 BLOCKS = (b"\x01" * 32, b"\x02" * 32)
 RESULTS = (b"\x03" * 32, b"\x04" * 32)
-PROPOSAL, PREPARE, COMMIT = 1, 2, 3
+PROPOSAL = 1
+PREPARE = 2
+COMMIT = 3
 CHAIN_ID = World().genesis.chain_id
 SOUTH = of_member("south", "node")
 
@@ -90,7 +92,8 @@ def test_nobody_is_convicted_of(what: str) -> None:
 
 
 def test_two_signatures_over_one_vote_are_no_contradiction() -> None:
-    world, first = World(), vote(PREPARE, BLOCKS[0])
+    world = World()
+    first = vote(PREPARE, BLOCKS[0])
     preimage = vote_preimage(CHAIN_ID, 0, PREPARE, 7, 1, BLOCKS[0])
     second = replace(first, signature=second_signature(SOUTH.seed, preimage))
 
@@ -142,8 +145,10 @@ def test_only_a_members_node_key_can_be_convicted(signer: Actor, code: str) -> N
     ],
 )
 def test_evidence_is_of_heights_that_are_there_and_not_long_past(height: int, code: str) -> None:
-    world, north = World(), service("north")
-    parameters, arguments = world.genesis.parameters, two_prepares(height=height)
+    world = World()
+    north = service("north")
+    parameters = world.genesis.parameters
+    arguments = two_prepares(height=height)
     now = HEIGHTS_BACK_MAX + 2
     call = ExecutionContext(
         tx_id=bytes(32),
@@ -170,7 +175,8 @@ def code_of(call: ExecutionContext, world: World) -> str:
 
 
 def test_the_service_key_of_the_paying_member_reports() -> None:
-    world, call = World(), two_prepares()
+    world = World()
+    call = two_prepares()
 
     by_another_key = world.do("network.evidence", call, [of_member("north", "organisation")], "north")
     by_two = world.do("network.evidence", call, [service("north"), service("south")], "north")
@@ -215,7 +221,8 @@ FIELDS = st.sampled_from(["node_key", "epoch", "view", "height", "chain_id", "fi
 
 @given(FIELDS, st.integers(0, 63), st.integers(0, 7))
 def test_no_bit_of_a_statement_or_signature_may_be_another(field: str, byte: int, bit: int) -> None:
-    call, chain_id = two_prepares(), CHAIN_ID
+    call = two_prepares()
+    chain_id = CHAIN_ID
     if field == "chain_id":
         chain_id = flipped(chain_id, byte, bit)
     elif field == "node_key":
@@ -237,7 +244,8 @@ def flipped(data: bytes, byte: int, bit: int) -> bytes:
 
 
 def test_a_forged_pair_is_refused_on_the_ledger_and_names_the_forged_vote() -> None:
-    world, call = World(), two_prepares()
+    world = World()
+    call = two_prepares()
     forged = replace(call, second=vote(PREPARE, BLOCKS[1], signer=of_member("north", "node")))
 
     outcome = report(world, forged)

@@ -98,7 +98,8 @@ class Play:
         case = None if case is None else self.suited(case, lambda box: box.closed and self.is_free(box))
         inside = sorted(self.model.boxes[source].packs)
         if case is not None and not self.model.boxes[case].closed and inside:
-            case, packs = None, packs or frozenset([0])
+            case = None
+            packs = packs or frozenset([0])
         is_there = bool(inside) and len(packs) <= len(inside)
         return source, frozenset(inside[pack % len(inside)] for pack in packs) if is_there else packs, case
 
@@ -120,7 +121,8 @@ class Play:
         made = self.model.gather(name, source, set(packs), case, closed=False)
         self.judge(outcome, made is not None)
         if made is not None:
-            made.to, made.until = to, self.model.now + 2
+            made.to = to
+            made.until = self.model.now + 2
         self.note(outcome)
 
     def note(self, outcome: Outcome) -> None:
@@ -140,7 +142,8 @@ class Play:
 
     def give(self, name: str, number: int, pack: int) -> None:
         number = self.suited(number, lambda box: box.packs and not box.closed and self.is_free(box))
-        name, inside = self.holder(name, number), sorted(self.model.boxes[number].packs)
+        name = self.holder(name, number)
+        inside = sorted(self.model.boxes[number].packs)
         pack = inside[pack % len(inside)] if inside and pack else pack
         outcome = self.world.dispense(self.holdings[number], self.series, pack, HOLDERS[name])
         self.judge(outcome, self.model.give(name, number, pack))
@@ -223,7 +226,8 @@ def test_the_stories_find_a_planted_bug(bug: str) -> None:
 @contextmanager
 def planted(rule: Callable[..., Any], right: str, wrong: str) -> Iterator[None]:
     """Let a rule be wrong for a while, for whoever has imported it."""
-    source, sound = dedent(inspect.getsource(rule)), rule.__code__
+    source = dedent(inspect.getsource(rule))
+    sound = rule.__code__
     assert source.count(right) == 1, source
     # The wrong rule takes the place of the declared one, and is not declared again.
     names = rule.__globals__ | {"rule": lambda *_, **__: lambda execute: execute}

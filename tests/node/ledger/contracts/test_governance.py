@@ -204,7 +204,8 @@ def test_a_proposal_that_is_not_decided_in_time_ends() -> None:
 
 def test_a_proposal_ends_when_its_ground_has_gone() -> None:
     council = five()
-    one, other = council.proposed(Remove("west"), "north"), council.proposed(Remove("south"), "east")
+    one = council.proposed(Remove("west"), "north")
+    other = council.proposed(Remove("south"), "east")
     for member in ("east", "south"):
         council.vote(one, member)
 

@@ -16,7 +16,9 @@ from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S, Story
 
-KIM, KIM_OF_NORTH, LOGIN = Actor("kim"), Actor("kim of north"), b"l" * 32
+KIM = Actor("kim")
+KIM_OF_NORTH = Actor("kim of north")
+LOGIN = b"l" * 32
 WORDS = (SealedWords(bytes(32), bytes(WORDS_SEALED_BYTES)),)
 
 
@@ -74,7 +76,8 @@ def test_who_keeps_a_key_never_changes(is_kept: bool, code: str) -> None:
 
 def test_a_kept_key_is_no_second_signer_of_an_emergency() -> None:
     desk = Desk()
-    dora, fay = Actor("dora"), Actor("fay")
+    dora = Actor("dora")
+    fay = Actor("fay")
     desk.enrol_with(dora, is_kept=True, member="east")
     desk.enrol_with(fay, is_kept=False, member="east")
 

@@ -38,7 +38,8 @@ def test_only_patients_have_links_and_not_many(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_no_entry_no_call_and_no_outcome_names_two_dids_that_are_linked() -> None:
-    story, elsewhere = Story(), Actor("pia elsewhere")
+    story = Story()
+    elsewhere = Actor("pia elsewhere")
     story.register(elsewhere, "south")
     chain_id = story.genesis.chain_id
     for one, other, member in ((story.pia, elsewhere, "north"), (elsewhere, story.pia, "south")):

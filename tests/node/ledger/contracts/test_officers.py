@@ -28,7 +28,8 @@ from tests.support.story import DAY_S
 
 ANN, BOB, CEM, DOT = (Actor(f"officer {name}") for name in ("ann", "bob", "cem", "dot"))
 NORTH = organisation("north")
-TWO_OF_THREE, FIRST_KEY = Officers((ANN.key, BOB.key, CEM.key), 2), Officers((NORTH.key,), 1)
+TWO_OF_THREE = Officers((ANN.key, BOB.key, CEM.key), 2)
+FIRST_KEY = Officers((NORTH.key,), 1)
 WEEK_S = OBJECTION_MS // 1000
 
 
@@ -176,7 +177,9 @@ def test_no_member_can_take_the_keys_of_proposed_officers(council: Council) -> N
 
 def test_the_week_ends_without_a_quorum_and_the_others_reopen_the_ledger(council: Council) -> None:
     council.decide_by_quorum(Reappoint("north", TWO_OF_THREE, False))
-    head, ended, keys = council.ledger.head, council.validators, (new_keys("north", "/dns4/north.example/tcp/1"),)
+    head = council.ledger.head
+    ended = council.validators
+    keys = (new_keys("north", "/dns4/north.example/tcp/1"),)
     named = Reopening(
         chain_id=council.genesis.chain_id,
         epoch=ended.epoch,
@@ -190,7 +193,8 @@ def test_the_week_ends_without_a_quorum_and_the_others_reopen_the_ledger(council
     council.wait(WEEK_S)
 
     check_members_of_network_reopening(named, council.ledger.state)
-    council.ledger.reopenings, council.ledger.validators = (named,), named.validators
+    council.ledger.reopenings = (named,)
+    council.ledger.validators = named.validators
     council.ledger.append([], council.time_ms)
     council.ledger.reopenings = ()
 

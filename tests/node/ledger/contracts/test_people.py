@@ -18,7 +18,8 @@ from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, of_member, service
 from tests.support.story import DAY_S, Story, World
 
-PIA, BEN = Actor("pia"), Actor("ben")
+PIA = Actor("pia")
+BEN = Actor("ben")
 SMALL_ORDER_SEALING_KEYS = (bytes(32), b"\x01" + bytes(31), (2**255 - 19 - 1).to_bytes(32, "little"))
 
 

@@ -57,7 +57,8 @@ def test_what_lies_below_a_provision_that_does_not_match_is_not_looked_at() -> N
 
 
 def test_at_equal_depth_deny_wins_whatever_the_order() -> None:
-    permit, deny = provision("permit", categories=("note",)), provision("deny", tags=(TAGS[0],))
+    permit = provision("permit", categories=("note",))
+    deny = provision("deny", tags=(TAGS[0],))
     asked = ask(category="note", tags=(TAGS[0],))
 
     assert decide_one(provision(provisions=(permit, deny)), asked).path == (2,)
@@ -125,7 +126,8 @@ def test_of_a_record_whose_day_is_known_both_ends_of_the_days_belong_to_them() -
 
 
 def test_a_care_team_and_a_study_are_actors_like_others() -> None:
-    team, study = provision(care_teams=(TEAMS[0],)), provision(studies=(STUDIES[0],))
+    team = provision(care_teams=(TEAMS[0],))
+    study = provision(studies=(STUDIES[0],))
 
     assert decide_one(team, ask(care_teams=TEAMS)).is_permitted
     assert not decide_one(team, ask(care_teams=TEAMS[1:])).is_permitted
@@ -135,7 +137,8 @@ def test_a_care_team_and_a_study_are_actors_like_others() -> None:
 
 
 def test_a_grant_without_limit_of_uses_answers_before_a_limited_one() -> None:
-    limited, unlimited = consent(provision(), uses=3), consent(provision())
+    limited = consent(provision(), uses=3)
+    unlimited = consent(provision())
 
     decision = evaluate_consents([(CONSENT, limited), (OTHER, unlimited)], ask())
 

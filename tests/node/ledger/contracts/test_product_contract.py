@@ -75,7 +75,8 @@ def test_the_prefix_of_a_member_that_was_removed_passes_to_another(world: Supply
 
 def test_a_unit_is_dispensed_once(world: Supply) -> None:
     series, holding = world.commissioned()
-    first, second = world.dispense(holding, series, 7), world.dispense(holding, series, 7)
+    first = world.dispense(holding, series, 7)
+    second = world.dispense(holding, series, 7)
 
     assert (first.code, second.code) == ("ok", "product.already_dispensed")
     assert first.id.hex() in explain(second)[1]

@@ -193,7 +193,8 @@ def test_a_maker_cannot_use_up_the_places_of_another_makers_lot(world, monkeypat
         return world.own("product.derive", Derive(lot, (source,)), member).code
 
     monkeypatch.setattr(product, "RELATED_MAX", 4)
-    source, full = lot_id(GTIN, LOT), "product.too_many_lots"
+    source = lot_id(GTIN, LOT)
+    full = "product.too_many_lots"
     (first, its_units), (second, _), (third, _) = world.make_at("south", "4012345", "1", "2", "3")
     ((honest, _),) = world.make_at("west", "7012345", "4")
     assert [derive("south", lot, source) for lot in (first, second, third)] == ["ok", "ok", full]

@@ -79,7 +79,8 @@ def test_an_upgrade_that_is_accepted_after_its_time_has_no_effect() -> None:
 
 def test_the_members_can_cancel_an_upgrade_and_schedule_another_one() -> None:
     council = Council()
-    first, second = upgrade_in(council, 10), upgrade_in(council, 20)
+    first = upgrade_in(council, 10)
+    second = upgrade_in(council, 20)
     council.decide(first.proposed_by("north"), *VOTERS)
 
     council.decide(first.proposed_by("north", holds=False), *VOTERS)

@@ -103,7 +103,8 @@ def test_a_serial_number_that_was_given_twice_is_proved_by_anybody(world: Supply
     def expose(serial: str, *places: SerialPosition) -> str:
         return world.do("product.expose_serial", ExposeSerial(serial, *places), [service("south")], "south").code
 
-    first_place, second_place = place(series, SERIALS, 42), place(second, others, 1)
+    first_place = place(series, SERIALS, 42)
+    second_place = place(second, others, 1)
     assert expose("new", first_place, second_place) == "product.not_double"
     assert expose(SERIALS[42], first_place, first_place) == "product.not_double"
     assert expose(SERIALS[42], first_place, place(second, others, 0)) == "product.not_double"

@@ -21,7 +21,8 @@ def test_a_reader_confirms_once_what_the_custodian_says_it_served() -> None:
     story, _, access = story_with_permit()
     story.serve(access)
 
-    first, second = receive(story, access), receive(story, access)
+    first = receive(story, access)
+    second = receive(story, access)
 
     assert first.events == (AccessReceived(access, story.record, story.pia.key, story.ben.key, "south"),)
     assert second.code == "access.already_received"

@@ -47,7 +47,8 @@ class RandomChart(Story):
         for signer in chance.choices((self.pia, OTTO), k=chance.randint(1, 2)):
             narrowed = provision(**FOR_SOUTH, provisions=(self._rule("deny"),))
             root = chance.choice((provision(**FOR_SOUTH), narrowed, self._rule("permit", **FOR_SOUTH)))
-            uses, patient = chance.choice((5, *[None] * 7)), self.pia.key if signer is OTTO else None
+            uses = chance.choice((5, *[None] * 7))
+            patient = self.pia.key if signer is OTTO else None
             self.require("consent.grant", Grant(root, uses, patient=patient), signer)
         if chance.random() < 0.3:
             self.require("identity.end_delegation", EndDelegation(self.pia.key, OTTO.key), self.pia)
@@ -94,7 +95,8 @@ def holders_decision(chart: RandomChart, state: StateOverlay, record: bytes, cou
 
 
 def test_a_holder_decides_by_class_as_about_each_record_alone() -> None:
-    alone, by_class = Counter[str](), Counter[str]()
+    alone = Counter[str]()
+    by_class = Counter[str]()
     for seed in SEEDS:
         chart = RandomChart(seed)
         state = StateOverlay(chart.ledger.state)
@@ -112,7 +114,8 @@ def test_a_holder_decides_by_class_as_about_each_record_alone() -> None:
 
 def test_a_disclosure_has_the_grounds_refusals_and_counts_of_a_request() -> None:
     for seed in SEEDS:
-        chart, refused = RandomChart(seed), []
+        chart = RandomChart(seed)
+        refused = []
         request = chart.sign("access.request/2", RequestReads(tuple(chart.records), "TREAT"), [chart.ben], "south")
         chart.wait(1)
         disclosed = None
@@ -129,7 +132,8 @@ def test_a_disclosure_has_the_grounds_refusals_and_counts_of_a_request() -> None
 
         requested = chart.apply(request)
 
-        decided, grounds = requested.events[0], disclosed.events[0].records_with_grounds()
+        decided = requested.events[0]
+        grounds = disclosed.events[0].records_with_grounds()
         assert refused == [(each.record, each.code) for each in decided.refused], f"seed {seed}"
         assert [(record, each.consent, each.until_ms) for record, each in grounds] == [
             (each.record, each.consent, each.until_ms) for each in decided.permitted
@@ -140,7 +144,8 @@ def test_a_disclosure_has_the_grounds_refusals_and_counts_of_a_request() -> None
 
 def test_a_grant_for_one_record_that_arrives_during_a_request_does_not_open_its_class() -> None:
     story = Story(version=6)
-    records, state = (story.record, story.add_record("laboratory")), NewestState(story)
+    records = (story.record, story.add_record("laboratory"))
+    state = NewestState(story)
     classes = AccessDecisionCache[Any](state, story.ben.key, story.pia.key, story.time_s, is_holder=True)
     story.grant(provision(**FOR_SOUTH, records=records[:1]))
 

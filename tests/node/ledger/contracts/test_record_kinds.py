@@ -54,7 +54,8 @@ class Hospital(Story):
 
 def test_an_exclusion_of_any_category_of_a_record_denies_it() -> None:
     story = Hospital()
-    both, genetics_first = story.add(kinds("laboratory", "genetics")), story.add(kinds("genetics", "laboratory"))
+    both = story.add(kinds("laboratory", "genetics"))
+    genetics_first = story.add(kinds("genetics", "laboratory"))
     before = story.codes(both, genetics_first)
 
     story.exclude(categories=("genetics",))
@@ -105,7 +106,8 @@ def test_a_grant_by_label_has_to_name_every_label_of_a_record() -> None:
 
 @pytest.mark.parametrize(("version", "code"), [(0, "ok"), (1, "consent.denied")])
 def test_an_undated_record_matches_no_grant_with_dates_and_every_such_exclusion(version: int, code: str) -> None:
-    granted, excluded = Hospital(version=version, days=Period(2010_01_01, None)), Hospital(version=version)
+    granted = Hospital(version=version, days=Period(2010_01_01, None))
+    excluded = Hospital(version=version)
     excluded.exclude(days=Period(2003_05_05, 2003_05_06))
 
     codes = []
@@ -132,7 +134,8 @@ def test_an_undated_record_matches_no_grant_with_dates_and_every_such_exclusion(
     ],
 )
 def test_a_record_of_two_years_is_of_both(days: Period, is_granted: bool, is_excluded: bool) -> None:
-    granted, excluded = Hospital(days=days), Hospital()
+    granted = Hospital(days=days)
+    excluded = Hospital()
     excluded.exclude(days=days)
 
     codes = [story.codes(story.add(kinds(years=(2018, 2019)))) for story in (granted, excluded)]
@@ -142,7 +145,8 @@ def test_a_record_of_two_years_is_of_both(days: Period, is_granted: bool, is_exc
 
 @pytest.mark.parametrize("days", [Period(2020_03_01, None), Period(None, 2020_02_29)])
 def test_a_rule_for_a_part_of_the_records_year_is_left_to_the_custodian(days: Period) -> None:
-    granted, excluded = Hospital(days=days), Hospital()
+    granted = Hospital(days=days)
+    excluded = Hospital()
     excluded.exclude(days=days)
 
     assert [story.codes(story.record) for story in (granted, excluded)] == [["ok"], ["ok"]]
@@ -206,10 +210,8 @@ def test_kinds_that_cannot_be_right_are_refused(stated: Kinds, code: str, field:
 
 def test_the_state_has_kinds_only_of_records_whose_entry_does_not_say_them_all() -> None:
     story = Hospital()
-    plain, labelled = (
-        story.add(kinds("note")),
-        story.add(kinds("note", labels=((OPIOIDS, SUBSTANCES),), years=(0, 2020))),
-    )
+    plain = story.add(kinds("note"))
+    labelled = story.add(kinds("note", labels=((OPIOIDS, SUBSTANCES),), years=(0, 2020)))
     state = story.ledger.state
 
     entries = [RECORDS.get(state, record) for record in (plain, labelled)]

@@ -54,7 +54,8 @@ def test_the_patients_trail_names_the_clinician_who_released_a_record(ward: Ward
 
 
 def test_a_hospital_with_a_copy_follows_the_release(ward: Ward) -> None:
-    chain, east = ward.chain, ward.hospitals.east
+    chain = ward.chain
+    east = ward.hospitals.east
     chain.grant(PIA, provision(members=("east",), actions=("share",), purposes=("TREAT",)))
     chain.do("record.hold", HoldRecord(ward.record), [service("east")], "east")
     before = trio.run(east.gatekeeper.waiting.until, [ward.record])
@@ -72,7 +73,8 @@ def test_only_a_clinician_of_the_custodian_releases_and_only_once(ward: Ward) ->
         ward.note(PIA).code,
         ward.note(signed=ward.hospitals.record).code,
     ]
-    released, again = ward.note(), ward.note()
+    released = ward.note()
+    again = ward.note()
 
     assert codes == [
         "access.not_custodian",

@@ -20,7 +20,8 @@ def test_a_correction_points_at_what_it_corrects_and_both_stay() -> None:
     state = story.ledger.state
     assert outcome.events == (RecordAmended(correction, story.record, story.pia.key, "north", "note"),)
     assert load_versions(state, story.record) == load_versions(state, correction) == (story.record, correction)
-    before, after = RECORDS.get(state, story.record), RECORDS.get(state, correction)
+    before = RECORDS.get(state, story.record)
+    after = RECORDS.get(state, correction)
     assert before is not None
     assert after is not None
     assert (before.commitment, after.commitment, after.previous) == (b"c" * 32, b"d" * 32, story.record)

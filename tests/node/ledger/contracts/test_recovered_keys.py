@@ -26,7 +26,10 @@ from tests.support.small_ledger import Actor, of_member, service
 from tests.support.story import Story
 
 TREATMENT = provision(purposes=("TREAT",))
-DORA, EMIL, FAY, NEW = Actor("dora"), Actor("emil"), Actor("fay"), Actor("pia, recovered")
+DORA = Actor("dora")
+EMIL = Actor("emil")
+FAY = Actor("fay")
+NEW = Actor("pia, recovered")
 AT = {"dora": "west", "emil": "east", "fay": "east"}
 
 
@@ -58,7 +61,8 @@ def finish(story: Story, new: Actor = NEW) -> Outcome:
 def test_two_whom_the_patient_chose_give_her_another_key_after_seven_days() -> None:
     story = story_with_parties()
 
-    started, confirmed = start(story), confirm(story)
+    started = start(story)
+    confirmed = confirm(story)
     too_soon = finish(story)
     story.wait(RECOVERY_WAIT_MS // 1000)
     finished = finish(story)
@@ -90,7 +94,8 @@ def test_no_one_party_alone_and_no_one_member_alone_recovers_a_key() -> None:
     story = story_with_parties()
     start(story, EMIL)
 
-    by_the_same, by_the_same_member = confirm(story, EMIL), confirm(story, FAY)
+    by_the_same = confirm(story, EMIL)
+    by_the_same_member = confirm(story, FAY)
     story.wait(RECOVERY_WAIT_MS // 1000)
 
     assert by_the_same.code == by_the_same_member.code == "recovery.one_member"

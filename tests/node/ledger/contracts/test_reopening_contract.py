@@ -17,7 +17,8 @@ SOUTH = new_keys("south", "/dns4/south.example/tcp/4001")
 
 def stated(council: Council) -> Reopening:
     """South begins anew, west is gone."""
-    head, ended = council.ledger.head, council.validators
+    head = council.ledger.head
+    ended = council.validators
     after = next_set(ended, (SOUTH,), ("west",))
     return Reopening(
         chain_id=council.genesis.chain_id,
@@ -36,7 +37,8 @@ def council() -> Council:
     """A network that a recovery has opened the next epoch of, and that has not gone on yet."""
     made = Council()
     named = stated(made)
-    made.ledger.reopenings, made.ledger.validators = (named,), named.validators
+    made.ledger.reopenings = (named,)
+    made.ledger.validators = named.validators
     return made
 
 
@@ -49,14 +51,16 @@ def test_the_first_block_carries_a_recovery_out(council: Council) -> None:
     go_on(council)
 
     state = council.ledger.state
-    south, west = MEMBERS.get(state, "south"), MEMBERS.get(state, "west")
+    south = MEMBERS.get(state, "south")
+    west = MEMBERS.get(state, "west")
     assert load_validators(state) == council.ledger.validators
     assert council.names() == ["east", "north", "south"]
     assert south is not None
     assert (south.node_key, south.service_key, south.addresses) == (SOUTH.node_key, SOUTH.service_key, SOUTH.addresses)
     assert west is not None
     assert west.roles == ("observer",)
-    new, old = MEMBER_KEYS.get(state, SOUTH.service_key), MEMBER_KEYS.get(state, service("south").key)
+    new = MEMBER_KEYS.get(state, SOUTH.service_key)
+    old = MEMBER_KEYS.get(state, service("south").key)
     assert new is not None
     assert (new.member, new.retired_ms) == ("south", None)
     assert old is not None

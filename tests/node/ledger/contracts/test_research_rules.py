@@ -25,7 +25,8 @@ def test_a_patient_whose_rule_permits_it_takes_part_once_the_study_is_approved(w
 
 
 def test_a_rule_that_is_set_later_joins_the_open_studies_in_that_very_call(world: Cohorts) -> None:
-    study, other = world.approved(), world.approved(permission=GRU)
+    study = world.approved()
+    other = world.approved(permission=GRU)
 
     outcome = world.set_rule(rule(HMB))
 
@@ -80,7 +81,8 @@ def test_who_takes_part_is_what_both_say_in_terms_of_duo(
 
 
 def test_a_rule_may_name_studies_and_the_time_that_they_may_last(world: Cohorts) -> None:
-    study, other = world.approved(), world.approved()
+    study = world.approved()
+    other = world.approved()
 
     assert world.set_rule(rule(studies=(study,))).events[0].joined == (study,)
     assert world.set_rule(rule(until_s=world.time_s + DAY_S)).events[0].left == (study,)

@@ -49,7 +49,8 @@ def test_a_reader_reads_with_the_new_key_what_was_granted_to_the_did() -> None:
 
 def test_keys_can_be_replaced_again_and_again_and_each_is_remembered() -> None:
     story = Story()
-    second, third = Actor("pia's second"), Actor("pia's third")
+    second = Actor("pia's second")
+    third = Actor("pia's third")
 
     assert rotate(story, story.pia, second).events == (KeyRotated(story.pia.key, "north"),)
     assert rotate(story, second, third).code == "ok"
@@ -96,7 +97,8 @@ def test_a_weak_sealing_key_is_refused() -> None:
 
 def test_a_revoked_practitioner_gets_no_new_keys() -> None:
     story = Story()
-    ben, anew = story.ben, Actor("anew")
+    ben = story.ben
+    anew = Actor("anew")
     transaction = story.sign("identity.rotate_key", RotateKey(anew.sealing_key), [ben, anew], "south")
     story.do("identity.revoke_practitioner", RevokePractitioner(ben.key), [service("south")], "south")
 

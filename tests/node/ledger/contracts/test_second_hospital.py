@@ -18,7 +18,9 @@ from tests.support.governance_ledger import Council, organisation, vote_out
 from tests.support.json_views import show_member
 from tests.support.small_ledger import Actor, of_member, service
 
-DORA, KIM, LEA = Actor("dora"), Actor("kim"), Actor("lea")
+DORA = Actor("dora")
+KIM = Actor("kim")
+LEA = Actor("lea")
 
 
 class Ward(Glass, Council):
@@ -171,7 +173,9 @@ def test_new_keys_of_the_person_or_the_hospital_change_nothing(ward: Ward) -> No
 
 
 def test_emergencies_that_are_open_at_the_verdict_go_on_and_do_not_restore_trust(ward: Ward) -> None:
-    alone, with_second, of_kim = ward.open_case(), ward.open_case(ward.ben, DORA), ward.open_case(KIM)
+    alone = ward.open_case()
+    with_second = ward.open_case(ward.ben, DORA)
+    of_kim = ward.open_case(KIM)
 
     ward.misuse()
 

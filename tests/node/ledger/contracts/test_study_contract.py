@@ -78,7 +78,8 @@ def test_enrolment_goes_portion_by_portion_each_once_and_only_so_many_a_block(wo
     people = world.patients(PORTION + 1)
     for person in people:
         world.set_rule(rule(), person)
-    study, others = world.registered(), [world.registered() for _ in range(PORTIONS_PER_BLOCK_MAX)]
+    study = world.registered()
+    others = [world.registered() for _ in range(PORTIONS_PER_BLOCK_MAX)]
     for each in (study, *others):
         world.approve(each)
 
@@ -130,7 +131,8 @@ def test_a_study_reads_what_it_asked_for_of_those_who_take_part_and_nothing_else
 def test_a_permit_for_a_study_ends_when_the_patient_leaves_or_excludes_it(world: Cohorts) -> None:
     study = world.approved()
     world.set_rule(rule())
-    left, excluded = world.read_for(study), world.read_for(study)
+    left = world.read_for(study)
+    excluded = world.read_for(study)
 
     exclusion = Exclude(provision("deny", practitioners=(world.ren.key,), purposes=("HRESCH",)), False)
     world.do("consent.exclude", exclusion, [world.pia])

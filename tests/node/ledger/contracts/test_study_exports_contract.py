@@ -68,7 +68,9 @@ def test_the_line_is_a_released_event_that_names_one_patient(world, is_public):
     if is_public:
         world.set_rule(rule())
 
-    asked, admitted, line = world.pull(world.id, EXPORT_PAGE), world.admit(has_ticket=not is_public), world.write()
+    asked = world.pull(world.id, EXPORT_PAGE)
+    admitted = world.admit(has_ticket=not is_public)
+    line = world.write()
 
     (event,) = line.events
     assert (asked.events[0].patients, admitted.code, world.has_line()) == ((), "ok", True)

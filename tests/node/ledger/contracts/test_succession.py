@@ -47,7 +47,9 @@ from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S
 
 WORDS = (SealedWords(b"r" * 32, b"w" * WORDS_SEALED_BYTES),)
-BEN, EVE, WIM = Actor("ben"), Actor("eve"), Actor("wim")
+BEN = Actor("ben")
+EVE = Actor("eve")
+WIM = Actor("wim")
 
 
 class Merging(Council, Glass):
@@ -278,7 +280,8 @@ def test_two_people_of_merged_hospitals_are_not_independent(world: Merging) -> N
 
 
 def test_a_merged_hospital_never_judges_its_own_emergency_and_inherits_the_duty_for_others(world: Merging) -> None:
-    own, foreign = world.open_case(EVE, member="east", words=WORDS), world.open_case(words=WORDS)
+    own = world.open_case(EVE, member="east", words=WORDS)
+    foreign = world.open_case(words=WORDS)
 
     world.succeed("north", "east")
 

@@ -97,8 +97,10 @@ def test_an_exclusion_by_label_wins_at_the_ledger_and_at_the_holder(ward: Ward) 
     ward.exclude(tags=(LABEL,))
 
     assert ward.request(labelled).code == "consent.denied"
-    permitted, state = ward.request(), ward.ledger.state
-    permit, record = ACCESSES.get(state, derived_id(permitted.id)), RECORDS.get(state, ward.record)
+    permitted = ward.request()
+    state = ward.ledger.state
+    permit = ACCESSES.get(state, derived_id(permitted.id))
+    record = RECORDS.get(state, ward.record)
     known = load_record_facts(state, ward.record, record)
     assert not is_denied_by_holder(state, permit, record, ward.time_ms, known)
     assert is_denied_by_holder(state, permit, record, ward.time_ms, replace(known, suspected=(LABEL,)))
@@ -110,9 +112,11 @@ def test_a_treatment_does_not_open_what_the_patient_left_out_of_a_consent(ward: 
     consent = ward.grant(Provision(effect="permit", members=SOUTH, purposes=("TREAT",), provisions=inner))
 
     assert ward.request(note).code == "consent.denied"
-    permitted, state = ward.request(), ward.ledger.state
+    permitted = ward.request()
+    state = ward.ledger.state
     assert permitted.events[0].consent == consent
-    permit, record = ACCESSES.get(state, derived_id(permitted.id)), RECORDS.get(state, ward.record)
+    permit = ACCESSES.get(state, derived_id(permitted.id))
+    record = RECORDS.get(state, ward.record)
     suspected = replace(load_record_facts(state, ward.record, record), suspected=(LABEL,))
     assert is_denied_by_holder(state, permit, record, ward.time_ms, suspected)
 

@@ -22,12 +22,14 @@ from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, of_member, service
 from tests.support.story import DAY_S, Story
 
-UNA, NEW = Actor("una"), Actor("una at the desk")
+UNA = Actor("una")
+NEW = Actor("una at the desk")
 SCOPES = ("read", "consent", "care-team")
 
 
 def with_una(version: int = 4) -> tuple[Story, bytes]:
-    story, call = Story(version=version), RegisterPatient(of_member("north", "encryption").sealing_key)
+    story = Story(version=version)
+    call = RegisterPatient(of_member("north", "encryption").sealing_key)
     assert story.do("identity.register_patient", call, [UNA, service("north")]).code == "ok"
     return story, derived_id(add(story, "north").id)
 
@@ -72,7 +74,8 @@ def test_version_3_knows_no_such_patient() -> None:
 
 def test_an_unclaimed_patient_acts_for_nobody() -> None:
     story, _ = with_una()
-    delegation, helpers = Delegate(UNA.key, SCOPES, story.time_s + DAY_S), SetRecovery((UNA.key, story.ben.key))
+    delegation = Delegate(UNA.key, SCOPES, story.time_s + DAY_S)
+    helpers = SetRecovery((UNA.key, story.ben.key))
 
     assert story.do("identity.delegate", delegation, [story.pia]).code == "delegation.kept_key"
     assert story.do("identity.set_recovery", helpers, [story.pia]).code == "recovery.kept_key"

@@ -19,7 +19,8 @@ from tests.support.provisions import provision
 from tests.support.small_ledger import Actor
 from tests.support.story import DAY_S, Story
 
-OTTO, DORA = Actor("otto"), Actor("dora")
+OTTO = Actor("otto")
+DORA = Actor("dora")
 SCOPES = ("read", "consent", "care-team")
 
 
@@ -96,7 +97,8 @@ def test_who_may_end_an_exclusion(version: int, whom: dict[str, object], signer:
 def test_a_delegate_neither_ends_the_exclusion_of_his_team_nor_leaves_the_team() -> None:
     story = family(4)
     team = derived_id(story.do("consent.change_care_team", ChangeCareTeam(None, (story.ben.key,), ()), [story.pia]).id)
-    ending, leaving = exclude(story, care_teams=(team,)), ChangeCareTeam(team, (), (story.ben.key,), story.pia.key)
+    ending = exclude(story, care_teams=(team,))
+    leaving = ChangeCareTeam(team, (), (story.ben.key,), story.pia.key)
 
     assert story.do("consent.end_exclusion", ending, [story.ben], "south").code == "consent.binds_delegate"
     assert story.do("consent.change_care_team", leaving, [story.ben], "south").code == "consent.binds_delegate"
@@ -115,7 +117,8 @@ def test_a_delegate_ends_his_own_exclusion_of_another_delegate_but_not_of_himsel
 
 @pytest.mark.parametrize("version", [3, 4])
 def test_an_excluded_delegate_adds_nobody_to_a_team_but_can_remove_people(version: int) -> None:
-    story, friend = family(version), Actor("friend")
+    story = family(version)
+    friend = Actor("friend")
     team = derived_id(story.do("consent.change_care_team", ChangeCareTeam(None, (story.ben.key,), ()), [story.pia]).id)
     exclude(story, practitioners=(OTTO.key,), categories=("laboratory",))
     adding = story.sign("consent.change_care_team", ChangeCareTeam(team, (friend.key,), (), story.pia.key), [OTTO])

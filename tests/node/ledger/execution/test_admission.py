@@ -59,7 +59,8 @@ def test_an_envelope_of_another_network_is_refused() -> None:
 
 def test_a_call_is_taken_in_only_once_the_protocol_version_in_force_has_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(METHODS, "identity.register_patient", replace(METHODS["identity.register_patient"], since=1))
-    old, new = World(), World(version=1)
+    old = World()
+    new = World(version=1)
 
     with pytest.raises(AdmissionError) as caught:
         check_method_in_protocol_version(old.sign("identity.register_patient", REGISTER, [PIA]), old.ledger.state)
@@ -71,7 +72,8 @@ def test_a_call_is_taken_in_only_once_the_protocol_version_in_force_has_it(monke
 def test_the_window_holds_on_both_of_its_ends_and_not_beyond() -> None:
     world = World()
     transaction = world.sign("identity.register_patient", REGISTER, [PIA], not_after_s=world.time_s)
-    last, first = world.time_s, world.time_s - LIFETIME_S_MAX
+    last = world.time_s
+    first = world.time_s - LIFETIME_S_MAX
     chain_id = world.genesis.chain_id
 
     assert decode_includable_transaction(transaction.envelope, chain_id, last).id == transaction.id

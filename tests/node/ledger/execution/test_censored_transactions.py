@@ -22,7 +22,8 @@ numbers = count()
 
 def newcomer(story: Story, member: str = "north") -> Transaction:
     patient = Actor(f"newcomer {next(numbers)}")
-    call, signers = RegisterPatient(patient.sealing_key), [patient, service(member)]
+    call = RegisterPatient(patient.sealing_key)
+    signers = [patient, service(member)]
     return story.sign("identity.register_patient", call, signers, member)
 
 
@@ -119,7 +120,8 @@ def test_what_cannot_be_included_is_passed_over_by_nobody() -> None:
 
 @pytest.mark.parametrize("waiting_count", [3, 9, 40])
 def test_a_primary_that_drafts_by_the_rules_passes_over_nothing_however_much_waits(waiting_count: int) -> None:
-    story, pool = Story(SMALL), Mempool()
+    story = Story(SMALL)
+    pool = Mempool()
     for number in range(waiting_count):
         pool.add(newcomer(story, ("north", "south", "east")[number % 7 % 3]))
         if number % 3 == 0:

@@ -38,7 +38,8 @@ def asks(story: Story, count: int, who: Actor, member: str) -> list[Transaction]
 
 
 def test_what_is_too_much_to_decide_waits_and_keeps_no_other_member_waiting(story: Story) -> None:
-    heavy, others = asks(story, 2 * A_BLOCK, story.ben, "south"), asks(story, 5, FAY, "east")
+    heavy = asks(story, 2 * A_BLOCK, story.ben, "south")
+    others = asks(story, 5, FAY, "east")
 
     first = select_transactions([*heavy, *others], story.ledger, story.genesis, story.time_ms + 1000)
     blamed = find_censored_transactions(first.left, first.included, story.time_ms + 1000, story.ledger, story.genesis)

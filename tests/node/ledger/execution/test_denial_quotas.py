@@ -21,7 +21,9 @@ from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 from tests.support.story import Story
 
-PAIR_MAX, MEMBER_MAX, WINDOW_S = 32, 256, 3600
+PAIR_MAX = 32
+MEMBER_MAX = 256
+WINDOW_S = 3600
 
 
 def asks(story: Story, count: int, who: Actor | None = None, purpose: str = "TREAT") -> list[Transaction]:
@@ -220,7 +222,8 @@ def test_twenty_refused_calls_of_64_records_leave_32_lines_and_one_for_each_doub
 
 def test_more_people_of_a_member_that_is_beyond_its_limit_add_only_its_doublings() -> None:
     story = Story(Parameters(denials_per_pair_max=2, denials_per_member_max=4), version=3)
-    records, staff = [story.add_record("laboratory") for _ in range(4)], [Actor(f"asker {n}") for n in range(8)]
+    records = [story.add_record("laboratory") for _ in range(4)]
+    staff = [Actor(f"asker {n}") for n in range(8)]
     for each in staff:
         story.enrol(each)
 
@@ -232,7 +235,8 @@ def test_more_people_of_a_member_that_is_beyond_its_limit_add_only_its_doublings
 def test_a_call_that_permits_a_record_cannot_hide_a_doubling() -> None:
     story = Story(Parameters(denials_per_pair_max=2), version=3)
     story.grant(provision(practitioners=(story.ben.key,), purposes=("TREAT",), categories=("condition",)))
-    granted, shut = story.add_record("condition"), story.add_record("laboratory")
+    granted = story.add_record("condition")
+    shut = story.add_record("laboratory")
 
     ordered(story, [ask_together(story, [shut]) for _ in range(3)])
     ordered(story, [ask_together(story, [granted, shut])])

@@ -44,7 +44,8 @@ def control(**fields: list[Any]) -> rpc_pb2.RPC:
 async def gossiping_puppet() -> AsyncIterator[tuple[Node, list[Member], MuxerStream]]:
     """Ada and the gossip stream on which the puppet, a member, speaks to her; ben is a member elsewhere."""
     everyone = members("ada", "ben", "puppet")
-    ada, puppet = make_node(everyone[0], everyone, NetworkLimits(bar_s_min=60)), Puppet(everyone[2])
+    ada = make_node(everyone[0], everyone, NetworkLimits(bar_s_min=60))
+    puppet = Puppet(everyone[2])
     async with running(ada, meshed=False), puppet.connected_to(everyone[0]) as muxer:
         await until(lambda: ada.hears("puppet"))
         yield ada, everyone, await puppet.transport.open(muxer, "/meshsub/1.1.0")

@@ -18,7 +18,8 @@ BARRED = NetworkLimits(bar_s_min=60, message_size_bytes_max=1000)
 async def node_and_puppet(limits: NetworkLimits = BARRED) -> AsyncIterator[tuple[Node, Node, Puppet, Muxer]]:
     """Ada, connected to ben, an honest member, and to the puppet."""
     everyone = members("ada", "ben", "puppet")
-    ada, ben = make_node(everyone[0], everyone, limits), make_node(everyone[1], everyone, limits)
+    ada = make_node(everyone[0], everyone, limits)
+    ben = make_node(everyone[1], everyone, limits)
     ben.network.set_peers([everyone[0].peer])
     puppet = Puppet(everyone[2])
     async with running(ada, ben, meshed=False), puppet.connected_to(everyone[0]) as muxer:

@@ -79,7 +79,8 @@ async def test_a_message_reaches_members_without_a_connection_to_its_publisher()
 async def test_a_restarted_member_is_heard_at_once() -> None:
     """Defect 4: its sequence numbers began anew, and peers took up to two minutes of messages for known ones."""
     everyone = members("ada", "ben")
-    ada, ben = make_node(everyone[0], everyone), make_node(everyone[1], everyone)
+    ada = make_node(everyone[0], everyone)
+    ben = make_node(everyone[1], everyone)
     async with running(ada, meshed=False):
         async with running(ben):
             await until(lambda: ada.hears("ben"))
@@ -115,7 +116,8 @@ async def test_a_peer_that_subscribed_before_our_stream_to_it_stood_misses_nothi
 ) -> None:
     """The library sent such a peer nothing until the next heartbeat."""
     ada, ben = nodes = nodes_named("ada", "ben")
-    join, has_joined = Gossip.add, trio.Event()
+    join = Gossip.add
+    has_joined = trio.Event()
 
     async def join_late(gossip: Gossip, peer_id: ID) -> bool:
         if gossip.my_id != peer_id_of(ada.member.peer.node_key):

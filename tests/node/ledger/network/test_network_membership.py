@@ -40,7 +40,8 @@ async def test_a_stranger_is_refused_and_the_node_goes_on() -> None:
 
 async def test_a_stranger_learns_from_its_status_that_it_was_refused() -> None:
     ada, mallory = members("ada", "mallory")
-    node, stranger = make_node(ada, [ada]), make_node(mallory, [ada, mallory])
+    node = make_node(ada, [ada])
+    stranger = make_node(mallory, [ada, mallory])
 
     async with running(node, stranger, meshed=False):
         await until(lambda: stranger.status("ada").why == "refused by the peer")
@@ -49,7 +50,8 @@ async def test_a_stranger_learns_from_its_status_that_it_was_refused() -> None:
 
 
 async def test_a_machine_that_cannot_write_to_its_disk_completes_no_connection() -> None:
-    everyone, attempts = members("ada", "ben"), []
+    everyone = members("ada", "ben")
+    attempts = []
     nodes = [make_node(member, everyone) for member in everyone]
 
     async def prove() -> None:
@@ -77,7 +79,8 @@ async def test_another_key_at_a_peers_address_is_not_taken_for_the_peer() -> Non
 
 async def test_two_machines_with_one_key_take_each_others_connection_ever_more_seldom() -> None:
     ada, ben = members("ada", "ben")
-    node, twins = make_node(ben, [ada]), [make_node(Member("ada", port), [ben]) for port in (ada.port, free_port())]
+    node = make_node(ben, [ada])
+    twins = [make_node(Member("ada", port), [ben]) for port in (ada.port, free_port())]
 
     async with running(node, *twins, meshed=False):
         await trio.sleep(4)
@@ -155,7 +158,8 @@ async def test_a_peer_is_found_though_the_first_dns_server_is_silent_and_its_nam
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     everyone = members("ada", "ben", "cleo")
-    elsewhere, there = everyone[2], everyone[1]
+    elsewhere = everyone[2]
+    there = everyone[1]
     real = socket.getaddrinfo
 
     def slow(host: str, *more: int) -> list[tuple[int, int, int, str, tuple[str, int]]]:
@@ -187,7 +191,8 @@ async def test_a_member_without_an_address_is_waited_for() -> None:
 
 async def test_a_taken_port_is_an_error_with_its_address_and_leaves_nothing_behind() -> None:
     everyone = members("ada", "ben")
-    ada, second = make_node(everyone[0], everyone), make_node(everyone[0], everyone)
+    ada = make_node(everyone[0], everyone)
+    second = make_node(everyone[0], everyone)
     async with running(ada, meshed=False):
         with pytest.raises(AddressInUseError) as caught:
             async with second.network.run():
@@ -269,7 +274,8 @@ async def test_a_quiet_connection_stays() -> None:
 @pytest.mark.parametrize(("puppet_name", "kept"), [("abe", "the puppet's"), ("zoe", "ada's")])
 async def test_of_two_that_dial_at_once_the_lower_names_connection_is_kept(puppet_name: str, kept: str) -> None:
     everyone = members("ada", puppet_name)
-    ada, puppet = make_node(everyone[0], everyone), Puppet(everyone[1])
+    ada = make_node(everyone[0], everyone)
+    puppet = Puppet(everyone[1])
     async with listeners([everyone[1].address]) as [listener], running(ada, meshed=False):
         accepted = TcpStream(await listener.accept(), is_initiator=False)
         dialled_by_ada = await puppet.transport.shake_hands(accepted, None, lambda _peer: True)

@@ -70,7 +70,8 @@ async def test_a_message_to_a_peer_without_a_connection_is_dropped_and_counted()
 async def node_with_a_stalled_peer(limits: NetworkLimits) -> AsyncIterator[tuple[Node, Node]]:
     """Ada, connected to ben, who reads, and to the puppet, who takes streams and reads nothing."""
     everyone = members("ada", "ben", "puppet")
-    ada, ben = make_node(everyone[0], everyone, limits), make_node(everyone[1], everyone)
+    ada = make_node(everyone[0], everyone, limits)
+    ben = make_node(everyone[1], everyone)
     ben.network.set_peers([everyone[0].peer])
     async with running(ada, ben, meshed=False), Puppet(everyone[2]).connected_to(everyone[0]):
         await until(lambda: ada.hears("puppet") and ada.hears("ben"))

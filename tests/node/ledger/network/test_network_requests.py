@@ -160,7 +160,8 @@ async def test_a_bug_in_a_handler_of_requests_ends_the_network_that_has_it() -> 
 @pytest.mark.parametrize("request_bytes", [b"", b"\x00", b"\x09short"])
 async def test_a_request_that_is_none_drops_its_sender(request_bytes: bytes) -> None:
     everyone = members("ada", "puppet")
-    ada, puppet = make_node(everyone[0], everyone), Puppet(everyone[1])
+    ada = make_node(everyone[0], everyone)
+    puppet = Puppet(everyone[1])
     async with running(ada, meshed=False), puppet.connected_to(everyone[0]) as muxer:
         await until(lambda: ada.hears("puppet"))
         stream = await puppet.transport.open(muxer, REQUEST_PROTOCOL)
@@ -181,7 +182,8 @@ async def test_a_request_that_is_none_drops_its_sender(request_bytes: bytes) -> 
 )
 async def test_an_answer_that_is_none_drops_its_sender(answer: bytes, why: str) -> None:
     everyone = members("ada", "puppet")
-    ada, puppet = make_node(everyone[0], everyone), Puppet(everyone[1])
+    ada = make_node(everyone[0], everyone)
+    puppet = Puppet(everyone[1])
 
     async def answer_badly(_peer: object, stream: object) -> None:
         await stream.read()  # type: ignore[attr-defined]

@@ -17,7 +17,8 @@ pytestmark = [pytest.mark.network, pytest.mark.slow]
 
 def via(sites: Sites) -> str | None:
     """The member that both ends name as their relay; None while one has no connection."""
-    there, back = sites.status("north", "south"), sites.status("south", "north")
+    there = sites.status("north", "south")
+    back = sites.status("south", "north")
     return there.via if there.connected and back.connected and there.via == back.via else None
 
 
@@ -34,7 +35,8 @@ async def behind_firewalls(*open_members: str) -> AsyncIterator[Sites]:
 
 async def test_requests_votes_and_gossip_pass_and_the_status_names_the_relay(autojump_clock) -> None:
     async with behind_firewalls("east") as sites:
-        north, south = sites.nodes["north"], sites.nodes["south"]
+        north = sites.nodes["north"]
+        south = sites.nodes["south"]
         await sites.fetch("south", "north", MIB, timeout_s=10)
         north.network.send("south", VOTE, b"vote")
         await north.network.publish(TOPIC, b"head")
@@ -47,7 +49,8 @@ async def test_requests_votes_and_gossip_pass_and_the_status_names_the_relay(aut
 
 
 async def test_the_relay_sees_only_ciphertext(monkeypatch: pytest.MonkeyPatch, autojump_clock) -> None:
-    copied, send_all = bytearray(), relay._Circuit.send_all
+    copied = bytearray()
+    send_all = relay._Circuit.send_all
     monkeypatch.setattr(relay._Circuit, "send_all", lambda own, data: (copied.extend(data), send_all(own, data))[1])
     async with behind_firewalls("east") as sites:
         await sites.fetch("south", "north", 100 * KIB, timeout_s=10)

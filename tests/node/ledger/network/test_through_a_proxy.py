@@ -23,7 +23,8 @@ pytestmark = pytest.mark.network
 async def south_behind(proxy: Proxy, north: Member, address: str = "") -> AsyncIterator[Node]:
     (south,) = members("south")
     limits = NetworkLimits(silent_pings_max=60, handshake_s_max=60, connect_s_max=60, redial_s_max=0.1)
-    near, far = make_node(south, [north], limits, proxy), make_node(north, [], limits)
+    near = make_node(south, [north], limits, proxy)
+    far = make_node(north, [], limits)
     far.network.set_peers([replace(south.peer, addresses=())])
     near.network.set_peers([replace(north.peer, addresses=(address or north.address,))])
     async with running(far, near, meshed=False):
@@ -113,7 +114,8 @@ def test_a_password_file_that_others_can_read_or_that_is_missing_is_named(tmp_pa
 
 def answered(answer: bytes) -> bytes:
     """Feed an answer to a tunnel, and return what is left for the peer's handshake."""
-    tunnel, read = ConnectTunnel("north.example", 443, ""), 0
+    tunnel = ConnectTunnel("north.example", 443, "")
+    read = 0
     while not tunnel.is_open:
         tunnel.feed(answer[read : read + 1])
         read += 1

@@ -42,7 +42,8 @@ async def test_a_megabyte_passes_a_window_of_a_quarter() -> None:
 
 
 async def test_what_two_tasks_write_to_one_stream_is_not_mixed() -> None:
-    first, second = pattern(400_000, 1), pattern(400_000, 2)
+    first = pattern(400_000, 1)
+    second = pattern(400_000, 2)
     async with running_muxers() as (dialler, listener), trio.open_nursery() as nursery:
         ours, theirs = await stream_between(dialler, listener)
 
@@ -290,7 +291,8 @@ async def test_a_peer_that_asks_and_never_reads_the_answers_is_cut_off() -> None
 async def test_it_speaks_with_the_librarys_own_multiplexer() -> None:
     message = pattern(600_000)
     dialled, accepted = await secured_pair()
-    theirs, ours = Yamux(dialled, dialled.get_remote_peer()), Muxer(accepted, accepted.get_remote_peer())
+    theirs = Yamux(dialled, dialled.get_remote_peer())
+    ours = Muxer(accepted, accepted.get_remote_peer())
     async with trio.open_nursery() as nursery:
         nursery.start_soon(theirs.start)
         nursery.start_soon(ours.start)

@@ -21,7 +21,9 @@ from node.ledger.network.peers import (
 from node.ledger.replication.peer_info import SIGN_EVERY_S, AddressBook
 
 CHAIN = bytes(32)
-OLD, NEW, NEWER = ("/ip4/192.0.2.1/tcp/1",), ("/ip4/192.0.2.1/tcp/2",), ("/dns/north.example/tcp/3",)
+OLD = ("/ip4/192.0.2.1/tcp/1",)
+NEW = ("/ip4/192.0.2.1/tcp/2",)
+NEWER = ("/dns/north.example/tcp/3",)
 
 
 def seed(name: str) -> bytes:
@@ -48,7 +50,8 @@ class End:
     """What one node sees of the cable."""
 
     def __init__(self, name: str, cable: Cable) -> None:
-        self.name, self.cable = name, cable
+        self.name = name
+        self.cable = cable
         self.answer: Callable[[str, bytes], Awaitable[bytes]]
         self.connected: Callable[[str], None]
         self.dropped: list[str] = []
@@ -80,7 +83,8 @@ class Town:
     """The members of a network and their address books."""
 
     def __init__(self, folder: Path, *names: str) -> None:
-        self.folder, self.cable = folder, Cable()
+        self.folder = folder
+        self.cable = Cable()
         self.stated = {name: Peer(name, public_key_of(seed(name)), OLD) for name in names}
         self.books = {name: self.open(name) for name in names}
 
@@ -205,7 +209,8 @@ async def test_malformed_moves_are_a_fault_of_the_peer(town: Town, payload: byte
 async def test_what_is_learned_while_a_member_answers_is_passed_on_to_it(
     town: Town, autojump_clock: trio.abc.Clock
 ) -> None:
-    east, north = town.cable.nodes["east"], town.cable.nodes["north"]
+    east = town.cable.nodes["east"]
+    north = town.cable.nodes["north"]
     answer = east.answer
 
     async def answer_late(peer: str, payload: bytes) -> bytes:

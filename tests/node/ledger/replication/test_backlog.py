@@ -35,8 +35,11 @@ class East:
     """The intake of one validator. It is also its carrier, and records how each envelope goes to all validators."""
 
     def __init__(self, folder: Path) -> None:
-        self.story, self.mempool = Story(path=folder / "ledger"), Mempool()
-        self.primary, self.unreachable, self.ahead_ms = "east", "", 0
+        self.story = Story(path=folder / "ledger")
+        self.mempool = Mempool()
+        self.primary = "east"
+        self.unreachable = ""
+        self.ahead_ms = 0
         self.spread: list[tuple[str, bytes]] = []
         chain = Blockchain(self.story.ledger.ledger, self.story.genesis, Metrics())
         self.accepted = PendingTransactionLog(folder / "accepted.log")
@@ -120,9 +123,11 @@ async def test_a_primary_that_is_replaced_sends_the_backlog_that_it_has_kept(eas
 async def test_a_backlog_is_sent_once_and_gossiped_only_if_a_link_is_missing(
     east: East, unreachable: str, how: str
 ) -> None:
-    east.primary, east.unreachable = "north", unreachable
+    east.primary = "north"
+    east.unreachable = unreachable
     async with east.running():
-        waiting, committed = await east.accept(), await east.accept()
+        waiting = await east.accept()
+        committed = await east.accept()
         east.mempool.remove([committed.id])
 
         await trio.sleep(10 * STANDSTILL_S)

@@ -30,7 +30,8 @@ def waiting(node: WiredNode, *transactions: Transaction) -> None:
 
 
 def test_what_waits_here_is_not_looked_for_elsewhere_nor_verified_again(genesis: Genesis, make: Make) -> None:
-    east, known = make("east"), [registration(genesis, number) for number in range(3)]
+    east = make("east")
+    known = [registration(genesis, number) for number in range(3)]
     waiting(east, *known)
 
     transactions, _ = east.bodies.held(leaves_of(known[::-1]), b"")
@@ -40,7 +41,8 @@ def test_what_waits_here_is_not_looked_for_elsewhere_nor_verified_again(genesis:
 
 
 def test_what_is_missing_is_taken_from_the_proposal_once_it_is_verified(genesis: Genesis, make: Make) -> None:
-    east, (known, new) = make("east"), [registration(genesis, number) for number in range(2)]
+    east = make("east")
+    known, new = [registration(genesis, number) for number in range(2)]
     waiting(east, known)
 
     transactions, _ = east.bodies.held(leaves_of([known, new]), inline([known, new]))
@@ -53,7 +55,8 @@ def test_what_is_missing_is_taken_from_the_proposal_once_it_is_verified(genesis:
 def test_what_neither_came_nor_waits_is_missing_and_the_rest_is_kept_for_the_search(
     genesis: Genesis, make: Make
 ) -> None:
-    east, (known, new) = make("east"), [registration(genesis, number) for number in range(2)]
+    east = make("east")
+    known, new = [registration(genesis, number) for number in range(2)]
     waiting(east, known)
 
     transactions, found = east.bodies.held(leaves_of([known, new]), b"")
@@ -63,7 +66,8 @@ def test_what_neither_came_nor_waits_is_missing_and_the_rest_is_kept_for_the_sea
 
 
 def test_bodies_that_are_malformed_unasked_for_or_badly_signed_are_refused(genesis: Genesis, make: Make) -> None:
-    east, (wanted, other) = make("east"), [registration(genesis, number) for number in range(2)]
+    east = make("east")
+    wanted, other = [registration(genesis, number) for number in range(2)]
     forged = encode_envelope(wanted.body_bytes, [bytes(64), bytes(64)])
 
     for leaf, bodies in (
@@ -77,7 +81,8 @@ def test_bodies_that_are_malformed_unasked_for_or_badly_signed_are_refused(genes
 
 
 def test_what_this_node_promised_to_hold_it_holds_until_the_height_commits(genesis: Genesis, make: Make) -> None:
-    east, promised = make("east"), registration(genesis, 1)
+    east = make("east")
+    promised = registration(genesis, 1)
 
     east.bodies.restore([promised.envelope])
     kept, _ = east.bodies.held((promised.leaf,), b"")
@@ -91,7 +96,8 @@ def test_what_this_node_promised_to_hold_it_holds_until_the_height_commits(genes
 
 async def test_missing_bodies_are_fetched_from_the_next_holder_who_has_them(genesis: Genesis, make: Make) -> None:
     east, north, west = (make(name) for name in ("east", "north", "west"))
-    known, far = registration(genesis, 1), registration(genesis, 2)
+    known = registration(genesis, 1)
+    far = registration(genesis, 2)
     waiting(west, known)
     async with east.run(), north.run(), west.run():
         await until(lambda: all(peer.connected for peer in west.network.statuses() if peer.name != "south"))
@@ -105,7 +111,8 @@ async def test_missing_bodies_are_fetched_from_the_next_holder_who_has_them(gene
 
 
 async def test_bodies_that_nobody_has_are_said_to_be_missing(genesis: Genesis, make: Make) -> None:
-    east, west = make("east"), make("west")
+    east = make("east")
+    west = make("west")
     async with east.run(), west.run():
         await until(lambda: any(peer.connected for peer in west.network.statuses()))
 

@@ -226,7 +226,8 @@ async def test_answers_grow_for_a_peer_that_takes_them_quickly_and_shrink_for_a_
 async def test_a_peer_that_sends_blocks_slowly_is_left_for_the_next(
     genesis: Genesis, make: Make, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.abc.Clock
 ) -> None:
-    blocks, west = [encode(block) for block in history(tmp_path, genesis)], make("west")
+    blocks = [encode(block) for block in history(tmp_path, genesis)]
+    west = make("west")
 
     async def request(peer: str, _service: str, payload: bytes, _timeout_s: float) -> bytes:
         await trio.sleep(100 if peer == "east" else 1)
@@ -266,7 +267,8 @@ async def test_a_malformed_request_is_the_fault_of_who_sent_it(make: Make) -> No
 
 
 def test_an_announced_head_is_believed_under_its_certificate_only(genesis: Genesis, make: Make, tmp_path: Path) -> None:
-    west, (*_, block) = make("west"), history(tmp_path, genesis)
+    west = make("west")
+    *_, block = history(tmp_path, genesis)
     forged = too_few_signers(genesis, block)
 
     with pytest.raises(PeerFaultError):
@@ -284,7 +286,8 @@ def test_an_announced_head_is_believed_under_its_certificate_only(genesis: Genes
 def test_a_node_that_computes_something_else_than_the_quorum_stops(
     genesis: Genesis, make: Make, tmp_path: Path
 ) -> None:
-    west, (block, *_) = make("west"), history(tmp_path, genesis)
+    west = make("west")
+    block, *_ = history(tmp_path, genesis)
     transactions = [decode_transaction(envelope) for envelope in block.envelopes]
     other = msgspec.structs.replace(block.result, state_root=bytes(32))
 
@@ -299,7 +302,8 @@ async def test_while_work_waits_in_vain_everybody_is_asked_what_follows(
 ) -> None:
     """Who alone committed the block that ended its part in the ordering has it, and says nothing of it."""
     monkeypatch.setattr(catch_up, "STUCK_S", 0.3)
-    silent, west = Holder("south", genesis, history(tmp_path, genesis)), make("west")
+    silent = Holder("south", genesis, history(tmp_path, genesis))
+    west = make("west")
     async with silent.network.run(), west.run():
         await until(lambda: any(peer.connected for peer in west.network.statuses()))
         await trio.sleep(1)

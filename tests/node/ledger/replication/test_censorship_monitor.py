@@ -51,7 +51,8 @@ class Watched:
     def newcomer(self) -> Transaction:
         self._number += 1
         patient = Actor(f"newcomer {self._number}")
-        call, signers = RegisterPatient(patient.sealing_key), [patient, service("north")]
+        call = RegisterPatient(patient.sealing_key)
+        signers = [patient, service("north")]
         return self.story.sign("identity.register_patient", call, signers)
 
     def wait(self, *, urgent: bool = False) -> Transaction:

@@ -29,7 +29,8 @@ pytestmark = [pytest.mark.network, pytest.mark.slow]
 
 def signed(genesis: Genesis, member: str, method: str, arguments: Value) -> Transaction:
     """A call of a member's organisation key."""
-    actor, nonce = organisation(member), time.time_ns().to_bytes(16, "big")
+    actor = organisation(member)
+    nonce = time.time_ns().to_bytes(16, "big")
     body = encode_body(genesis.chain_id, nonce, int(time.time()) + 300, member, [actor.key], method, arguments)
     return decode_transaction(encode_envelope(body, [sign_body(body, actor.seed)]))
 
@@ -58,7 +59,8 @@ def stand_in_epoch(epoch: int, *nodes: WiredNode) -> bool:
 async def test_a_newcomer_follows_once_it_is_admitted_and_votes_from_the_next_epoch_on(
     genesis: Genesis, make: Make
 ) -> None:
-    nodes, applicant = [make(name) for name in NAMES], harbour()
+    nodes = [make(name) for name in NAMES]
+    applicant = harbour()
     async with running(*nodes):
         await decide(nodes[0], applicant, "east", "north", "south")
         newcomer = make("harbour", listen=applicant.addresses)
@@ -123,7 +125,8 @@ def other_key(member: str) -> ReplaceKeys:
 async def test_a_primary_that_a_block_of_its_own_makes_an_observer_follows_the_others_from_then_on(
     genesis: Genesis, make: Make
 ) -> None:
-    nodes, applicant = [make(name) for name in NAMES], harbour()
+    nodes = [make(name) for name in NAMES]
+    applicant = harbour()
     async with running(*nodes):
         await decide(nodes[0], applicant, "east", "north", "south")
         newcomer = make("harbour", listen=applicant.addresses)

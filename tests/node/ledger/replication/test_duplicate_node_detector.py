@@ -15,7 +15,8 @@ class Machine:
     now_ms = 0
 
     def __init__(self, name: str, host: str, run: int) -> None:
-        self.name, self.host = name, host
+        self.name = name
+        self.host = host
         self.twins = DuplicateNodeDetector(bytes([run]) * 32, cast(Any, self), lambda: self.now_ms)
 
     def on_request(self, _service: str, answer: Any) -> None:
@@ -40,7 +41,8 @@ class Machine:
 
 
 async def test_restarts_and_reconnections_are_no_second_machine() -> None:
-    east, runs = Machine("east", "10.0.0.9", 0), [Machine("north", f"10.0.0.{run}", run) for run in (1, 2, 3)]
+    east = Machine("east", "10.0.0.9", 0)
+    runs = [Machine("north", f"10.0.0.{run}", run) for run in (1, 2, 3)]
 
     await east.meet(runs[0], runs[0], runs[1], runs[1], runs[2])
 
@@ -49,7 +51,9 @@ async def test_restarts_and_reconnections_are_no_second_machine() -> None:
 
 
 async def test_each_of_two_machines_learns_the_address_of_the_other_until_one_stops() -> None:
-    east, old, new = Machine("east", "10.0.0.9", 0), Machine("north", "10.0.0.1", 1), Machine("north", "fd00::2", 2)
+    east = Machine("east", "10.0.0.9", 0)
+    old = Machine("north", "10.0.0.1", 1)
+    new = Machine("north", "fd00::2", 2)
 
     await east.meet(old, new, old, new)
 

@@ -112,7 +112,8 @@ async def test_what_the_ledger_holds_is_not_reported_again(genesis: Genesis, mak
 
 
 async def test_what_proves_nothing_under_the_members_key_of_now_is_not_reported(genesis: Genesis, make: Make) -> None:
-    node, good = make("east"), accusation(genesis)
+    node = make("east")
+    good = accusation(genesis)
     second = MESSAGE.decode(good.second)
 
     node.accusations.accuse(ReportEquivocation("south", good.first, encode(replace(second, signature=bytes(64)))))

@@ -123,7 +123,8 @@ async def test_a_few_permitted_requests_of_each_person_pass_a_backlog(node: Node
 
     requests = await node.take(node.requests(10))
 
-    first, others = requests[:REQUESTS_AHEAD_MAX], requests[REQUESTS_AHEAD_MAX:]
+    first = requests[:REQUESTS_AHEAD_MAX]
+    others = requests[REQUESTS_AHEAD_MAX:]
     assert [each for each in node.draft() if each in requests] == first
     assert {node.channels[each.envelope] for each in first} == {OVERDUE_CHANNEL}
     assert {node.channels[each.envelope] for each in others} == {CHANNEL}

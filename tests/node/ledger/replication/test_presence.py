@@ -16,7 +16,8 @@ class Cable:
     """What one node sees of the network: everybody on the cable is connected."""
 
     def __init__(self, name: str, services: dict[str, Answer]) -> None:
-        self.name, self.services = name, services
+        self.name = name
+        self.services = services
 
     def statuses(self) -> list[PeerStatus]:
         return [

@@ -48,7 +48,8 @@ class Primary:
     def add(self, name: str, *, not_after_s: int | None = None) -> Transaction:
         """Let the registration of a new patient wait."""
         patient = Actor(name)
-        call, signers = RegisterPatient(patient.sealing_key), [patient, service("north")]
+        call = RegisterPatient(patient.sealing_key)
+        signers = [patient, service("north")]
         transaction = self.story.sign("identity.register_patient", call, signers, not_after_s=not_after_s)
         self.mempool.add(transaction)
         return transaction
@@ -88,7 +89,8 @@ def test_a_wish_is_answered_once_and_void_when_the_height_has_committed(primary:
     primary.add("zoe")
     primary.proposer.want(primary.wanted)
 
-    first, second = primary.proposer.draft(1000), primary.proposer.draft(1000)
+    first = primary.proposer.draft(1000)
+    second = primary.proposer.draft(1000)
     primary.proposer.want(DraftBlock(view=3, height=primary.wanted.height + 1))
     too_high = primary.proposer.draft(1000)
     primary.proposer.want(primary.wanted)
@@ -112,7 +114,8 @@ def test_what_cannot_be_included_yet_is_looked_at_again_a_little_later_and_not_a
     primary.add("zoe", not_after_s=ahead_of_its_clock)
     primary.proposer.want(primary.wanted)
 
-    drafted, due_ms = primary.proposer.draft(10_000), primary.proposer.due_ms(10_001)
+    drafted = primary.proposer.draft(10_000)
+    due_ms = primary.proposer.due_ms(10_001)
 
     assert drafted is None
     assert len(primary.mempool) == 1

@@ -20,13 +20,15 @@ from tests.support.wired_nodes import WiredNode, are_level, is_registered, regis
 pytestmark = pytest.mark.network
 
 DAY_S = 24 * 3600
-OLD, NEW = 8, 4
+OLD = 8
+NEW = 4
 
 
 @pytest.fixture
 def chain(tmp_path: Path, genesis: Genesis) -> None:
     """All four hold eight blocks of forty days ago, and four of today."""
-    kept, now_s = KeptLedger(tmp_path / "chain" / "ledger", genesis), int(time.time())
+    kept = KeptLedger(tmp_path / "chain" / "ledger", genesis)
+    now_s = int(time.time())
     for height in range(1, OLD + NEW + 1):
         age_s = 40 * DAY_S if height <= OLD else 60
         transactions = [registration(genesis, 2 * height + number, lifetime_s=3600 - age_s) for number in range(2)]
@@ -74,7 +76,8 @@ async def test_what_is_old_goes_and_stays_gone_until_it_is_wanted_again(genesis:
 
 @pytest.mark.usefixtures("chain")
 async def test_who_removed_a_block_still_proves_what_it_created(genesis: Genesis, make: Make) -> None:
-    patient, height = Actor("patient 2").key, 1
+    patient = Actor("patient 2").key
+    height = 1
     nodes = [make(name, history_days=30) for name in NAMES]
     west = nodes[-1]
     async with running(*nodes):

@@ -28,14 +28,16 @@ async def test_one_node_hands_it_on_and_a_lost_one_votes_with_new_keys_while_a_d
     east = genesis.member("east")
     assert east is not None
 
-    north, south = make("north"), make("south")
+    north = make("north")
+    south = make("south")
     async with north.run(), south.run():
         link = recovery(north.ledger, (new_keys("east", *east.addresses),), without=("west",))
         north.driver.reopen(link)
         await until(lambda: south.ledger.validators.epoch == 1)
         await until(lambda: are_level((north, south), link.recovery.height + 1))
 
-        reborn, west = make("east", node_key="new node"), make("west")
+        reborn = make("east", node_key="new node")
+        west = make("west")
         async with reborn.run(), west.run():
             await order(genesis, 2, north, south, reborn, west)
             await until(lambda: reborn.may_vote)

@@ -20,7 +20,8 @@ async def test_a_held_state_is_kept_for_who_fetches_and_let_go_when_nobody_does(
     genesis: Genesis, make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshots_module, "SWEEP_EVERY_S", 0.01)
-    west, other = make("west"), make("north")
+    west = make("west")
+    other = make("north")
     async with running(west, other, make("east")):
         await west.submit(registration(genesis, 1))
         await until(lambda: west.height == 1)

@@ -94,8 +94,11 @@ async def test_few_members_send_the_state_at_once_and_others_replace_those_that_
     genesis: Genesis, make: Make, kept: KeptLedger
 ) -> None:
     """They share the node's line. If all of a large network sent at once, each would be too slow on a slow one."""
-    giver, names = Giver("east", genesis, kept), [f"m{number:02}" for number in range(30)]
-    sending, most, asked = set(), set(), set()
+    giver = Giver("east", genesis, kept)
+    names = [f"m{number:02}" for number in range(30)]
+    sending = set()
+    most = set()
+    asked = set()
 
     async def request(peer: str, service: str, payload: bytes, _timeout_s: float) -> bytes:
         sending.add(peer)
@@ -147,7 +150,8 @@ async def test_no_state_is_taken_on_the_word_of_as_few_as_may_all_be_liars(
     genesis: Genesis, make: Make, kept: KeptLedger, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(fetch_module, "OFFERS_WITHIN_S", 0.5)
-    giver, west = Giver("east", genesis, kept), make("west", blocks_behind_max=3)
+    giver = Giver("east", genesis, kept)
+    west = make("west", blocks_behind_max=3)
     async with giver.network.run(), west.run():
         await until(lambda: any(peer.connected for peer in west.network.statuses()))
 
@@ -190,7 +194,8 @@ async def test_damage_in_what_was_taken_lets_it_begin_anew_and_the_ledger_alone(
 ) -> None:
     monkeypatch.setattr(fetch_module, "RETRY_AFTER_S", 0.0)
     givers = [Giver(name, genesis, kept) for name in ("east", "north")]
-    west, depth = make("west", blocks_behind_max=3), genesis.body.tree_depth
+    west = make("west", blocks_behind_max=3)
+    depth = genesis.body.tree_depth
     snapshot = givers[0].snapshot
     folder = incoming_snapshot_folder(tmp_path / "west" / "ledger")
     with closing(IncomingSnapshot.open(folder, depth)) as arriving:
@@ -248,7 +253,8 @@ async def test_a_part_of_the_state_that_is_too_large_for_an_answer_comes_in_piec
     # Attack: who writes to the ledger tries out names until it all belongs to one part. No node could send it, or join.
     for module in (snapshots_module, fetch_module):
         monkeypatch.setattr(module, "PARTS_BYTES_MAX", 1)
-    give, given = SnapshotServer._parts, list[int]()
+    give = SnapshotServer._parts
+    given = list[int]()
 
     async def noted(snapshots: SnapshotServer, peer: str, payload: bytes) -> bytes:
         answer = await give(snapshots, peer, payload)
@@ -282,7 +288,8 @@ async def test_a_node_whose_ledger_is_lost_follows_until_it_stands_where_its_vot
     nodes[3].close()
     shutil.rmtree(tmp_path / "west" / "ledger")
     (tmp_path / "west" / "ledger.created").unlink()
-    others, west = [make(name) for name in ("east", "north", "south")], make("west")
+    others = [make(name) for name in ("east", "north", "south")]
+    west = make("west")
     ahead = west.halted_log
     async with running(*others), west.run():
         await until(lambda: are_level([*others, west], 3))
@@ -295,7 +302,9 @@ async def test_a_node_whose_ledger_is_lost_follows_until_it_stands_where_its_vot
     assert reason is not None
     assert "votes again" in reason
     # Without south there is no quorum unless west votes.
-    north, east, west = make("north"), make("east"), make("west")
+    north = make("north")
+    east = make("east")
+    west = make("west")
     async with running(north, east, west):
         await north.submit(registration(genesis, 9))
         await until(lambda: are_level([north, east, west], 4))

@@ -37,7 +37,8 @@ def some(count: int) -> list[Transaction]:
 
 
 def test_records_and_bodies_come_back_apart_and_in_order(vote_log: VoteLog, head: ChainHead, tmp_path: Path) -> None:
-    stored_votes, transactions = StoredVotes(vote_log), some(3)
+    stored_votes = StoredVotes(vote_log)
+    transactions = some(3)
 
     stored_votes.keep([b"proposal"], transactions[:2])
     stored_votes.keep([b"prepare", b"commit"], [])

@@ -33,7 +33,8 @@ from tests.support.wired_nodes import WiredNode, are_level, running
 
 pytestmark = pytest.mark.network
 
-REN, BOARD = Actor("ren"), Actor("board")
+REN = Actor("ren")
+BOARD = Actor("board")
 PATIENTS = [Actor(f"patient {number}") for number in range(PORTION + 1)]
 
 

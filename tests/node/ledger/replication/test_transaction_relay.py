@@ -36,7 +36,8 @@ def badly_signed(transaction: Transaction) -> Transaction:
 
 
 async def test_a_client_learns_of_each_envelope_what_became_of_it(genesis: Genesis, make: Make) -> None:
-    east, good = make("east"), registration(genesis, 1)
+    east = make("east")
+    good = registration(genesis, 1)
     async with east.run():
         answers = await east.intake.submit(
             [
@@ -62,7 +63,8 @@ async def test_a_client_learns_of_each_envelope_what_became_of_it(genesis: Genes
 async def test_a_second_envelope_of_what_waits_is_answered_with_its_id_and_changes_nothing(
     genesis: Genesis, make: Make
 ) -> None:
-    east, first = make("east"), registration(genesis, 1)
+    east = make("east")
+    first = registration(genesis, 1)
     twin = twin_of(first)
     async with east.run():
         answers = await east.intake.submit([first.envelope, twin.envelope, badly_signed(first).envelope])
@@ -76,7 +78,8 @@ async def test_a_second_envelope_of_what_waits_is_answered_with_its_id_and_chang
 
 
 async def test_what_the_ledger_holds_is_not_taken_again(genesis: Genesis, make: Make) -> None:
-    nodes, transaction = [make(name) for name in NAMES], registration(genesis, 1)
+    nodes = [make(name) for name in NAMES]
+    transaction = registration(genesis, 1)
     async with running(*nodes):
         await nodes[0].submit(transaction)
         await until(lambda: all(is_registered(node, 1) for node in nodes))
@@ -99,7 +102,9 @@ async def test_a_full_pool_refuses_and_the_payer_whose_share_is_full_too(genesis
 
 async def test_what_is_handed_in_elsewhere_is_given_to_the_primary(genesis: Genesis, make: Make) -> None:
     # Two of four: no block is committed, so that it waits.
-    east, west, transaction = make("east"), make("west"), registration(genesis, 1)
+    east = make("east")
+    west = make("west")
+    transaction = registration(genesis, 1)
     async with east.run(), west.run():
         await until(lambda: sees(west, "east"))
         await west.submit(transaction)
@@ -114,7 +119,9 @@ async def test_the_others_learn_at_once_of_a_transaction_if_the_primary_cannot_b
     genesis: Genesis, make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(transaction_relay, "STANDSTILL_S", 3600.0)
-    south, west, transaction = make("south"), make("west"), registration(genesis, 1)
+    south = make("south")
+    west = make("west")
+    transaction = registration(genesis, 1)
     async with south.run(), west.run():
         await until(lambda: sees(west, "south") and sees(south, "west"))
         await west.submit(transaction)
@@ -127,7 +134,9 @@ async def test_the_others_learn_at_once_of_a_transaction_if_the_primary_cannot_b
 async def test_gossip_brings_the_others_what_a_frozen_primary_does_not_propose(
     genesis: Genesis, make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    south, west, transaction = make("south"), make("west"), registration(genesis, 1)
+    south = make("south")
+    west = make("west")
+    transaction = registration(genesis, 1)
     # The connection to a frozen primary still takes what is sent.
     monkeypatch.setattr(west.network, "send", lambda *_: True)
     async with south.run(), west.run():
@@ -147,7 +156,8 @@ async def test_whoever_is_connected_hears_of_what_came_in_while_nobody_was(
     async def unheard(topic: str, message: bytes) -> None:
         """What is gossiped is kept for those who come a few seconds later, and for nobody after that."""
 
-    alone, transaction = make("west"), registration(genesis, 1)
+    alone = make("west")
+    transaction = registration(genesis, 1)
     monkeypatch.setattr(alone.network, "publish", unheard)
     async with alone.run():
         # To whom it believes to propose, it sends at once.
@@ -162,7 +172,9 @@ async def test_a_node_passes_on_what_another_has_accepted_when_a_member_comes_ba
     genesis: Genesis, make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(transaction_relay, "REPEAT_EVERY_S", 3600)
-    south, north, transaction = make("south"), make("north"), registration(genesis, 1)
+    south = make("south")
+    north = make("north")
+    transaction = registration(genesis, 1)
     south.mempool.add(transaction)
 
     async with south.run(), north.run():
@@ -171,7 +183,9 @@ async def test_a_node_passes_on_what_another_has_accepted_when_a_member_comes_ba
 
 @pytest.mark.slow
 async def test_a_member_that_could_not_take_a_transaction_yet_is_told_again(genesis: Genesis, make: Make) -> None:
-    south, north, transaction = make("south"), make("north", clock_ms=3_600_000), registration(genesis, 1)
+    south = make("south")
+    north = make("north", clock_ms=3_600_000)
+    transaction = registration(genesis, 1)
     south.mempool.add(transaction)
     async with south.run(), north.run():
         await until(lambda: north.counted("admissions_refused") > 0)
@@ -185,7 +199,8 @@ async def test_a_member_that_could_not_take_a_transaction_yet_is_told_again(gene
 async def test_an_accepted_call_is_pending_again_after_a_restart(
     genesis: Genesis, make: Make, had_it_from_a_peer: bool
 ) -> None:
-    west, transaction = make("west"), registration(genesis, 1)
+    west = make("west")
+    transaction = registration(genesis, 1)
     if had_it_from_a_peer:
         west.mempool.add(transaction)
     async with west.run():
@@ -198,7 +213,8 @@ async def test_an_accepted_call_is_pending_again_after_a_restart(
 
 @pytest.mark.parametrize("off_hours", [-48, 48])
 async def test_a_stored_call_outlasts_a_start_with_a_wrong_clock(genesis: Genesis, make: Make, off_hours: int) -> None:
-    west, transaction = make("west"), registration(genesis, 1)
+    west = make("west")
+    transaction = registration(genesis, 1)
     async with west.run():
         assert await west.submit(transaction) == [""]
 
@@ -223,7 +239,8 @@ async def test_a_stored_call_is_forgotten_once_a_block_shows_that_it_has_expired
 
 
 async def test_a_call_that_was_taken_while_the_clock_was_days_ahead_is_swept_out(genesis: Genesis, make: Make) -> None:
-    east, two_days_s = make("east"), 48 * 3600
+    east = make("east")
+    two_days_s = 48 * 3600
     async with east.run():
         east.clock_ms = two_days_s * 1000
         assert await east.submit(registration(genesis, 1, lifetime_s=two_days_s + 600)) == [""]
@@ -237,7 +254,8 @@ async def test_a_call_that_was_taken_while_the_clock_was_days_ahead_is_swept_out
 
 
 async def test_what_can_no_longer_be_included_is_swept_out(genesis: Genesis, make: Make) -> None:
-    east, lasting = make("east"), registration(genesis, 2, lifetime_s=20 * 3600)
+    east = make("east")
+    lasting = registration(genesis, 2, lifetime_s=20 * 3600)
     async with east.run():
         assert await east.submit(registration(genesis, 1), lasting) == ["", ""]
 
@@ -255,7 +273,8 @@ async def test_what_no_block_may_hold_never_waits_whoever_brings_it(tmp_path: Pa
     parameters = Parameters(denials_per_pair_max=1)
     story = Story(parameters, path=tmp_path / "ledger")
     assert isinstance(story.ledger, KeptLedger)
-    chain, mempool = Blockchain(story.ledger.ledger, story.genesis, Metrics()), Mempool()
+    chain = Blockchain(story.ledger.ledger, story.genesis, Metrics())
+    mempool = Mempool()
     unused = cast(PeerMessaging, None)
     accepted = PendingTransactionLog(tmp_path / "accepted.log")
     intake = TransactionRelay(
@@ -288,7 +307,9 @@ async def test_a_malformed_batch_is_the_fault_of_who_sent_it(genesis: Genesis, m
 async def test_who_passes_on_what_nobody_signed_is_dropped_and_the_rest_of_it_not_looked_at(
     genesis: Genesis, make: Make
 ) -> None:
-    east, west, good = make("east"), make("west"), registration(genesis, 1)
+    east = make("east")
+    west = make("west")
+    good = registration(genesis, 1)
     forged = [badly_signed(registration(genesis, number)).envelope for number in range(2, 100)]
     async with east.run(), west.run():
         await until(lambda: sees(east, "west"))
@@ -325,7 +346,8 @@ async def is_let_in_before_the_flood(node: WiredNode, transaction: Transaction) 
 
 
 async def test_a_peer_that_floods_a_node_does_not_keep_out_what_others_send(genesis: Genesis, make: Make) -> None:
-    east, transaction = make("east"), registration(genesis, 1)
+    east = make("east")
+    transaction = registration(genesis, 1)
     for _ in range(QUEUED_ENVELOPES_MAX // BATCH_ENVELOPES_MAX):
         east.intake._on_batch("west", encode([b"x"] * BATCH_ENVELOPES_MAX))
     shed = east.counted("envelopes_shed")
@@ -339,7 +361,8 @@ async def test_a_peer_that_floods_a_node_does_not_keep_out_what_others_send(gene
 async def test_what_a_flooding_peer_says_to_be_overdue_does_not_wait_behind_its_flood(
     genesis: Genesis, make: Make
 ) -> None:
-    east, transaction = make("east"), registration(genesis, 1)
+    east = make("east")
+    transaction = registration(genesis, 1)
     for _ in range(QUEUED_ENVELOPES_MAX // BATCH_ENVELOPES_MAX):
         east.intake._on_batch("west", encode([b"x"] * BATCH_ENVELOPES_MAX))
 

@@ -26,7 +26,8 @@ async def test_a_vote_for_a_dead_node_stops_nothing_and_it_takes_its_seat_once_i
     genesis: Genesis, make: Make
 ) -> None:
     """West is off too: under earlier versions, the vote would leave three of the four that must agree."""
-    nodes, applicant = [make(name) for name in VOTERS], harbour()
+    nodes = [make(name) for name in VOTERS]
+    applicant = harbour()
     async with running(*nodes):
         await decide(nodes[0], applicant, *VOTERS)
         await decide(nodes[0], SetRole("harbour", "validator"), *VOTERS)
@@ -43,7 +44,8 @@ async def test_a_vote_for_a_dead_node_stops_nothing_and_it_takes_its_seat_once_i
 async def test_a_node_puts_its_new_first_officer_into_the_validator_set_after_the_week(
     genesis: Genesis, make: Make
 ) -> None:
-    ann, nodes = Actor("ann").key, [make(name) for name in NAMES]
+    ann = Actor("ann").key
+    nodes = [make(name) for name in NAMES]
     proposal = signed(
         genesis, "east", "network.propose/2", ProposeAnyChange(Reappoint("west", Officers((ann,), 1), False), None)
     )

@@ -47,7 +47,8 @@ def with_readings(folder: Path) -> Story:
 
 def proof_page(story: Story) -> str:
     """The node's work for the newest 50 readings and their proof, and for the oldest page."""
-    ledger, pia = story.ledger.ledger, story.pia.key
+    ledger = story.ledger.ledger
+    pia = story.pia.key
     began_s = time.process_time()
     page = TrailProofBuilder(ledger, pia).newest(150)
     size = len(encode(page))
@@ -69,7 +70,8 @@ def cost_of_heads(story: Story) -> str:
         story.register(patient)
     permitted = story.request().events[0]
     outcomes = [(replace(permitted, patient=patient.key),) for patient in patients]
-    state, times_s = story.ledger.state, []
+    state = story.ledger.state
+    times_s = []
     for round_ in range(20):
         began_s = time.process_time()
         heads = AuditTrailIndexer(StateOverlay(state), story.ledger.head.header)
@@ -77,7 +79,8 @@ def cost_of_heads(story: Story) -> str:
             heads.add(*named_in(events), bytes([round_]) * 32)
         prepared = state.prepare(heads.writes())
         times_s.append(time.process_time() - began_s)
-    mark, head = max(map(len, heads.entries[0].values())), len(encode(TRAIL_HEADS.get(state, story.pia.key)))
+    mark = max(map(len, heads.entries[0].values()))
+    head = len(encode(TRAIL_HEADS.get(state, story.pia.key)))
     return (
         f"a transaction: {1e6 * median(times_s) / len(prepared.writes):.1f} µs and {mark} to {head} bytes more; "
         f"a patient's head: {33 + head} bytes, once"

@@ -89,7 +89,8 @@ def test_what_repeats_is_one_line_however_it_is_mixed(glass: Glass) -> None:
         glass.do("access.emergency", glass.emergency_call(kim, reason="NONE").arguments, [kim], "south")
         glass.request()
 
-    folded, whole = lines(glass), lines(glass, is_folded=False)
+    folded = lines(glass)
+    whole = lines(glass, is_folded=False)
 
     assert [(line["state"], line["count"]) for line in folded] == [("denied", 4), ("permitted", 4)]
     assert (folded[0]["first"], folded[0]["time"]) == (whole[0]["time"], whole[-2]["time"])

@@ -48,7 +48,8 @@ def test_trails_show_each_read_of_a_call_for_several_as_one_of_a_call_for_one() 
     for together in (True, False):
         story = Story(version=2)
         records = read_by(story, together=together)
-        ledger, head = story.ledger, story.ledger.head.height
+        ledger = story.ledger
+        head = story.ledger.head.height
         folded = Accesses(ledger.state, story.time_ms, {}, is_folded=True)
         for line in audit(ledger, story.pia.key, head):
             folded.add(line)

@@ -59,7 +59,8 @@ def test_a_check_and_a_request_give_the_same_reason(
 
 
 def test_a_patient_who_checks_another_patients_record_gets_the_reason_of_a_request() -> None:
-    story, max_ = Story(), Actor("max")
+    story = Story()
+    max_ = Actor("max")
     story.register(max_)
 
     checked = predict_access_decision(story.ledger.state, max_.key, story.record, "TREAT", story.time_s)

@@ -23,7 +23,8 @@ from tests.support.small_ledger import Actor, service
 from tests.support.snapshot_imports import arrive, held, kept, opened, take_one_below
 from tests.support.story import DAY_S, Story
 
-OTTO, DORA = Actor("otto"), Actor("dora")
+OTTO = Actor("otto")
+DORA = Actor("dora")
 MEMBERS = ("north", "south", "east", "west")
 
 
@@ -60,7 +61,8 @@ async def check_lists(story: Story, ledger: Ledger) -> None:
 
 async def audited_heights(ledger: Ledger, member: str) -> list[int]:
     """Return the blocks that a member's audit reads, after checking that it shows what all blocks would."""
-    blocks, head = await LedgerIndex(ledger).make_block_filter(member), ledger.head.height
+    blocks = await LedgerIndex(ledger).make_block_filter(member)
+    head = ledger.head.height
     of_all, filtered = (network_audit_trail(ledger, head, member=member, filter_blocks=by) for by in (None, blocks))
     assert [line for _, line in filtered if line] == [line for _, line in of_all if line]
     return list(blocks(range(1, head + 1)))
@@ -78,7 +80,8 @@ async def test_a_restart_reads_only_the_blocks_that_are_not_indexed(
     """An older release leaves such blocks too."""
     await check_lists(story, kept(story))
     story.of_north = sorted([*story.of_north, story.add_record("laboratory")])
-    ledger, read = restart(story), []
+    ledger = restart(story)
+    read = []
     monkeypatch.setattr(ledger, "block", lambda height, block=ledger.block: read.append(height) or block(height))
     monkeypatch.setattr(ledger.state, "bucket_values", pytest.fail)
 

@@ -87,7 +87,8 @@ async def test_a_restarted_node_reads_no_more_with_ten_times_the_settled_entries
 
 
 async def test_a_late_verdict_on_an_old_access_causes_a_notice(story: Story) -> None:
-    old, _ = break_glass(story), break_glass(story, "justified")
+    old = break_glass(story)
+    _ = break_glass(story, "justified")
     assert await due_notices(story) == []
 
     review(story, old, "unjustified")
@@ -108,7 +109,8 @@ def test_a_refused_correction_is_open_when_it_is_requested_again(story: Story) -
 def test_pages_of_open_reviews_end_with_the_oldest_open_one(story: Story) -> None:
     for verdict in ("justified", "", "justified", ""):
         break_glass(story, verdict)
-    state, options = kept(story).state, {"limit": 1, "is_open": True, "among": list_unreviewed(kept(story), NORTH)}
+    state = kept(story).state
+    options = {"limit": 1, "is_open": True, "among": list_unreviewed(kept(story), NORTH)}
 
     first = list_emergencies(state, NORTH, 0, **options)
     last = list_emergencies(state, NORTH, 0, before=first.next, **options)

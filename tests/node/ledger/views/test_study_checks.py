@@ -14,7 +14,8 @@ from tests.support.small_ledger import Actor
 
 def why(world: Cohorts, study: bytes, record: bytes | None = None, asker: Actor | None = None) -> str:
     """Check as the patient, whom the answer tells why; it must be that of the request that follows."""
-    who, what = asker or world.ren, record or world.record
+    who = asker or world.ren
+    what = record or world.record
     said = check_for_study(world.ledger.state, who.key, what, study, world.time_s + 1, is_for_patient=True)
     assert said["code"] == world.read_for(study, what, who).code
     assert said["decision"] == ("permit" if said["code"] == "ok" else "deny")

@@ -56,7 +56,8 @@ def test_a_patient_who_does_not_match_has_no_line_and_a_study_shows_no_small_cou
     world = Cohorts(Parameters(study_count_min=2))
     world.set_rule(rule(GRU, members=("north",)))
     study = world.approved()
-    state, now_s = world.ledger.state, world.time_s
+    state = world.ledger.state
+    now_s = world.time_s
 
     shown = views.show_study(state, study, now_s, 2)
 
@@ -69,7 +70,8 @@ def test_a_patient_who_does_not_match_has_no_line_and_a_study_shows_no_small_cou
 def test_a_study_is_shown_from_its_statement_to_its_end() -> None:
     world = Cohorts()
     world.set_rule(rule(GRU))
-    study, other = world.registered(), world.registered()
+    study = world.registered()
+    other = world.registered()
 
     def status() -> dict[str, Any]:
         shown = views.show_study(world.ledger.state, study, world.time_s, 1)

@@ -149,7 +149,8 @@ def test_every_line_of_a_trail_names_a_transaction_that_the_ledger_shows(story: 
 
 def test_a_transaction_shows_its_events_and_a_refusal_its_words(story: Story) -> None:
     consent = grant_to_ben(story)
-    asked, refused = story.request(), story.request(purpose="HRESCH")
+    asked = story.request()
+    refused = story.request(purpose="HRESCH")
 
     permitted = show_transaction(story.ledger, asked.id)
     denied = show_transaction(story.ledger, refused.id)

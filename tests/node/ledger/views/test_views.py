@@ -55,7 +55,8 @@ def test_practitioners_are_listed_from_the_newest_back(story: Story) -> None:
 
 
 def test_nothing_is_shown_of_what_is_not_there(story: Story) -> None:
-    state, nobody = story.ledger.state, b"?" * 32
+    state = story.ledger.state
+    nobody = b"?" * 32
 
     assert show_person(state, nobody, 0) is None
     assert show_record(state, nobody) is None

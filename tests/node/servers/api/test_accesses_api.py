@@ -15,7 +15,8 @@ from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 
 Get = Callable[..., Awaitable[httpx.Response]]
-PIA, BEN = Actor("pia"), Actor("ben")
+PIA = Actor("pia")
+BEN = Actor("ben")
 SINCE = "2026-11-03T10:00:00.000Z"
 
 

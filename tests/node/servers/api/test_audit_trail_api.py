@@ -19,7 +19,10 @@ from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 
 Get = Callable[..., Awaitable[dict[str, Any]]]
-PIA, MAX, BEN, DORA = Actor("pia"), Actor("max"), Actor("ben"), Actor("dora")
+PIA = Actor("pia")
+MAX = Actor("max")
+BEN = Actor("ben")
+DORA = Actor("dora")
 
 
 @pytest.fixture
@@ -95,7 +98,8 @@ async def test_a_member_is_shown_what_concerns_its_people_its_patients_and_its_r
         for name in ("north", "south", "east")
     }
 
-    by_ben, by_dora = ("read", encode_did(BEN.key)), ("read", encode_did(DORA.key))
+    by_ben = ("read", encode_did(BEN.key))
+    by_dora = ("read", encode_did(DORA.key))
     assert seen["south"] == [("enrol-practitioner", "south"), by_ben]
     assert seen["east"] == [
         ("register-patient", encode_did(MAX.key)),

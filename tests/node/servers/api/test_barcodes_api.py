@@ -12,11 +12,15 @@ from tests.support.api_server import operating, services_of
 from tests.support.product_ledger import GTIN, LOT
 from tests.support.trading_members import Traders
 
-GS, RS, EOT = "\x1d", "\x1e", "\x04"
+GS = "\x1d"
+RS = "\x1e"
+EOT = "\x04"
 SHOWN_SEPARATORS = ("<GS>", "{GS}", "[FNC1]", "\\x1d", "^]", "|", "␝", " ", "\t")
 EXPIRY_S = 1_846_022_399  # The last second of June 2028.
 PACK = {"gtin": GTIN, "serial": "0042", "lot": LOT, "expiry": "280630"}
-SEPARATORS, CAPS_LOCK, KEYBOARD = "scan.separators", "scan.caps_lock", "scan.keyboard"
+SEPARATORS = "scan.separators"
+CAPS_LOCK = "scan.caps_lock"
+KEYBOARD = "scan.keyboard"
 LETTER_CASE = "scan.letter_case"
 Client = httpx.AsyncClient
 
@@ -52,7 +56,8 @@ async def read(client: Client, text: str) -> dict:
 
 
 def test_a_pack_is_read_however_its_scan_arrives(traders: Traders, tmp_path: Path) -> None:
-    lower, mixed = {"serial": "AB12", "expiry": None}, {"serial": "aB-yz", "lot": "b-20"}
+    lower = {"serial": "AB12", "expiry": None}
+    mixed = {"serial": "aB-yz", "lot": "b-20"}
     scans = [
         (f"01{GTIN}10A-17{GS}17280630210042", {}, None),
         (f"]d201{GTIN}10A-17{GS}17280630210042\r\n", {}, None),

@@ -72,7 +72,8 @@ async def test_a_busy_node_refuses_an_import_and_takes_a_few_records(newest: Liv
     entries = [entry(referring(number)) for number in range(20)]
 
     async with operating(services, tmp_path / "node.sock") as client:
-        refused, taken = await add(client, *entries), await add(client, *entries[:19])
+        refused = await add(client, *entries)
+        taken = await add(client, *entries[:19])
 
     assert (refused.status_code, refused.json()["code"], refused.headers["retry-after"]) == (429, "mempool.full", "1")
     assert [each["answer"] for each in taken.json()["records"]] == ["different"] * 19
@@ -81,7 +82,8 @@ async def test_a_busy_node_refuses_an_import_and_takes_a_few_records(newest: Liv
 async def test_a_record_that_a_full_mempool_refuses_is_added_when_it_is_sent_again(
     newest: LiveChain, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    submit, refusals = newest.submit, [TransactionRejection("mempool.full", "full")]
+    submit = newest.submit
+    refusals = [TransactionRejection("mempool.full", "full")]
 
     async def full_once(envelopes: list[bytes]) -> list[bytes | TransactionRejection]:
         return [refusals.pop()] if refusals else await submit(envelopes)
@@ -90,7 +92,8 @@ async def test_a_record_that_a_full_mempool_refuses_is_added_when_it_is_sent_aga
     north = MemberNode("north", tmp_path / "north", newest)
 
     async with operating(services_of(north, newest), tmp_path / "node.sock") as client:
-        refused, taken = await add(client, entry(referring(1))), await add(client, entry(referring(1)))
+        refused = await add(client, entry(referring(1)))
+        taken = await add(client, entry(referring(1)))
 
     assert (refused.status_code, refused.headers["retry-after"]) == (429, "1")
     assert [each["answer"] for each in taken.json()["records"]] == ["different"]
@@ -108,7 +111,8 @@ async def test_records_that_refer_to_each_other_are_registered_by_one_transactio
         height = newest.kept.head.header.height
         again = await add(client, *entries)
 
-    made, records = answer.json()["records"], [each["record"] for each in answer.json()["records"]]
+    made = answer.json()["records"]
+    records = [each["record"] for each in answer.json()["records"]]
     assert answer.status_code == 202
     assert len({each["transaction"] for each in made}) == 1
     assert again.status_code == 200

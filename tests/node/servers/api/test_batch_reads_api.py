@@ -67,11 +67,14 @@ async def test_one_request_brings_keys_and_contents_and_says_what_is_refused(
 ) -> None:
     answer = (await ask(south, ward.envelope(ward.result, ward.letter))).json()
 
-    (read,), (refused,) = answer["reads"], answer["refused"]
+    (read,) = answer["reads"]
+    (refused,) = answer["refused"]
     assert (refused["record"], refused["code"]) == (typed_id("r", ward.letter), "consent.denied")
-    entry, chain_id = RECORDS.get(ward.chain.kept.state, ward.result), ward.chain.genesis.chain_id
+    entry = RECORDS.get(ward.chain.kept.state, ward.result)
+    chain_id = ward.chain.genesis.chain_id
     assert entry is not None
-    access, secret = parse_typed_id("a", read["access"]), sealing_secret(BEN)
+    access = parse_typed_id("a", read["access"])
+    secret = sealing_secret(BEN)
     release = Release(
         chain_id=chain_id,
         access=access,
@@ -91,7 +94,8 @@ async def test_one_request_brings_keys_and_contents_and_says_what_is_refused(
 async def test_the_same_request_again_gets_the_same_permit(ward: Ward, south: httpx.AsyncClient) -> None:
     envelope = ward.envelope(ward.result)
 
-    first, again = (await ask(south, envelope)).json(), (await ask(south, envelope)).json()
+    first = (await ask(south, envelope)).json()
+    again = (await ask(south, envelope)).json()
 
     names = ("access", "served", "registered")
     assert [first["reads"][0][name] for name in names] == [again["reads"][0][name] for name in names]

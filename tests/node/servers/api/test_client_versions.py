@@ -21,7 +21,8 @@ from tests.support.api_server import operating, services_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.small_ledger import Actor, service
 
-PIA, NEW = Actor("pia"), Actor("new")
+PIA = Actor("pia")
+NEW = Actor("new")
 MSGPACK = {"content-type": "application/msgpack"}
 DAY_MS = 86_400_000
 
@@ -39,7 +40,8 @@ async def test_a_program_that_names_nothing_can_write_and_is_counted(version: in
         sent = await client.post("/v1/transactions", content=msgpack.packb([registration.envelope]), headers=MSGPACK)
         added = await client.post("/v1/records", params=record, content=b"Sodium 141 mmol/l")
         receipt = f"/v1/transactions/{registration.id.hex()}/receipt"
-        of_script, of_old_command = await client.get(f"{receipt}?wait=20"), await client.get(f"{receipt}?wait=20.000")
+        of_script = await client.get(f"{receipt}?wait=20")
+        of_old_command = await client.get(f"{receipt}?wait=20.000")
 
     assert (sent.status_code, added.status_code, of_script.status_code) == (202, 202, 200)
     assert chain.kept.contains(registration.id)

@@ -55,9 +55,11 @@ async def test_a_request_is_shown_to_the_patient_to_who_grants_for_them_and_to_w
     newest: LiveChain, tmp_path: Path
 ) -> None:
     north = MemberNode("north", tmp_path / "north", newest)
-    mine, others = ask(newest, BEN, "south"), ask(newest, DORA, "east")
+    mine = ask(newest, BEN, "south")
+    others = ask(newest, DORA, "east")
     scopes = Delegate(PAT.key, ("consent",), newest.time_s + DAY_S)
-    of_pia, of_ben = f"?patient={encode_did(PIA.key)}", f"?practitioner={encode_did(BEN.key)}"
+    of_pia = f"?patient={encode_did(PIA.key)}"
+    of_ben = f"?practitioner={encode_did(BEN.key)}"
     seen: dict[str, Any] = {}
 
     async with letting_people_in(services_of(north, newest), tmp_path / "node.sock") as client:
@@ -100,7 +102,8 @@ async def test_the_words_open_at_the_hospital_that_they_were_sealed_to(newest: L
 
 async def test_requests_are_listed_a_page_at_a_time(newest: LiveChain, tmp_path: Path) -> None:
     north = MemberNode("north", tmp_path / "north", newest)
-    first, second = ask(newest, BEN, "south"), ask(newest, DORA, "east")
+    first = ask(newest, BEN, "south")
+    second = ask(newest, DORA, "east")
     query = {"patient": encode_did(PIA.key), "limit": 1}
 
     async with operating(services_of(north, newest), tmp_path / "node.sock") as client:

@@ -18,7 +18,8 @@ from tests.support.provisions import provision
 from tests.support.signing_clients import By, letting_people_in
 from tests.support.small_ledger import Actor
 
-PIA, BEN = Actor("pia"), Actor("ben")
+PIA = Actor("pia")
+BEN = Actor("ben")
 
 
 async def finding() -> AsyncIterator[bytes]:
@@ -30,7 +31,9 @@ class Clinic:
 
     def __init__(self, chain: LiveChain, north: MemberNode, path: Path) -> None:
         chain.time_ms = int(time.time() * 1000) - 60_000
-        self.chain, self.north, self.path = chain, north, path
+        self.chain = chain
+        self.north = north
+        self.path = path
         self.services = services_of(north, chain)
         chain.register(PIA)
         chain.enrol(BEN)
@@ -68,7 +71,8 @@ def clinic(chain: LiveChain, north: MemberNode, tmp_path: Path) -> Clinic:
 
 async def test_a_check_says_what_the_custodian_refuses_for_a_further_category(clinic: Clinic) -> None:
     clinic.chain.grant(PIA, provision(practitioners=(BEN.key,), purposes=("TREAT",)))
-    plain, both = await clinic.add("laboratory"), await clinic.add("laboratory", "genetics")
+    plain = await clinic.add("laboratory")
+    both = await clinic.add("laboratory", "genetics")
 
     exclusion = clinic.exclude(categories=("genetics",))
 
@@ -107,7 +111,8 @@ async def test_a_draft_is_tried_by_what_the_custodian_knows_of_a_record(clinic: 
 
 async def test_a_practitioner_is_not_shown_a_single_record_that_the_custodian_refuses(clinic: Clinic) -> None:
     clinic.chain.grant(PIA, provision(practitioners=(BEN.key,), purposes=("TREAT",)))
-    plain, both = await clinic.add("laboratory"), await clinic.add("laboratory", "genetics")
+    plain = await clinic.add("laboratory")
+    both = await clinic.add("laboratory", "genetics")
     clinic.exclude(categories=("genetics",))
 
     async with letting_people_in(clinic.services, clinic.path) as client:

@@ -23,7 +23,8 @@ def paths() -> dict[str, Any]:
 
 @pytest.mark.parametrize("name", OPERATIONS)
 def test_the_route_takes_its_question_and_gives_its_answer(paths: dict[str, Any], name: str) -> None:
-    operation, (method, path) = OPERATIONS[name], name.split()
+    operation = OPERATIONS[name]
+    method, path = name.split()
     route = paths[path.replace(":path}", "}")][method.lower()]
     parameters = {each["name"]: each.get("required") for each in route.get("parameters", ())}
     fields = {each.encode_name: each.required for each in msgspec.structs.fields(operation.question)}

@@ -14,7 +14,8 @@ from tests.support.live_node import LiveChain, MemberNode
 from tests.support.small_ledger import Actor, service
 
 Get = Callable[..., Awaitable[httpx.Response]]
-PIA, BEN = Actor("pia"), Actor("ben")
+PIA = Actor("pia")
+BEN = Actor("ben")
 
 
 @pytest.fixture
@@ -54,7 +55,8 @@ async def test_emergencies_are_listed_for_all_whom_they_concern_a_page_at_a_time
 
 
 async def test_an_emergency_stands_as_open_until_it_is_judged(chain: LiveChain, get: Get) -> None:
-    judged, waits = open_case(chain), open_case(chain)
+    judged = open_case(chain)
+    waits = open_case(chain)
     review = ReviewCase(parse_typed_id("b", judged), "justified")
     chain.do("access.review", review, [service("north")], "north")
 

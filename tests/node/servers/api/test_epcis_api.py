@@ -74,7 +74,8 @@ def test_a_document_is_captured_by_a_job_that_says_what_came_of_each_event(partn
 
 
 def test_by_default_an_error_stops_the_whole_document(partners: Partners, tmp_path: Path) -> None:
-    sound, invalid = seen(1), object_event(bizStep="x")
+    sound = seen(1)
+    invalid = object_event(bizStep="x")
     refused = object_event(epcList=units(range(9, 10)), bizStep="inspecting", disposition=None)
     made = object_event(**MADE | {"epcList": units(range(5))})
 
@@ -160,7 +161,8 @@ def test_answers_come_page_by_page_and_can_be_captured_elsewhere(partners: Partn
         for number in range(5):
             alone = json.dumps({"@context": CONTEXT} | seen(number) | {"example:place": number})
             assert (await client.post("/epcis/events", content=alone, headers=JSON)).status_code == 201
-        address, places = "/epcis/events?EQ_bizStep=storing&perPage=2", []
+        address = "/epcis/events?EQ_bizStep=storing&perPage=2"
+        places = []
         while address:
             page = await client.get(address)
             results = page.json()["epcisBody"]["queryResults"]["resultsBody"]["eventList"]

@@ -20,7 +20,9 @@ from tests.support.provisions import provision
 from tests.support.signing_clients import URL, By, letting_people_in
 from tests.support.small_ledger import Actor, service
 
-PIA, PAT, BEN = Actor("pia"), Actor("pat"), Actor("ben")
+PIA = Actor("pia")
+PAT = Actor("pat")
+BEN = Actor("ben")
 MINUTE_MS = 60_000
 
 
@@ -31,7 +33,8 @@ class Clinic:
         chain.time_ms = int(time.time() * 1000) - 10 * MINUTE_MS
         self.services: NodeServices = services_of(north, chain)
         self.path = path
-        self.pia, self.ben = encode_did(PIA.key), encode_did(BEN.key)
+        self.pia = encode_did(PIA.key)
+        self.ben = encode_did(BEN.key)
         for patient in (PIA, PAT):
             chain.register(patient)
         chain.enrol(BEN)
@@ -76,7 +79,8 @@ async def test_an_audit_system_finds_what_happened_to_a_patient_as_ihe_wants_it_
 
 async def pages(clinic: Clinic, path: str, **query: Any) -> list[list[str]]:
     """The ids of what each page holds, as a client follows their links."""
-    found, page = [], await clinic.ask(path, **query)
+    found = []
+    page = await clinic.ask(path, **query)
     while True:
         found.append([entry["resource"]["id"] for entry in page.json().get("entry", [])])
         links = [link["url"] for link in page.json()["link"] if link["relation"] == "next"]
@@ -235,7 +239,8 @@ async def test_no_page_of_ones_own_consents_begins_with_somebody_elses(clinic: C
 
 
 async def test_people_see_what_is_theirs_and_the_next_page_where_they_reach_the_node(clinic: Clinic) -> None:
-    of_pia, by_ben = {"patient:identifier": clinic.pia}, {"agent:identifier": clinic.ben}
+    of_pia = {"patient:identifier": clinic.pia}
+    by_ben = {"agent:identifier": clinic.ben}
 
     own = await clinic.ask("/fhir/AuditEvent", PIA, _count=1, **of_pia)
     statuses = {

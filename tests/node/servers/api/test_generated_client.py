@@ -22,7 +22,8 @@ from tests.support.source_tree import ROOT
 
 pytestmark = pytest.mark.long
 
-PIA, BEN = Actor("pia"), Actor("ben")
+PIA = Actor("pia")
+BEN = Actor("ben")
 PROGRAM = """
 import datetime, json, sys
 

@@ -95,7 +95,8 @@ async def test_a_closing_label_hides_a_record_on_every_way_also_if_an_earlier_re
     closed = [await family.add(b"a scan", "NOPAT"), await family.add(diagnosis("NOPAT")), await family.add(letter)]
     closed.append(await family.add(b"a page of the letter"))
     await family.north.wholes.link(family.child, {closed[2]: [closed[3]]})
-    child, ids = encode_did(family.child), [*map(IdKind.RECORD.id, closed)]
+    child = encode_did(family.child)
+    ids = [*map(IdKind.RECORD.id, closed)]
 
     assert [await family.reads(each) for each in (*ordinary, *closed)] == [True] * 2 + [False] * 4
     for at in ("north", "south"):
@@ -144,7 +145,8 @@ async def test_topics_stay_closed_to_a_parent_after_the_eighteenth_birthday(fami
 
 async def test_without_the_holders_answer_a_list_leaves_out_all_records_with_labels(family: Family) -> None:
     await family.with_child(age=6)
-    plain, _ = await family.add(b"asthma"), await family.add(b"a scan", "NOPAT")
+    plain = await family.add(b"asthma")
+    _ = await family.add(b"a scan", "NOPAT")
     del family.nodes["north"]
 
     assert await family.listed() == {plain}

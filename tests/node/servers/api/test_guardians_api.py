@@ -14,7 +14,8 @@ from tests.support.api_server import operating, services_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.small_ledger import Actor, service
 
-PIA, DORA = Actor("pia"), Actor("dora")
+PIA = Actor("pia")
+DORA = Actor("dora")
 APPOINTMENT = AppointGuardian(PIA.key, DORA.key, ("read",), 1_900_000_000)
 
 

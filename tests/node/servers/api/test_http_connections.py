@@ -31,7 +31,8 @@ GET_HELLO = b"GET /hello HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\r\n"
 async def test_one_request_too_many_is_turned_away_and_the_others_go_on(
     tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
-    path, released = tmp_path / "node.sock", trio.Event()
+    path = tmp_path / "node.sock"
+    released = trio.Event()
 
     async def wait(_: Request) -> Response:
         await released.wait()
@@ -72,7 +73,9 @@ async def test_a_burst_of_connections_larger_than_all_places_is_taken_in(tmp_pat
 async def test_a_request_that_came_as_the_connection_had_idled_too_long_is_answered_or_never_heard(
     tmp_path: Path, mock_clock: trio.testing.MockClock
 ) -> None:
-    path, heard, answered = tmp_path / "node.sock", 0, 0
+    path = tmp_path / "node.sock"
+    heard = 0
+    answered = 0
 
     async def count(_: Request) -> Response:
         nonlocal heard

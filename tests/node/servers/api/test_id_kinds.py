@@ -27,7 +27,9 @@ from tests.support.source_tree import PACKAGES, ROOT, python_files, shown
 from tests.support.story import DAY_S
 from tests.support.trading_members import Traders, packs
 
-PIA, BEN, REN = Actor("pia"), Actor("ben"), Actor("ren")
+PIA = Actor("pia")
+BEN = Actor("ben")
+REN = Actor("ren")
 WORDS = (SealedWords(PIA.sealing_key, bytes(WORDS_SEALED_BYTES)),)
 
 
@@ -94,7 +96,8 @@ def test_no_two_things_share_a_letter() -> None:
 
 @pytest.mark.parametrize("thing", IdKind, ids=lambda thing: thing.field)
 def test_the_command_that_lists_a_thing_exists_with_its_options(thing: IdKind) -> None:
-    command, words = caretrace, thing.listed_by.split()
+    command = caretrace
+    words = thing.listed_by.split()
     while isinstance(command, click.Group):
         command = command.get_command(click.Context(command), words.pop(0))
 

@@ -28,7 +28,9 @@ from tests.support.lying_node import flipped
 from tests.support.signing_clients import By, letting_people_in
 from tests.support.small_ledger import Actor, service
 
-PIA, PAT, NEW = Actor("pia"), Actor("pat"), Actor("pia, with a new key")
+PIA = Actor("pia")
+PAT = Actor("pat")
+NEW = Actor("pia, with a new key")
 
 
 def place(name: str) -> bytes:
@@ -57,7 +59,8 @@ class Hospitals:
             chain.register(patient)
         self.nodes = {name: MemberNode(name, folder / name, chain) for name in ("north", "south", "east")}
         self.north, self.south, self.east = (node.key_boxes for node in self.nodes.values())
-        self.north.address, self.south.address = "https://north.example", "https://south.example"
+        self.north.address = "https://north.example"
+        self.south.address = "https://south.example"
 
     async def connect(self, name: str = "north") -> None:
         """Let a node compare its lists with the others, as it does when they connect."""
@@ -106,7 +109,8 @@ async def test_a_patient_sees_the_device_and_the_last_use_of_each_box_until_it_i
     hospitals: Hospitals, tmp_path: Path
 ) -> None:
     await hospitals.connect()
-    path, boxes = f"/v1/people/{encode_did(PIA.key)}/key-boxes", [box("first"), box("second"), box("third")]
+    path = f"/v1/people/{encode_did(PIA.key)}/key-boxes"
+    boxes = [box("first"), box("second"), box("third")]
     async with letting_people_in(services_of(hospitals.nodes["north"], hospitals.chain), tmp_path / "s") as client:
         for number, agent in enumerate((IPHONE, ANDROID, "<b>curl</b>")):
             signed = hospitals.signed(boxes[: number + 1], number)
@@ -141,7 +145,8 @@ async def test_only_the_patient_changes_boxes_and_a_place_alone_fetches_one(
     hospitals: Hospitals, tmp_path: Path
 ) -> None:
     await hospitals.connect()
-    path, signed = f"/v1/people/{encode_did(PIA.key)}/key-boxes", hospitals.signed([box("sheet")])
+    path = f"/v1/people/{encode_did(PIA.key)}/key-boxes"
+    signed = hospitals.signed([box("sheet")])
     invalid = (b"?", hospitals.signed([], by=PAT), hospitals.signed([], by=PAT, patient=PAT), flipped(-1)(signed))
     too_many = hospitals.signed([box(str(number)) for number in range(9)])
     async with letting_people_in(services_of(hospitals.nodes["north"], hospitals.chain), tmp_path / "s") as client:
@@ -231,7 +236,8 @@ async def test_changes_at_both_hospitals_during_an_outage_all_count(hospitals: H
 
     await hospitals.connect(first)
 
-    names, expected = ("lost", "stolen", "at north", "at south"), ["removed", "removed", "at north", "at south"]
+    names = ("lost", "stolen", "at north", "at south")
+    expected = ["removed", "removed", "at north", "at south"]
     assert [(await hospitals.found(name))[:2] for name in names] == [[each, each] for each in expected]
     shown = (await hospitals.north.show(PIA.key)).boxes
     assert await hospitals.keep(*shown)
@@ -256,7 +262,8 @@ async def test_a_hospital_cannot_replace_the_other_copy_and_a_third_gets_no_list
     await hospitals.keep(box("sheet"))
     hospitals.chain.do("identity.rotate_key", RotateKey(NEW.sealing_key), [PIA, NEW])
     await hospitals.keep(box("new", NEW), by=NEW)
-    of_the_thief, forged = hospitals.signed([], 1 << 50), hospitals.signed([], 1 << 50, by=PAT)
+    of_the_thief = hospitals.signed([], 1 << 50)
+    forged = hospitals.signed([], 1 << 50, by=PAT)
 
     for signed in (of_the_thief, forged, b""):
         await hospitals.south.on_offer("north", encode((PIA.key, 0, signed)))

@@ -16,8 +16,10 @@ from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, of_member, service
 
-PIA, BEN = Actor("pia"), Actor("ben")
-PIA_DID, BEN_DID = encode_did(PIA.key), encode_did(BEN.key)
+PIA = Actor("pia")
+BEN = Actor("ben")
+PIA_DID = encode_did(PIA.key)
+BEN_DID = encode_did(BEN.key)
 
 
 class Story:
@@ -180,7 +182,8 @@ async def test_a_value_of_the_state_is_proven_down_to_the_quorum_that_signed(sto
     shown = (await story.get(f"/v1/state/{key.hex()}", proof="true")).json()
 
     value = bytes.fromhex(shown["value"]) if shown["value"] else None
-    header, result = HEADER.decode(bytes.fromhex(shown["header"])), RESULT.decode(bytes.fromhex(shown["result"]))
+    header = HEADER.decode(bytes.fromhex(shown["header"]))
+    result = RESULT.decode(bytes.fromhex(shown["result"]))
     certificate = CERTIFICATE.decode(bytes.fromhex(shown["certificate"]))
     verify_state_proof(STATE_PROOF.decode(bytes.fromhex(shown["proof"])), key, value, result.state_root)
     verify_certificate(certificate, VoteType.COMMIT, story.chain.genesis.chain_id, story.chain.genesis.validators)
@@ -259,8 +262,10 @@ async def test_a_trail_is_cut_to_the_time_that_is_asked_for(story: Story) -> Non
 
 
 async def test_genesis_metrics_and_health_are_answered(story: Story, north: MemberNode) -> None:
-    genesis, metrics = await story.get("/v1/genesis"), await story.get("/metrics")
-    live, ready = await story.get("/livez"), await story.get("/readyz")
+    genesis = await story.get("/v1/genesis")
+    metrics = await story.get("/metrics")
+    live = await story.get("/livez")
+    ready = await story.get("/readyz")
     story.services = services_of(north, story.chain, why_not_ready=lambda: ["no quorum: 2 of 3"])
     not_ready = await story.get("/readyz")
 

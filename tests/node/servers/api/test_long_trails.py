@@ -15,7 +15,8 @@ from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 
 LINES = 10_000
-PIA, BEN = Actor("pia"), Actor("ben")
+PIA = Actor("pia")
+BEN = Actor("ben")
 
 
 @pytest.mark.long
@@ -34,7 +35,9 @@ async def test_ten_thousand_lines_come_in_pages_that_take_no_time(
     for _ in range(LINES // 25):
         chain.order(*(chain.sign("access.request", asked, [BEN], "south") for _ in range(25)))
     made_s = time.process_time() - began_s
-    path, seen, slowest_s = f"/v1/audit/patients/{encode_did(PIA.key)}", set(), 0.0
+    path = f"/v1/audit/patients/{encode_did(PIA.key)}"
+    seen = set()
+    slowest_s = 0.0
 
     async with operating(services_of(north, chain), tmp_path / "node.sock") as client:
         after: int | None = 0

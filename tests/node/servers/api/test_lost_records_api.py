@@ -91,7 +91,8 @@ async def test_the_exclusion_of_a_lost_report_closes_its_possible_parts_until_it
     with lost_afterwards(play):
         report = (await load(play, *[result("k"), REPORT][::order]))["r"]
         exclude(play, report)
-    in_doubt, lost = closed(play, report, before), missing(play)
+    in_doubt = closed(play, report, before)
+    lost = missing(play)
 
     again = await load(play, *[result("k"), REPORT][::order])
 
@@ -199,7 +200,8 @@ async def test_a_lost_file_that_is_added_again_fills_its_record_once(play: Play,
     with lost_afterwards(play):
         lost = (await add(play, content))["record"]
 
-    again, other = await add(play, content, once=once), await add(play, content[:-1] + b"x", once=once)
+    again = await add(play, content, once=once)
+    other = await add(play, content[:-1] + b"x", once=once)
 
     assert (again["amends"], other.get("amends"), missing(play)) == (lost, None, set())
 
@@ -291,7 +293,8 @@ async def test_a_file_that_does_not_open_is_mended_by_the_same_content_and_by_no
     lost = (await add(play, content))["record"]
     harm(play.node, parse_typed_id("r", lost))
 
-    other, again = await add(play, content[:-1] + b"x", once=once), await add(play, content, once=once)
+    other = await add(play, content[:-1] + b"x", once=once)
+    again = await add(play, content, once=once)
 
     assert (other.get("amends"), again.get("amends"), missing(play)) == (None, lost, set())
 
@@ -355,7 +358,8 @@ async def test_the_right_date_mends_a_record_after_a_wrong_one_has_made_another(
     lost = (await add(play, b"A letter", date="2023-01-02"))["record"]
     remove_content(play.node, parse_typed_id("r", lost))
 
-    other, again = await add(play, b"A letter", date="2024-05-06"), await add(play, b"A letter", date="2023-01-02")
+    other = await add(play, b"A letter", date="2024-05-06")
+    again = await add(play, b"A letter", date="2023-01-02")
 
     assert (other.get("amends"), again.get("amends")) == (None, lost)
 

@@ -104,7 +104,9 @@ class Network:
 
     def go_on_with_version_3(self) -> None:
         """Pia joins a study of south, whose enrolment west's node carries out. Will, of west, joins it too."""
-        ren, board, later_s = Actor("ren"), Actor("board"), self.chain.time_s + DAY_S
+        ren = Actor("ren")
+        board = Actor("board")
+        later_s = self.chain.time_s + DAY_S
         for who, role, member in ((ren, "researcher", "south"), (board, "ethics-board", "east")):
             enrolment = EnrolPractitioner(who.sealing_key, role, self.chain.time_s, later_s)
             self.do("identity.enrol_practitioner", enrolment, [who, service(member)], member)
@@ -141,7 +143,8 @@ class Network:
 
     async def services(self, member: str) -> Any:
         """The parts of a member's node, once it knows the names of south's staff."""
-        node, south = self.nodes[member], self.nodes["south"]
+        node = self.nodes[member]
+        south = self.nodes["south"]
         await south.staff.change(None, None, {BEN.key: NAME, BOB.key: "Dr Bob Lind"})
         node.peers.nodes = {"south": south}
         node.staff.enqueue("south")
@@ -243,7 +246,8 @@ async def test_staff_of_an_unconcerned_hospital_learn_nothing_from_any_route(net
 async def test_studies_copies_and_agreements_tell_an_unconcerned_hospital_nothing(tmp_path: Path) -> None:
     network = Network(tmp_path, version=3)
     network.go_on_with_version_3()
-    routes, ledger = routes_of(network), network.chain.kept
+    routes = routes_of(network)
+    ledger = network.chain.kept
     async with network.staff_of("west") as client:
         found = await leaks(network, client, routes)
         trails = [(await client.get(f"/v1/audit/patients/{did(who)}")).json()["entries"] for who in (PIA, WILL)]
@@ -268,7 +272,8 @@ async def test_staff_cannot_tell_what_is_hidden_from_what_does_not_exist(network
     async with network.staff_of("west") as client:
         for (_, *planted), (_, *blank) in both:
             if planted != blank:
-                (status, text), expected = await answer_to(client, *planted), await answer_to(client, *blank)
+                status, text = await answer_to(client, *planted)
+                expected = await answer_to(client, *blank)
                 for name, value in network.planted.items():
                     text = text.replace(value.rpartition(":")[2], network.blank[name].rpartition(":")[2])
                 different += [(planted, text)] if (status, text) != expected else []
@@ -316,7 +321,8 @@ async def test_programs_and_logins_of_an_unconcerned_hospital_learn_nothing_from
 async def test_the_stream_has_every_block_and_only_the_outcomes_that_concern_the_hospital(
     network: Network, member: str, lines: int
 ) -> None:
-    height, text = network.chain.kept.head.header.height, ""
+    height = network.chain.kept.head.header.height
+    text = ""
     async with (
         network.staff_of(member) as client,
         client.stream("GET", "/v1/events", headers={"last-event-id": "0"}) as answer,
@@ -360,7 +366,8 @@ async def test_her_hospital_and_the_holders_of_her_or_her_delegates_key_see_the_
     path = f"/v1/audit/patients/{did(PIA)}"
     async with network.staff_of(member) as client:
         viewer = {"caretrace-viewer": " ".join(["member", *map(did, keys)])}
-        seen, whole = await client.get(path, headers=viewer), await client.get(path, headers={"caretrace-viewer": ""})
+        seen = await client.get(path, headers=viewer)
+        whole = await client.get(path, headers={"caretrace-viewer": ""})
 
     assert (seen.json(), "caretrace-only-for" in seen.headers) == (whole.json(), False)
 
@@ -445,7 +452,8 @@ async def test_a_patient_finds_a_physician_by_whole_words_of_the_name_within_the
 
         nobody = [await find(name) for name in ("Dr", "", "Ose", "Bob Osei")]
         ben = [await find(name) for name in ("osei", "Prof. ÓSEI,  Ben")]
-        beyond, by_code = await find("Lind"), await client.get(f"/v1/people/{did(BOB)}?choosing=true", auth=By(PAT))
+        beyond = await find("Lind")
+        by_code = await client.get(f"/v1/people/{did(BOB)}?choosing=true", auth=By(PAT))
         by_a_stranger_of_the_staff = await find("Osei", DORA)
 
     assert nobody == [([], False)] * 4

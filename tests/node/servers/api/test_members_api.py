@@ -73,7 +73,8 @@ async def test_proposals_are_listed_from_the_newest_with_their_votes(chain: Live
     assert [each["change"]["name"] for each in first["proposals"]] == ["lake", "abbey"]
     assert [each["change"]["name"] for each in second["proposals"]] == ["harbour"]
     assert second["next"] is None
-    abbey, harbour = first["proposals"][1], second["proposals"][0]
+    abbey = first["proposals"][1]
+    harbour = second["proposals"][0]
     assert (abbey["status"], abbey["approvals"], abbey["rejections"], abbey["quorum"]) == ("open", 1, 1, 3)
     assert (harbour["status"], harbour["change"]["kind"], harbour["evidence"]) == ("accepted", "admit", "65" * 32)
     assert harbour["votes"] == [{"member": name, "approve": True} for name in ("north", "east", "west")]

@@ -42,14 +42,17 @@ from tests.support.signing_clients import By, letting_people_in
 from tests.support.small_ledger import Actor, service
 from tests.support.trading_members import Traders, packs
 
-DORA, SAID, HERSELF = Actor("dora"), "Ich kenne diese Pflegerin.\nSie ist meine Nachbarin.", encode_did(PIA.key)
+DORA = Actor("dora")
+SAID = "Ich kenne diese Pflegerin.\nSie ist meine Nachbarin."
+HERSELF = encode_did(PIA.key)
 
 
 class Office(Family):
     """Pia is a patient of north. The requests are written as docs/spec/messages.md says."""
 
     async def connect(self, closing: AsyncExitStack) -> None:
-        self.people, self.officers = {}, {}
+        self.people = {}
+        self.officers = {}
         for name, node in self.nodes.items():
             services = services_of(node, self.chain)
             self.people[name] = await closing.enter_async_context(letting_people_in(services, node.folder / "p.sock"))
@@ -139,7 +142,8 @@ async def test_a_request_to_another_hospital_is_answered_there_and_its_words_rea
 
 async def test_a_request_that_is_changed_old_or_about_another_file_is_refused(office: Office) -> None:
     office.chain.register(DORA)
-    hers, own = IdKind.RECORD.id(await office.record()), encode_did(DORA.key)
+    hers = IdKind.RECORD.id(await office.record())
+    own = encode_did(DORA.key)
 
     assert {
         await office.send(office.request() | {"kind": "erasure"}),
@@ -218,7 +222,8 @@ async def test_a_successor_has_the_requests_of_its_predecessor(office: Office) -
 async def test_a_correction_on_the_ledger_is_one_request_and_is_refused_there(
     office: Office, is_by_command: bool
 ) -> None:
-    record, key = await office.record(), office.north.custodian.encryption_key
+    record = await office.record()
+    key = office.north.custodian.encryption_key
     if not is_by_command:
         await office.send(office.request("correction", to="north", record=IdKind.RECORD.id(record)))
     words = SealedWords(key, seal_words(key, "on the ledger", Words(office.chain_id, PIA.key, PIA.key)))
@@ -237,7 +242,8 @@ async def test_a_correction_on_the_ledger_is_one_request_and_is_refused_there(
 
 
 async def test_an_accepted_correction_stays_in_the_inbox_and_marks_its_record(office: Office) -> None:
-    record, key = await office.record(), office.north.custodian.encryption_key
+    record = await office.record()
+    key = office.north.custodian.encryption_key
     body = office.request("correction", to="north", record=IdKind.RECORD.id(record))
     await office.send(body)
     words = SealedWords(key, seal_words(key, "on the ledger", Words(office.chain_id, PIA.key, PIA.key)))
@@ -260,7 +266,8 @@ async def test_a_withdrawn_correction_marks_its_record_at_no_hospital_until_it_i
 
     office.chain.enrol(DORA, "south")
     office.chain.grant(PIA, provision(practitioners=(DORA.key,), purposes=("TREAT",)))
-    record, key = await office.record(), office.north.custodian.encryption_key
+    record = await office.record()
+    key = office.north.custodian.encryption_key
     first, second = (office.request("correction", to="north", record=IdKind.RECORD.id(record)) for _ in range(2))
     await office.send(first)
     words = SealedWords(key, seal_words(key, "on the ledger", Words(office.chain_id, PIA.key, PIA.key)))
@@ -273,7 +280,8 @@ async def test_a_withdrawn_correction_marks_its_record_at_no_hospital_until_it_i
 
 
 async def test_an_exclusion_in_the_persons_other_chart_hides_a_recall(office: Office) -> None:
-    other, path = Actor("other chart"), f"/v1/patient-recalls?patient={HERSELF}"
+    other = Actor("other chart")
+    path = f"/v1/patient-recalls?patient={HERSELF}"
     office.chain.register(other)
     office.chain.enrol(DORA, "south")
     office.chain.grant(PIA, provision(practitioners=(DORA.key,), purposes=("TREAT",)))
@@ -350,7 +358,8 @@ async def test_a_guardian_at_another_hospital_gets_answers_and_notices_unless_to
     office: Office, age: int, kinds: set[str]
 ) -> None:
     await office.with_child(age)
-    child, body = encode_did(office.child), office.request(who=DAD, to="north", patient=encode_did(office.child))
+    child = encode_did(office.child)
+    body = office.request(who=DAD, to="north", patient=encode_did(office.child))
     await office.add({"resourceType": "Condition"})
     assert await office.send(body, DAD, "south") == ""
     await office.answer(body)
@@ -406,7 +415,8 @@ async def test_a_notice_gives_one_mail_that_says_nothing_of_its_content(tmp_path
 
 def test_only_who_got_a_recalled_pack_is_told(tmp_path: Path) -> None:
     world = Traders(tmp_path, version=3)
-    north, counter = world.nodes["north"].messages, world.houses["north"].dispensing
+    north = world.nodes["north"].messages
+    counter = world.houses["north"].dispensing
     world.chain.followers.append(north.recall_notices)
 
     async def story() -> list[list[Any]]:
@@ -437,7 +447,8 @@ def test_only_who_got_a_recalled_pack_is_told(tmp_path: Path) -> None:
 
 def test_a_recall_notice_has_the_stated_reason(tmp_path: Path) -> None:
     world = Traders(tmp_path, version=6)
-    north, counter = world.nodes["north"].messages, world.houses["north"].dispensing
+    north = world.nodes["north"].messages
+    counter = world.houses["north"].dispensing
 
     async def story() -> list[tuple[str, ...]]:
         await world.commission(["1"])

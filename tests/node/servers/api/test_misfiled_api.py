@@ -44,7 +44,8 @@ async def stored(node: MemberNode, resource: dict[str, Any] | bytes, *categories
 
 
 async def listed(client: httpx.AsyncClient, **query: Any) -> list[dict[str, Any]]:
-    found, following = list[dict[str, Any]](), ""
+    found = list[dict[str, Any]]()
+    following = ""
     while following is not None:
         answer = (await client.get("/v1/misfiled-records", params=query | {"after": following})).json()
         assert answer["unreadable"] == []
@@ -225,12 +226,16 @@ async def test_pages_name_each_record_once_and_damaged_ones_too(
     records = [await stored(north, PCR | {"id": f"o-{number}"}, "document") for number in range(7)]
     change_record(north, next(north.data_keys.records()))
 
-    found, unreadable, checked, following = [], [], 0, ""
+    found = []
+    unreadable = []
+    checked = 0
+    following = ""
     while following is not None:
         page = (await client.get("/v1/misfiled-records", params={"after": following})).json()
         found += [each["record"] for each in page["records"]]
         unreadable += page["unreadable"]
-        checked, following = checked + page["checked"], page["next"]
+        checked = checked + page["checked"]
+        following = page["next"]
 
     assert checked == 7
     assert sorted([*found, *(each["record"] for each in unreadable)]) == sorted(records)

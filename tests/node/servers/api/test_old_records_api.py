@@ -92,7 +92,8 @@ async def test_an_old_record_is_corrected_and_its_report_is_the_same(play: Play)
 
 
 async def test_the_background_pass_keeps_old_records_erased_and_shuts_parts_together(play: Play) -> None:
-    result, other = await old(play, potassium(8, 7.9, id="k1")), await old(play, potassium(9, 4))
+    result = await old(play, potassium(8, 7.9, id="k1"))
+    other = await old(play, potassium(9, 4))
     report = await old(play, {"resourceType": "DiagnosticReport", "result": [{"reference": RECORD_URN + result}]})
 
     await backfill_deduplication_facts(services_of(play.node, play.chain).filing)

@@ -121,7 +121,8 @@ def test_no_schema_takes_any_value_or_any_object(document: Document) -> None:
 
 
 def test_a_route_declares_the_json_body_that_it_reads() -> None:
-    wrong, read = [], 0
+    wrong = []
+    read = 0
     for route, handler in (each for part in (*ROUTE_GROUPS, TokenSocketRoutes) for each in routes_of(part)):
         found = re.search(r"(?:request|request\.body\(\)), ([A-Z]\w+)[,)]", inspect.getsource(handler))
         if found and route.body.media_type not in ("application/msgpack", "application/octet-stream"):
@@ -140,7 +141,8 @@ def test_each_struct_has_a_name_of_its_own_for_generated_classes(document: Docum
 
 
 def test_every_recorded_field_of_an_answer_is_in_its_schema_with_its_types(node: Document) -> None:
-    wrong, compared = [], 0
+    wrong = []
+    compared = 0
     for lines in (EVERY_COMMAND, SLOW_COMMANDS):
         for name, recorded in load(lines.with_suffix(".json"))["routes"].items():
             schemas = [each for each in node.answers(name) if each.get("type") != "string"]

@@ -102,7 +102,9 @@ async def check(client: httpx.AsyncClient, case: dict) -> None:
 @pytest.mark.slow
 def test_a_pack_is_good_only_if_it_is_here_was_read_for_certain_and_the_node_is_current(tmp_path: Path) -> None:
     async def work() -> None:
-        expiry_s, moment, clients = await make_packs(traders), Moment(), {}
+        expiry_s = await make_packs(traders)
+        moment = Moment()
+        clients = {}
         block_s = traders.chain.kept.head.header.time_ms // 1000
         async with AsyncExitStack() as stack:
             for name in ("north", "south", "west"):

@@ -20,7 +20,10 @@ from tests.support.provisions import provision
 from tests.support.signing_clients import By, letting_people_in
 from tests.support.small_ledger import Actor, of_member, service
 
-PIA, OTTO, ELSEWHERE, BEN = Actor("pia"), Actor("otto"), Actor("pia elsewhere"), Actor("ben")
+PIA = Actor("pia")
+OTTO = Actor("otto")
+ELSEWHERE = Actor("pia elsewhere")
+BEN = Actor("ben")
 PIA_DID = encode_did(PIA.key)
 COUNT = 5
 Get = Callable[..., Awaitable[httpx.Response]]

@@ -41,7 +41,8 @@ class Hospitals:
     """Otto and twin are patients of north. Ana is a physician there and ray a researcher; ben works at south."""
 
     def __init__(self, folder: Path, version: int = 0) -> None:
-        self.chain, self.folder = LiveChain(folder, version=version), folder
+        self.chain = LiveChain(folder, version=version)
+        self.folder = folder
         self.chain.time_ms = int(time.time() * 1000) - 120_000
         self.chain.register(OTTO)
         self.chain.register(TWIN)
@@ -102,7 +103,8 @@ def test_names_are_found_as_people_type_them() -> None:
         "Anne Marie ONeill",
         "vonmullerlacki",
     ]
-    misspelt, others = ["Zoe Mülelr", "Anemarie Müller", "Miller"], ["Zoe", "von", "Zoe Meier", "Otto Müller", "", "%"]
+    misspelt = ["Zoe Mülelr", "Anemarie Müller", "Miller"]
+    others = ["Zoe", "von", "Zoe Meier", "Otto Müller", "", "%"]
 
     assert [name_edit_distance(each, person) for each in same + misspelt + others] == [0] * 6 + [1] * 3 + [None] * 6
     assert name_edit_distance("Müller", person, needs_given=True) is None
@@ -319,7 +321,8 @@ async def test_a_search_for_a_consent_request_finds_only_exact_matches_who_are_n
 async def test_a_search_for_a_consent_request_has_a_quota_and_omits_who_has_blocked_the_clinician(
     hospitals: Hospitals,
 ) -> None:
-    search, query = hospitals.nodes["south"].patient_search, PatientQuery("", "Otto Weiß", "9.2.1951")
+    search = hospitals.nodes["south"].patient_search
+    query = PatientQuery("", "Otto Weiß", "9.2.1951")
     async with hospitals.desk() as desk:
         await desk.type("urn:north|4712")
     hospitals.chain.do("consent.exclude", Exclude(provision("deny", practitioners=(BEN.key,)), False, None), [OTTO])
@@ -343,8 +346,10 @@ def block_in_another_chart(hospitals: Hospitals, name: str, *, in_emergencies: b
 
 
 async def test_a_block_in_another_chart_hides_a_patient_and_their_telephone_numbers(hospitals: Hospitals) -> None:
-    search, query = hospitals.nodes["south"].patient_search, PatientQuery("", "Otto Weiß", "9.2.1951")
-    name, phone = {"given": ["Otto"], "family": "Weiß"}, {"system": "phone", "value": "555-0100"}
+    search = hospitals.nodes["south"].patient_search
+    query = PatientQuery("", "Otto Weiß", "9.2.1951")
+    name = {"given": ["Otto"], "family": "Weiß"}
+    phone = {"system": "phone", "value": "555-0100"}
     async with hospitals.desk() as desk:
         await desk.file("http://north.example/mrn|4712", OTTO, name=[name], birthDate="1951-02-09", telecom=[phone])
     hospitals.chain.grant(OTTO, provision("permit", practitioners=(BEN.key,), actions=("read",), purposes=("TREAT",)))
@@ -409,7 +414,8 @@ async def test_a_death_is_told_only_to_who_treats_the_patient_until_a_file_takes
 async def test_another_hospital_tells_sex_and_its_own_number_only_to_who_treats_the_patient(
     hospitals: Hospitals,
 ) -> None:
-    own, of_state = "http://north.example/mrn|4712", "http://hl7.org/fhir/sid/us-ssn|999-10-8283"
+    own = "http://north.example/mrn|4712"
+    of_state = "http://hl7.org/fhir/sid/us-ssn|999-10-8283"
     async with hospitals.desk() as desk:
         for who, given, number in ((OTTO, "Otto", own), (TWIN, "Bert", of_state)):
             known = {"name": [{"given": [given], "family": "Weiß"}], "birthDate": "1951-02-09", "gender": "male"}
@@ -457,7 +463,8 @@ async def test_a_summary_takes_the_newest_results_of_a_year_also_if_they_were_ad
 ) -> None:
     monkeypatch.setitem(SUMMARY_COUNTS, "laboratory", 4)
     (tmp_path / "2").mkdir()
-    hospitals, made = Hospitals(tmp_path / "2", version=2), {}
+    hospitals = Hospitals(tmp_path / "2", version=2)
+    made = {}
     hospitals.chain.grant(OTTO, provision(practitioners=(reader.key,), purposes=("TREAT",)))
     async with hospitals.desk() as desk:
         for month in (9, 8, 7, 6, 5, 4, 3, 2):
@@ -491,7 +498,8 @@ async def test_a_long_list_has_each_permitted_record_once(
     hospitals: Hospitals, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("node.servers.api.record.RECORDS_PER_TURN", 2)
-    chain, call = hospitals.chain, RegisterRecord(OTTO.key, "laboratory", (), 2025, bytes(32), b"pointer")
+    chain = hospitals.chain
+    call = RegisterRecord(OTTO.key, "laboratory", (), 2025, bytes(32), b"pointer")
     permitted = [derived_id(chain.do("record.register", call, [service("north")]).id) for _ in range(10)][1::3]
     chain.grant(OTTO, provision(practitioners=(ANA.key,), purposes=("TREAT",), records=tuple(sorted(permitted))))
 
@@ -523,7 +531,8 @@ async def test_a_summary_has_old_warnings_and_current_medicines_but_no_bills_or_
     for category, most in {"laboratory": 2, "document": 1, "note": 1, "medication": 1, "condition": 1}.items():
         monkeypatch.setitem(SUMMARY_COUNTS, category, most)
     (tmp_path / "2").mkdir()
-    hospitals, made = Hospitals(tmp_path / "2", version=2), {}
+    hospitals = Hospitals(tmp_path / "2", version=2)
+    made = {}
     hospitals.chain.grant(OTTO, provision(practitioners=(reader.key,), purposes=("TREAT",)))
     records = {
         "blood group": ("laboratory", 2012, result("882-1")),

@@ -87,7 +87,8 @@ async def test_a_practitioner_lists_who_lets_them_in_by_name_or_by_a_care_team_a
     before = await ward.patients(BEN)
     ward.let_in(PAT, care_teams=(derived_id(team.id),))
 
-    after, hers = await ward.patients(BEN), await ward.patients(DORA)
+    after = await ward.patients(BEN)
+    hers = await ward.patients(DORA)
 
     assert (set(before["patients"]), set(after["patients"]), set(hers["patients"])) == ({"pia"}, {"pia", "pat"}, set())
     assert after["patients"]["pat"]["until"] is None
@@ -145,7 +146,8 @@ async def test_an_exclusion_of_some_records_leaves_the_patient_in_the_list(ward:
 async def test_the_patients_come_a_page_at_a_time(ward: Ward) -> None:
     for patient in (PIA, PAT, OTTO):
         ward.let_in(patient, practitioners=(BEN.key,))
-    path, pages = f"/v1/practitioners/{encode_did(BEN.key)}/patients", []
+    path = f"/v1/practitioners/{encode_did(BEN.key)}/patients"
+    pages = []
     query: dict[str, Any] = {"limit": 1}
 
     while True:

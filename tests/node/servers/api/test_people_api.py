@@ -128,7 +128,8 @@ async def test_what_was_signed_serves_for_no_other_address_method_or_body_and_on
         ]
         status = client.build_request("GET", "/v1/status")
         status.headers.update(signature(PIA, status))
-        once, again = await client.send(status), await client.send(status)
+        once = await client.send(status)
+        again = await client.send(status)
 
     assert {answer.json()["code"] for answer in refused} <= {"signature.invalid", "signature.repeated"}
     assert (once.status_code, again.json()["code"]) == (200, "signature.repeated")

@@ -27,13 +27,15 @@ from tests.support.trading_members import SSCC, Traders, packs
 
 PAULA, OLGA, SAM, BEN, PIA = (Actor(name) for name in ("paula", "olga", "sam", "ben", "pia"))
 SERIALS = ["0001", "0002", "0003"]
-SCREW, SCREWS_CODE = {"gtin": GTIN, "lot": "S-9"}, f"(01){GTIN}(10)S-9"
+SCREW = {"gtin": GTIN, "lot": "S-9"}
+SCREWS_CODE = f"(01){GTIN}(10)S-9"
 FOR_PIA = {"patient": encode_did(PIA.key)}
 
 
 class Pharmacy:
     def __init__(self, traders: Traders) -> None:
-        self.traders, self.is_connected = traders, True
+        self.traders = traders
+        self.is_connected = True
         self.services = services_of(traders.nodes["west"], traders.chain, is_connected=lambda: self.is_connected)
         self.services.trade.handovers.is_connected = self.services.is_connected
         self.client: httpx.AsyncClient
@@ -77,7 +79,8 @@ def at_the_counter(folder: Path, work: Callable[[Pharmacy], Awaitable[None]], ve
         await traders.commission(SERIALS)
         await traders.deliver("north", "west", packs(SERIALS), [])
         # Requests are signed by the real clock, and must be younger than the node, whose clock is the chain's.
-        now_ms, chain.time_ms = chain.time_ms, 0
+        now_ms = chain.time_ms
+        chain.time_ms = 0
         async with letting_people_in(pharmacy.services, folder / "s") as pharmacy.client:
             chain.time_ms = now_ms
             pharmacy.client.auth = By(PAULA)
@@ -117,7 +120,8 @@ def test_only_own_pharmacists_give_out_and_undo_and_a_recall_names_their_patient
 
 def test_a_recall_shows_telephone_numbers_only_with_an_entry_in_the_patients_access_log(tmp_path: Path) -> None:
     async def work(pharmacy: Pharmacy) -> None:
-        services, mrns = pharmacy.services, ["urn:west|4711"]
+        services = pharmacy.services
+        mrns = ["urn:west|4711"]
         patient = {"name": [{"family": "Holm"}], "telecom": [{"system": "phone", "value": "555-0100"}]}
         await services.patient_numbers.remember(PIA.key, mrns, None)
         services.patient_search.names.learn(PIA.key, mrns, demographics_of([patient]))
@@ -169,7 +173,8 @@ async def by_login(pharmacy: Pharmacy, folder: Path) -> None:
 @pytest.mark.parametrize(("version", "refusals"), [(2, ["product.recalled"]), (3, [])])
 def test_what_is_given_out_while_cut_off_is_reported_later(tmp_path: Path, version: int, refusals: list) -> None:
     async def work(pharmacy: Pharmacy) -> None:
-        report, pharmacy.is_connected = pharmacy.services.trade.handovers.step, False
+        report = pharmacy.services.trade.handovers.step
+        pharmacy.is_connected = False
         assert (await pharmacy.scan("0001"))["answer"] == "cannot-say"
         assert await pharmacy.act("give", "0001") == "product.not_usable"
         for serial in SERIALS:
@@ -185,7 +190,8 @@ def test_what_is_given_out_while_cut_off_is_reported_later(tmp_path: Path, versi
         pharmacy.is_connected = True
         await report()
 
-        notices, first = await pharmacy.notices(), await pharmacy.scan("0001")
+        notices = await pharmacy.notices()
+        first = await pharmacy.scan("0001")
         assert [each["refusal"] for each in notices["unreported"]] == refusals
         assert notices["recalls"] == [recall]
         assert (first["reported"], first["given_by"]) == (True, encode_did(PAULA.key))
@@ -196,7 +202,8 @@ def test_what_is_given_out_while_cut_off_is_reported_later(tmp_path: Path, versi
 
 def test_two_pharmacists_give_a_pack_out_once_and_undo_ends_after_ten_days(tmp_path: Path) -> None:
     async def work(pharmacy: Pharmacy) -> None:
-        chain, answers = pharmacy.traders.chain, {}
+        chain = pharmacy.traders.chain
+        answers = {}
 
         async def give(who: Actor) -> None:
             named = {"gtin": GTIN, "serial": "0001"}
@@ -223,7 +230,8 @@ def test_two_pharmacists_give_a_pack_out_once_and_undo_ends_after_ten_days(tmp_p
 
 def test_a_recall_finds_the_patient_of_an_unreported_pack_that_was_booked_out_to_a_ward(tmp_path: Path) -> None:
     async def work(pharmacy: Pharmacy) -> None:
-        trade, pharmacy.is_connected = pharmacy.services.trade, False
+        trade = pharmacy.services.trade
+        pharmacy.is_connected = False
         assert await pharmacy.act("give", "0001", unchecked=True, **FOR_PIA) == "given-here"
         pharmacy.is_connected = True
         await trade.dispensing.issue(packs(["0001"]), "Ward 3")
@@ -241,7 +249,8 @@ def test_packs_without_serial_numbers_are_given_out_and_undone_one_by_one(tmp_pa
         await pharmacy.traders.deliver("north", "west", await pharmacy.screws("north", 2), [])
         seen = await pharmacy.ask("scan", text=SCREWS_CODE)
         assert (seen["answer"], seen["may_give"], seen["product"], "serial" in seen) == ("genuine", True, None, False)
-        first, second = await pharmacy.post("give", **SCREW, **FOR_PIA), await pharmacy.post("give", **SCREW)
+        first = await pharmacy.post("give", **SCREW, **FOR_PIA)
+        second = await pharmacy.post("give", **SCREW)
         assert (await pharmacy.post("give", **SCREW))["code"] == "product.not_usable"
         assert (await pharmacy.ask("scan", text=SCREWS_CODE, handover=first["handover"]))["may_undo"]
         assert (await pharmacy.post("undo", **SCREW))["code"] == "product.not_dispensed", "nobody knows whose"
@@ -266,7 +275,8 @@ def test_pharmacists_receive_in_parts_unpack_and_see_each_way_on_which_a_lot_cam
             found = (await pharmacy.ask("custody", **named))["ways"]
             return sorted([f"{step['action']} {step['member']}" for step in way] for way in found)
 
-        traders, screw = pharmacy.traders, Product(gtin=GTIN, name="Screw")
+        traders = pharmacy.traders
+        screw = Product(gtin=GTIN, name="Screw")
         pharmacy.services.trade.stock_store.change_products(put=[screw], remove=[])
         await traders.commission(placeholder_serials(20), "S-9")
         assert await ways(**SCREW) == []
@@ -278,7 +288,8 @@ def test_pharmacists_receive_in_parts_unpack_and_see_each_way_on_which_a_lot_cam
         assert await ways(**SCREW) == [["made north", "received south", "on-its-way west"], direct]
         assert await ways(gtin=GTIN, serial="0001") == [direct]
         (shipment,) = (await pharmacy.ask("arrivals"))["shipments"]
-        (line,), (case,) = shipment["lines"], shipment["containers"]
+        (line,) = shipment["lines"]
+        (case,) = shipment["containers"]
         assert (line["product"]["name"], line["packs"], line["serials"], case["lines"][0]["packs"]) == (
             "Screw",
             5,

@@ -23,7 +23,8 @@ PACKS = {"gtin": GTIN, "serials": SERIALS[:2]}
 NORTHS = {"gtin": GTIN, "serials": ["0015"]}
 PIA = Actor("pia")
 DID = encode_did(PIA.key)
-NOBODY, NOTHING = typed_id("q", bytes(32)), typed_id("h", bytes(32))
+NOBODY = typed_id("q", bytes(32))
+NOTHING = typed_id("h", bytes(32))
 
 
 @pytest.fixture

@@ -20,7 +20,8 @@ from tests.support.provisions import provision
 from tests.support.small_ledger import Actor
 from tests.support.snapshot_imports import arrive, held, opened, take_one_below
 
-PIA, BEN = Actor("pia"), Actor("ben")
+PIA = Actor("pia")
+BEN = Actor("ben")
 
 
 @pytest.fixture

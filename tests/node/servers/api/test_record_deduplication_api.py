@@ -74,7 +74,8 @@ async def test_a_label_goes_up_and_not_down_again_in_whatever_order_the_records_
 
 
 async def test_a_label_that_a_person_gives_to_a_report_reaches_its_results(play: Play) -> None:
-    part, report = await deliver(play, result("k")), await deliver(play, REPORT)
+    part = await deliver(play, result("k"))
+    report = await deliver(play, REPORT)
 
     await deliver(play, REPORT, amends=report["record"], sensitivity="PSY")
 
@@ -100,7 +101,8 @@ async def test_a_stored_index_knows_an_erased_record_until_its_facts_are_forgott
     play: Play, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(identity_index, "UNSAVED_MAX", 1)
-    record, ada = parse_typed_id("r", (await deliver(play, result("k")))["record"]), play.patients["ada"]
+    record = parse_typed_id("r", (await deliver(play, result("k")))["record"])
+    ada = play.patients["ada"]
     assert play.chain.do("record.request_erasure", RequestErasure(record), [ada]).code == "ok"
     play.node.data_keys.destroy(record)
     files = {*play.node.files()}
@@ -119,8 +121,10 @@ async def test_a_stored_index_knows_an_erased_record_until_its_facts_are_forgott
 async def test_a_restarted_node_opens_only_the_record_that_a_delivery_repeats(
     play: Play, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    first, _ = await deliver(play, result("k")), await deliver(play, result("h"))
-    opened, read = set(), Vault.read
+    first = await deliver(play, result("k"))
+    _ = await deliver(play, result("h"))
+    opened = set()
+    read = Vault.read
     monkeypatch.setattr(Vault, "read", lambda vault, blob, offset: opened.add(blob) or read(vault, blob, offset))
 
     restarted = MemberNode("north", play.node.folder, play.chain)
@@ -203,7 +207,8 @@ async def test_a_record_whose_key_is_lost_gets_its_content_back(play: Play) -> N
 @pytest.mark.parametrize("content", [json.dumps(result("k", **HIV)).encode(), b"%PDF-1.7 letter"], ids=range(2))
 async def test_a_record_is_moved_once_with_its_labels(play: Play, content: bytes) -> None:
     record = parse_typed_id("r", (await deliver(play, content, sensitivity="HIV"))["record"])
-    filing, bob = IngestService(services_of(play.node, play.chain).filing), parse_did(play.patient({"patient": "bob"}))
+    filing = IngestService(services_of(play.node, play.chain).filing)
+    bob = parse_did(play.patient({"patient": "bob"}))
 
     moved, again = [await filing.move(record, bob, content) for _ in "12"]
 
@@ -213,7 +218,8 @@ async def test_a_record_is_moved_once_with_its_labels(play: Play, content: bytes
 
 
 async def test_the_work_for_an_entry_does_not_grow_with_the_file(play: Play, monkeypatch: pytest.MonkeyPatch) -> None:
-    calls, real = Counter[str](), record_identity._differences
+    calls = Counter[str]()
+    real = record_identity._differences
 
     def count(*arguments: Any) -> int:
         calls["compared"] += 1

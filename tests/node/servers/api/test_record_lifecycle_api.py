@@ -16,7 +16,9 @@ from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, of_member, service
 
-PIA, ELSEWHERE, BEN = Actor("pia"), Actor("pia elsewhere"), Actor("ben")
+PIA = Actor("pia")
+ELSEWHERE = Actor("pia elsewhere")
+BEN = Actor("ben")
 
 
 @pytest.fixture

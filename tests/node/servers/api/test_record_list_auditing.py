@@ -14,8 +14,11 @@ from tests.support.provisions import provision
 from tests.support.signing_clients import By, letting_people_in
 from tests.support.small_ledger import Actor
 
-PIA, BEN, EVE = Actor("pia"), Actor("ben"), Actor("eve")
-LIST, TRAIL = f"/v1/records?patient={encode_did(PIA.key)}", f"/v1/audit/patients/{encode_did(PIA.key)}"
+PIA = Actor("pia")
+BEN = Actor("ben")
+EVE = Actor("eve")
+LIST = f"/v1/records?patient={encode_did(PIA.key)}"
+TRAIL = f"/v1/audit/patients/{encode_did(PIA.key)}"
 
 
 class Watched:

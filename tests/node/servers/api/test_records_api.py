@@ -22,7 +22,8 @@ from tests.support.live_node import LiveChain, MemberNode, sealing_secret
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor
 
-PIA, BEN = Actor("pia"), Actor("ben")
+PIA = Actor("pia")
+BEN = Actor("ben")
 CONTENT = b'{"resourceType": "Observation"}' * 50_000
 
 

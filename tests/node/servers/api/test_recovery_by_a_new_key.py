@@ -38,7 +38,8 @@ async def test_who_knows_the_new_key_learns_when_it_can_replace_the_lost_one(
         first = await told()
         chain.do("identity.confirm_recovery", ConfirmRecovery(*named), [EMIL], "west")
         confirmed_ms = chain.kept.head.header.time_ms
-        both, other = await told(), await told(OTHER)
+        both = await told()
+        other = await told(OTHER)
 
     ends = format_time_ms(started_ms + RECOVERY_LIFETIME_MS)
     assert without_helpers == NOBODY | {"possible": False}

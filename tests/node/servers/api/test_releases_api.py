@@ -15,7 +15,8 @@ from tests.support.hospitals import content_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.small_ledger import Actor
 
-PIA, CARA = Actor("pia"), Actor("cara")
+PIA = Actor("pia")
+CARA = Actor("cara")
 
 
 async def test_a_release_that_the_ledger_does_not_commit_in_time_is_504_and_the_record_still_waits(
@@ -33,7 +34,8 @@ async def test_a_release_that_the_ledger_does_not_commit_in_time_is_504_and_the_
         )
     ).record
     signature = sign(CARA.seed, release_preimage(chain.genesis.chain_id, record))
-    path, body = f"/v1/records/{typed_id('r', record)}/release", msgspec.msgpack.encode((CARA.key, signature))
+    path = f"/v1/records/{typed_id('r', record)}/release"
+    body = msgspec.msgpack.encode((CARA.key, signature))
 
     async with operating(services_of(north, chain), tmp_path / "n.sock") as client:
         chain.is_holding = True

@@ -114,7 +114,8 @@ async def test_tcp_answers_health_and_nothing_else_but_figures_where_they_are_wa
     metrics: AsyncMock | None, code: bytes
 ) -> None:
     reasons: list[str] = []
-    listener, stop = listen_tcp("127.0.0.1", 0), trio.Event()
+    listener = listen_tcp("127.0.0.1", 0)
+    stop = trio.Event()
     host, port = address_of(listener)
 
     async with trio.open_nursery() as nursery:
@@ -224,7 +225,8 @@ async def test_bytes_that_are_no_request_are_refused_and_harm_nobody(tmp_path: P
 async def test_clients_that_send_rubbish_and_leave_at_any_moment_do_not_end_the_node(
     tmp_path: Path, seed: int, caplog: pytest.LogCaptureFixture
 ) -> None:
-    path, chance = tmp_path / "node.sock", random.Random(seed)
+    path = tmp_path / "node.sock"
+    chance = random.Random(seed)
     whole = b"POST /hello HTTP/1.1\r\nhost: node\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n" + GET_HELLO
 
     async with served(APP, path), asking(path) as client:
@@ -246,7 +248,8 @@ async def test_clients_that_send_rubbish_and_leave_at_any_moment_do_not_end_the_
 async def test_a_defect_of_the_http_library_costs_its_connection_and_not_the_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    path, handle = tmp_path / "node.sock", H11Protocol.handle
+    path = tmp_path / "node.sock"
+    handle = H11Protocol.handle
 
     async def defective(self: H11Protocol, event: Event) -> None:
         if isinstance(event, RawData) and b"/boom" in event.data:

@@ -14,7 +14,8 @@ from tests.support.api_server import operating, services_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.small_ledger import Actor, service
 
-PIA, BEN = Actor("pia"), Actor("ben")
+PIA = Actor("pia")
+BEN = Actor("ben")
 MSGPACK = {"content-type": "application/msgpack"}
 
 
@@ -120,6 +121,7 @@ async def test_no_signature_leaves_for_an_enrolment_that_its_practitioner_has_no
     body = draft(chain, "identity.enrol_practitioner", enrolment, [BEN, service("north")])
 
     async with operating(services_of(north, chain), socket_path) as client:
-        unsigned, forged = await sponsor(client, body), await sponsor(client, body, bytes(64))
+        unsigned = await sponsor(client, body)
+        forged = await sponsor(client, body, bytes(64))
 
     assert (unsigned.json()["code"], forged.json()["code"]) == ("tx.signers", "signature.invalid")

@@ -17,7 +17,8 @@ from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S
 
 Get = Callable[..., Awaitable[httpx.Response]]
-ANA, REN = Actor("ana"), Actor("ren")
+ANA = Actor("ana")
+REN = Actor("ren")
 
 
 @pytest.fixture
@@ -65,7 +66,8 @@ async def test_a_study_is_shown_listed_and_found_by_a_prefix_and_has_a_trail(cha
 async def test_a_patient_is_shown_the_rule_and_the_part_in_a_study(chain: LiveChain, get: Get) -> None:
     study = state_study(chain)
     chain.register(ANA)
-    ana, path = encode_did(ANA.key), f"/v1/studies/{typed_id('s', study)}/participants"
+    ana = encode_did(ANA.key)
+    path = f"/v1/studies/{typed_id('s', study)}/participants"
 
     none = (await get(f"/v1/research/{ana}")).json()
     not_yet = await get(f"{path}/{ana}")

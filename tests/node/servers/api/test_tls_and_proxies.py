@@ -31,8 +31,10 @@ async def tells_client(scope: Any, receive: Any, send: Any) -> None:
 
 @asynccontextmanager
 async def with_tls(app: Any, own: Path, connections_max: int = 8) -> AsyncIterator[int]:
-    listener, certificate = listen_tcp("127.0.0.1", 0), ServerCertificate(own, own.with_suffix(".key"))
-    port, stop = address_of(listener)[1], trio.Event()
+    listener = listen_tcp("127.0.0.1", 0)
+    certificate = ServerCertificate(own, own.with_suffix(".key"))
+    port = address_of(listener)[1]
+    stop = trio.Event()
     async with trio.open_nursery() as nursery:
         await nursery.start(
             partial(serve, app, [listener], stop, connections_max=connections_max, certificate=certificate)
@@ -52,7 +54,8 @@ async def ask(port: int, trusted: bytes) -> int:
 async def test_a_renewed_certificate_is_served_once_its_key_is_there_too(tmp_path: Path, caplog: Any) -> None:
     own = make_certificate(tmp_path, "north.example")
     (tmp_path / "new").mkdir()
-    first, renewed = own.read_bytes(), make_certificate(tmp_path / "new", "north.example")
+    first = own.read_bytes()
+    renewed = make_certificate(tmp_path / "new", "north.example")
     async with with_tls(tells_client, own) as port:
         renewed.replace(own)
         assert [await ask(port, first), await ask(port, first)] == [200, 200]
@@ -66,7 +69,9 @@ async def test_a_renewed_certificate_is_served_once_its_key_is_there_too(tmp_pat
 async def test_clients_without_a_handshake_lose_their_place_and_a_busy_server_says_so_by_tls(
     tmp_path: Path, caplog: Any
 ) -> None:
-    own, begun, may_end = make_certificate(tmp_path, "north.example"), trio.Event(), trio.Event()
+    own = make_certificate(tmp_path, "north.example")
+    begun = trio.Event()
+    may_end = trio.Event()
 
     async def slow(*request: Any) -> None:
         begun.set()
@@ -86,7 +91,8 @@ async def test_clients_without_a_handshake_lose_their_place_and_a_busy_server_sa
 def test_files_that_cannot_be_used_are_named_with_their_fault(tmp_path: Path) -> None:
     own = make_certificate(tmp_path, "north.example")
     (tmp_path / "other").mkdir()
-    key, other = own.with_suffix(".key"), make_certificate(tmp_path / "other", "north.example").with_suffix(".key")
+    key = own.with_suffix(".key")
+    other = make_certificate(tmp_path / "other", "north.example").with_suffix(".key")
     binary, locked, both = (tmp_path / name for name in ("north.cer", "locked.key", "both.pem"))
     binary.write_bytes(ssl.PEM_cert_to_DER_cert(own.read_text()))
     form = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.BestAvailableEncryption(b"x")

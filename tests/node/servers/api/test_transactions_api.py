@@ -16,7 +16,8 @@ from tests.support.api_server import operating, services_of, until
 from tests.support.live_node import LiveChain, MemberNode, Refused
 from tests.support.small_ledger import Actor, service
 
-PIA, BEN = Actor("pia"), Actor("ben")
+PIA = Actor("pia")
+BEN = Actor("ben")
 MSGPACK = {"content-type": "application/msgpack"}
 
 
@@ -183,7 +184,8 @@ async def test_a_transaction_that_does_not_commit_in_time_is_504_and_one_never_s
 async def test_who_waits_for_what_no_block_will_hold_is_told_so_at_once(
     chain: LiveChain, north: MemberNode, socket_path: Path
 ) -> None:
-    pool, transaction = Mempool(), registration(chain, "pia")
+    pool = Mempool()
+    transaction = registration(chain, "pia")
     chain.commits.why_dropped = pool.why_dropped
     pool.on_drop(chain.commits.wake)
     pool.add(transaction)
@@ -221,7 +223,8 @@ async def test_a_client_that_goes_away_is_no_longer_waited_for(
 async def test_what_came_of_a_transaction_is_told_with_its_events(
     chain: LiveChain, north: MemberNode, socket_path: Path
 ) -> None:
-    registered, again = registration(chain, "pia"), registration(chain, "pia")
+    registered = registration(chain, "pia")
+    again = registration(chain, "pia")
     chain.order(registered)
     chain.order(again)
 

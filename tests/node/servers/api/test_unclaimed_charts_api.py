@@ -30,9 +30,12 @@ from tests.support.live_node import LiveChain, MemberNode
 from tests.support.signing_clients import By, letting_people_in
 from tests.support.small_ledger import Actor, service
 
-NUMBER, UNA = "urn:north|004712", Demographics("Una", "Meyer", "1951-02-09")
+NUMBER = "urn:north|004712"
+UNA = Demographics("Una", "Meyer", "1951-02-09")
 CARD = {"number": "4712", "given": "Una", "family": "Meyer", "birth_date": "9.2.1951"}
-BEN, PIA, NEW = Actor("ben"), Actor("pia"), Actor("una at the desk")
+BEN = Actor("ben")
+PIA = Actor("pia")
+NEW = Actor("una at the desk")
 FILES = "/v1/patient-files"
 
 
@@ -40,7 +43,8 @@ class Town:
     """North registers patients without a key. Ben is a physician at south, and pia a patient with a key."""
 
     def __init__(self, folder: Path, version: int = 4) -> None:
-        self.chain, self.folder = LiveChain(folder, version=version), folder
+        self.chain = LiveChain(folder, version=version)
+        self.folder = folder
         self.chain.time_ms = int(time.time() * 1000) - 120_000
         self.chain.register(PIA)
         self.chain.enrol(BEN)
@@ -51,7 +55,8 @@ class Town:
     def start(self, name: str) -> MemberNode:
         """Start a node that remembers only what is on its disk."""
         node = self.nodes[name] = MemberNode(name, self.folder / name, self.chain)
-        node.peers.nodes, node.registrar.is_on = self.nodes, True
+        node.peers.nodes = self.nodes
+        node.registrar.is_on = True
         return node
 
     def calls(self) -> int:
@@ -80,7 +85,8 @@ class Town:
         """Have a call signed by people and by the members' routes, and commit it. Return the first refusal, or ok."""
         keys = [service(each).key if isinstance(each, str) else each.key for each in signers]
         about = (self.chain.genesis.chain_id, bytes(16), self.chain.time_s + 600, signers[-1], keys)
-        body, signatures = encode_body(*about, DECLARED[type(call)].name, call), list[bytes]()
+        body = encode_body(*about, DECLARED[type(call)].name, call)
+        signatures = list[bytes]()
         for each in signers:
             if isinstance(each, Actor):
                 signatures.append(sign_body(body, each.seed))
@@ -119,7 +125,9 @@ async def test_a_patient_is_registered_once_and_found_by_number_and_name(town: T
 
 
 async def test_requests_at_the_same_time_send_one_call(town: Town) -> None:
-    town.chain.is_holding, found, sent = True, [], []
+    town.chain.is_holding = True
+    found = []
+    sent = []
     submit = town.chain.submit
 
     async def count(envelopes: list[bytes]) -> Any:
@@ -151,7 +159,8 @@ async def test_a_node_that_is_killed_after_it_has_sent_the_call_makes_no_second_
         nursery.cancel_scope.cancel()
     did = town.chain.held[0].body.signers[0]
     town.chain.order_held() if is_committed else town.chain.held.clear()
-    town.chain.is_holding, town.chain.time_ms = False, town.chain.time_ms + 86_400_000
+    town.chain.is_holding = False
+    town.chain.time_ms = town.chain.time_ms + 86_400_000
     town.north = town.start("north")
 
     assert (await town.register(), town.calls()) == (did, 1)
@@ -189,7 +198,8 @@ async def test_the_desk_of_a_restored_home_finds_a_newer_file_instead_of_making_
 ) -> None:
     await town.register("urn:north|1")
     shutil.copytree(town.folder / "north", town.folder / "backup")
-    did, card = await town.register(), CARD | {"number": NUMBER}
+    did = await town.register()
+    card = CARD | {"number": NUMBER}
     town.north = town.nodes["north"] = MemberNode("north", town.folder / "backup", town.chain)
     town.north.registrar.is_on = True
 
@@ -308,7 +318,8 @@ async def test_an_objection_stops_the_registration_until_it_is_withdrawn(town: T
 
 
 async def test_an_objection_closes_a_file_that_exists_and_a_claim_does_not_open_it(town: Town) -> None:
-    did, chain = await town.register(), town.chain
+    did = await town.register()
+    chain = town.chain
     deposit = await town.north.deposits.upload(
         content_of(b"Nuts"), RecordMetadata(patient=did, categories=("allergy",))
     )

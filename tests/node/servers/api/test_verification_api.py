@@ -52,7 +52,9 @@ async def test_what_is_wrong_is_told_with_height_and_area(chain: LiveChain, nort
 async def test_one_verification_runs_at_a_time_and_ends_when_its_client_leaves(
     chain: LiveChain, north: MemberNode, tmp_path: Path
 ) -> None:
-    path, running, ended = tmp_path / "n.sock", threading.Event(), threading.Event()
+    path = tmp_path / "n.sock"
+    running = threading.Event()
+    ended = threading.Event()
 
     def endless(progress: Callable[[int, int], None]) -> LedgerIntegrityReport:
         running.set()

@@ -38,7 +38,8 @@ async def test_old_staff_go_on_and_the_successors_own_are_refused(
     node.store.change(dict(old.store.rows()))
     shutil.copytree(old.folder / "logins", node.folder / "logins", dirs_exist_ok=True)
     async with gateway_of(node, chain, provider, node.folder) as east:
-        after, of_newcomer = await east.ask("ito", "GET", SEARCH), await east.ask("ana", "GET", SEARCH, 403)
+        after = await east.ask("ito", "GET", SEARCH)
+        of_newcomer = await east.ask("ana", "GET", SEARCH, 403)
 
     chain.close()
     assert (values(before), values(after), code_of(of_newcomer)) == ([7.1], [7.1], "http.not_yours")

@@ -72,14 +72,13 @@ class Port:
 @asynccontextmanager
 async def listening(folder: Path, spool: AtnaSpool, clients: list[Path]) -> AsyncIterator[Port]:
     """Unless the test has stopped the gateway, it is killed at the end."""
-    own, trusted = make_certificate(folder, "gateway.example"), folder / "clients.pem"
+    own = make_certificate(folder, "gateway.example")
+    trusted = folder / "clients.pem"
     trusted.write_bytes(b"".join(path.read_bytes() for path in clients))
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     port = Port(listener.socket.getsockname(), own, trio.Event(), trio.Event())
-    certificate, node = (
-        ServerCertificate(own, own.with_suffix(".key"), trusted),
-        TokenSocketClient(folder / "gateway.sock"),
-    )
+    certificate = ServerCertificate(own, own.with_suffix(".key"), trusted)
+    node = TokenSocketClient(folder / "gateway.sock")
 
     async def run() -> None:
         await SyslogReceiver(certificate, spool, node, lambda: time.time_ns() // 1_000_000).run(listener, port.stop)
@@ -94,7 +93,8 @@ async def listening(folder: Path, spool: AtnaSpool, clients: list[Path]) -> Asyn
 async def test_atna_messages_of_known_clients_are_stored_also_after_an_outage(
     nodes: dict[str, MemberNode], chain: LiveChain, provider: OpenIdProvider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    north, folder = nodes["north"], nodes["north"].folder
+    north = nodes["north"]
+    folder = nodes["north"].folder
     for name in ("emr", "printer", "forged"):
         (folder / name).mkdir()
     emr, printer = (make_certificate(folder / name, f"{name}.example") for name in ("emr", "printer"))
@@ -163,7 +163,9 @@ async def test_a_gateway_that_stops_stores_what_waits_for_the_disk_and_what_come
 ) -> None:
     for name in ("QUIET_S", "CLOSING_S"):
         monkeypatch.setattr(atna, name, PATIENCE_S)
-    sent, disk_works, add = [b"%d" % number for number in range(200)], threading.Event(), spool.add
+    sent = [b"%d" % number for number in range(200)]
+    disk_works = threading.Event()
+    add = spool.add
     async with listening(tmp_path, spool, [emr]) as port, await connected(port, spool, emr) as stream:
         monkeypatch.setattr(spool, "add", lambda *given: disk_works.wait(PATIENCE_S) and add(*given))
         for each in sent[:100]:
@@ -229,7 +231,8 @@ async def test_a_time_without_room_is_a_gap_and_a_stop_during_it_is_no_clean_one
 async def test_the_node_notes_a_gap_once_for_each_sender_and_for_no_other_source(
     nodes: dict[str, MemberNode], chain: LiveChain, provider: OpenIdProvider, spool: AtnaSpool, emr: Path
 ) -> None:
-    north, sources = nodes["north"], {name: LogSourceSettings(client=f"{name}.example") for name in ("emr", "pacs")}
+    north = nodes["north"]
+    sources = {name: LogSourceSettings(client=f"{name}.example") for name in ("emr", "pacs")}
     services = services_of(north, chain, log_sources=sources | {"table": LogSourceSettings()})
     spool.mark_listening(1000, "restart")
     for _ in range(2):

@@ -94,7 +94,8 @@ async def test_a_program_that_reports_accesses_can_do_nothing_else(
         ("POST", MESSAGES),
         ("POST", "/v1/records"),
     ]
-    own, auditor = bearer(await hospital.token(EHR)), bearer(await hospital.token(AUDIT))
+    own = bearer(await hospital.token(EHR))
+    auditor = bearer(await hospital.token(AUDIT))
 
     async with asking(nodes["north"].folder / "gateway.sock") as node:
         answers = [await node.request(*each, headers=own, content=b"{}") for each in others]

@@ -81,7 +81,8 @@ async def test_a_search_finds_each_of_several_ids_or_numbers(north: Hospital, ch
 
 
 async def test_a_status_is_found_with_and_without_its_system(north: Hospital, chain: LiveChain) -> None:
-    patient, system = await north.create_patient("N-1"), "http://hl7.org/fhir/document-reference-status"
+    patient = await north.create_patient("N-1")
+    system = "http://hl7.org/fhir/document-reference-status"
     await north.ask(LABORATORY, "POST", "/Observation", 201, json=observation(patient))
     chain.grant(PIA, provision(members=("north",), purposes=("TREAT",)))
 
@@ -95,11 +96,9 @@ async def test_a_status_is_found_with_and_without_its_system(north: Hospital, ch
 
 async def test_clients_get_json_and_r4_or_are_told_that_there_is_nothing_else(north: Hospital) -> None:
     result = observation(await north.create_patient("N-1"))
-    xml, r3, r4 = (
-        "application/fhir+xml",
-        "application/fhir+json; fhirVersion=3.0",
-        "application/fhir+json;fhirVersion=4.0",
-    )
+    xml = "application/fhir+xml"
+    r3 = "application/fhir+json; fhirVersion=3.0"
+    r4 = "application/fhir+json;fhirVersion=4.0"
 
     async def accepted(accept: str, query: str = "") -> int:
         return (await north.client.get(f"{FHIR}/metadata{query}", headers={"accept": accept})).status_code
@@ -122,7 +121,8 @@ async def test_a_result_may_name_its_patient_by_the_ehrs_own_reference_and_an_id
 ) -> None:
     pat = Actor("pat")
     chain.register(pat)
-    patient, numbers = await north.create_patient("N-1"), [{"system": "urn:oid:2.999.1", "value": "N-2"}]
+    patient = await north.create_patient("N-1")
+    numbers = [{"system": "urn:oid:2.999.1", "value": "N-2"}]
     numbers.append({"system": URI_SYSTEM, "value": encode_did(pat.key)})
     await north.ask(LABORATORY, "POST", "/Patient", 201, json={"resourceType": "Patient", "identifier": numbers})
 

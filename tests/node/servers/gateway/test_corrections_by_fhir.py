@@ -113,10 +113,8 @@ async def test_a_correction_replaces_the_result_with_its_own_number_and_no_other
 async def test_a_correction_may_name_the_identifiers_in_another_order(
     north: Hospital, patient: str, before: list[dict[str, str]]
 ) -> None:
-    first, corrected = (
-        observation(patient, identifier=before),
-        observation(patient, identifier=numbered("LAB-1", "ORDER-7")),
-    )
+    first = observation(patient, identifier=before)
+    corrected = observation(patient, identifier=numbered("LAB-1", "ORDER-7"))
     record = (await north.ask(LABORATORY, "POST", "/Observation", 201, json=first))["id"]
 
     await north.ask(LABORATORY, "POST", "/Observation", 201, json=corrected | {"status": "corrected"})

@@ -57,7 +57,9 @@ async def while_pending(chain: LiveChain, read: Callable[[], Awaitable[Any]], ac
 
     async def interfere() -> None:
         await until(lambda: chain.held)
-        pending, chain.held, chain.is_holding = chain.held, [], False
+        pending = chain.held
+        chain.held = []
+        chain.is_holding = False
         act()
         chain.order(*pending)
 
@@ -70,13 +72,16 @@ async def test_a_page_takes_one_transaction_and_one_decision_before_and_after_it
 ) -> None:
     names = await file(north, await north.create_patient("N-1"), range(70))
     chain.grant(PIA, OF_SOUTH)
-    get, decided, decide = await login(south), [], RecordReleasePolicy.for_permit
+    get = await login(south)
+    decided = []
+    decide = RecordReleasePolicy.for_permit
     monkeypatch.setattr(RecordReleasePolicy, "for_permit", lambda *given: decided.append(1) or decide(*given))
     monkeypatch.setattr("node.hospital.records.key_release.SLOW_STORE_RECORDS", 0)
     height = chain.kept.head.height
 
     page = await get(f"{SEARCH}&_count=200")
-    decisions, again = len(decided), await get(f"{SEARCH}&_count=200")
+    decisions = len(decided)
+    again = await get(f"{SEARCH}&_count=200")
 
     assert matches_in(page) == matches_in(again) == served_in(chain) == sorted(names)
     assert (blocks_after(chain, height), decisions) == ([["access.disclose"]], 2)
@@ -84,7 +89,8 @@ async def test_a_page_takes_one_transaction_and_one_decision_before_and_after_it
 
 async def test_a_damaged_record_is_named_as_a_gap_and_does_not_count_as_read(names, south, chain, nodes) -> None:
     chain.grant(PIA, OF_SOUTH)
-    get, node = await login(south), nodes["north"]
+    get = await login(south)
+    node = nodes["north"]
     node.store.change({blob_row_name(node.held.kept(record_of(names[0])).location.blob): b"other bytes"})
 
     page = await get(SEARCH)
@@ -109,7 +115,9 @@ async def test_the_trail_shows_a_read_that_the_ledger_or_the_holder_refuses(name
 
 @pytest.mark.parametrize("change", ["revocation before the block", "pending revocation", "wrong chart"])
 async def test_no_key_leaves_after_a_change_during_the_commit(names, south, chain, nodes, monkeypatch, change) -> None:
-    consent, get, north = chain.grant(PIA, OF_SOUTH), await login(south), nodes["north"]
+    consent = chain.grant(PIA, OF_SOUTH)
+    get = await login(south)
+    north = nodes["north"]
 
     def mark_as_misfiled() -> None:
         monkeypatch.setattr(north.closures, "is_misfiled", lambda _: True)
@@ -145,7 +153,8 @@ async def test_a_lost_response_does_not_cost_the_only_read_of_a_consent(
     names, south, chain, nodes, monkeypatch
 ) -> None:
     chain.do("consent.grant", Grant(OF_SOUTH, 1), [PIA])
-    get, request = await login(south), nodes["south"].peers.request
+    get = await login(south)
+    request = nodes["south"].peers.request
 
     async def lose_disclosures(member: str, name: str, *rest: Any) -> bytes:
         response = await request(member, name, *rest)
@@ -163,7 +172,8 @@ async def test_a_lost_response_does_not_cost_the_only_read_of_a_consent(
 async def test_a_large_record_is_downloaded_under_its_disclosure_until_a_revocation(north, south, chain, nodes) -> None:
     large = observation(await north.create_patient("N-1"), note=[{"text": "0" * 600_000}] * 2)
     record = (await north.send(LABORATORY, "POST", "/Observation", json=large)).json()["id"]
-    consent, get = chain.grant(PIA, OF_SOUTH), await login(south)
+    consent = chain.grant(PIA, OF_SOUTH)
+    get = await login(south)
     height = chain.kept.head.height
 
     read = await get(f"Binary/{record}")
@@ -176,7 +186,8 @@ async def test_a_large_record_is_downloaded_under_its_disclosure_until_a_revocat
 
 
 async def test_a_holder_signs_only_a_fresh_disclosure_that_its_reader_has_signed(names, chain, nodes) -> None:
-    ben, call = Actor("ben"), DiscloseRecords((record_of(names[0]),), "north", "TREAT")
+    ben = Actor("ben")
+    call = DiscloseRecords((record_of(names[0]),), "north", "TREAT")
     chain.enrol(ben)
     chain.grant(PIA, OF_SOUTH)
     height = chain.kept.head.height
@@ -190,7 +201,8 @@ async def test_a_holder_signs_only_a_fresh_disclosure_that_its_reader_has_signed
             await nodes["north"].disclosures.disclose(peer, request)
         return raised.value.code
 
-    right, other = signed("access.disclose", call, "south"), RegisterPatient(ben.sealing_key)
+    right = signed("access.disclose", call, "south")
+    other = RegisterPatient(ben.sealing_key)
     assert await refusal("east", right) == "access.other_member"
     assert await refusal("east", signed("access.disclose", call, "east")) == "access.other_payer"
     assert await refusal("south", signed("identity.register_patient", other, "south")) == "request.invalid"
@@ -241,7 +253,8 @@ async def test_a_page_that_needs_too_many_consents_is_split(north, south, chain)
 
 async def test_a_read_that_is_repeated_while_the_ledger_stalls_spends_one_use(names, south, chain, monkeypatch) -> None:
     chain.do("consent.grant", Grant(OF_SOUTH, 1), [PIA])
-    get, chain.is_holding = await login(south), True
+    get = await login(south)
+    chain.is_holding = True
 
     async def give_up(scope: trio.CancelScope, _: object) -> None:
         await until(lambda: chain.held)

@@ -46,8 +46,11 @@ from tests.support.signing_clients import By
 from tests.support.small_ledger import Actor, service
 from tests.support.sso_hospital import ADMISSIONS, AUDIT, FHIR, LABORATORY, URL, bearer
 
-DID, NUMBER = encode_did(PIA.key), "urn:oid:2.999.1|N-880011"
-CONTENT, FAMILY, STREET = "planted-in-the-record", "Quasten", "Zaunweg"
+DID = encode_did(PIA.key)
+NUMBER = "urn:oid:2.999.1|N-880011"
+CONTENT = "planted-in-the-record"
+FAMILY = "Quasten"
+STREET = "Zaunweg"
 BEN, RITA, OTTO, UMA, PAT = map(Actor, ("ben", "rita", "otto", "uma", "pat"))
 EVERYTHING = "openid fhirUser user/*.cruds"
 CARA, DORA, GUS, REN = map(Actor, ("cara", "dora", "gus", "ren"))
@@ -79,7 +82,10 @@ class Clinic:
     """North, with one patient, one record, and people who have or had a right to them."""
 
     def __init__(self, node: MemberNode, chain: LiveChain, hospital: Hospital, socket: httpx.AsyncClient) -> None:
-        self.node, self.chain, self.hospital, self.socket = node, chain, hospital, socket
+        self.node = node
+        self.chain = chain
+        self.hospital = hospital
+        self.socket = socket
         self.ids = {"patient": DID, "did": DID, "number": NUMBER}
         self._served = self._counted = 0
 
@@ -103,7 +109,9 @@ class Clinic:
         return answer.json()
 
     async def plant(self) -> None:
-        chain, ids, ito = self.chain, self.ids, self.login("ito")
+        chain = self.chain
+        ids = self.ids
+        ito = self.login("ito")
         ids["id"] = await self.hospital.create_patient(NUMBER.partition("|")[2])
         result = observation(ids["id"], code={"text": CONTENT})
         ids["record"] = (await self.hospital.ask(LABORATORY, "POST", "/Observation", 201, json=result))["id"]
@@ -176,7 +184,8 @@ class Clinic:
 
     def traces(self) -> tuple[int, int, int]:
         """Count the reads and the looks of offices in the patient's list, and the notes of searches."""
-        ledger, search = self.chain.kept, self.node.patient_search
+        ledger = self.chain.kept
+        search = self.node.patient_search
         places = ledger.trail(PIA.key, from_height=self._counted + 1, limit=10_000)
         events = [event for place in places for event in ledger.outcome(*place).events]
         self._served += sum(isinstance(each, AccessServed | ReadsServed) for each in events)
@@ -267,7 +276,8 @@ async def clinic(
         return 1
 
     monkeypatch.setattr("tests.support.api_server.no_catching_up", caught_up)
-    node, settings = nodes["north"], {"client_id": PAGES_CLIENT, "offices": OFFICES | {"Pflege": "desk"}}
+    node = nodes["north"]
+    settings = {"client_id": PAGES_CLIENT, "offices": OFFICES | {"Pflege": "desk"}}
     provider.now_s = lambda: chain.wall_ms() / 1000
     async with (
         gateway_of(node, chain, provider, node.folder, **settings) as hospital,
@@ -281,7 +291,8 @@ async def clinic(
 @asynccontextmanager
 async def over_the_network(clinic: Clinic) -> AsyncIterator[httpx.AsyncClient]:
     # The chain's clock has run ahead with its blocks. People sign by this machine's, after the node has started.
-    now_ms, clinic.chain.time_ms = clinic.chain.time_ms, 0
+    now_ms = clinic.chain.time_ms
+    clinic.chain.time_ms = 0
     app = create_app(services_of(clinic.node, clinic.chain), PEOPLES_URL)
     clinic.chain.time_ms = now_ms
     async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url=PEOPLES_URL) as client:
@@ -349,7 +360,8 @@ class Secret:
 
 async def hide_a_topic(clinic: Clinic, *relatives: Actor, category: str = "genetics") -> Secret:
     """Add a record about HIV, with a reader, a correction and a study. Then hide the topic from the relatives."""
-    chain, node = clinic.chain, clinic.node
+    chain = clinic.chain
+    node = clinic.node
     about = RecordMetadata(patient=PIA.key, categories=(category,), sensitivities=("HIV",))
     record = (await node.deposits.upload(content_of(b"made up"), about)).record
     tag = (await node.labels.for_rule(PIA.key, "HIV")).tag
@@ -377,7 +389,8 @@ async def hide_a_topic(clinic: Clinic, *relatives: Actor, category: str = "genet
 
 async def told_of(secret: Secret, clinic: Clinic, client: httpx.AsyncClient, who: Actor) -> set[str]:
     """Return the routes that tell somebody the secret, or answer their question about a hidden thing."""
-    told, check = set(), {"requester": encode_did(CARA.key), "record": secret.ids["record"], "purpose": "TREAT"}
+    told = set()
+    check = {"requester": encode_did(CARA.key), "record": secret.ids["record"], "purpose": "TREAT"}
     more = {"sensitivity": "HIV", "kind": "grant", "member": "north", "log": "1", "line": "1"}
     for route in (each for each in declared_routes() if each.people and each not in DOCUMENTATION):
         hidden = [
@@ -389,7 +402,8 @@ async def told_of(secret: Secret, clinic: Clinic, client: httpx.AsyncClient, who
             body = check | {"as": DID} if route.path == "/v1/consents/check" else clinic.bodies.get(route.name)
             answer = await client.request(route.method, path, params=query, json=body, auth=By(who))
             assert answer.status_code != 500, (route.name, answer.text)
-            text, asked = f"{answer.text} {answer.content.hex()}", f"{path} {body}"
+            text = f"{answer.text} {answer.content.hex()}"
+            asked = f"{path} {body}"
             is_about_it = ids is not clinic.ids and re.search(r"\{(record|access|key|tx_id)\}", route.path)
             is_telling = (
                 is_about_it or route.name in _TELLING or (route.reveals is DisclosureLevel.RESEARCH and DID in path)

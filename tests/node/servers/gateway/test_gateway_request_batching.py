@@ -9,7 +9,9 @@ from node.hospital.member.batching import RequestBatcher
 
 
 async def test_nobody_is_answered_by_a_request_that_was_sent_before_they_asked() -> None:
-    together, sent, answers = RequestBatcher[str, int](), list[Sequence[str]](), list[int]()
+    together = RequestBatcher[str, int]()
+    sent = list[Sequence[str]]()
+    answers = list[int]()
 
     async def send(names: Sequence[str]) -> dict[str, int]:
         sent.append(names)
@@ -31,7 +33,9 @@ async def test_nobody_is_answered_by_a_request_that_was_sent_before_they_asked()
 
 
 async def test_a_client_that_leaves_takes_no_answer_from_the_others() -> None:
-    together, may_answer, answers = RequestBatcher[str, str](), trio.Event(), list[str]()
+    together = RequestBatcher[str, str]()
+    may_answer = trio.Event()
+    answers = list[str]()
 
     async def send(names: Sequence[str]) -> dict[str, str]:
         await may_answer.wait()

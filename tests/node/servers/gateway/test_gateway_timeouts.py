@@ -40,7 +40,8 @@ async def listening(path: Path, answer: Callable[[trio.SocketStream], Awaitable[
 
 
 async def test_a_busy_node_that_answers_others_gets_more_time_and_one_that_hangs_does_not(tmp_path: Path) -> None:
-    busy, hanging = tmp_path / "busy.sock", tmp_path / "hanging.sock"
+    busy = tmp_path / "busy.sock"
+    hanging = tmp_path / "hanging.sock"
     with trio.socket.socket(trio.socket.AF_UNIX) as one, trio.socket.socket(trio.socket.AF_UNIX) as other:
         for listener, path in ((one, busy), (other, hanging)):
             await listener.bind(str(path))

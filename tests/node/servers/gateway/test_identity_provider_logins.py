@@ -24,7 +24,8 @@ from tests.support.sso_hospital import FHIR, URL, bearer
 from tests.support.staff_browsers import Pc, Ward, sponsor, told
 
 EMERGENCY = {"patient": encode_did(PIA.key), "reason": "OVRER", "words": "found unconscious"}
-API, OID = "9d3e1a60-2b57-4f08-8c35-71a4e5f6b902", "5f1c2d7e-0a44-4c1b-9e63-8b2f7d90a1c5"
+API = "9d3e1a60-2b57-4f08-8c35-71a4e5f6b902"
+OID = "5f1c2d7e-0a44-4c1b-9e63-8b2f7d90a1c5"
 TRUST = "http://adfs.south.example/adfs/services/trust"
 WITHOUT_SMART = dict.fromkeys(("fhirUser", "caretrace_role", "scope", "client_id", "jti"))
 GROUPS = [str(uuid.UUID(int=number)) for number in range(200)]
@@ -52,8 +53,10 @@ async def test_entra_id_logs_in_at_the_pages_and_in_an_app_as_one_person(ward: W
     of_program = ward.provider.token("ito", API, header={"typ": "JWT"}, **of_app | {"scp": None})
     async with ward.running(preset="entra", audience=API), asking(ward.node.folder / "gateway.sock") as node:
         pc = await ward.pc("ito")
-        asked, opened = await request_of(pc), await pc.send("POST", "/emergencies", json=EMERGENCY)
-        searched, who = await search(ward, token), (await node.get("/who", headers=bearer(token))).json()
+        asked = await request_of(pc)
+        opened = await pc.send("POST", "/emergencies", json=EMERGENCY)
+        searched = await search(ward, token)
+        who = (await node.get("/who", headers=bearer(token))).json()
         program = await node.get("/who", headers=bearer(of_program))
 
     assert asked == {"scope": "openid profile offline_access", "prompt": "login", "max_age": "0"}
@@ -80,7 +83,8 @@ def test_an_access_token_of_entra_ids_version_1_counts_for_its_own_tenant_only(p
 
 
 async def test_two_hundred_groups_fit_and_a_link_to_more_is_named(ward: Ward, caplog: pytest.LogCaptureFixture) -> None:
-    ward.provider.access_claims, ward.provider.answers["/userinfo"] = None, {"sub": "staff-ito"}
+    ward.provider.access_claims = None
+    ward.provider.answers["/userinfo"] = {"sub": "staff-ito"}
     async with ward.running(preset="entra", roles={GROUPS[-1]: "physician"}):
         ward.provider.id_claims = WITHOUT_SMART | {"oid": OID, "groups": GROUPS}
         pc = await ward.pc("ito")
@@ -109,7 +113,8 @@ async def test_ad_fs_logs_in_with_its_access_token(ward: Ward) -> None:
     }
     async with ward.running(preset="adfs"):
         pc = await ward.pc("ito")
-        asked, opened = await request_of(pc), await pc.send("POST", "/emergencies", json=EMERGENCY)
+        asked = await request_of(pc)
+        opened = await pc.send("POST", "/emergencies", json=EMERGENCY)
         of_other_app = ward.provider.token("ito", FHIR, **ward.provider.access_claims | {"appid": "ehr"})
         without_scope = await search(ward, of_other_app)
 
@@ -141,7 +146,8 @@ async def test_roles_and_groups_are_found_in_an_id_token(ward: Ward, settings: d
 
 @pytest.mark.parametrize("access_claims", [None, {"fhirUser": None}])
 async def test_a_clerk_needs_no_practitioner_and_a_patient_gets_no_office(ward: Ward, access_claims: Any) -> None:
-    ward.provider.access_claims, ward.provider.id_claims = access_claims, {"fhirUser": None}
+    ward.provider.access_claims = access_claims
+    ward.provider.id_claims = {"fhirUser": None}
     async with ward.running():
         signed = await sponsor(await ward.pc("eva"), "desk", ward.registration("max"))
         ward.provider.id_claims = {"fhirUser": "Patient/1"}
@@ -152,7 +158,8 @@ async def test_a_clerk_needs_no_practitioner_and_a_patient_gets_no_office(ward: 
 
 
 async def test_a_long_id_token_is_renewed_in_time_and_ends_with_its_account(ward: Ward) -> None:
-    ward.provider.access_claims, ward.provider.lifetime_s = None, 36_000
+    ward.provider.access_claims = None
+    ward.provider.lifetime_s = 36_000
     async with ward.running(token_minutes=2):
         pc = await ward.pc("ito")
         await ward.work(pc, 3)
@@ -196,10 +203,12 @@ async def test_a_person_keeps_their_key_by_the_named_claim_and_never_gets_a_coll
 
 
 async def test_parameters_can_be_set_and_left_out_and_a_login_time_of_zero_opens_no_emergency(ward: Ward) -> None:
-    ward.provider.access_claims, ward.provider.id_claims = None, {"auth_time": 0}
+    ward.provider.access_claims = None
+    ward.provider.id_claims = {"auth_time": 0}
     async with ward.running(scope="openid", parameters={"max_age": "", "aud": "", "acr_values": "mfa", "level": 2}):
         pc = await ward.pc("ito")
-        asked, opened = await request_of(pc), await pc.send("POST", "/emergencies", json=EMERGENCY)
+        asked = await request_of(pc)
+        opened = await pc.send("POST", "/emergencies", json=EMERGENCY)
 
     assert asked == {"scope": "openid", "prompt": "login", "acr_values": "mfa", "level": "2"}
     assert told(opened) == "token.old_login"
@@ -235,7 +244,8 @@ async def test_the_gateway_leaves_the_code_of_a_test_login_alone(ward: Ward) -> 
 
 
 DISCOVERY = "/.well-known/openid-configuration"
-BASIC, POST = "client_secret_basic", "client_secret_post"
+BASIC = "client_secret_basic"
+POST = "client_secret_post"
 
 
 @pytest.mark.parametrize(
@@ -261,7 +271,8 @@ async def test_a_client_is_named_either_in_the_header_or_in_the_body(ward: Ward,
 
 
 async def test_roles_and_name_come_from_userinfo_if_it_is_about_the_same_person(ward: Ward) -> None:
-    ward.provider.access_claims, ward.provider.id_claims = None, WITHOUT_SMART | {"name": None}
+    ward.provider.access_claims = None
+    ward.provider.id_claims = WITHOUT_SMART | {"name": None}
     async with ward.running(role_claim="groups"):
         pc = await ward.pc("ito")
         assert told(await pc.send("GET", "/v1/status")) == 200
@@ -274,14 +285,16 @@ async def test_roles_and_name_come_from_userinfo_if_it_is_about_the_same_person(
 
 
 async def test_entra_id_may_sign_with_a_key_of_the_application(ward: Ward) -> None:
-    provider, own = ward.provider, new_key("application")
+    provider = ward.provider
+    own = new_key("application")
     provider.answers["/jwks"] = provider.key_set()
     provider.keys = [own]
     provider.answers[f"{DISCOVERY}?appid={PAGES_CLIENT}"] = provider.discovery() | {
         "jwks_uri": f"{provider.issuer}/own"
     }
     provider.answers["/own"] = provider.key_set()
-    provider.access_claims, provider.id_claims = None, WITHOUT_SMART | {"oid": OID, "roles": ["Arzt"]}
+    provider.access_claims = None
+    provider.id_claims = WITHOUT_SMART | {"oid": OID, "roles": ["Arzt"]}
     async with ward.running(preset="entra"):
         pc = await ward.pc("ito")
 

@@ -128,9 +128,12 @@ async def imported(play: Play, bundle: Json, who: str = "ada") -> Json:
 
 def records_of(play: Play, who: str) -> dict[str, Json]:
     """Describe a patient's records by the sender's ids. References name these ids too."""
-    state, found, names = play.chain.kept.state, {}, {}
+    state = play.chain.kept.state
+    found = {}
+    names = {}
     for record in play.node.held.after(None):
-        versions, entry = load_versions(state, record), RECORDS.get(state, record)
+        versions = load_versions(state, record)
+        entry = RECORDS.get(state, record)
         if entry and entry.patient == play.patients[who].key and record == versions[-1]:
             content = json.loads(b"".join(play.node.held.content(versions[-1], entry)))
             content.pop("subject", None)
@@ -155,7 +158,8 @@ async def test_an_import_and_a_transaction_give_the_same_records(
     chance = random.Random(seed)
     for module in ("cli.commands.record.record_import", "node.servers.gateway.record"):
         monkeypatch.setattr(f"{module}.REGISTERED_MAX", (3, 50)[seed % 2])
-    resources, has_urls = exported(chance), chance.random() < 0.5
+    resources = exported(chance)
+    has_urls = chance.random() < 0.5
     labels = {"meta": {"security": [{"code": "SDV"}]}} if seed % 3 == 0 else {}
     changing = [each for each in resources if each["resourceType"] in TAKEN]
 
@@ -167,7 +171,8 @@ async def test_an_import_and_a_transaction_give_the_same_records(
         answer = await gateway.client.post(PROGRAMS, json=sent, headers={"x-caretrace-new": "true"})
         assert answer.is_success, answer.text
 
-        by_import, by_gateway = records_of(play, "ada"), records_of(play, "bea")
+        by_import = records_of(play, "ada")
+        by_gateway = records_of(play, "bea")
         assert by_import.keys() == by_gateway.keys()
         for name, record in by_import.items():
             assert record == by_gateway[name]

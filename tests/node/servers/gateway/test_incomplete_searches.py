@@ -25,7 +25,8 @@ ALLERGY = {"resourceType": "AllergyIntolerance", "patient": PATIENT, "code": {"t
 async def search(hospital, kind):
     """The ids of the matches, and each gap with its code."""
     bundle = await hospital.ask("ito", "GET", f"/{kind}?patient={DID['value']}")
-    found, gaps = [each["resource"] for each in bundle.get("entry", ())], []
+    found = [each["resource"] for each in bundle.get("entry", ())]
+    gaps = []
     for issue in (issue for each in found for issue in each.get("issue", ())):
         (extension,) = issue["extension"]
         assert (issue["code"], extension["url"], "total" in bundle) == ("incomplete", GAP_EXTENSION, False)

@@ -15,7 +15,8 @@ pytestmark = pytest.mark.slow
 async def test_matched_charts_are_cross_referenced_paged_and_opened_together(north, south):
     await transfer(north, south)
     await south.region.settle()
-    gateway, mrn = await south.gateway(), f"{south.system}|901"
+    gateway = await south.gateway()
+    mrn = f"{south.system}|901"
     dids = [encode_did(south.chart("901")), encode_did(north.chart("101"))]
 
     async def referenced():
@@ -43,7 +44,8 @@ async def test_matched_charts_are_cross_referenced_paged_and_opened_together(nor
 async def test_a_match_is_certain_only_with_the_mrn(north):
     for mrn, name in (("101", "Ada Berg"), ("102", "Ada Berg"), ("103", "Ada Burg")):
         await north.admit(mrn, name)
-    gateway, patient = await north.gateway(), {"name": "resource", "resource": north.ehr.resources["Patient/p102"]}
+    gateway = await north.gateway()
+    patient = {"name": "resource", "resource": north.ehr.resources["Patient/p102"]}
 
     async def match(*parameters, status=200):
         body = {"resourceType": "Parameters", "parameter": [*parameters]}

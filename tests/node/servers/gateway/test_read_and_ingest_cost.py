@@ -70,7 +70,8 @@ def counts(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
 @pytest.fixture
 def owed(monkeypatch: pytest.MonkeyPatch) -> list[ReadConfirmationBatcher]:
     """The confirmations of each node that has got one. They wait until the test does a step."""
-    found, add = list[ReadConfirmationBatcher](), ReadConfirmationBatcher.add
+    found = list[ReadConfirmationBatcher]()
+    add = ReadConfirmationBatcher.add
     monkeypatch.setattr(ReadConfirmationBatcher, "gather_s", 10 * PATIENCE_S)
     monkeypatch.setattr(ReadConfirmationBatcher, "add", lambda self, *rest: (found.append(self), add(self, *rest)))
     return found
@@ -133,7 +134,8 @@ async def test_a_read_takes_one_request_to_the_node_and_one_block(owed, north, s
 async def test_no_key_leaves_before_the_shared_block_or_after_a_revocation_in_it(owed, north, south, chain) -> None:
     (record,) = await file(north, await north.create_patient("N-1"), range(1))
     consent = chain.grant(PIA, OF_SOUTH)
-    get, answers = await login(south), []
+    get = await login(south)
+    answers = []
 
     async def read() -> None:
         answers.append(await get(record))
@@ -142,7 +144,8 @@ async def test_no_key_leaves_before_the_shared_block_or_after_a_revocation_in_it
     async with trio.open_nursery() as nursery:
         nursery.start_soon(read)
         await until(lambda: len(chain.held) == 2)
-        request, early = chain.held[0], [*answers]
+        request = chain.held[0]
+        early = [*answers]
         chain.revoke(PIA, consent)
         chain.is_holding = False
         chain.order_held()
@@ -156,7 +159,9 @@ async def test_a_serving_that_comes_before_its_request_is_sent_again(
 ) -> None:
     (record,) = await file(north, await north.create_patient("N-1"), range(1))
     chain.grant(PIA, OF_SOUTH)
-    get, order, repeats = await login(south), chain.order, []
+    get = await login(south)
+    order = chain.order
+    repeats = []
     monkeypatch.setattr(chain, "order", lambda *transactions: order(*reversed(transactions)))
     monkeypatch.setattr(nodes["north"].gatekeeper, "_note_repeats", lambda *lines: repeats.append(lines))
     height = chain.kept.head.height
@@ -174,7 +179,8 @@ async def test_a_record_that_its_custodian_would_withhold_is_not_served_early(
     names = await file(north, await north.create_patient("N-1"), range(2))
     whole, part = (IdKind.RECORD.parse(each.rpartition("/")[2]) for each in names)
     chain.grant(PIA, OF_SOUTH)
-    get, node = await login(south), nodes["north"]
+    get = await login(south)
+    node = nodes["north"]
     if why == "damaged":
         node.store.change({blob_row_name(node.held.kept(part).location.blob): b"other bytes"})
     else:
@@ -195,7 +201,8 @@ async def test_a_record_that_its_custodian_would_withhold_is_not_served_early(
 async def test_a_file_whose_patient_has_objected_is_not_served_early(owed, north, south, chain, nodes) -> None:
     (record,) = await file(north, await north.create_patient("N-1"), range(1))
     chain.grant(PIA, OF_SOUTH)
-    get, height = await login(south), chain.kept.head.height
+    get = await login(south)
+    height = chain.kept.head.height
 
     async def refuse(*_: object) -> None:
         raise ReleaseRefusedError("registration.objected", "the patient has objected")
@@ -212,7 +219,8 @@ async def test_a_read_that_fails_after_its_early_serving_is_confirmed_when_it_is
 ) -> None:
     (record,) = await file(north, await north.create_patient("N-1"), range(1))
     chain.grant(PIA, OF_SOUTH)
-    get, height = await login(south), chain.kept.head.height
+    get = await login(south)
+    height = chain.kept.head.height
 
     async def unreachable(*_: object, **__: object) -> None:
         raise fetcher.CustodianUnreachableError("north", 0, "the line is down")
@@ -231,7 +239,8 @@ async def test_a_read_that_fails_after_its_early_serving_is_confirmed_when_it_is
 @pytest.mark.parametrize("fault", ["signature", "member", "other call", "bytes"])
 async def test_a_custodian_submits_nothing_for_a_wrong_announcement(north, chain, nodes, fault) -> None:
     (name,) = await file(north, await north.create_patient("N-1"), range(1))
-    ben, gatekeeper = Actor("ben"), nodes["north"].gatekeeper
+    ben = Actor("ben")
+    gatekeeper = nodes["north"].gatekeeper
     chain.enrol(ben)
     chain.grant(PIA, OF_SOUTH)
     call = RequestReads((IdKind.RECORD.parse(name.rpartition("/")[2]),), "TREAT")
@@ -260,7 +269,9 @@ async def test_many_readers_share_requests_and_blocks(
 ) -> None:
     (name,) = await file(north, await north.create_patient("N-1"), range(1))
     chain.grant(PIA, OF_SOUTH)
-    readers, reader, found = [Actor(f"reader {n}") for n in range(12)], nodes["south"].reader, {}
+    readers = [Actor(f"reader {n}") for n in range(12)]
+    reader = nodes["south"].reader
+    found = {}
     for each in readers:
         chain.enrol(each)
     accesses = [chain.request(each, IdKind.RECORD.parse(name.rpartition("/")[2])) for each in readers]
@@ -288,7 +299,8 @@ async def test_many_readers_share_requests_and_blocks(
 async def test_the_confirmations_of_many_reads_share_one_block(owed, north, south, chain) -> None:
     records = await file(north, await north.create_patient("N-1"), range(70))
     chain.grant(PIA, OF_SOUTH)
-    ito, other = await login(south), await login(south, sub="another physician")
+    ito = await login(south)
+    other = await login(south, sub="another physician")
     await ito(f"{SEARCH}&_count=100")
     await other(records[0])
     height = chain.kept.head.height
@@ -311,7 +323,8 @@ async def test_a_permit_that_is_confirmed_twice_on_a_slow_ledger_costs_no_other_
     get = await login(south)
     for record in records:
         await get(record)
-    received, owed[0]._received = [*owed[0]._received.items()], {}
+    received = [*owed[0]._received.items()]
+    owed[0]._received = {}
 
     chain.is_holding = True
     for some in (received[:1], received):
@@ -365,7 +378,8 @@ async def test_the_groups_of_a_page_are_requested_together_unless_their_order_ma
 ) -> None:
     await file(north, await north.create_patient("N-1"), range(80))
     chain.do("consent.grant", Grant(OF_SOUTH, limit), [PIA])
-    get, answers = await login(south), []
+    get = await login(south)
+    answers = []
 
     async def search() -> None:
         answers.append(await get(f"{SEARCH}&_count=200&_sort=date"))
@@ -392,8 +406,10 @@ async def test_groups_that_a_page_sends_at_once_leave_no_refusal_when_a_consent_
     records = [each.rpartition("/")[2] for each in await file(north, await north.create_patient("N-1"), range(6))]
     chain.do("consent.grant", Grant(OF_SOUTH, 4), [PIA])
     await login(south)
-    socket, token = token_socket.TokenSocketClient(nodes["south"].folder / "gateway.sock"), await south.token("ito")
-    height, answers = chain.kept.head.height, []
+    socket = token_socket.TokenSocketClient(nodes["south"].folder / "gateway.sock")
+    token = await south.token("ito")
+    height = chain.kept.head.height
+    answers = []
 
     async def read(some: list[str]) -> None:
         request = ReadingRequest(records=tuple(some), is_search=True)
@@ -412,7 +428,8 @@ async def test_groups_that_a_page_sends_at_once_leave_no_refusal_when_a_consent_
 async def test_a_group_is_served_without_its_damaged_record(owed, north, south, chain, nodes) -> None:
     names = await file(north, await north.create_patient("N-1"), range(3))
     chain.grant(PIA, OF_SOUTH)
-    get, node = await login(south), nodes["north"]
+    get = await login(south)
+    node = nodes["north"]
     damaged = IdKind.RECORD.parse(names[2].rpartition("/")[2])
     node.store.change({blob_row_name(node.held.kept(damaged).location.blob): b"other bytes"})
     height = chain.kept.head.height
@@ -429,8 +446,10 @@ async def test_a_group_that_was_opened_and_served_early_stays_shut_after_a_revoc
     owed, north, south, chain, nodes, monkeypatch
 ) -> None:
     await file(north, await north.create_patient("N-1"), range(3))
-    consent, reader = chain.grant(PIA, OF_SOUTH), nodes["south"].reader
-    get, fetch = await login(south), reader.fetch_keys
+    consent = chain.grant(PIA, OF_SOUTH)
+    reader = nodes["south"].reader
+    get = await login(south)
+    fetch = reader.fetch_keys
 
     async def after_revocation(*arguments: Any, **options: Any) -> Any:
         chain.revoke(PIA, consent)
@@ -447,7 +466,8 @@ async def test_a_group_that_was_opened_and_served_early_stays_shut_after_a_freez
 ) -> None:
     await file(north, await north.create_patient("N-1"), range(3))
     chain.grant(PIA, OF_SOUTH)
-    get, fetch = await login(south), nodes["south"].reader.fetch_keys
+    get = await login(south)
+    fetch = nodes["south"].reader.fetch_keys
 
     async def after_freeze(*arguments: Any, **options: Any) -> Any:
         await nodes["north"].closures.freeze(PIA.key, None)
@@ -466,7 +486,8 @@ async def test_a_freeze_while_the_serving_is_agreed_keeps_a_group_shut(
 ) -> None:
     await file(north, await north.create_patient("N-1"), range(3))
     chain.grant(PIA, OF_SOUTH)
-    get, serve = await login(south), nodes["north"].gatekeeper._serve_all
+    get = await login(south)
+    serve = nodes["north"].gatekeeper._serve_all
 
     async def with_freeze(accesses: Any) -> Any:
         await nodes["north"].closures.freeze(PIA.key, None)
@@ -478,7 +499,8 @@ async def test_a_freeze_while_the_serving_is_agreed_keeps_a_group_shut(
 
 
 async def request_of_ben(north: Hospital, chain: LiveChain, count: int) -> Transaction:
-    names, ben = await file(north, await north.create_patient("N-1"), range(count)), Actor("ben")
+    names = await file(north, await north.create_patient("N-1"), range(count))
+    ben = Actor("ben")
     chain.enrol(ben)
     chain.grant(PIA, OF_SOUTH)
     records = tuple(IdKind.RECORD.parse(each.rpartition("/")[2]) for each in names)
@@ -499,7 +521,8 @@ async def test_a_group_is_opened_while_its_request_waits_and_served_before_its_k
     north, chain, nodes, counts, monkeypatch
 ) -> None:
     monkeypatch.setattr(custody, "REQUEST_WAIT_S", PATIENCE_S)
-    request, gatekeeper = await request_of_ben(north, chain, 3), nodes["north"].gatekeeper
+    request = await request_of_ben(north, chain, 3)
+    gatekeeper = nodes["north"].gatekeeper
     height = chain.kept.head.height
 
     async with trio.open_nursery() as nursery:
@@ -521,7 +544,8 @@ async def test_a_group_is_served_once_and_only_for_its_member_after_its_request_
     north, chain, nodes, monkeypatch
 ) -> None:
     monkeypatch.setattr(custody, "REQUEST_WAIT_S", 0)
-    request, height = await request_of_ben(north, chain, 2), chain.kept.head.height
+    request = await request_of_ben(north, chain, 2)
+    height = chain.kept.head.height
 
     async def blocks_if_announced_by(member: str) -> int:
         await nodes["north"].gatekeeper.serve_with_request(
@@ -537,7 +561,8 @@ async def test_a_group_is_served_once_and_only_for_its_member_after_its_request_
 async def test_keys_that_were_sealed_during_a_block_stay_here_if_it_has_a_revocation(north, chain, nodes) -> None:
     request = await request_of_ben(north, chain, count := read_messages.GROUPED_READS_MAX + 1)
     chain.order(request)
-    accesses, chain.is_holding = [derived_id(request.id, n) for n in range(count)], True
+    accesses = [derived_id(request.id, n) for n in range(count)]
+    chain.is_holding = True
 
     async def serve_and_revoke() -> None:
         await until(lambda: chain.held)
@@ -554,7 +579,8 @@ async def test_keys_that_were_sealed_during_a_block_stay_here_if_it_has_a_revoca
 @pytest.fixture
 def commits(monkeypatch: pytest.MonkeyPatch) -> list[Counter[str]]:
     """The kinds of rows in each transaction of a store that has new records."""
-    found, change = list[Counter[str]](), CustodyStore._change
+    found = list[Counter[str]]()
+    change = CustodyStore._change
 
     def noting(self: CustodyStore, changes: dict[str, bytes | None]) -> None:
         if RECORD in (kinds := Counter(map(row_kind, changes))):
@@ -569,7 +595,9 @@ async def test_records_that_wait_together_share_a_transaction_of_the_store_witho
     north, chain, nodes, commits
 ) -> None:
     await north.create_patient("N-1")
-    deposits, waiting, ready = nodes["north"].deposits, [], trio.Event()
+    deposits = nodes["north"].deposits
+    waiting = []
+    ready = trio.Event()
 
     async def gather() -> None:
         waiting.append(None)
@@ -598,7 +626,9 @@ async def test_records_that_wait_together_share_a_transaction_of_the_store_witho
 async def test_a_result_is_classified_once_and_filed_as_if_the_gateway_had_done_it_too(
     north, nodes, monkeypatch, code
 ) -> None:
-    patient, scan, scans = await north.create_patient("N-1"), classification._topics_in, []
+    patient = await north.create_patient("N-1")
+    scan = classification._topics_in
+    scans = []
     monkeypatch.setattr(classification, "_topics_in", lambda contents: scans.append(None) or scan(contents))
 
     async def post(number: int) -> tuple[int, Any]:
@@ -616,11 +646,10 @@ async def test_a_result_is_classified_once_and_filed_as_if_the_gateway_had_done_
 
 async def test_a_content_that_the_node_cannot_read_needs_a_category(north, nodes) -> None:
     await north.create_patient("N-1")
-    socket, token = (
-        token_socket.TokenSocketClient(nodes["north"].folder / "gateway.sock"),
-        await north.token(LABORATORY),
-    )
-    query, picture = {"patient": DID["value"], "category": "auto"}, b"\x89PNG\r\n" + bytes(100)
+    socket = token_socket.TokenSocketClient(nodes["north"].folder / "gateway.sock")
+    token = await north.token(LABORATORY)
+    query = {"patient": DID["value"], "category": "auto"}
+    picture = b"\x89PNG\r\n" + bytes(100)
 
     answer = await socket.send(token, "POST", "/v1/records", query, picture, "application/octet-stream")
 
@@ -651,7 +680,8 @@ async def test_a_post_takes_one_request_to_the_node_once_its_patient_was_looked_
 
 async def test_a_post_follows_a_number_that_was_moved_since_the_last_one(north, chain, nodes) -> None:
     await north.create_patient("N-1")
-    numbers, other = nodes["north"].patient_numbers, Actor("other patient")
+    numbers = nodes["north"].patient_numbers
+    other = Actor("other patient")
     chain.register(other)
     number = next(each for each in numbers.mrns_of(PIA.key) if each.endswith("N-1"))
 
@@ -667,7 +697,8 @@ async def test_a_post_follows_a_number_that_was_moved_since_the_last_one(north, 
 
 
 async def test_a_node_that_knows_no_stamps_gets_the_post_again(north, monkeypatch) -> None:
-    patient, exchange = await north.create_patient("N-1"), token_socket.ConnectionPool.exchange
+    patient = await north.create_patient("N-1")
+    exchange = token_socket.ConnectionPool.exchange
 
     def without_stamp(self, method: str, target: str, *rest: object) -> Any:
         return exchange(self, method, target.replace("stamp=", "unknown="), *rest)
@@ -681,7 +712,8 @@ async def test_a_node_that_knows_no_stamps_gets_the_post_again(north, monkeypatc
 async def test_filing_opens_no_more_seals_for_a_long_file(north, counts, monkeypatch) -> None:
     monkeypatch.setattr(fact_store, "PATIENTS_MAX", 0)
     monkeypatch.setattr(identity_index, "UNSAVED_MAX", 1)
-    patient, seals = await north.create_patient("N-1"), []
+    patient = await north.create_patient("N-1")
+    seals = []
     for numbers in (range(10), range(20, 110)):
         await file(north, patient, numbers)
         await file(north, patient, range(numbers.stop, numbers.stop + 1))

@@ -113,7 +113,9 @@ async def test_thirty_results_that_an_ehr_opens_at_once_all_come(
 
 
 async def test_what_is_asked_for_at_the_same_moment_is_asked_for_together() -> None:
-    together, asked_for, answers = RequestBatcher[str, str](), list[int](), list[str]()
+    together = RequestBatcher[str, str]()
+    asked_for = list[int]()
+    answers = list[str]()
 
     async def send(names: Sequence[str]) -> dict[str, str]:
         asked_for.append(len(names))

@@ -56,7 +56,8 @@ async def by_fhir(gateway: Hospital, play: Play, step: Json) -> list[Json]:
     form = token_form(step.get("source", "ehr"), scope=SCOPE, iat=play.chain.time_s, exp=play.chain.time_s + 60)
     headers = bearer((await gateway.client.post(TOKEN_URL, data=form)).json()["access_token"])
     send = partial(gateway.client.request, headers=headers | {"x-caretrace-new": str(step.get("said") == "new")})
-    first, is_alone = entries[0], len(entries) == 1 and "fullUrl" not in entries[0]
+    first = entries[0]
+    is_alone = len(entries) == 1 and "fullUrl" not in entries[0]
     if is_alone:
         answer = await send(first["request"]["method"], f"{PROGRAMS}/{first['request']['url']}", json=first["resource"])
     else:

@@ -192,7 +192,8 @@ async def test_an_attached_letter_is_labelled_and_checked_like_a_file(north, sou
         return await north.ask(LABORATORY, "POST", "/DocumentReference", status, json=body)
 
     exclude(chain, tags=((await nodes["north"].labels.for_rule(PIA.key, "V")).tag,))
-    normal, secret = await send("N", "880031", 201), await send("V", "880031", 201)
+    normal = await send("N", "880031", 201)
+    secret = await send("V", "880031", 201)
     await send("N", "880032", 422)
 
     assert (await south.send("ito", "GET", f"/Binary/{normal['id']}")).status_code == 200

@@ -85,7 +85,8 @@ async def test_after_filing_and_a_restart_a_search_neither_walks_the_list_nor_op
 
 async def test_a_home_without_an_index_gets_it_in_the_background_once(records, nodes, chain, counts):
     await restart(nodes, chain).step()
-    first, pages_then = counts.copy(), stored_pages(nodes["north"])
+    first = counts.copy()
+    pages_then = stored_pages(nodes["north"])
     counts.clear()
 
     await restart(nodes, chain).step()
@@ -97,7 +98,8 @@ async def test_a_home_without_an_index_gets_it_in_the_background_once(records, n
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["damaged page", "other release", "newer than the ledger", "later records"])
 async def test_an_index_that_does_not_fit_hides_no_record(records, north, south, nodes, chain, monkeypatch, fault):
-    node, expected = nodes["north"], [*range(RESULTS)]
+    node = nodes["north"]
+    expected = [*range(RESULTS)]
     await node.catalogue.index.step()
     if fault == "damaged page":
         node.store.change({f"{INDEX}-{sorted(stored_pages(node))[1].hex()}": b"other bytes"})
@@ -159,7 +161,8 @@ async def test_a_later_page_obeys_what_has_changed_since_the_first(records, nort
 
 
 async def test_a_cursor_keeps_the_records_that_another_custodian_has_pushed_off_a_page(records, nodes, chain, south):
-    catalogue, asked = nodes["north"].catalogue, []
+    catalogue = nodes["north"].catalogue
+    asked = []
     own = RecordSearchService._own
     catalogue._own = lambda *given: (asked.append(given), own(catalogue, *given))[1]
     await south.ask("ito", "GET", f"/Observation?patient={DID['value']}&_sort=date&_count=8")

@@ -22,7 +22,8 @@ from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision
 from tests.support.sso_hospital import AUDIT, FHIR
 
-LOINC, TERMS = "http://loinc.org", "http://terminology.hl7.org/CodeSystem/"
+LOINC = "http://loinc.org"
+TERMS = "http://terminology.hl7.org/CodeSystem/"
 OF_SOUTH = provision(members=("south",), purposes=("TREAT",))
 PATIENT = {"identifier": DID}
 VITAL = [{"coding": [{"system": f"{TERMS}observation-category", "code": "vital-signs"}]}]
@@ -67,7 +68,8 @@ async def store(hospital: Hospital, *resources: dict[str, Any]) -> list[str]:
 
 async def pages(hospital: Hospital, kind: str, query: str = "") -> list[list[Any]]:
     """The resources on each page of a search."""
-    path, found = f"/{kind}?patient={DID['value']}&{query}", []
+    path = f"/{kind}?patient={DID['value']}&{query}"
+    found = []
     while path:
         bundle = await hospital.ask("ito", "GET", path)
         found.append([entry["resource"] for entry in bundle.get("entry", ())])
@@ -349,7 +351,9 @@ async def test_a_custodian_tells_dates_only_to_the_readers_hospital_once_the_tra
 
     unnoted = await told("south")
     await values(south)
-    noted, to_another, malformed = await told("south"), await told("west"), await told("south", request[:-1])
+    noted = await told("south")
+    to_another = await told("west")
+    malformed = await told("south", request[:-1])
     chain.revoke(PIA, consent)
 
     assert (unnoted, noted, to_another, malformed, await told("south")) == (None, 1, None, None, 0)
@@ -373,7 +377,8 @@ async def test_a_custodian_names_paperwork_only_to_the_readers_hospital_once_the
 
     unnoted = await told("south")
     await values(south)
-    noted, to_another = await told("south"), await told("west")
+    noted = await told("south")
+    to_another = await told("west")
     chain.revoke(PIA, consent)
 
     assert (unnoted, noted, to_another, await told("south")) == (None, ((record, "paperwork"),), None, ())

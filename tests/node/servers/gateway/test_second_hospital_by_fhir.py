@@ -38,7 +38,8 @@ async def test_a_clinician_elsewhere_agrees_with_a_login_and_the_emergency_opens
     north: Hospital, south: Hospital, chain: LiveChain
 ) -> None:
     made = await north.ask(LABORATORY, "POST", "/Observation", 201, json=observation(await north.create_patient("N-1")))
-    glass, why = f"/Patient/{await south.create_patient('S-9')}/$break-the-glass", said(reason="OVRER", words="coma")
+    glass = f"/Patient/{await south.create_patient('S-9')}/$break-the-glass"
+    why = said(reason="OVRER", words="coma")
     first = values(await south.ask("ito", "POST", glass, 201, json=why))["case"]
     chain.do("access.review", ReviewCase(parse_typed_id("b", first), "unjustified"), [service("north")], "north")
 
@@ -78,7 +79,8 @@ async def test_a_declared_treatment_opens_reads_and_searches_at_the_gateway(
 ) -> None:
     made = await north.ask(LABORATORY, "POST", "/Observation", 201, json=observation(await north.create_patient("N-1")))
     patient = await south.create_patient("S-9")
-    read, search = f"/Observation/{made['id']}", f"/Observation?patient={patient}"
+    read = f"/Observation/{made['id']}"
+    search = f"/Observation?patient={patient}"
     asked = chain.do(
         "network.propose/2", ProposeAnyChange(SetTreatmentGround(True), None), [organisation("east")], "east"
     )
@@ -86,10 +88,8 @@ async def test_a_declared_treatment_opens_reads_and_searches_at_the_gateway(
         chain.do("network.vote", VoteOn(derived_id(asked.id), True), [organisation(member)], member)
     await south.ask("ito", "GET", read, 403)
 
-    declare, stay = (
-        f"/Patient/{patient}/$declare-treatment",
-        said(reason="referral", end=str(datetime.now(UTC).date() + timedelta(3))),
-    )
+    declare = f"/Patient/{patient}/$declare-treatment"
+    stay = said(reason="referral", end=str(datetime.now(UTC).date() + timedelta(3)))
     for who in ("ito", AUDIT, LABORATORY):
         await south.ask(who, "POST", declare, 403, json=stay)
     no_zone = await south.ask(ADMISSIONS, "POST", declare, 400, json=said(reason="referral", end="2027-03-01T14:00"))

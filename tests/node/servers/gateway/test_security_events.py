@@ -59,7 +59,8 @@ async def test_five_bad_tokens_and_three_logins_are_one_line_each_at_gateway_and
 async def test_acts_of_offices_and_refusals_name_the_person_and_no_patient(ward: Ward, siem: Siem) -> None:
     did = encode_did(PIA.key)
     async with ward.running():
-        nurse, officer = await ward.pc("ana"), await ward.pc("ruth")
+        nurse = await ward.pc("ana")
+        officer = await ward.pc("ruth")
         await sponsor(nurse, "desk", ward.registration("max"))
         await officer.send("GET", "/v1/status", "officer")
         await officer.send("GET", f"/v1/audit/patients/{did}", "officer")
@@ -112,7 +113,8 @@ def test_a_flood_is_cut_off_and_counted_and_hides_no_other_caller_or_event(siem:
 async def test_the_gateway_does_not_read_a_large_request_for_a_token(
     north: Hospital, siem: Siem, is_chunked: bool, pieces_read: int
 ) -> None:
-    pieces, answered = [], []
+    pieces = []
+    answered = []
 
     async def receive() -> dict[str, Any]:
         pieces.append(1 << 16)

@@ -11,7 +11,9 @@ from tests.support.fhir_gateways import DID, LABORATORY, Hospital, code_of, obse
 from tests.support.ingest_cases import Json, Play, hospital
 from tests.support.live_node import MemberNode
 
-OWN, OTHER, SSN = "urn:oid:2.999.1", "urn:oid:2.999.77", "http://hl7.org/fhir/sid/us-ssn"
+OWN = "urn:oid:2.999.1"
+OTHER = "urn:oid:2.999.77"
+SSN = "http://hl7.org/fhir/sid/us-ssn"
 POLICY = {"system": OTHER, "value": "POLICY-5521"}
 TYPED = POLICY | {"type": {"coding": [{"system": "http://terminology.hl7.org/CodeSystem/v2-0203", "code": "SN"}]}}
 PLACEHOLDERS = ("999-99-9999", "000000000", "123-45-6789", "UNKNOWN", "n/a", "xxx-xx-xxxx")

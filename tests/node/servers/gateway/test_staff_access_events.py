@@ -17,8 +17,10 @@ from tests.support.required_programs import require_nodejs
 from tests.support.small_ledger import Actor
 from tests.support.staff_browsers import Pc, Ward, sponsor, told
 
-WILMA, MAX = Actor("wilma"), Actor("max")
-DID, NUMBER = encode_did(WILMA.key), "urn:oid:2.999.7|880011"
+WILMA = Actor("wilma")
+MAX = Actor("max")
+DID = encode_did(WILMA.key)
+NUMBER = "urn:oid:2.999.7|880011"
 NAMED = {"number": NUMBER, "given": "Wilma", "family": "Quasten", "birth_date": "1961-04-03", "address": "Zaunweg 9"}
 
 
@@ -85,7 +87,8 @@ async def test_each_look_of_an_officer_is_noted_and_a_repeated_one_only_later(wa
         officer = await ward.pc("ruth")
         await look(officer)
         await look(officer)
-        first, of_max = await looks(ward, patient=DID), await looks(ward, patient=encode_did(MAX.key))
+        first = await looks(ward, patient=DID)
+        of_max = await looks(ward, patient=encode_did(MAX.key))
         ward.wait(600)
         await look(await ward.pc("ruth"))
 

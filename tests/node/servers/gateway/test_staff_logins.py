@@ -59,7 +59,8 @@ async def test_each_person_gets_their_name_and_offices_and_patients_get_the_clin
 
 async def test_a_login_counts_only_in_the_browser_that_began_it_and_with_its_own_nonce_and_verifier(ward: Ward) -> None:
     async with ward.running():
-        own, other = await ward.pc(), await ward.pc()
+        own = await ward.pc()
+        other = await ward.pc()
         back = await own.visit_provider("ito")
         await other.browser.get("/login")
         elsewhere = await other.browser.get(back)
@@ -68,7 +69,8 @@ async def test_a_login_counts_only_in_the_browser_that_began_it_and_with_its_own
         remembered = await other.log_in("ito")
         ward.provider.now_s = lambda: ward.chain.time_s
         await own.browser.get("/login")  # Another tab begins a login too.
-        first, again = await own.browser.get(back), await own.browser.get(back)
+        first = await own.browser.get(back)
+        again = await own.browser.get(back)
 
     assert [each.headers["location"] for each in (elsewhere, again)] == ["/?failed=login.expired"] * 2
     assert [each.partition("=login.")[2] for each in (*changed, remembered)] == [
@@ -100,7 +102,8 @@ async def test_other_sites_and_the_page_of_the_previous_person_cannot_use_a_sess
         marks = ({"origin": "https://other.south.example"}, {"sec-fetch-site": "same-site"})
         foreign = [await pc.send("POST", "/emergencies", json=EMERGENCY, headers=each) for each in marks]
         as_form = await pc.browser.post("/emergencies", json=EMERGENCY)
-        previous, cookies = pc.who, httpx.Cookies(pc.browser.cookies)
+        previous = pc.who
+        cookies = httpx.Cookies(pc.browser.cookies)
         await pc.log_in("omar")
         pc.who = previous
         old_tab = await pc.send("GET", "/v1/status")
@@ -114,12 +117,14 @@ async def test_other_sites_and_the_page_of_the_previous_person_cannot_use_a_sess
 
 async def test_a_session_ends_when_its_person_is_idle_or_signs_out(ward: Ward) -> None:
     async with ward.running(idle_minutes=2):
-        idle, busy = await ward.pc("ito"), await ward.pc("ito")
+        idle = await ward.pc("ito")
+        busy = await ward.pc("ito")
         await ward.work(busy, 1)
         polled = await idle.send("GET", "/v1/status")
         await ward.work(busy, 2)
         late = [await idle.send("POST", "/session"), await idle.send("GET", "/v1/status")]
-        cookies, refresh_tokens = httpx.Cookies(busy.browser.cookies), len(ward.provider.codes)
+        cookies = httpx.Cookies(busy.browser.cookies)
+        refresh_tokens = len(ward.provider.codes)
         before = [await busy.send("GET", "/v1/status"), await busy.send("DELETE", "/session")]
         busy.browser.cookies = cookies
         after = await busy.send("GET", "/v1/status")
@@ -189,7 +194,8 @@ async def test_a_nurse_cannot_review_and_an_officer_cannot_open_records(ward: Wa
     enrolment = EnrolPractitioner(Actor("max").sealing_key, "physician", 0, ward.chain.time_s + 3600)
     asked = {"records": ["r-" + "a" * 52]}
     async with ward.running():
-        nurse, officer = await ward.pc("ana"), await ward.pc("ruth")
+        nurse = await ward.pc("ana")
+        officer = await ward.pc("ruth")
         reviews = [await sponsor(nurse, office, ward.call(REVIEW)) for office in ("", "desk", "officer")]
         signed = [
             await sponsor(nurse, "desk", ward.call(enrolment, Actor("max"))),
@@ -231,7 +237,8 @@ async def test_only_staff_with_a_role_and_without_a_revocation_turn_numbers_into
     other = {"resourceType": "Patient", "name": [{"given": ["Wilma"], "family": "Other"}], "address": [{"text": "Far"}]}
     change = {"params": number | {"patient": named["patient"]}, "json": {"people": [other]}}
     async with ward.running():
-        nurse, clerk = await ward.pc("ana"), await ward.pc("eva")
+        nurse = await ward.pc("ana")
+        clerk = await ward.pc("eva")
         assert told(await clerk.send("POST", "/v1/patient-names", "desk", json=number | named)) == 200
         enrolled = [
             await nurse.send("GET", "/v1/patient-numbers", params=number),
@@ -304,7 +311,8 @@ async def test_one_clerk_cannot_use_up_the_limit_and_the_officer_sees_who_had_wh
             told(await sponsor(pc, "desk", ward.registration(f"patient {number}")))
             for number, pc in enumerate((eva, eva, eva, eva, ana, ana))
         ]
-        path, later = "/v1/officer/signatures", {"from_ms": ward.chain.time_ms + 60_000}
+        path = "/v1/officer/signatures"
+        later = {"from_ms": ward.chain.time_ms + 60_000}
         listed, none = [
             (await officer.send("POST", path, "officer", json=each)).json() for each in ({"limit": 3}, later)
         ]
@@ -352,14 +360,16 @@ async def test_the_login_says_who_has_checked_a_claim_and_the_desk_signs_for_no_
     tmp_path: Path, provider: OpenIdProvider
 ) -> None:
     with closing(PresentChain(tmp_path / "4", version=4)) as chain:
-        ward, new = Ward(MemberNode("south", tmp_path / "south", chain), chain, provider), Actor("una at the desk")
+        ward = Ward(MemberNode("south", tmp_path / "south", chain), chain, provider)
+        new = Actor("una at the desk")
         ward.node.registrar.is_on = True
         did, _ = await ward.node.registrar.register(["urn:south|1"], Demographics("Una", "Meyer", "1951-02-09"))
         check = {"patient": encode_did(did), "key": encode_did(new.key), "evidence": "photo-id", "by": "Somebody Else"}
         claim = ward.call(FinishRecovery(did, new.sealing_key), new)
         parent = AppointGuardian(did, new.key, ("read",), chain.time_s + 3600)
         async with ward.running():
-            clerk, physician = await ward.pc("eva"), await ward.pc("ito")
+            clerk = await ward.pc("eva")
+            physician = await ward.pc("ito")
             refused = [await physician.send("POST", "/v1/patient-files/checks", json=check)]
             refused += [await sponsor(clerk, "desk", each) for each in (claim, ward.call(parent))]
             noted = await clerk.send("POST", "/v1/patient-files/checks", "desk", json=check)

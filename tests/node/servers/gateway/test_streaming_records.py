@@ -103,7 +103,8 @@ async def test_a_file_comes_as_it_is_or_as_a_binary_and_is_confirmed(south, stor
 
 async def test_a_resource_comes_with_its_attachments_in_reads_and_searches(south, store) -> None:
     data = (TEXT, "c2hvcnQ=", TEXT[4:])
-    record, a_letter = await store(report(*data), "laboratory"), await store(letter(TEXT))
+    record = await store(report(*data), "laboratory")
+    a_letter = await store(letter(TEXT))
 
     read = await south.send("ito", "GET", f"/DiagnosticReport/{record}")
     found = await south.send("ito", "GET", f"/DiagnosticReport?patient.identifier={DID['value']}")
@@ -134,8 +135,10 @@ async def test_a_large_record_with_another_commitment_is_refused_before_its_firs
 
 
 def test_an_outline_does_not_depend_on_where_the_pieces_end(seed: int) -> None:
-    chance, outliner = random.Random(seed), large_records._Outliner()
-    content, start = report("A" * 70_000, "", "QUJD", "B" * 66_000), 0
+    chance = random.Random(seed)
+    outliner = large_records._Outliner()
+    content = report("A" * 70_000, "", "QUJD", "B" * 66_000)
+    start = 0
     while start < len(content):
         outliner.add(content[start : (start := start + chance.choice((1, 2, 7, 50, 900)))])
 
@@ -178,7 +181,8 @@ async def test_a_folder_that_takes_no_file_is_named(tmp_path: Path) -> None:
 
 
 async def test_memory_does_not_grow_with_an_attachment(large) -> None:
-    sealer, (head, tail) = BlobSealer(KEY), report("DATA").split(b"DATA")
+    sealer = BlobSealer(KEY)
+    head, tail = report("DATA").split(b"DATA")
     parts = [head, *[b"QUJD" * 50_000] * 150, tail]
     sealed = [*map(sealer.update, parts), sealer.finish()]
 

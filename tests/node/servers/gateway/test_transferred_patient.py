@@ -108,7 +108,8 @@ async def test_her_summary_has_her_name_after_the_discharge(north, south):
 @in_region
 async def test_the_whole_chart_has_both_hospitals_converted_facts_under_her_exclusions(north, south):
     south.start(source=EhrSettings(mllp="127.0.0.1:2575", mllp_store=(*CONVERTED_MESSAGES,)))
-    node, chain = south.node, south.region.chain
+    node = south.node
+    chain = south.region.chain
     chain.followers.append(conversions := ConversionWorker(node.context, node.filing, node.vault))
     ada, gateway, _ = await link_and_admit(north, south)
     message = hl7_message("ADT^A08", "AL1|1|DA|^Latex", person=south.pid("901").removeprefix("PID|1||"))

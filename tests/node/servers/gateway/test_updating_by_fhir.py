@@ -20,7 +20,8 @@ from tests.support.sso_hospital import TOKEN_URL, token_form
 
 pytestmark = pytest.mark.slow
 
-AT_EIGHT, AT_NOON = "2025-12-01T08:00:00Z", "2025-12-01T12:00:00Z"
+AT_EIGHT = "2025-12-01T08:00:00Z"
+AT_NOON = "2025-12-01T12:00:00Z"
 CONDITION = "?identifier=urn:oid:2.999.2|K-1"
 ORDER = {"identifier": [{"system": "urn:oid:2.999.2", "value": "K-1"}]}
 DELIVERIES = Path(__file__).parents[3] / "cases"
@@ -84,7 +85,8 @@ async def test_a_create_gets_the_id_version_and_time_of_this_server(north: Hospi
 
     assert (record[:2], made.headers["location"]) == ("r-", f"{PROGRAMS}/Observation/{record}/_history/1")
     for answer in (made, read):
-        meta, modified = answer.json()["meta"], parsedate_to_datetime(answer.headers["last-modified"])
+        meta = answer.json()["meta"]
+        modified = parsedate_to_datetime(answer.headers["last-modified"])
         assert (answer.json()["id"], meta["versionId"], answer.headers["etag"]) == (record, "1", 'W/"1"')
         assert modified == datetime.fromisoformat(meta["lastUpdated"]).replace(microsecond=0)
         assert modified.year > 2001
@@ -108,7 +110,8 @@ async def test_a_client_changes_what_it_was_answered_and_may_go_back(north: Hosp
 async def test_an_update_that_does_not_name_one_record_stores_nothing(north: Hospital, south: Hospital) -> None:
     early, _ = [await send(north, "POST", "", result(*each, **ORDER)) for each in ((1, AT_EIGHT), (2, AT_NOON))]
     await send(north, "PUT", "?identifier=a|b", result(3, "2025-12-02", identifier=[{"system": "a", "value": "b"}]))
-    record, nobody = early.json()["id"], typed_id("r", bytes(32))
+    record = early.json()["id"]
+    nobody = typed_id("r", bytes(32))
     diagnosis = {"resourceType": "Condition", "subject": PATIENT}
     refused = [
         (CONDITION, result(9, **ORDER), {}, 412, "record.ambiguous"),
@@ -135,7 +138,8 @@ async def test_an_update_needs_its_own_scope(north: Hospital) -> None:
     async def token(scope: str) -> str:
         return f"Bearer {(await north.client.post(TOKEN_URL, data=token_form(scope=scope))).json()['access_token']}"
 
-    creating, updating = await token("system/*.c"), await token("system/Observation.u")
+    creating = await token("system/*.c")
+    updating = await token("system/Observation.u")
     sent = result(1, id="K1")
 
     assert told(await send(north, "PUT", "/K1", sent, authorization=creating))[:2] == (403, "token.scope")

@@ -188,7 +188,8 @@ async def test_a_conditional_create_finds_a_document_by_its_master_identifier(no
 
 
 async def test_what_is_sent_several_times_at_once_is_added_once(north: Hospital) -> None:
-    patient, condition = await north.create_patient("N-1"), {"if-none-exist": "identifier=urn:oid:2.999.2|LAB-1"}
+    patient = await north.create_patient("N-1")
+    condition = {"if-none-exist": "identifier=urn:oid:2.999.2|LAB-1"}
     same = observation(patient)
     conditional = [observation(patient, identifier=lab_number("LAB-1"), valueQuantity={"value": n}) for n in range(3)]
     ids: dict[str, set[str]] = {"same": set(), "conditional": set()}
@@ -279,8 +280,11 @@ async def test_a_patient_is_known_by_any_of_their_identifiers(north: Hospital) -
 async def test_others_are_answered_while_a_large_transaction_is_read(
     north: Hospital, monkeypatch: pytest.MonkeyPatch, module: Any, step: str
 ) -> None:
-    patient, is_reading, is_answered = await north.create_patient("N-1"), Event(), Event()
-    real, loop = getattr(module, step), get_ident()
+    patient = await north.create_patient("N-1")
+    is_reading = Event()
+    is_answered = Event()
+    real = getattr(module, step)
+    loop = get_ident()
 
     def go_slowly(*about: Any, **options: Any) -> Any:
         if step != "replace_references" or get_ident() != loop:  # Single references are replaced at once.
@@ -300,7 +304,8 @@ async def test_others_are_answered_while_a_large_transaction_is_read(
 async def test_a_report_leads_to_each_result_though_all_have_the_number_of_their_order(
     north: Hospital, south: Hospital, chain: LiveChain
 ) -> None:
-    subject, order = {"reference": await north.create_patient("N-1")}, lab_number("ORDER-7")
+    subject = {"reference": await north.create_patient("N-1")}
+    order = lab_number("ORDER-7")
     subject["reference"] = f"Patient/{subject['reference']}"
     about: dict[str, Any] = {"identifier": order, "status": "final", "subject": subject, "category": LAB}
     names = ["Sodium", "Potassium", "Chloride"]
@@ -409,7 +414,8 @@ async def test_what_is_sent_again_before_the_ledger_has_decided_is_added_once(
     monkeypatch.setattr(record_module, "COMMIT_S", 0)
     monkeypatch.setattr(record_module, "_LOOK_S", 1)
     patient = await north.create_patient("N-1")
-    single, height = observation(patient), chain.kept.head.header.height
+    single = observation(patient)
+    height = chain.kept.head.header.height
 
     chain.is_holding = True
     for _ in range(2):

@@ -53,7 +53,8 @@ class Coverage:
     """A pair is covered if its events have run in this order in one story. Refused events do not count."""
 
     def __init__(self, events: Collection[str]) -> None:
-        self.stories, self.processor_s = 0, 0.0
+        self.stories = 0
+        self.processor_s = 0.0
         self.failed: list[int] = []
         self.events = Counter(dict.fromkeys(events, 0))
         self.pairs: set[tuple[str, str]] = set()

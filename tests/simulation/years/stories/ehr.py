@@ -42,7 +42,8 @@ def _hl7_now() -> str:
 
 
 def resource_of(fact: Fact, patient_id: str) -> Json:
-    marker, (number, day) = fact.now.marker, _serial_and_day(fact, "%Y-%m-%d")
+    marker = fact.now.marker
+    number, day = _serial_and_day(fact, "%Y-%m-%d")
     more: Json = {}
     if fact.kind == "Observation":
         value = {"value": float(marker), "unit": "%"}
@@ -68,13 +69,15 @@ class Ehr:
 
     def __init__(self, hospital: str, server: MockEhr, deliver: Callable[[str], Awaitable[bool]]) -> None:
         """``deliver`` hands a message to the hospital's node, and tells whether that has accepted it."""
-        self.server, self.deliver = server, deliver
+        self.server = server
+        self.deliver = deliver
         self.withheld: set[str] = set()
         self.once_withheld: set[str] = set()
         self.failing: set[str] = set()
         self.messages: list[str] = []
         self.backed_up = 0
-        self._hospital, self._ids = hospital, count(1)
+        self._hospital = hospital
+        self._ids = count(1)
         self._facts: dict[str, Fact] = {}
         server.intercept = self._misbehave
 
@@ -128,7 +131,8 @@ class Ehr:
         )
 
     def allergy_document(self, fact: Fact) -> str:
-        person, (serial, day) = fact.now.owner, _serial_and_day(fact, "%Y%m%d")
+        person = fact.now.owner
+        serial, day = _serial_and_day(fact, "%Y%m%d")
         ids = {"oid": NUMBER_SYSTEMS[self._hospital].removeprefix("urn:oid:"), "mrn": person.numbers[self._hospital]}
         born = person.born.replace("-", "")
         return CCDA.format(serial=serial, day=day, person=person, born=born, marker=fact.now.marker, **ids)

@@ -53,7 +53,8 @@ async def declare_treatment(s: Scene) -> None:
 @event(when=lambda s: s.key, weight=4)
 async def search_for_consent(s: Scene) -> None:
     """East searches for {s.person}, to ask for a consent"""
-    person, way = s.person, "a search for a consent"
+    person = s.person
+    way = "a search for a consent"
     search = {"name": f"{person.given} {person.family}", "birth_date": person.born, "for_consent": True}
     response = await s.town.request("east", "eli", "/v1/patient-names/find", search)
     found = {each["patient"] for each in response["patients"]}
@@ -87,7 +88,8 @@ async def copy_record(s: Scene) -> None:
 @event(when=lambda s: s.person.is_child and not s.key and s.at not in s.person.objections, weight=10, alive=True)
 async def appoint_guardian(s: Scene) -> None:
     """The desk of {s.at} appoints {s.person}'s mother as guardian"""
-    did, mother = await _file(s), await relative_named(s, f"mia-{s.at}", s.at)
+    did = await _file(s)
+    mother = await relative_named(s, f"mia-{s.at}", s.at)
     await s.desk(
         f"patient appoint-guardian {did} --guardian {mother} --scope read --scope consent --until 300d {CHECKED}"
     )
@@ -124,7 +126,8 @@ async def freeze_file(s: Scene) -> None:
 @event()
 async def correct_number(s: Scene) -> None:
     """The desk of {s.at} gives {s.person} another number"""
-    old, s.person.numbers[s.at] = s.number, s.world.new_number()
+    old = s.number
+    s.person.numbers[s.at] = s.world.new_number()
     s.ehr.write_person(s.person)
     await s.ehr.send("A47", s.ehr.pid(s.person), f"MRG|{old}")
 
@@ -132,7 +135,9 @@ async def correct_number(s: Scene) -> None:
 @event(when=lambda s: not s.key and not s.person.is_child and not s.person.impostor, weight=4, alive=True)
 async def correct_wrong_claim(s: Scene) -> None:
     """An impostor claims {s.person}'s file at {s.at} and reads it. The desk moves the number to her new key"""
-    person, did, impostor = s.person, await _file(s), await s.town.new_key("impostor")
+    person = s.person
+    did = await _file(s)
+    impostor = await s.town.new_key("impostor")
     await s.town.run(f"source pull {s.number}", s.at)
     await s.desk(f"patient claim {s.number} --as {impostor} {CHECKED}")
     person.impostor = Key(did, impostor, s.at)

@@ -155,7 +155,9 @@ class Judge:
 
     def needless_lacks(self, answer: Answer) -> Iterator[str]:
         """Describe each missing fact and each warning for which the model knows no cause."""
-        world, person, asker = self._world, answer.about, answer.asker
+        world = self._world
+        person = answer.about
+        asker = answer.asker
         asked = (
             each for each in world.facts_of(person) if each.hospital in answer.hospitals and each.kind in answer.kinds
         )
@@ -197,7 +199,8 @@ class Judge:
                 del self._looks[key]
 
     def _check_served(self, answer: Answer, served: Served) -> None:
-        fact, person = self._world.fact_with(served.marker), answer.about
+        fact = self._world.fact_with(served.marker)
+        person = answer.about
         got = f"{answer.asker.value} gets {fact.kind} {served.marker} of {fact.hospital} through {answer.way}"
         theirs = [each for each in answer.may_show(fact) if each and each.owner is person]
         if fact.now.is_deleted and person in fact.unseen_moves and not served.is_current:
@@ -217,7 +220,8 @@ class Judge:
             self.require(is_valid, 4, answer.way, f"{got} as current, although the EHR has corrected or deleted it")
 
     def _check_expected(self, answer: Answer, fact: Fact) -> None:
-        person, current = answer.about, {each.marker for each in answer.served if each.is_current}
+        person = answer.about
+        current = {each.marker for each in answer.served if each.is_current}
         if person.why_closed(answer.asker, fact, fact.now):
             self.decisions[2] += 1
         elif person.is_open(answer.asker, fact) and not answer.withholds(fact):
@@ -228,7 +232,9 @@ class Judge:
             self.require(is_explained, 4, answer.way, f"{lacks}, and is not told")
 
     def _check_banner(self, answer: Answer, banner: Banner) -> None:
-        person, asker, way = answer.about, answer.asker, answer.way
+        person = answer.about
+        asker = answer.asker
+        way = answer.way
         got = f"{asker.value} sees {banner} for {person}"
         self.require(banner.phones <= {*person.phones}, 1, way, f"{got}: another person's number")
         if not person.has_ground(asker) and asker not in person.undecided:

@@ -50,7 +50,8 @@ async def outage(s: Scene) -> None:
 @event(when=lambda s: version_in_force(s.town.network.state) < NEWEST, weight=2)
 async def upgrade(s: Scene) -> None:
     """The members vote for the newest protocol version, and five hours pass"""
-    network, west = s.town.network, s.town.sites["west"]
+    network = s.town.network
+    west = s.town.sites["west"]
     await network.decide(Upgrade(NEWEST, (network.now_s // 60 + 60) * 60_000).proposed_by(west.name), west)
     await s.let_hours_pass(5)
     assert version_in_force(network.state) == NEWEST
@@ -60,12 +61,14 @@ async def upgrade(s: Scene) -> None:
 @event()
 async def damage_file(s: Scene) -> None:
     """One bit changes at {s.at} while its node is stopped, and everybody asks"""
-    site, name = s.town.sites[s.at], s.chance.choice(DAMAGED_FILES)
+    site = s.town.sites[s.at]
+    name = s.chance.choice(DAMAGED_FILES)
     name = name if (site.home.path / name).exists() else DAMAGED_FILES[0]
     await site.stop()
     content = bytearray((path := site.home.path / name).read_bytes())
     # Most of a file is free space.
-    place, bit = s.chance.choice([place for place, byte in enumerate(content) if byte]), s.chance.randrange(8)
+    place = s.chance.choice([place for place, byte in enumerate(content) if byte])
+    bit = s.chance.randrange(8)
     s.remarks.append(f"bit {bit} of byte {place} in {name}")
     content[place] ^= 1 << bit
     path.write_bytes(content)
@@ -109,7 +112,8 @@ async def _restore(s: Scene) -> None:
 
 async def _start_from_the_past(s: Scene) -> None:
     """Start a node with the home of its last backup, give it its vote and its numbers back, and make a new backup."""
-    network, site = s.town.network, s.town.sites[s.at]
+    network = s.town.network
+    site = s.town.sites[s.at]
     erased = {(s.at, each.now.owner, each.kind) for each in s.world.facts if each.is_erased and each.hospital == s.at}
     for fact in s.world.facts:
         is_newer = fact.hospital == s.at and fact.now.since_s > s.world.backed_up_s[s.at]

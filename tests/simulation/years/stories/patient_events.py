@@ -36,7 +36,8 @@ def _open_again(s: Scene, hospitals: Collection[str]) -> None:
 
 
 async def _register_or_claim(s: Scene) -> Key:
-    name, did = await s.town.new_key(s.person.nickname), await file_at(s.town, s.person, s.at)
+    name = await s.town.new_key(s.person.nickname)
+    did = await file_at(s.town, s.person, s.at)
     did = did or await named_file(s, s.person)
     if did and did not in s.town.dids.values():
         s.remarks.append("by a claim")
@@ -58,7 +59,8 @@ async def get_key(s: Scene) -> None:
 @event(when=lambda s: is_adult_with_key(s) and s.at not in s.person.keys, weight=3)
 async def link_second_file(s: Scene) -> None:
     """{s.person} gets a second key at {s.at}, and links both"""
-    first, second = s.key, await _register_or_claim(s)
+    first = s.key
+    second = await _register_or_claim(s)
     s.person.take_key(s.at, second)
     for own, other in ((first, second), (second, first)):
         await s.town.network.settle()
@@ -75,7 +77,9 @@ def _may_recover(s: Scene) -> bool:
 @event(when=_may_recover, weight=4)
 async def recover_at_desk(s: Scene) -> None:
     """{s.person} loses the key, and gets a new one from the desk of {s.at} and a friend after a week"""
-    lost, new, friend = s.key, await s.town.new_key(s.person.nickname), await relative_named(s, "friend")
+    lost = s.key
+    new = await s.town.new_key(s.person.nickname)
+    friend = await relative_named(s, "friend")
     await s.choose(f"patient recover set --desk {s.town.sites[s.at].name} --party {friend}")
     await s.desk(f"patient recover desk {lost.did} --new-key {new} {CHECKED}")
     await s.desk(f"patient recover confirm {lost.did} --new-key {new} --as {friend}")
@@ -180,7 +184,8 @@ async def erase(s: Scene) -> None:
     """{s.person} has {s.record} erased"""
     key = s.person.keys[s.at]
     await s.town.do(f"record erase {s.record.record} --as {key.signer} --yes", key.node, key.signer)
-    s.record.is_erased, s.record.is_lost = True, False
+    s.record.is_erased = True
+    s.record.is_lost = False
 
 
 @event(when=lambda s: is_adult_with_key(s) or (s.key and version_in_force(s.town.network.state) >= 5))
@@ -196,7 +201,8 @@ async def close_file(s: Scene) -> None:
         # A guardian cannot erase what the hospital hides from them. The command must say so.
         is_hidden = closed.get("withheld") and fact.now.labels and fact.record not in closed["erasures"]
         if (fact.record or fact.is_imported) and fact.hospital == s.person.home and not is_hidden:
-            fact.is_erased, fact.is_lost = True, False
+            fact.is_erased = True
+            fact.is_lost = False
 
 
 @event()

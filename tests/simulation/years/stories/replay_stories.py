@@ -73,7 +73,8 @@ def _tell(options: argparse.Namespace, deadline_s: float, seed: int) -> Summary 
 def main() -> int:
     """Return 0 if all laws have held, and each of them had something to decide in a search; else 1."""
     options = _options()
-    deadline_s, journal = time.monotonic() + options.seconds, Journal(options.journal)
+    deadline_s = time.monotonic() + options.seconds
+    journal = Journal(options.journal)
     wanted = range(options.seed, options.seed + options.count)
     stories = {seed: story for seed, story in journal.read().items() if seed in wanted}
     passed = {seed for seed, story in stories.items() if not story.breaches}

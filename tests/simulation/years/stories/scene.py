@@ -117,7 +117,8 @@ class Scene:
 
     async def back_up(self) -> None:
         self.judge.check_report(self.at, "backup create", is_good=await self.town.back_up(self.at))
-        self.world.backed_up_s[self.at], self.ehr.backed_up = self.now_s, len(self.ehr.messages)
+        self.world.backed_up_s[self.at] = self.now_s
+        self.ehr.backed_up = len(self.ehr.messages)
 
     async def is_healthy(self) -> bool:
         exit_code, _ = await self.town.run("health", self.at)
@@ -199,7 +200,9 @@ class Scene:
         for served in answer.served:
             fact = self.world.fact_with(served.marker)
             if served.is_current and served.record and fact.now.owner is answer.about:
-                fact.record, fact.is_lost, fact.awaits_review = served.record, False, False
+                fact.record = served.record
+                fact.is_lost = False
+                fact.awaits_review = False
 
 
 class Event(NamedTuple):

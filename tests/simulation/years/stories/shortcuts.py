@@ -103,7 +103,8 @@ def _believe_requests(patch: pytest.MonkeyPatch) -> None:
 
 def _remember_rows(patch: pytest.MonkeyPatch) -> None:
     """Read a row once after each start and each write of it. Stories damage only the files of a stopped node."""
-    read, commit = store.CustodyStore._row, store._commit
+    read = store.CustodyStore._row
+    commit = store._commit
     copies_of = lru_cache(1 << 14)(lambda _name: {})
 
     def read_once(own: store.CustodyStore, name: str) -> bytes | None:

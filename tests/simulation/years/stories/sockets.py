@@ -45,7 +45,8 @@ async def call(app: Any, method: str, target: str, headers: Mapping[str, str], b
         "headers": [(name.lower().encode(), value.encode("latin-1")) for name, value in headers.items()],
         "client": ("127.0.0.1", 1),
     }
-    unread, sent = [{"type": "http.request", "body": body}], []
+    unread = [{"type": "http.request", "body": body}]
+    sent = []
 
     async def receive() -> dict:
         return unread.pop() if unread else await trio.sleep_forever()
@@ -139,7 +140,9 @@ class _ClientSocket:
     """Collects what ``http.client`` writes, and has it answered when the client begins to read."""
 
     def __init__(self, turns: Turns, app: Any) -> None:
-        self._turns, self._app, self._written = turns, app, BytesIO()
+        self._turns = turns
+        self._app = app
+        self._written = BytesIO()
         self.sendall = self._written.write
         self.begin = self.extend = self.close = lambda *_: None
 

@@ -55,7 +55,8 @@ async def move_entry(s: Scene) -> None:
     """The EHR of {s.at} moves {s.entry} from {s.person} to {s.other}"""
     s.entry.change(s.now_s, owner=s.other)
     s.entry.unseen_moves.append(s.person)
-    s.entry.record, s.entry.awaits_review = "", True
+    s.entry.record = ""
+    s.entry.awaits_review = True
     s.concerns_the_hospital()
     await _publish(s, s.entry, s.other)
 
@@ -63,7 +64,8 @@ async def move_entry(s: Scene) -> None:
 @event(weight=4)
 async def merge_duplicate(s: Scene) -> None:
     """The EHR of {s.at} finds a second chart of {s.person} with one {s.kind}, and merges it into the first"""
-    fact, number = s.world.add_fact(s.person, s.at, s.kind, (), s.now_s), s.world.new_number()
+    fact = s.world.add_fact(s.person, s.at, s.kind, (), s.now_s)
+    number = s.world.new_number()
     s.remarks.append(fact.now.marker)
     s.ehr.merge(duplicate := s.ehr.patient_of(s.person, f"duplicate{number}", number), s.person)
     s.ehr.write_fact(fact, duplicate["id"] * s.maybe("the entry stays in the second chart"))

@@ -96,8 +96,10 @@ def live(
 
     The story ends with its first breach. With ``is_real``, it takes no shortcuts.
     """
-    calendar, turns = Calendar(seed, traced=True), Turns()
-    story, began_s = _Story(seed, calendar), time.process_time()
+    calendar = Calendar(seed, traced=True)
+    turns = Turns()
+    story = _Story(seed, calendar)
+    began_s = time.process_time()
 
     async def main() -> None:
         with ExitStack() as stack, nullcontext() if is_real else shortcuts():
@@ -128,7 +130,8 @@ class _Story:
         self.world = World(self._chance, FEEDS[seed % len(FEEDS)])
         self._curiosity = self._chance.choice(CURIOSITIES)
         self._judge = Judge(self.world)
-        self.report.decisions, self.report.served = self._judge.decisions, self._judge.served
+        self.report.decisions = self._judge.decisions
+        self.report.served = self._judge.served
         self._lines_read = 0
 
     def drawn(self, town: Town, length: int, without: Collection[str]) -> Iterator[Step]:
@@ -136,10 +139,12 @@ class _Story:
 
         Events that the story has not had are preferred. Some stories begin with a time in which nobody gets a key.
         """
-        chance, steps = self._chance, self.report.steps
+        chance = self._chance
+        steps = self.report.steps
         keyless = chance.choice(KEYLESS_STEPS)
         while len(steps) < length:
-            left_out, times = {*without, *FIRST_KEYS * (len(steps) < keyless)}, Counter(each.event for each in steps)
+            left_out = {*without, *FIRST_KEYS * (len(steps) < keyless)}
+            times = Counter(each.event for each in steps)
             offers = {name: self._offers(town, name) for name in EVENTS if name not in left_out}
             weights = {
                 step: EVENTS[name].weight * share / (1 + 3 * times[name])
@@ -150,7 +155,8 @@ class _Story:
 
     def _offers(self, town: Town, name: str) -> dict[Step, float]:
         """Return the steps by which an event can happen now, with the share of each."""
-        seed, people = self._chance.randrange(1000), self.world.people
+        seed = self._chance.randrange(1000)
+        people = self.world.people
         shares = {
             step: (4 if person is people[0] else 1) * (2 if at == "north" else 1)
             for person in people
@@ -196,7 +202,8 @@ class _Story:
         return Scene(town, self.world, self._judge, person, step.at, step.seed, self._curiosity)
 
     async def _take(self, step: Step, scene: Scene) -> None:
-        report, happen = self.report, EVENTS[step.event].happen
+        report = self.report
+        happen = EVENTS[step.event].happen
         sentence = happen.__doc__.format(s=scene)
         report.steps.append(step)
         report.sentences.append(sentence)

@@ -22,7 +22,8 @@ from tests.support.source_tree import ROOT
 
 pytestmark = pytest.mark.simulation
 
-ALWAYS_ASKING, ASKING_AT_THE_END = 15, 79
+ALWAYS_ASKING = 15
+ASKING_AT_THE_END = 79
 """Two seeds with Annie and Anna."""
 WITH_A_CHILD = 16
 """A seed with Annie, Anna and Tina."""
@@ -46,7 +47,8 @@ def test_stories_keep_the_laws_and_each_law_has_something_to_decide() -> None:
 
 @pytest.mark.long
 def test_a_story_always_ends_with_the_same_ledger() -> None:
-    first, second = replayed("2"), replayed("2")
+    first = replayed("2")
+    second = replayed("2")
 
     assert "The ledger ends with" in first
     assert first == second
@@ -55,7 +57,8 @@ def test_a_story_always_ends_with_the_same_ledger() -> None:
 @pytest.mark.long
 def test_the_shortcuts_change_nothing_that_the_laws_decide() -> None:
     events = "get_key grant keep_private join_study restore merge_hospital"
-    real, short = short_story(events, is_real=True), short_story(events)
+    real = short_story(events, is_real=True)
+    short = short_story(events)
 
     assert not real.breaches, str(real)
     assert (real.sentences, real.decisions) == (short.sentences, short.decisions)
@@ -224,7 +227,8 @@ def test_the_laws_notice_a_planted_fault(bug: str, law: int, events: str) -> Non
 
 
 def test_shrinking_keeps_only_the_steps_that_the_same_breach_needs() -> None:
-    wanted, other = Breach(2, "a FHIR search", "read"), Breach(4, "a FHIR search", "missing")
+    wanted = Breach(2, "a FHIR search", "read")
+    other = Breach(4, "a FHIR search", "missing")
 
     def replay(seed: int, steps: list[Step]) -> Report:
         numbers = [each.seed for each in steps]

@@ -40,7 +40,8 @@ class Turns:
 
     async def run_client(self, work: Callable[[], T]) -> T:
         """Run a blocking client to its end."""
-        results, errors = [], []
+        results = []
+        errors = []
 
         def client() -> None:
             try:

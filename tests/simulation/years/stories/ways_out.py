@@ -73,7 +73,8 @@ async def list_looks(town: Town, _world: World, answer: Answer) -> None:
 
 @way_out("the patient's export", Asker.PATIENT, share=0.1)
 async def export_own_file(town: Town, _world: World, answer: Answer) -> None:
-    answer.hospitals, answer.looks = {*answer.about.keys}, set()
+    answer.hospitals = {*answer.about.keys}
+    answer.looks = set()
     for key in answer.about.keys.values():
         line = f"patient export --patient {key.did} --as {key.signer}"
         exit_code, said = await _as_patient(town, line, key, writes=True)
@@ -101,7 +102,8 @@ async def _as_patient(town: Town, line: str, key: Key, *, writes: bool = False) 
 
 @way_out("a relative's export", Asker.RELATIVE)
 async def export_for_relative(town: Town, _world: World, answer: Answer) -> None:
-    key, answer.hospitals = answer.about.keys[answer.about.home], {answer.about.home}
+    key = answer.about.keys[answer.about.home]
+    answer.hospitals = {answer.about.home}
     await _export_records(town, answer, Key(key.did, "paul", "west"), "--purpose FAMRQT")
 
 
@@ -199,8 +201,10 @@ async def _read_banner(town: Town, answer: Answer, key: Key) -> None:
 @way_out("the study's export", Asker.STUDY)
 async def export_for_study(town: Town, world: World, answer: Answer) -> None:
     """Its rows have no names. So each counts for the person whose fact it is, or was while they took part."""
-    person, folder = answer.about, town.new_path()
-    answer.hospitals, answer.kinds = {person.home}, {"Observation"}
+    person = answer.about
+    folder = town.new_path()
+    answer.hospitals = {person.home}
+    answer.kinds = {"Observation"}
     _, said = await town.run(f"study export {town.study} --out {folder} --as ren", "west", "ren")
     _note_gaps(answer, said)
     answer.gaps += [Gap()] * bool(said.get("left_out"))

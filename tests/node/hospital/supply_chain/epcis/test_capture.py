@@ -137,7 +137,8 @@ def test_a_document_that_uncovers_a_fault_of_the_node_does_not_end_it(
     partners: Partners, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     capture = partners.captures["north"]
-    take, faults = capture.capture_document, [LookupError("nobody has thought of this")]
+    take = capture.capture_document
+    faults = [LookupError("nobody has thought of this")]
 
     async def fail_once(*given: Any, **options: Any) -> Any:
         if faults:
@@ -345,7 +346,8 @@ def test_events_are_found_by_what_they_name_however_that_is_written(partners: Pa
 @pytest.mark.parametrize("member", ["north", "south"])
 def test_gs1s_documents_are_captured_completely(partners: Partners, member: str) -> None:
     async def story() -> dict[str, str]:
-        refused, paths = {}, sorted([*GS1_DOCUMENTS.rglob("*.jsonld"), *GS1_DOCUMENTS.rglob("*.xml")])
+        refused = {}
+        paths = sorted([*GS1_DOCUMENTS.rglob("*.jsonld"), *GS1_DOCUMENTS.rglob("*.xml")])
         assert len(paths) == 61
         for path in paths:
             for result in await partners.captures[member].capture_document(read_document(path.read_bytes()), {}):

@@ -15,7 +15,8 @@ from tests.support.small_ledger import Actor
 
 PIA = encode_did(Actor("pia").key)
 HELD = {"bizStep": "holding", "disposition": "recalled"}
-LOT_CLASS, KIND = "urn:epc:class:lgtin:0614141.012345.A-17", "urn:epc:idpat:sgtin:0614141.012345.*"
+LOT_CLASS = "urn:epc:class:lgtin:0614141.012345.A-17"
+KIND = "urn:epc:idpat:sgtin:0614141.012345.*"
 CARETRACE = {"caretrace": "urn:caretrace:"}
 
 

@@ -32,7 +32,8 @@ pytestmark = pytest.mark.slow
 PIA = encode_did(Actor("pia").key)
 GIVING = {"@context": {"caretrace": "urn:caretrace:"}, "caretrace:patient": PIA, "bizStep": "dispensing"}
 BACK = [{"type": "owning_party", "destination": "urn:epc:id:pgln:0614141.00001"}]
-SOUTHS, SOUTHS_GTIN = "urn:epc:id:sgtin:4012345.012345", "04012345123456"
+SOUTHS = "urn:epc:id:sgtin:4012345.012345"
+SOUTHS_GTIN = "04012345123456"
 HELD = {"bizStep": "holding", "disposition": "recalled"}
 
 
@@ -323,7 +324,8 @@ def test_packs_with_new_labels_are_put_aside_once_a_document_says_that_their_sou
 
 @pytest.mark.parametrize(("partners", "is_down"), [(2, False), (3, True)], indirect=["partners"])
 def test_a_recall_finds_the_patient_who_has_a_relabelled_pack(partners: Partners, is_down: bool) -> None:
-    west, relabelled = partners.houses["west"], Pack(SOUTHS_GTIN, "0005")
+    west = partners.houses["west"]
+    relabelled = Pack(SOUTHS_GTIN, "0005")
 
     async def supply() -> None:
         await delivered(partners)
@@ -436,7 +438,9 @@ def test_packs_made_from_recalled_ones_are_put_aside_although_the_ledger_refuses
         await recall_pack(partners, 6)
         chain.order_held()
         await until(lambda: bool(chain.held))
-        late, chain.held, chain.is_holding = chain.held, [], False
+        late = chain.held
+        chain.held = []
+        chain.is_holding = False
         await partners.houses["south"].dispensing.quarantine([Pack(SOUTHS_GTIN, "0006")], "suspect")
         assert [outcome.code for outcome in chain.order(*late)] == ["product.quarantined"]
         await has_cases(partners, 2)
@@ -446,7 +450,8 @@ def test_packs_made_from_recalled_ones_are_put_aside_although_the_ledger_refuses
 
 
 def test_a_node_that_stops_before_its_quarantine_is_committed_submits_it_again(partners: Partners) -> None:
-    chain, east = partners.chain, partners.houses["east"]
+    chain = partners.chain
+    east = partners.houses["east"]
 
     async def story() -> None:
         await delivered(partners)
@@ -465,7 +470,9 @@ def test_a_node_that_stops_before_its_quarantine_is_committed_submits_it_again(p
 
     partners.run(story)
     partners.leave("south")
-    chain.held, chain.is_holding = [], False  # The call expires.
+    # The call expires.
+    chain.held = []
+    chain.is_holding = False
     partners.come_back("south")
 
     partners.run(lambda: has_cases(partners, 1))
@@ -474,7 +481,8 @@ def test_a_node_that_stops_before_its_quarantine_is_committed_submits_it_again(p
 def test_a_recall_during_a_capture_puts_the_packs_aside_that_the_document_makes(
     partners: Partners, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    south, store = partners.houses["south"], partners.captures["south"].store
+    south = partners.houses["south"]
+    store = partners.captures["south"].store
     add = store.add
 
     async def recall() -> None:
@@ -523,7 +531,8 @@ async def relabelled(partners: Partners) -> None:
 
 async def recall_and_clear(partners: Partners) -> int:
     """Recall the pack that south has relabelled, and clear the new pack. Return the height of the recall."""
-    south, ledger = partners.houses["south"], partners.chain.kept
+    south = partners.houses["south"]
+    ledger = partners.chain.kept
     height = ledger.head.height + 1
     await recall_pack(partners, 5)
     await has_answered(partners, ledger.header(height).time_ms)
@@ -557,7 +566,8 @@ def test_a_node_that_executes_old_blocks_again_leaves_cleared_packs_in_use(partn
 @pytest.mark.parametrize("partners", [3], indirect=True)
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_a_successor_answers_the_recalls_that_its_predecessor_has_missed(partners: Partners, is_killed: bool) -> None:
-    chain, south = partners.chain, partners.nodes["south"]
+    chain = partners.chain
+    south = partners.nodes["south"]
     partners.run(lambda: relabelled(partners))
     partners.leave("south")
     partners.run(lambda: recall_pack(partners, 5))

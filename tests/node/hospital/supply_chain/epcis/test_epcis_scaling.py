@@ -12,7 +12,8 @@ from node.hospital.supply_chain.epcis.store import EventStore, NewEvent, parse_e
 from tests.support.epcis_captures import ITEM, SOUTH, Partners, made
 from tests.support.partner_documents import CONTEXT, document, object_event
 
-SMALL, LARGE = 200, 1600
+SMALL = 200
+LARGE = 1600
 KIND = ITEM.replace(":id:", ":idpat:") + ".*"
 
 
@@ -51,7 +52,8 @@ def test_the_time_for_a_document_grows_with_the_number_of_its_events(partners: P
 
 def steps(store: EventStore, *parameters: tuple[str, str]) -> int:
     """Count the instructions, in hundreds, by which SQLite finds a page."""
-    query, count = parse_event_query(parameters, store.mentions), 0
+    query = parse_event_query(parameters, store.mentions)
+    count = 0
 
     def tick() -> int:
         nonlocal count
@@ -68,7 +70,8 @@ def test_the_work_for_a_page_does_not_grow_with_the_events_that_are_kept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("node.hospital.supply_chain.epcis.store.VERY_MANY", SMALL // 2)
-    store, work = EventStore(tmp_path / "events.db"), []
+    store = EventStore(tmp_path / "events.db")
+    work = []
     for number in range(LARGE):
         time_ms = f"2026-12-17T10:{number // 60:02}:{number % 60:02}Z"
         content = object_event(epcList=[f"{ITEM}.{number}"], eventTime=time_ms)

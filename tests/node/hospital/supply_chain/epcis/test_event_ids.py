@@ -58,7 +58,8 @@ def test_another_event_has_another_name(fields: dict[str, Any]) -> None:
 
 
 def test_the_short_form_of_a_namespace_does_not_matter() -> None:
-    address, gs1 = "https://ns.example.com/epcis/", "https://ref.gs1.org/standards/epcis/epcis-context.jsonld"
+    address = "https://ns.example.com/epcis/"
+    gs1 = "https://ref.gs1.org/standards/epcis/epcis-context.jsonld"
 
     shorter = id_of(object_event(**{"e:myField": "x"}), **{"@context": [gs1, {"e": address}]})
 

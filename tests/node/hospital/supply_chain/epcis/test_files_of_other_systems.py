@@ -195,7 +195,8 @@ def test_an_event_counts_once_in_any_spelling_and_can_be_declared_wrong_in_anoth
 
 
 def test_events_that_an_earlier_release_stored_are_found_in_another_spelling(tmp_path: Path) -> None:
-    short, long_id = new_event(document(object_event(**SHORT))), new_event(xml_document(in_xml())).id
+    short = new_event(document(object_event(**SHORT)))
+    long_id = new_event(xml_document(in_xml())).id
     with closing(EventStore(tmp_path / "old.db")) as store:
         store.add([short], 0)
     with closing(sqlite3.connect(tmp_path / "old.db")) as file:

@@ -51,8 +51,10 @@ def test_xml_with_all_fields_becomes_the_json_that_gs1_writes_for_it() -> None:
         theirs = only_event((GS1_DOCUMENTS / f"WithFullCombinationOfFields/{name}.jsonld").read_bytes())
         for field in ("sourceList", "destinationList", "bizTransactionList", "readPoint", "bizLocation", "bizStep"):
             assert ours[field] == theirs[field], (kind, field)
-        (our_element,), (their_element,) = ours["sensorElementList"], theirs["sensorElementList"]
-        (our_report,), (their_report,) = our_element["sensorReport"], their_element["sensorReport"]
+        (our_element,) = ours["sensorElementList"]
+        (their_element,) = theirs["sensorElementList"]
+        (our_report,) = our_element["sensorReport"]
+        (their_report,) = their_element["sensorReport"]
         assert our_report.keys() == their_report.keys()
         for field in ("type", "value", "maxValue", "percRank", "booleanValue", "hexBinaryValue", "uom"):
             assert our_report[field] == their_report[field], (kind, field)
