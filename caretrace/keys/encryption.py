@@ -343,7 +343,7 @@ class Location(Value, frozen=True):
 
     ``blob`` is the id of the ciphertext in the vault, and ``size_bytes`` the length of the content. ``date`` is the
     clinical day (ISO 8601, or empty if unknown); the ledger shows only its year. ``details`` contains more categories
-    and a range of days as a number (``node.hospital.records.held_records``); 0 if there are none.
+    and a range of days as a number (``node.hospital.records.store.held_records``); 0 if there are none.
     """
 
     details: Uint

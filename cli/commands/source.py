@@ -48,7 +48,7 @@ from cli.session import home_of_node
 from cli.summary import StatusMark, Summary, format_count
 from node.config import EHR_SEARCHES, Config
 from node.home import Home, load_config
-from node.hospital.ehr.bulk import (
+from node.hospital.ehr.fhir.bulk import (
     JOB,
     MANIFEST,
     BulkExportFileIndex,
@@ -56,9 +56,9 @@ from node.hospital.ehr.bulk import (
     InvalidExportError,
     fetch_export,
 )
-from node.hospital.ehr.checks import check_chart_searches, check_name_and_birth_search
-from node.hospital.ehr.client import EhrClient, EhrError
-from node.hospital.ehr.patients import PatientIdentityError, find_person_by_mrns, merge_survivor_of
+from node.hospital.ehr.fhir.checks import check_chart_searches, check_name_and_birth_search
+from node.hospital.ehr.fhir.client import EhrClient, EhrError
+from node.hospital.ehr.fhir.patients import PatientIdentityError, find_person_by_mrns, merge_survivor_of
 
 POLL_S = 0.2
 DELETIONS_AT_ONCE = 20
@@ -116,7 +116,7 @@ def print_ehr_client_jwks(session: Session) -> CommandResult:
 
 def ensure_ehr_client_keys(home: Home) -> tuple[dict[str, Any], str]:
     """Return the node's public keys for the EHR, and the files that had to be created."""
-    from node.hospital.ehr.smart import create_missing_client_keys, load_keys, public_jwks
+    from node.hospital.ehr.fhir.smart import create_missing_client_keys, load_keys, public_jwks
 
     path = home.ehr_key_file
     with run_as_home_owner(home.path):

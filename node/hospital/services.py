@@ -36,21 +36,20 @@ from node.hospital.people.patient_erasure import PatientErasureService
 from node.hospital.people.patient_search import PatientSearch
 from node.hospital.people.staff import StaffListService
 from node.hospital.people.unclaimed import PatientRegistrar
-from node.hospital.records.classification import ClassificationReviewer
-from node.hospital.records.conversion_planner import read_row_unless_damaged
-from node.hospital.records.copies import RecordCopyService
-from node.hospital.records.delayed_release import DelayedReleases
-from node.hospital.records.derivation_table import ConversionRoleFlags
-from node.hospital.records.fact_store import DeduplicationFactStore
-from node.hospital.records.fetcher import RecordFetcher
-from node.hospital.records.guardian_limits import GuardianRecordFilter
-from node.hospital.records.held_records import HeldRecords, IntegrityReport, WholePartLinkService
-from node.hospital.records.ingest_request import IngestComponents, PatientIngestLocks
-from node.hospital.records.key_release import KeyReleaseService
-from node.hospital.records.labels import LabelTagService
-from node.hospital.records.record_search import ChartListingLogger, RecordSearchService
-from node.hospital.records.release_policy import ReleasePolicyFactory
-from node.hospital.records.uploads import UploadService
+from node.hospital.records.ingest.classification import ClassificationReviewer
+from node.hospital.records.ingest.fact_store import DeduplicationFactStore
+from node.hospital.records.ingest.request import IngestComponents, PatientIngestLocks
+from node.hospital.records.ingest.uploads import UploadService
+from node.hospital.records.labels.service import LabelTagService
+from node.hospital.records.release.copies import RecordCopyService
+from node.hospital.records.release.delayed_release import DelayedReleases
+from node.hospital.records.release.fetcher import RecordFetcher
+from node.hospital.records.release.guardian_limits import GuardianRecordFilter
+from node.hospital.records.release.key_release import KeyReleaseService
+from node.hospital.records.release.release_policy import ReleasePolicyFactory
+from node.hospital.records.search.record_search import ChartListingLogger, RecordSearchService
+from node.hospital.records.store.derivation_table import ConversionRoleFlags, read_row_unless_damaged
+from node.hospital.records.store.held_records import HeldRecords, IntegrityReport, WholePartLinkService
 from node.hospital.research.study import StudyMatcher
 from node.hospital.research.wiring import ResearchComponents
 from node.hospital.supply_chain.epcis.capture import CaptureService

@@ -25,7 +25,7 @@ from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.entries import Seal, verify_checkpoint
 from node.hospital.access_log.login_journal import decrypt_journal_entry, encrypt_journals
 from node.hospital.backup.sets import OLD_KEY_FILE, TRADE, move_restored_access_log
-from node.hospital.ehr.former_copies import adopt_predecessor_sync_state
+from node.hospital.ehr.fhir.former_copies import adopt_predecessor_sync_state
 from node.hospital.mail.mailer import MailStore
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker
@@ -38,15 +38,15 @@ from node.hospital.people.patient_erasure import PatientDataStores
 from node.hospital.people.search_log import PatientSearchLog
 from node.hospital.people.staff import StaffListError
 from node.hospital.people.unclaimed import inherit_opt_outs_and_id_checks
-from node.hospital.records.classification import RuledOutLabelStore
-from node.hospital.records.delayed_release import inherit_clinician_release
-from node.hospital.records.derivation_table import DerivationTable
-from node.hospital.records.held_records import load_whole_part_links
-from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
-from node.hospital.records.misfiled import link_related_records
-from node.hospital.records.registrations import current_record_id, load_pending_registrations
-from node.hospital.records.search_index import request_full_index_scan
-from node.hospital.records.uploads import copy_entered_in_error_mark, inherit_entered_in_error_mark
+from node.hospital.records.corrections.misfiled import link_related_records
+from node.hospital.records.ingest.classification import RuledOutLabelStore
+from node.hospital.records.ingest.registrations import current_record_id, load_pending_registrations
+from node.hospital.records.ingest.uploads import copy_entered_in_error_mark, inherit_entered_in_error_mark
+from node.hospital.records.labels.usage import CHAIN_LENGTH_MAX
+from node.hospital.records.release.delayed_release import inherit_clinician_release
+from node.hospital.records.store.derivation_table import DerivationTable
+from node.hospital.records.store.held_records import load_whole_part_links
+from node.hospital.records.store.search_index import request_full_index_scan
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError, DataKeyDamagedError, VaultError
 from node.hospital.vault.folder import PrivateFolder

@@ -22,7 +22,7 @@ from node.home import Home
 from node.hospital.backup.sets import LastBackupStatus, read_backup_status
 from node.hospital.member.older_clients import COUNTED_DAYS, COUNTED_SINCE, OutdatedClientCounter
 from node.hospital.member.threads import in_thread
-from node.hospital.records.registrations import PendingRegistration
+from node.hospital.records.ingest.registrations import PendingRegistration
 from node.hospital.vault.inventory import ACCEPTED, MISSING, DataLoss
 from node.ledger.contracts.entries import MEMBERS, PROPOSAL_LIST, PROPOSALS, ProposalEntry, load_validators
 from node.ledger.contracts.members import REKEY_PAUSE_MS

@@ -1,4 +1,4 @@
-"""Detects missing and damaged data in a home. ``node.hospital.records.scrubbing`` does this for records.
+"""Detects missing and damaged data in a home. ``node.hospital.records.store.scrubbing`` does this for records.
 
 It compares the files with their inventory every 15 seconds. At each start and once a day, it reads those that
 ``file_check_schedule`` chooses. ``store_watch`` checks the rows of the store. The keys of goods are checked at a

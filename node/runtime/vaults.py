@@ -18,7 +18,7 @@ from caretrace.keys.private_file import PrivateFileError, read_private
 from node.config import BucketSettings, Config, ConfigError
 from node.home import Home, load_config
 from node.hospital.member.custodian import Custodian
-from node.hospital.records.registrations import PENDING_ROW_KIND
+from node.hospital.records.ingest.registrations import PENDING_ROW_KIND
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.hospital.vault.folder import BlobFolder
 from node.hospital.vault.marked_bucket import OwnershipCheckedBucket

@@ -52,29 +52,29 @@ from node.hospital.people.protections import PatientProtections
 from node.hospital.people.search_log import PatientSearchLog
 from node.hospital.people.staff import StaffListService
 from node.hospital.people.unclaimed import PatientRegistrar
-from node.hospital.records.chart_holds import ChartHolds
-from node.hospital.records.classification import ClassificationReviewer
-from node.hospital.records.conversion import ConversionWorker
-from node.hospital.records.copies import RecordCopyService
-from node.hospital.records.copy_consents import CopyConsentWorker
-from node.hospital.records.disclosures import DisclosureService
-from node.hospital.records.erasure import RecordErasureWorker, RetentionPolicy
-from node.hospital.records.fact_store import DeduplicationFactStore
-from node.hospital.records.fetcher import RecordFetcher
-from node.hospital.records.guardian_limits import GuardianRecordFilter
-from node.hospital.records.held_records import HeldRecords, WholePartLinkService
-from node.hospital.records.ingest_request import IngestComponents, PatientIngestLocks
-from node.hospital.records.inspection import VaultVerifier
-from node.hospital.records.key_release import KeyReleaseService
-from node.hospital.records.label_keys import LabelKeyStore
-from node.hospital.records.labels import LabelTagService
-from node.hospital.records.new_ids import copy_metadata_to_new_ids
-from node.hospital.records.patient_transfers import PatientTransferWorker
-from node.hospital.records.record_search import ChartListingLogger, RecordSearchService
-from node.hospital.records.release_policy import ReleasePolicyFactory
-from node.hospital.records.scrubbing import VaultScrubber
-from node.hospital.records.store_maintenance import ErasedRecordKeyCleaner, StoreMigration
-from node.hospital.records.uploads import UploadService
+from node.hospital.records.conversion.converter import ConversionWorker
+from node.hospital.records.ingest.classification import ClassificationReviewer
+from node.hospital.records.ingest.fact_store import DeduplicationFactStore
+from node.hospital.records.ingest.new_ids import copy_metadata_to_new_ids
+from node.hospital.records.ingest.request import IngestComponents, PatientIngestLocks
+from node.hospital.records.ingest.uploads import UploadService
+from node.hospital.records.labels.keys import LabelKeyStore
+from node.hospital.records.labels.patient_transfers import PatientTransferWorker
+from node.hospital.records.labels.service import LabelTagService
+from node.hospital.records.release.chart_holds import ChartHolds
+from node.hospital.records.release.copies import RecordCopyService
+from node.hospital.records.release.copy_consents import CopyConsentWorker
+from node.hospital.records.release.disclosures import DisclosureService
+from node.hospital.records.release.fetcher import RecordFetcher
+from node.hospital.records.release.guardian_limits import GuardianRecordFilter
+from node.hospital.records.release.key_release import KeyReleaseService
+from node.hospital.records.release.release_policy import ReleasePolicyFactory
+from node.hospital.records.search.record_search import ChartListingLogger, RecordSearchService
+from node.hospital.records.store.erasure import RecordErasureWorker, RetentionPolicy
+from node.hospital.records.store.held_records import HeldRecords, WholePartLinkService
+from node.hospital.records.store.inspection import VaultVerifier
+from node.hospital.records.store.maintenance import ErasedRecordKeyCleaner, StoreMigration
+from node.hospital.records.store.scrubbing import VaultScrubber
 from node.hospital.research.loinc_map import LoincMap
 from node.hospital.research.study import ParticipantCountWorker, StudyMatcher
 from node.hospital.research.study_records import StudyRecordReader

@@ -14,7 +14,7 @@ def test_every_request_that_custody_answers_is_in_the_table_and_no_other() -> No
     declared = {
         ast.literal_eval(node.value.args[0] if isinstance(node.value, ast.Call) else node.value)
         for path in python_files("node")
-        if path.parent.name in ("access_log", "messages", "people", "records", "research")
+        if {"access_log", "messages", "people", "records", "research"} & {*path.relative_to(ROOT).parent.parts}
         for node in syntax_of(path).body
         if re.match(r"\w+_SERVICE\b", ast.unparse(node))
     }

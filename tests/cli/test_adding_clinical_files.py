@@ -173,7 +173,7 @@ def test_a_review_labels_what_earlier_releases_did_not_look_into(network):
     exclude(network, "PSY", "V", "HIV", "PREGNANT")
     files = [(FILES / each).read_bytes() for each in ("letter.hl7", "ultrasound.dcm", "letter-of-another-patient.xml")]
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("node.hospital.records.ingest.is_convertible", lambda *_: False)
+        patch.setattr("node.hospital.records.ingest.service.is_convertible", lambda *_: False)
         patch.setattr("node.formats.analysis.contents._Reader._open", lambda *_: None)
         patch.setattr("node.formats.analysis.identity_keys.encounter_identifier_queries", lambda _: ())
         records = [record_of(add(network, written(network, each))) for each in (*files, letter(cda("V").encode()))]

@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from node.hospital.records import ingest, ingest_executor
+from node.hospital.records.ingest import executor as ingest_executor
+from node.hospital.records.ingest import service as ingest
 from tests.support.ingest_cases import CASES, Json, Play, hospital
 
 pytestmark = pytest.mark.slow

@@ -8,7 +8,7 @@ import pytest
 
 from caretrace.keys.did import encode_did
 from node.hospital.people.mrn_index import MrnIndex
-from node.hospital.records import misfiled
+from node.hospital.records.corrections import misfiled
 from node.hospital.vault.errors import VaultFullError
 from tests.support.operated_nodes import Operated
 from tests.support.patient_match_cases import CASES, SYSTEM, TUNDE, Step, link, person

@@ -8,8 +8,8 @@ import trio
 from caretrace.keys.did import encode_did
 from caretrace.protocol.ids import IdKind
 from node.hospital.member.custodian import ReleaseRefusedError
-from node.hospital.records.key_release import KeyReleaseService
-from node.hospital.records.read_messages import RecordKeyRequest, RecordKeysRequest
+from node.hospital.records.release.key_release import KeyReleaseService
+from node.hospital.records.release.read_messages import RecordKeyRequest, RecordKeysRequest
 from node.hospital.research import single_extracts
 from node.hospital.research.encrypted_extracts import sign_and_encrypt_study_message
 from tests.support.operated_nodes import operated

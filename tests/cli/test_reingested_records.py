@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from caretrace.protocol.ids import IdKind
-from node.hospital.records.registrations import _NEW_ID
+from node.hospital.records.ingest.registrations import _NEW_ID
 from tests.support.operated_nodes import Operated
 
 OLD = b"o" * 32

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from cli.options import TIMEOUT_S
-from node.hospital.records.delayed_release import RELEASE_TIMEOUT_S
+from node.hospital.records.release.delayed_release import RELEASE_TIMEOUT_S
 from tests.support.operated_nodes import Operated
 
 

@@ -16,7 +16,7 @@ def misfiled(network: Operated) -> str:
     with pytest.MonkeyPatch.context() as patch:
         for reader in (
             "cli.commands.record.record_import.read_stream_as_resource",
-            "node.hospital.records.ingest.read_file_as_resource",
+            "node.hospital.records.ingest.service.read_file_as_resource",
         ):
             patch.setattr(reader, lambda _: None)
         return str(network.ask(*command)["record"])

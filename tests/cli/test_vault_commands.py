@@ -8,8 +8,8 @@ import trio
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Grant
 from caretrace.protocol.ids import IdKind
-from node.hospital.records.copies import FetchProgress, RecordCopyService
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.release.copies import FetchProgress, RecordCopyService
 from node.hospital.vault.errors import VaultFullError
 from tests.support.audit_trail_ledger import holder
 from tests.support.hospitals import content_of

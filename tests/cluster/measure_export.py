@@ -23,7 +23,7 @@ import trio
 
 from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.study import SetSealedRule
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.research.export_chunks import ExportChunkBuilder
 from storage import database, state
 from tests.support.operated_nodes import operated

@@ -11,7 +11,7 @@ from caretrace.protocol.consent import Revoke
 from caretrace.protocol.receipt import Proven
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.custodian import PeerRefusal
-from node.hospital.records.read_messages import KEY_ANSWER, KEY_SERVICE, RecordKeyRequest
+from node.hospital.records.release.read_messages import KEY_ANSWER, KEY_SERVICE, RecordKeyRequest
 from tests.support.consent_attack_setup import admitted
 from tests.support.hostile_network import HONEST, HOSTILE, PARAMETERS, network_with_guests
 from tests.support.hostile_validator import HostileValidator, hostile_validator, in_time

@@ -10,8 +10,8 @@ from caretrace.protocol.access import AccessPermitted, AccessServed, RequestAcce
 from caretrace.protocol.codec import encode, parse_typed_id
 from caretrace.protocol.consent import Grant, Revoke
 from node.hospital.member.custodian import CiphertextChunk, PeerRefusal
-from node.hospital.records.labels import LABEL_ANSWER, LABEL_SERVICE, LabelKeyRequest
-from node.hospital.records.read_messages import (
+from node.hospital.records.labels.service import LABEL_ANSWER, LABEL_SERVICE, LabelKeyRequest
+from node.hospital.records.release.read_messages import (
     CONTENT_ANSWER,
     CONTENT_SERVICE,
     KEY_ANSWER,

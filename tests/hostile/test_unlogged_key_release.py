@@ -11,7 +11,7 @@ from caretrace.protocol.codec import encode, typed_id
 from caretrace.protocol.consent import Grant
 from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import derived_id
-from node.hospital.records.read_messages import KEY_SERVICE, ReleasedKey
+from node.hospital.records.release.read_messages import KEY_SERVICE, ReleasedKey
 from tests.support.hostile_network import HOSTILE
 from tests.support.hostile_validator import HostileValidator
 from tests.support.raw_transactions import Caller, caller, committed, id_of, ordered, provision

@@ -8,7 +8,7 @@ from caretrace.protocol.codes import (
     labels_meant,
 )
 from caretrace.protocol.consent import LIST_LENGTH_MAX
-from node.hospital.records.label_tags import TAGS_PER_LABEL
+from node.hospital.records.labels.tags import TAGS_PER_LABEL
 
 
 @pytest.mark.parametrize(

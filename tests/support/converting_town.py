@@ -8,11 +8,11 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
 from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
 from node.formats.fhir.elements import URI_SYSTEM
-from node.hospital.records.conversion import ConversionWorker
-from node.hospital.records.ingest import IngestService
-from node.hospital.records.ingest_planner import IngestItem
-from node.hospital.records.ingest_request import IMPORT, IngestEntry, IngestOptions
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.conversion.converter import ConversionWorker
+from node.hospital.records.ingest.planner import IngestItem
+from node.hospital.records.ingest.request import IMPORT, IngestEntry, IngestOptions
+from node.hospital.records.ingest.service import IngestService
+from node.hospital.records.ingest.uploads import RecordMetadata
 from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
 from tests.support.hospitals import erasures_of

@@ -11,10 +11,10 @@ from caretrace.keys.encryption import Release, decrypt_stream, open_data_key
 from caretrace.protocol.access import AccessServed
 from caretrace.protocol.record import HoldRecord
 from node.hospital.member.custodian import ReleaseRefusedError
-from node.hospital.records.copy_consents import CopyConsentWorker
-from node.hospital.records.erasure import RecordErasureWorker, RetentionPolicy
-from node.hospital.records.read_messages import ReleasedKey
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.release.copy_consents import CopyConsentWorker
+from node.hospital.records.release.read_messages import ReleasedKey
+from node.hospital.records.store.erasure import RecordErasureWorker, RetentionPolicy
 from node.ledger.contracts.entries import RECORDS
 from tests.support.live_node import LiveChain, MemberNode, all_is_done, sealing_secret
 from tests.support.provisions import provision

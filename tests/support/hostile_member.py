@@ -15,7 +15,7 @@ from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.versions import FIRST_PROGRAMS, RELEASED
 from consensus.pbft.state import MESSAGE, Message
 from consensus.votes import Vote
-from node.hospital.records.read_messages import CONTENT_SERVICE, KEY_SERVICE
+from node.hospital.records.release.read_messages import CONTENT_SERVICE, KEY_SERVICE
 from node.ledger.network.host import PeerNetwork
 from node.ledger.network.peers import MIB, NetworkLimits, Peer, PeerRequestError, PeerRequestRefusedError, PeerStatus
 from node.ledger.network.transport import STREAM_ENDS, quiet_library_logs

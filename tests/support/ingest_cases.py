@@ -18,9 +18,9 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.consent import Exclude
 from caretrace.protocol.record import RequestErasure
-from node.hospital.records.held_records import load_whole_part_links, read_record_categories_and_dates
-from node.hospital.records.label_tags import label_tags
-from node.hospital.records.uploads import is_entered_in_error_version
+from node.hospital.records.ingest.uploads import is_entered_in_error_version
+from node.hospital.records.labels.tags import label_tags
+from node.hospital.records.store.held_records import load_whole_part_links, read_record_categories_and_dates
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
 from node.ledger.contracts.record_state import load_versions
 from tests.support.api_server import operating, services_of

@@ -300,8 +300,8 @@ def dependency_order(resources: Sequence[ReferenceableResource]) -> Iterator[int
 
 
 # --- Identity keys ----------------------------------------------------------------------------------------------------
-# ``node.hospital.records.record_identity`` compares these keys. It only tests texts for equality, so the node stores
-# keyed digests in their place.
+# ``node.hospital.records.store.record_identity`` compares these keys. It only tests texts for equality, so the node
+# stores keyed digests in their place.
 
 
 Json = dict[str, Any]

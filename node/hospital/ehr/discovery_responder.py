@@ -9,10 +9,14 @@ from msgspec.structs import replace
 from caretrace.keys.did import encode_did
 from node.config import Config
 from node.formats.fhir.patient_matching import Demographics
-from node.hospital.ehr.consenting import has_treatment_consent_for_member
-from node.hospital.ehr.directory import EhrPatientDirectory
-from node.hospital.ehr.discovery import PatientDiscoveryWorker, discoverable_demographics, is_sponsor_or_custodian
-from node.hospital.ehr.discovery_messages import (
+from node.hospital.ehr.fhir.directory import EhrPatientDirectory
+from node.hospital.ehr.identity.consenting import has_treatment_consent_for_member
+from node.hospital.ehr.identity.discovery import (
+    PatientDiscoveryWorker,
+    discoverable_demographics,
+    is_sponsor_or_custodian,
+)
+from node.hospital.ehr.identity.discovery_messages import (
     DISCOVERY_SERVICE,
     LINKS_MAX,
     TRAITS_SERVICE,
@@ -23,7 +27,7 @@ from node.hospital.ehr.discovery_messages import (
     PatientTraits,
     name_birth_and_sex_of,
 )
-from node.hospital.ehr.patient_index import BY_MERGE, MasterPatientIndex
+from node.hospital.ehr.identity.patient_index import BY_MERGE, MasterPatientIndex
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.people.demographics_store import PatientWithDemographics

@@ -9,7 +9,7 @@ from caretrace.protocol.ids import IdKind
 from node.config import EHR_SEARCHES
 from node.hospital.ehr.sync_triggers import types_in_categories
 from node.hospital.member.threads import in_thread
-from node.hospital.records.sensitive import current_records
+from node.hospital.records.labels.sensitive import current_records
 from node.ledger.contracts.entries import CUSTODIANS
 from node.ledger.contracts.record_state import load_holders, load_record_classification, serving_members
 from node.ledger.contracts.signers import active_member_or_successor

@@ -6,28 +6,28 @@ from typing import Any, NamedTuple
 
 from node.config import Config
 from node.home import Home
-from node.hospital.ehr.adt import AdtCleanupWorker, AdtHandler
-from node.hospital.ehr.chart_locks import ChartLocks
-from node.hospital.ehr.client import EhrClient, sleep_blocking
-from node.hospital.ehr.coverage import SyncGapReporter
-from node.hospital.ehr.directory import EhrPatientDirectory
-from node.hospital.ehr.discovery import PatientDiscoveryWorker
 from node.hospital.ehr.discovery_responder import DiscoveryResponder
-from node.hospital.ehr.exports import UNKNOWN_SERVER, BulkImporter
-from node.hospital.ehr.former_copies import InheritedSyncIndexMerger
+from node.hospital.ehr.fhir.chart_locks import ChartLocks
+from node.hospital.ehr.fhir.client import EhrClient, sleep_blocking
+from node.hospital.ehr.fhir.coverage import SyncGapReporter
+from node.hospital.ehr.fhir.directory import EhrPatientDirectory
+from node.hospital.ehr.fhir.exports import UNKNOWN_SERVER, BulkImporter
+from node.hospital.ehr.fhir.former_copies import InheritedSyncIndexMerger
+from node.hospital.ehr.fhir.ingest import EhrIngester
+from node.hospital.ehr.fhir.inventories import BulkExportReconciler
+from node.hospital.ehr.fhir.merges import PatientMergeReconciler
+from node.hospital.ehr.fhir.sync import ChartSynchroniser
+from node.hospital.ehr.fhir.workers import FullSyncWorker, PeriodicSyncWorker, PrioritySyncWorker
 from node.hospital.ehr.gaps import ChartGapExchange
-from node.hospital.ehr.ingest import EhrIngester
-from node.hospital.ehr.inventories import BulkExportReconciler
-from node.hospital.ehr.matched_charts import MatchedChartFinder
-from node.hospital.ehr.merged_restrictions import MrnRestrictionCopier
-from node.hospital.ehr.merges import PatientMergeReconciler
-from node.hospital.ehr.message_store import Hl7MessageStore
-from node.hospital.ehr.mllp import MllpListener
-from node.hospital.ehr.patient_index import MasterPatientIndex
+from node.hospital.ehr.hl7.adt import AdtCleanupWorker, AdtHandler
+from node.hospital.ehr.hl7.message_store import Hl7MessageStore
+from node.hospital.ehr.hl7.mllp import MllpListener
+from node.hospital.ehr.identity.discovery import PatientDiscoveryWorker
+from node.hospital.ehr.identity.matched_charts import MatchedChartFinder
+from node.hospital.ehr.identity.merged_restrictions import MrnRestrictionCopier
+from node.hospital.ehr.identity.patient_index import MasterPatientIndex
+from node.hospital.ehr.identity.treatments import VisitTreatmentDeclarer
 from node.hospital.ehr.progress import EXPORT_FAILED, HOSPITAL, SyncProblem, SyncStateStore
-from node.hospital.ehr.sync import ChartSynchroniser
-from node.hospital.ehr.treatments import VisitTreatmentDeclarer
-from node.hospital.ehr.workers import FullSyncWorker, PeriodicSyncWorker, PrioritySyncWorker
 from node.hospital.ehr.worklist import IdentityReviewWorklist
 from node.hospital.member.context import MemberContext
 from node.hospital.member.workers import Worker
@@ -38,7 +38,7 @@ from node.hospital.people.patient_erasure import PatientErasureService
 from node.hospital.people.patient_search import PatientSearch
 from node.hospital.people.possible_matches import UnclaimedChartMatchWorker
 from node.hospital.people.unclaimed import PatientRegistrar
-from node.hospital.records.ingest_request import IngestComponents
+from node.hospital.records.ingest.request import IngestComponents
 
 LATE_S = 900.0
 

@@ -12,10 +12,10 @@ from caretrace.answers.worklist import Worklist, WorklistPerson, WorklistTask
 from caretrace.keys.did import encode_did
 from caretrace.operations.worklist import Decision
 from node.formats.fhir.patient_matching import Demographics
-from node.hospital.ehr.discovery import sponsor_of_chart
-from node.hospital.ehr.discovery_messages import TRAITS_SERVICE, ChartIdentityRequest
-from node.hospital.ehr.merges import UNMERGED, PatientMergeReconciler
-from node.hospital.ehr.patient_index import MasterPatientIndex
+from node.hospital.ehr.fhir.merges import UNMERGED, PatientMergeReconciler
+from node.hospital.ehr.identity.discovery import sponsor_of_chart
+from node.hospital.ehr.identity.discovery_messages import TRAITS_SERVICE, ChartIdentityRequest
+from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.ehr.progress import SyncStateStore
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread

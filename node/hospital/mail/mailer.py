@@ -45,7 +45,7 @@ from node.hospital.member.custodian import Custodian
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import SingleJobWorker
 from node.hospital.people.staff import StaffListService
-from node.hospital.records.guardian_limits import GuardianRecordFilter
+from node.hospital.records.release.guardian_limits import GuardianRecordFilter
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.small_files import sqlite_transaction, vacuum_database
 from node.hospital.vault.store import ROWS_AT_ONCE, CustodyStore, ErasableRows

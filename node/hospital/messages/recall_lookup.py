@@ -14,7 +14,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.workers import run_jobs_concurrently
 from node.hospital.messages.store import MessageStore
-from node.hospital.records.record_search import RecordRelevanceRequest, RecordSearchService
+from node.hospital.records.search.record_search import RecordRelevanceRequest, RecordSearchService
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import CUSTODIANS
 from node.ledger.contracts.signers import active_members_or_successors

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.records.chart_holds import ChartHolds
-from node.hospital.records.guardian_limits import NOTHING_CLOSED, GuardianRecordFilter
+from node.hospital.records.release.chart_holds import ChartHolds
+from node.hospital.records.release.guardian_limits import NOTHING_CLOSED, GuardianRecordFilter
 from node.hospital.vault.change_feed import ChangeFeed
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.id_set import StoredIdSet

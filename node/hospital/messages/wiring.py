@@ -8,9 +8,9 @@ from node.hospital.messages.notices import ListRecalls, RecallNoticeWorker, Unju
 from node.hospital.messages.recall_lookup import PatientRecallNoticeLookup
 from node.hospital.messages.store import MessageStore, PrivateMessageDetails
 from node.hospital.messages.withdrawn_corrections import WithdrawnCorrectionLookup
-from node.hospital.records.chart_holds import ChartHolds
-from node.hospital.records.guardian_limits import GuardianRecordFilter
-from node.hospital.records.record_search import RecordSearchService
+from node.hospital.records.release.chart_holds import ChartHolds
+from node.hospital.records.release.guardian_limits import GuardianRecordFilter
+from node.hospital.records.search.record_search import RecordSearchService
 from node.hospital.vault.data_keys import DataKeyStore
 
 

@@ -1,7 +1,8 @@
 """The master patient index (MPI) of one hospital, as a pure state machine (docs/adr/0080).
 
 The ADT feed, the EHR's Patient resources and the registration desk supply events. ``apply_mpi_event`` returns the
-changed entries and the effects, which ``node.hospital.ehr.patient_index`` carries out. Each effect is idempotent.
+changed entries and the effects, which ``node.hospital.ehr.identity.patient_index`` carries out. Each effect is
+idempotent.
 """
 
 from collections.abc import Mapping, Sequence

@@ -12,8 +12,8 @@ from caretrace.answers.gaps import RecordGap
 from caretrace.protocol.declaring import StateReader
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.member.context import MemberContext
-from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
-from node.hospital.records.release_policy import DAMAGED, DERIVED
+from node.hospital.records.labels.usage import CHAIN_LENGTH_MAX
+from node.hospital.records.release.release_policy import DAMAGED, DERIVED
 from node.hospital.research.criteria import age_band, eligibility_facts, meets_criterion
 from node.hospital.research.deidentify import UNIT_PREFIX, Deidentifier, Resource
 from node.hospital.research.encrypted_extracts import (

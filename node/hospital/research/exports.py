@@ -20,7 +20,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import DETAIL_CHARACTERS_MAX, PeerRefusal, ReleaseRefusedError
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
-from node.hospital.records.key_release import KeyReleaseService
+from node.hospital.records.release.key_release import KeyReleaseService
 from node.hospital.research.deidentify import pseudonym_of
 from node.hospital.research.encrypted_extracts import SEALED_BYTES_MAX, ExportChunk, sign_and_encrypt_study_message
 from node.hospital.research.export_chunks import ExportChunkBuilder, ExportedPatient

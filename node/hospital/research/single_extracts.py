@@ -10,9 +10,9 @@ from caretrace.protocol.study import Dates
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import DETAIL_CHARACTERS_MAX, PeerRefusal, ReleaseRefusedError
 from node.hospital.member.peer_service import PeerRpcMethod
-from node.hospital.records.fetcher import RecordFetcher
-from node.hospital.records.key_release import KeyReleaseService
-from node.hospital.records.read_messages import KEY_REQUEST, KEY_TIMEOUT_S, RecordKeyRequest
+from node.hospital.records.release.fetcher import RecordFetcher
+from node.hospital.records.release.key_release import KeyReleaseService
+from node.hospital.records.release.read_messages import KEY_REQUEST, KEY_TIMEOUT_S, RecordKeyRequest
 from node.hospital.research.encrypted_extracts import (
     SEALED_BYTES_MAX,
     DeidentifiedRecord,

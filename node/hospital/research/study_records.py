@@ -12,8 +12,8 @@ from node.formats.fhir.patient_matching import Demographics
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.people.demographics_store import DemographicsStore
-from node.hospital.records.held_records import HeldRecords, StoredRecordInfo
-from node.hospital.records.release_policy import DENIED, DERIVED, FROZEN, ReleasePolicyFactory
+from node.hospital.records.release.release_policy import DENIED, DERIVED, FROZEN, ReleasePolicyFactory
+from node.hospital.records.store.held_records import HeldRecords, StoredRecordInfo
 from node.hospital.research.deidentify import (
     RECORD_BYTES_MAX,
     Deidentifier,

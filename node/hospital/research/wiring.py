@@ -4,8 +4,8 @@ from collections.abc import Callable
 
 from caretrace.protocol.declaring import StateReader
 from node.hospital.member.context import MemberContext
-from node.hospital.records.fetcher import RecordFetcher
-from node.hospital.records.key_release import KeyReleaseService
+from node.hospital.records.release.fetcher import RecordFetcher
+from node.hospital.records.release.key_release import KeyReleaseService
 from node.hospital.research.export_chunks import ExportChunkBuilder
 from node.hospital.research.export_participants import ExportParticipantService
 from node.hospital.research.exports import StudyExportService

@@ -35,10 +35,10 @@ from node.hospital.ehr.unserved import gaps_of_departed_members
 from node.hospital.member.batching import SubmissionBarrier, run_both, run_concurrently
 from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.member.threads import in_thread
-from node.hospital.records.fetcher import CustodianUnreachableError
-from node.hospital.records.key_release import NOT_LOGGED
-from node.hospital.records.read_messages import ReleasedKeyWithContent
-from node.hospital.records.record_search import (
+from node.hospital.records.release.fetcher import CustodianUnreachableError
+from node.hospital.records.release.key_release import NOT_LOGGED
+from node.hospital.records.release.read_messages import ReleasedKeyWithContent
+from node.hospital.records.search.record_search import (
     DocumentStatus,
     RecordRelevanceRequest,
     RecordSearchHit,

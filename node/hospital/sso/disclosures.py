@@ -15,8 +15,8 @@ from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import encode_body, sign_body, transaction_id
 from node.hospital.member.batching import run_concurrently
 from node.hospital.member.custodian import NONCE_BYTES, ReleaseRefusedError
-from node.hospital.records.fetcher import ASK_ANOTHER, CustodianUnreachableError
-from node.hospital.records.read_messages import DisclosureRequest, DisclosureResponse
+from node.hospital.records.release.fetcher import ASK_ANOTHER, CustodianUnreachableError
+from node.hospital.records.release.read_messages import DisclosureRequest, DisclosureResponse
 from node.hospital.services import NodeServices
 from node.hospital.sso.users import TRANSACTION_LIFETIME_S, SentTransaction, UserWithKeys
 from node.ledger.contracts.access_decisions import max_decisions_per_transaction

@@ -6,8 +6,8 @@ from msgspec.structs import replace
 
 from caretrace.answers.gaps import RecordGap
 from caretrace.keys.did import encode_did
-from node.hospital.ehr.discovery import sponsor_of_chart
-from node.hospital.ehr.matched_charts import LINKED
+from node.hospital.ehr.identity.discovery import sponsor_of_chart
+from node.hospital.ehr.identity.matched_charts import LINKED
 from node.hospital.services import NodeServices
 from node.hospital.sso.access import list_search_candidates
 from node.hospital.sso.schemas import CandidateRequest, Candidates, parse_did_field

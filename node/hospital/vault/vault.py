@@ -2,7 +2,7 @@
 
 A blob is stored in chunks of 1 MiB, each with a checksum over its content, blob and position. So the vault finds damage
 before it returns data from any offset, without reading the rest. Only the data key can show that a content is the
-registered one (``node.hospital.records.inspection``).
+registered one (``node.hospital.records.store.inspection``).
 
 All calls block on a disk or a network, so callers in the event loop must use a thread.
 """

@@ -27,8 +27,8 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import explain
 from caretrace.protocol.transaction import decode_transaction
 from node.hospital.member.custodian import CiphertextChunk, ReleaseRefusedError
-from node.hospital.records.fetcher import CustodianUnreachableError
-from node.hospital.records.read_messages import ReleasedKeys, ReleasedKeyWithContent
+from node.hospital.records.release.fetcher import CustodianUnreachableError
+from node.hospital.records.release.read_messages import ReleasedKeys, ReleasedKeyWithContent
 from node.hospital.services import NodeServices, find_creating_transaction
 from node.ledger.contracts.entries import CUSTODIANS, RECORDS, latest_successor_or_self
 from node.ledger.contracts.protocol import version_in_force

@@ -80,7 +80,7 @@ from node.hospital.access_log.patient_queries import (
 )
 from node.hospital.access_log.store import END_MS, AccessLogStorageError
 from node.hospital.access_log.summary import group_access_events
-from node.hospital.ehr.discovery import sponsor_of_chart
+from node.hospital.ehr.identity.discovery import sponsor_of_chart
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
 from node.hospital.vault.errors import VaultError

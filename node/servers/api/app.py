@@ -25,7 +25,7 @@ from caretrace.operations.ledger import EPOCHS_FILE, GENESIS_FILE
 from caretrace.operations.node import STATUS
 from caretrace.protocol.people import DESK_RECOVERY_SINCE
 from node.hospital.access_log.days import hospital_time_zone_name
-from node.hospital.records.ingest_planner import IngestError
+from node.hospital.records.ingest.planner import IngestError
 from node.hospital.services import NodeServices
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.ledger.contracts.entries import MEMBER_NAMES

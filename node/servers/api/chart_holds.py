@@ -14,7 +14,7 @@ from caretrace.operations.patient_names import FreezeChange, Separation, WrongCl
 from node.formats.fhir.patient_matching import sanitise_text
 from node.hospital.member.threads import in_thread
 from node.hospital.people.unclaimed import PatientRegistrationError
-from node.hospital.records.chart_hold_store import StoredHold
+from node.hospital.records.release.chart_hold_store import StoredHold
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import PEOPLE, latest_successor_or_self
 from node.ledger.contracts.people import CLAIMS

@@ -35,9 +35,9 @@ from caretrace.protocol.refusals import REFUSALS
 from caretrace.protocol.transaction import METHODS
 from node.hospital.ehr.gap_messages import SyncCoverageQuery
 from node.hospital.member.threads import in_thread
-from node.hospital.records.delayed_release import WAITS, format_delay_message
-from node.hospital.records.labels import SEALED_RULE
-from node.hospital.records.sensitive import current_records, find_sensitive_topics
+from node.hospital.records.labels.sensitive import current_records, find_sensitive_topics
+from node.hospital.records.labels.service import SEALED_RULE
+from node.hospital.records.release.delayed_release import WAITS, format_delay_message
 from node.hospital.services import NodeServices, decrypt_justification
 from node.ledger.contracts.entries import CONSENTS, RECORDS, latest_successor_or_self
 from node.ledger.contracts.rule import ContractError

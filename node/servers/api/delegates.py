@@ -10,7 +10,7 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import WITHHELD
 from caretrace.protocol.trail import subjects_of
 from node.hospital.member.threads import in_thread
-from node.hospital.records.guardian_limits import NOTHING_CLOSED
+from node.hospital.records.release.guardian_limits import NOTHING_CLOSED
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import ACCESSES, CONSENTS, PEOPLE, RECORDS, Patient
 from node.ledger.views.delegates import DelegateViewer, RestrictedDelegate, find_delegate_restrictions

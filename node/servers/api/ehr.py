@@ -21,10 +21,10 @@ from caretrace.operations import source as operations
 from caretrace.operations.source import DeletedResources, FileToPull, ResourceName
 from caretrace.protocol.ids import IdKind
 from node.formats.fhir.patient_matching import sanitise_text
-from node.hospital.ehr.client import NAME, EhrError, relative_reference_of
-from node.hospital.ehr.ingest import NEW
-from node.hospital.ehr.inventories import ExportedResourceList, ExportReport
-from node.hospital.ehr.merges import UNMERGED
+from node.hospital.ehr.fhir.client import NAME, EhrError, relative_reference_of
+from node.hospital.ehr.fhir.ingest import NEW
+from node.hospital.ehr.fhir.inventories import ExportedResourceList, ExportReport
+from node.hospital.ehr.fhir.merges import UNMERGED
 from node.hospital.ehr.progress import SyncProblem
 from node.hospital.member.threads import in_thread
 from node.hospital.people.mpi_store import find_chart_by_mrns

@@ -42,8 +42,8 @@ from node.hospital.access_log.store import AccessLogStorageError
 from node.hospital.access_log.verification import LogVerificationReport
 from node.hospital.member.threads import in_thread
 from node.hospital.people.unclaimed import NOT_CHECKED
-from node.hospital.records.held_records import IntegrityReport
-from node.hospital.records.release_policy import DERIVED, FROZEN, refusal_message
+from node.hospital.records.release.release_policy import DERIVED, FROZEN, refusal_message
+from node.hospital.records.store.held_records import IntegrityReport
 from node.hospital.services import NodeServices
 from node.hospital.vault.errors import VaultFullError, VaultUnreachableError
 from node.ledger.contracts.entries import RECORDS

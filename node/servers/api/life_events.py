@@ -11,7 +11,7 @@ from caretrace.protocol.people import AppointGuardian, ConfirmRecovery, EndGuard
 from caretrace.protocol.transaction import Transaction
 from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.unclaimed import IdentityCheckStore
-from node.hospital.records.guardian_limits import ADULT_AGE, age_on
+from node.hospital.records.release.guardian_limits import ADULT_AGE, age_on
 from node.ledger.contracts.entries import CONSENTS
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.signers import DELEGATIONS, FORMER_GUARDIANS, GUARDIANS, is_unclaimed_patient

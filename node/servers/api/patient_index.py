@@ -47,8 +47,8 @@ from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.patient_search import PATIENTS_MAX, MatchedPatient, PatientSearchError, is_clinician
 from node.hospital.people.search_log import SearchLogEntry
 from node.hospital.people.unclaimed import PatientRegistrationError
-from node.hospital.records.ingest import demographics_mismatch_error
-from node.hospital.records.misfiled import MrnMover, MrnMoveRequest
+from node.hospital.records.corrections.misfiled import MrnMover, MrnMoveRequest
+from node.hospital.records.ingest.service import demographics_mismatch_error
 from node.hospital.services import NodeServices
 from node.ledger.contracts.emergency import emergency_opener_refusal_code
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, Practitioner

@@ -26,9 +26,9 @@ from node.hospital.ehr.gap_messages import FRESH_KINDS, SyncCoverageQuery
 from node.hospital.ehr.gaps import ChartCompleteness
 from node.hospital.ehr.unserved import gaps_of_departed_members
 from node.hospital.member.batching import run_both, run_concurrently
-from node.hospital.records.conversion_status import ConversionStatus
-from node.hospital.records.delayed_release import DelayedReleaseError
-from node.hospital.records.record_search import FOUND_MAX, RecordRelevanceRequest, RecordSearchRequest
+from node.hospital.records.release.delayed_release import DelayedReleaseError
+from node.hospital.records.search.conversion_status import ConversionStatus
+from node.hospital.records.search.record_search import FOUND_MAX, RecordRelevanceRequest, RecordSearchRequest
 from node.hospital.services import NodeServices, add_custodian_fields, find_creating_transaction
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
 from node.ledger.contracts.people import LINKS_MAX

@@ -14,8 +14,8 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import forget_preimage
 from caretrace.protocol.signatures import SignatureError, verify_signature
 from node.hospital.member.threads import in_thread
-from node.hospital.records.conversion import RecordConverter
-from node.hospital.records.copies import RecordCopyError
+from node.hospital.records.conversion.converter import RecordConverter
+from node.hospital.records.release.copies import RecordCopyError
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import PEOPLE, RECORDS, latest_successor_or_self
 from node.ledger.views.record import list_outstanding_erasures, show_erasure

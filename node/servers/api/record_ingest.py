@@ -23,18 +23,18 @@ from node.formats.conversion.facts import DERIVED_TYPES
 from node.formats.fhir.elements import FhirError
 from node.hospital.member.custodian import wait_for_outcome
 from node.hospital.member.threads import in_thread
-from node.hospital.records.ingest import IngestService, log_reclassification
-from node.hospital.records.ingest_planner import (
+from node.hospital.records.ingest.planner import (
     IngestEntryError,
     IngestError,
     IngestErrorKind,
     IngestItem,
     pair_resources_with_records,
 )
-from node.hospital.records.ingest_request import IMPORT, IngestEntry, IngestOptions, IngestResult
-from node.hospital.records.labels import InvalidLabelError, LabelKeyUnavailableError
-from node.hospital.records.record_identity import DeliveryOptions, Pairing
-from node.hospital.records.uploads import RecordMetadata, UploadError
+from node.hospital.records.ingest.request import IMPORT, IngestEntry, IngestOptions, IngestResult
+from node.hospital.records.ingest.service import IngestService, log_reclassification
+from node.hospital.records.ingest.uploads import RecordMetadata, UploadError
+from node.hospital.records.labels.service import InvalidLabelError, LabelKeyUnavailableError
+from node.hospital.records.store.record_identity import DeliveryOptions, Pairing
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.policy import UNDATED

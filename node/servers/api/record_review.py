@@ -28,13 +28,13 @@ from caretrace.protocol.ids import IdKind
 from node.formats.conversion.originals import find_cda_or_hl7v2_attachment, is_cda_or_hl7v2
 from node.formats.fhir.elements import FhirError
 from node.hospital.member.threads import in_thread
-from node.hospital.records.classification import RecordClassificationReview
-from node.hospital.records.conversion import RecordConverter
-from node.hospital.records.derivation_table import resource_type_of_fact
-from node.hospital.records.ingest import IngestService
-from node.hospital.records.misfiled import IngestMistake, IngestMistakeReviewer
-from node.hospital.records.patient_check import is_about_other_patient
-from node.hospital.records.withdrawal import withdraw_record
+from node.hospital.records.conversion.converter import RecordConverter
+from node.hospital.records.corrections.misfiled import IngestMistake, IngestMistakeReviewer
+from node.hospital.records.corrections.withdrawal import withdraw_record
+from node.hospital.records.ingest.classification import RecordClassificationReview
+from node.hospital.records.ingest.patient_check import is_about_other_patient
+from node.hospital.records.ingest.service import IngestService
+from node.hospital.records.store.derivation_table import resource_type_of_fact
 from node.hospital.services import NodeServices
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.ledger.contracts.entries import RECORDS

@@ -29,7 +29,7 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import REGISTERED_MAX
 from caretrace.protocol.refusals import REFUSALS
 from node.formats.fhir.elements import operation_outcome
-from node.hospital.records.record_identity import Pairing
+from node.hospital.records.store.record_identity import Pairing
 from node.hospital.vault.errors import VaultError, VaultFullError, VaultUnreachableError
 from node.ledger.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX
 from storage.database import DatabaseCorruptError, DatabaseError, HistoryIncompleteError

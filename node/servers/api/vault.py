@@ -4,7 +4,7 @@ from caretrace.answers.record import RefusedRegistration, RefusedRegistrations
 from caretrace.keys.did import encode_did
 from caretrace.operations import record as operations
 from caretrace.protocol.ids import IdKind
-from node.hospital.records.registrations import PendingRegistration
+from node.hospital.records.ingest.registrations import PendingRegistration
 from node.hospital.services import NodeServices
 from node.ledger.views.rendering import format_time_ms
 from node.servers.api.responses import message_for_code

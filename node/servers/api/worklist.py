@@ -10,8 +10,8 @@ from caretrace.keys.did import encode_did
 from caretrace.operations import worklist as operations
 from caretrace.operations.worklist import HospitalToAsk, TaskDecision
 from node.formats.fhir.patient_matching import sanitise_text
-from node.hospital.ehr.discovery import PatientDiscoveryError, is_sponsor_or_custodian, sponsor_of_chart
-from node.hospital.ehr.matched_charts import LINKED
+from node.hospital.ehr.identity.discovery import PatientDiscoveryError, is_sponsor_or_custodian, sponsor_of_chart
+from node.hospital.ehr.identity.matched_charts import LINKED
 from node.hospital.ehr.worklist import WorklistError
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices

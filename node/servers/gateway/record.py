@@ -45,7 +45,7 @@ from node.formats.fhir.elements import URI_SYSTEM, FhirError
 from node.formats.fhir.file_formats import convert_to_r4, parse_resource
 from node.formats.fhir.patient_matching import PatientReferenceMatcher, require_subject
 from node.formats.fhir.search import DOCUMENT
-from node.hospital.records.record_identity import Pairing
+from node.hospital.records.store.record_identity import Pairing
 from node.ledger.views.rendering import format_time_ms
 from node.servers.api.responses import (
     BY_CONTENT,

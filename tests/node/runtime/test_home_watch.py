@@ -24,7 +24,7 @@ from node.hospital.access_log.databases import month_file_name
 from node.hospital.access_log.entries import Line
 from node.hospital.access_log.login_journal import Proof, StaffSigningEntry, encrypt_journal_entry
 from node.hospital.backup.sets import write_backup_status
-from node.hospital.ehr import smart
+from node.hospital.ehr.fhir import smart
 from node.hospital.mail.mailer import BlockScanProgress, MailStore, NotificationAddress, QueuedNotification, Subscriber
 from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.hospital.people.search_log import PatientSearchLog, SearchLogEntry

@@ -13,7 +13,7 @@ from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.custodian import ReleaseRefusedError
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
 from tests.simulation.years.consortium import Consortium
 from tests.simulation.years.sites import Site

@@ -27,7 +27,7 @@ from caretrace.protocol.members import AssignPrefix, SetTreating, Succeed, Upgra
 from caretrace.protocol.versions import OWN_VERSION, PROTOCOL_HEADER
 from cli.main import caretrace
 from node.home import load_config
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.log_checkpoints import LOG_CHECKPOINTS
 from node.ledger.contracts.protocol import version_in_force

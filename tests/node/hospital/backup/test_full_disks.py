@@ -11,7 +11,7 @@ import pytest
 
 from node.home import Home
 from node.hospital.backup.sets import BackupError, BackupFolder, BackupSetManifest
-from node.hospital.records.erasure import destroy_record
+from node.hospital.records.store.erasure import destroy_record
 from node.hospital.vault.errors import VaultFullError
 from node.hospital.vault.vault import Vault
 from tests.support.backup_home import CONTENT, Hospital

@@ -10,7 +10,7 @@ import trio.testing
 
 from node.formats.fhir.patient_matching import traits_of
 from node.formats.hl7v2.ack import Hl7Rejection, build_ack
-from node.hospital.ehr import mllp
+from node.hospital.ehr.hl7 import mllp
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.unclaimed import RegistrationOptOut
 from node.ledger.contracts.signers import is_unclaimed_patient

@@ -12,7 +12,8 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Provision
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.people import ChooseMember, Delegate
-from node.hospital.ehr import gaps, refresh
+from node.hospital.ehr import gaps
+from node.hospital.ehr.fhir import refresh
 from node.hospital.ehr.gap_messages import SyncCoverageQuery
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.vault.errors import DataKeyDamagedError

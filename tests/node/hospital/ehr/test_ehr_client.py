@@ -9,7 +9,7 @@ import pytest
 
 from node.config import ConfigError, EhrSettings, parse_config
 from node.home import Home
-from node.hospital.ehr.client import (
+from node.hospital.ehr.fhir.client import (
     EhrClient,
     EhrDownError,
     EhrError,
@@ -17,7 +17,7 @@ from node.hospital.ehr.client import (
     EhrSearchResult,
     identifier_query,
 )
-from node.hospital.ehr.smart import create_missing_client_keys, load_keys, public_jwks
+from node.hospital.ehr.fhir.smart import create_missing_client_keys, load_keys, public_jwks
 from tests.support.mock_ehr import CLIENT, SYSTEM, entry, mock_ehr, outcome, patient
 
 SEARCH = "Condition?patient=p1"

@@ -5,8 +5,8 @@ from itertools import count
 
 import pytest
 
-from node.hospital.ehr import coverage
-from node.hospital.ehr.demographic_search import search_ehr_by_birth_date
+from node.hospital.ehr.fhir import coverage
+from node.hospital.ehr.fhir.demographic_search import search_ehr_by_birth_date
 from node.hospital.ehr.gap_messages import SyncCoverageQuery
 from node.hospital.people.protections import protection_flags_from_ehr
 from tests.node.hospital.ehr.test_coverage import patient_readers, working  # noqa: F401

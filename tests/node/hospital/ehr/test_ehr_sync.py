@@ -8,7 +8,7 @@ import trio
 
 from caretrace.protocol.consent import Exclude, Grant, Provision
 from node.formats.fhir.patient_matching import traits_of
-from node.hospital.ehr.workers import CHARTS_AT_ONCE
+from node.hospital.ehr.fhir.workers import CHARTS_AT_ONCE
 from node.hospital.people.mrn_index import DESK_SYSTEM, ChangeAttribution
 from node.hospital.people.patient_search import PatientQuery, PatientSearchError
 from node.hospital.people.unclaimed import RegistrationOptOut

@@ -3,7 +3,7 @@
 import pytest
 
 from caretrace.protocol.consent import Provision
-from node.hospital.ehr import coverage
+from node.hospital.ehr.fhir import coverage
 from tests.node.hospital.ehr.test_coverage import working
 from tests.node.hospital.ehr.test_ehr_faults import HOUR_S, pass_time
 from tests.node.hospital.ehr.test_ehr_sync import copy, searched

@@ -4,7 +4,7 @@ import hl7
 import pytest
 
 from node.config import CONVERTED_MESSAGES, ConfigError, parse_config
-from node.hospital.records.uploads import UploadError
+from node.hospital.records.ingest.uploads import UploadError
 from node.ledger.contracts.entries import PEOPLE
 from tests.support.clinical_files import hl7_message, oru
 from tests.support.converting_town import converting_town

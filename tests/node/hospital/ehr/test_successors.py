@@ -4,7 +4,7 @@ import pytest
 
 from caretrace.protocol.record import RequestErasure
 from node.formats.fhir.patient_matching import demographics_of
-from node.hospital.ehr.former_copies import adopt_predecessor_sync_state
+from node.hospital.ehr.fhir.former_copies import adopt_predecessor_sync_state
 from node.ledger.contracts.treatment import TREATMENTS
 from tests.node.hospital.ehr.test_merges import (
     ALLERGY,

@@ -1,6 +1,6 @@
 """A record that has lost its facts or its content still follows its entry in the EHR."""
 
-from node.hospital.records.identity_index import FACTS
+from node.hospital.records.store.identity_index import FACTS
 from tests.node.hospital.ehr.test_merges import ALLERGY, PENICILLIN, served
 from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA

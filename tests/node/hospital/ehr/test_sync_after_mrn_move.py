@@ -6,7 +6,7 @@ from caretrace.protocol.consent import Exclude, Provision
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
 from node.hospital.people.mrn_index import ChangeAttribution
-from node.hospital.records.misfiled import MrnMover, MrnMoveRequest
+from node.hospital.records.corrections.misfiled import MrnMover, MrnMoveRequest
 from tests.node.hospital.ehr.test_merges import ALLERGY, PENICILLIN, pid, send, served
 from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA

@@ -9,7 +9,7 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.own_log import log_fetch_grant_signing_bytes
 from caretrace.protocol.people import Delegate
 from caretrace.protocol.signatures import sign
-from node.hospital.ehr.discovery_messages import MATCHES_SERVICE, ChartIdentityRequest
+from node.hospital.ehr.identity.discovery_messages import MATCHES_SERVICE, ChartIdentityRequest
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.unclaimed import RegistrationOptOut

@@ -18,7 +18,7 @@ from node.config import MailSettings
 from node.hospital.mail import mailer
 from node.hospital.mail.mailer import MailStore
 from node.hospital.mail.messages import MailError
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
 from node.metrics import Metrics
 from tests.node.ledger.contracts.test_consent_requests import WORDS
 from tests.support.api_server import operating, services_of, until

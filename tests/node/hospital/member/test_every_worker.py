@@ -27,12 +27,12 @@ from node.hospital.messages.notices import build_notice
 from node.hospital.messages.store import PrivateMessageDetails
 from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.hospital.people.mrn_index import ChangeAttribution
-from node.hospital.records.held_records import load_whole_part_links
-from node.hospital.records.label_keys import LANDING_S
-from node.hospital.records.patient_transfers import PatientTransferWorker
-from node.hospital.records.scrubbing import VaultScrubber
-from node.hospital.records.store_maintenance import ErasedRecordKeyCleaner, StoreMigration
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.labels.keys import LANDING_S
+from node.hospital.records.labels.patient_transfers import PatientTransferWorker
+from node.hospital.records.store.held_records import load_whole_part_links
+from node.hospital.records.store.maintenance import ErasedRecordKeyCleaner, StoreMigration
+from node.hospital.records.store.scrubbing import VaultScrubber
 from node.hospital.research.study import ParticipantCountWorker
 from node.hospital.sso.users import ReadConfirmationBatcher
 from node.hospital.supply_chain.operations import ShippingAgreement

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 
-import node.hospital.records.copies
+import node.hospital.records.release.copies
 from caretrace.protocol.consent import Exclude, Period, Revoke
 from caretrace.protocol.people import ChooseMember, Delegate
 from caretrace.protocol.record import HoldRecord, RequestErasure, TakeBackCopy
@@ -16,8 +16,8 @@ from node.hospital.member import row_worker
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.messages import announcements
 from node.hospital.messages.store import PrivateMessageDetails, StoredMessage
-from node.hospital.records import erasure
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.store import erasure
 from node.hospital.vault import store
 from tests.node.hospital.records.test_registrations import first_block_after
 from tests.support.governance_ledger import merge

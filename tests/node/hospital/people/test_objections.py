@@ -14,8 +14,8 @@ from caretrace.protocol.transaction import derived_id
 from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.unclaimed import RegistrationOptOut
-from node.hospital.records.read_messages import RecordKeyRequest
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.release.read_messages import RecordKeyRequest
 from node.hospital.vault.tombstones import FILE
 from node.ledger.contracts.entries import PEOPLE
 from node.ledger.views.access import PractitionerChartRights

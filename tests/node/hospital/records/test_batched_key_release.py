@@ -11,13 +11,13 @@ from caretrace.keys.encryption import Release, decrypt_stream, open_data_key, op
 from caretrace.protocol.access import RequestReads
 from caretrace.protocol.codec import encode
 from node.hospital.member.custodian import ReleaseRefusedError
-from node.hospital.records.read_messages import (
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.release.read_messages import (
     CONTENTS_BYTES_MAX,
     RecordKeysRequest,
     ReleasedKeys,
     ReleasedKeyWithContent,
 )
-from node.hospital.records.uploads import RecordMetadata
 from node.ledger.contracts.entries import ACCESSES, RECORDS
 from tests.support.hospitals import BEN, PIA, Hospitals, blob_of, content_of, copied
 from tests.support.live_node import sealing_secret

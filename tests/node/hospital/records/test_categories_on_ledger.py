@@ -12,7 +12,7 @@ from caretrace.protocol.consent import Exclude, Period
 from caretrace.protocol.record import Kinds
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.custodian import ReleaseRefusedError
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import KINDS
 from tests.support.hospitals import BEN, PIA, Hospitals, content_of

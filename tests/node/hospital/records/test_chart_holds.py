@@ -12,11 +12,11 @@ from caretrace.protocol.consent import Provision
 from caretrace.protocol.record import HoldRecord
 from node.hospital.member.custodian import PeerUnreachableError, ReleaseRefusedError
 from node.hospital.people.mrn_index import ChangeAttribution
-from node.hospital.records import chart_hold_store
-from node.hospital.records.chart_holds import DIGEST_SERVICE, HOLDS_SERVICE, HoldExchangeRequest
-from node.hospital.records.copies import RecordCopyError
-from node.hospital.records.read_messages import RecordKeyRequest
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.release import chart_hold_store
+from node.hospital.records.release.chart_holds import DIGEST_SERVICE, HOLDS_SERVICE, HoldExchangeRequest
+from node.hospital.records.release.copies import RecordCopyError
+from node.hospital.records.release.read_messages import RecordKeyRequest
 from node.hospital.vault.store import ErasableRows
 from tests.support.hospitals import content_of
 from tests.support.live_node import LiveChain, MemberNode
@@ -113,8 +113,8 @@ async def test_a_misfiled_record_closes_at_the_holder_of_a_copy_and_no_new_copy_
 
 
 async def test_a_home_without_its_closures_gets_them_back_from_another_member(town: Town, monkeypatch) -> None:
-    monkeypatch.setattr("node.hospital.records.chart_holds.PAGE_LENGTH", 1)
-    monkeypatch.setattr("node.hospital.records.chart_holds.START_WAIT_S", PATIENCE_S)
+    monkeypatch.setattr("node.hospital.records.release.chart_holds.PAGE_LENGTH", 1)
+    monkeypatch.setattr("node.hospital.records.release.chart_holds.START_WAIT_S", PATIENCE_S)
     record = await town.add("north")
     await town.north.closures.freeze(PIA.key, WHY)
     await town.north.closures.mark_misfiled([record], 1, None)

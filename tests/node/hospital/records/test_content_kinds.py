@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from caretrace.protocol.codec import encode
-from node.hospital.records.content_kinds import detect_type_and_title
+from node.hospital.records.release.content_kinds import detect_type_and_title
 
 values = st.recursive(
     st.none() | st.integers() | st.text(st.characters(), max_size=3),

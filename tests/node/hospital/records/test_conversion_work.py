@@ -12,12 +12,12 @@ from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
 from node.formats.conversion import originals
 from node.formats.conversion.originals import PARSED_BYTES_MAX, convert_cda_or_hl7v2, parse_original
 from node.formats.fhir.file_formats import read_file_as_resource
-from node.hospital.records import classification
-from node.hospital.records.conversion import RecordConverter
-from node.hospital.records.ingest import IngestService
-from node.hospital.records.ingest_planner import IngestItem
-from node.hospital.records.ingest_request import IMPORT, IngestEntry, IngestOptions, as_chunks
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.conversion.converter import RecordConverter
+from node.hospital.records.ingest import classification
+from node.hospital.records.ingest.planner import IngestItem
+from node.hospital.records.ingest.request import IMPORT, IngestEntry, IngestOptions, as_chunks
+from node.hospital.records.ingest.service import IngestService
+from node.hospital.records.ingest.uploads import RecordMetadata
 from tests.support.clinical_files import ccd, cda_allergy, cda_medicine, hl7_message, letter, oru
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
@@ -109,7 +109,7 @@ async def test_converting_again_adds_the_category_that_a_stored_repeat_lacks(tow
     await town.ingest(ccd(X_RAY))
     with monkeypatch.context() as earlier_release:
         earlier_release.setattr(originals, "coded_categories", lambda _: ())
-        earlier_release.setattr("node.hospital.records.conversion.with_labels", lambda *_: None)
+        earlier_release.setattr("node.hospital.records.conversion.converter.with_labels", lambda *_: None)
         repeat = await town.ingest(ccd(X_RAY, own_id="2", day="20260302"))
     town.exclude(categories=("imaging",))
     assert await town.can_read(repeat)

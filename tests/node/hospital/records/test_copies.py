@@ -4,11 +4,11 @@ import msgspec
 import pytest
 import trio
 
-import node.hospital.records.copies
+import node.hospital.records.release.copies
 from caretrace.protocol.codec import encode
 from caretrace.protocol.consent import Period
 from caretrace.protocol.record import RequestErasure
-from node.hospital.records.copies import COPY_ANSWER, COPY_REQUEST, RecordCopyError, RecordCopyKeyResponse
+from node.hospital.records.release.copies import COPY_ANSWER, COPY_REQUEST, RecordCopyError, RecordCopyKeyResponse
 from node.hospital.vault.data_keys import DataKey
 from tests.support.hospitals import BEN, CONTENT, PIA, Hospitals, blob_of, copied, hold, read, whole
 from tests.support.provisions import provision

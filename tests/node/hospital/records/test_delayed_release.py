@@ -9,9 +9,9 @@ from caretrace.protocol.people import Delegate, RevokePractitioner
 from caretrace.protocol.record import HoldRecord, release_preimage
 from caretrace.protocol.signatures import sign
 from node.hospital.member.custodian import ReleaseRefusedError
-from node.hospital.records.delayed_release import DelayedReleaseError
-from node.hospital.records.read_messages import RecordKeyRequest
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.release.delayed_release import DelayedReleaseError
+from node.hospital.records.release.read_messages import RecordKeyRequest
 from tests.support.hospitals import BEN, PIA, Hospitals, content_of
 from tests.support.live_node import all_is_done
 from tests.support.provisions import provision

@@ -5,7 +5,7 @@ from itertools import permutations
 import pytest
 
 from node.formats.conversion.facts import ClinicalFactStatus
-from node.hospital.records.derivation_rules import SourceFactStatement, resolve_fact_statements
+from node.hospital.records.store.derivation_rules import SourceFactStatement, resolve_fact_statements
 
 STAGES = {
     "P": ClinicalFactStatus.PRELIMINARY,

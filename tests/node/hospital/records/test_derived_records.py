@@ -13,13 +13,13 @@ from caretrace.protocol.transaction import encode_body
 from node.formats.fhir.elements import URI_SYSTEM
 from node.hospital.access_log.entries import MISFILED_READ
 from node.hospital.people.mrn_index import ChangeAttribution
-from node.hospital.records.conversion import RecordConverter
-from node.hospital.records.derivation_table import DerivationTable
-from node.hospital.records.ingest import IngestService
-from node.hospital.records.ingest_planner import IngestError
-from node.hospital.records.misfiled import IngestMistakeReviewer, MrnMover, MrnMoveRequest
-from node.hospital.records.release_policy import DERIVED
-from node.hospital.records.withdrawal import withdraw_record
+from node.hospital.records.conversion.converter import RecordConverter
+from node.hospital.records.corrections.misfiled import IngestMistakeReviewer, MrnMover, MrnMoveRequest
+from node.hospital.records.corrections.withdrawal import withdraw_record
+from node.hospital.records.ingest.planner import IngestError
+from node.hospital.records.ingest.service import IngestService
+from node.hospital.records.release.release_policy import DERIVED
+from node.hospital.records.store.derivation_table import DerivationTable
 from node.ledger.contracts.entries import RECORDS
 from tests.support.api_server import operating, services_of
 from tests.support.clinical_files import ccd, cda_allergy, cda_code, cda_medicine, encoded, hl7_message, letter, oru

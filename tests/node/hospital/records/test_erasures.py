@@ -8,8 +8,8 @@ import trio
 
 from caretrace.protocol.erasure_certificate import Holder
 from caretrace.protocol.record import RequestErasure, RetainRecord
-from node.hospital.records.erasure import RecordErasureWorker, has_member_confirmed_destruction
-from node.hospital.records.store_maintenance import ErasedRecordKeyCleaner
+from node.hospital.records.store.erasure import RecordErasureWorker, has_member_confirmed_destruction
+from node.hospital.records.store.maintenance import ErasedRecordKeyCleaner
 from node.hospital.vault.errors import DiskMissingError, VaultUnreachableError
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_holders

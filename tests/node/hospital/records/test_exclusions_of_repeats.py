@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from node.hospital.records.conversion import RecordConverter
-from node.hospital.records.ingest import IngestService
+from node.hospital.records.conversion.converter import RecordConverter
+from node.hospital.records.ingest.service import IngestService
 from node.ledger.contracts.record_state import load_versions
 from tests.support.clinical_files import ccd, cda_allergy, cda_code, hl7_message, letter
 from tests.support.converting_town import converting_town
@@ -127,7 +127,7 @@ async def test_a_later_version_has_its_facts_categories_before_its_conversion(to
 async def test_converting_again_labels_a_stored_repeat_once(town, monkeypatch, is_replaced):
     await town.ingest(summary(1, INFECTION))
     with monkeypatch.context() as earlier_release:
-        earlier_release.setattr("node.hospital.records.conversion.with_labels", lambda *_: None)
+        earlier_release.setattr("node.hospital.records.conversion.converter.with_labels", lambda *_: None)
         repeat = await town.ingest(summary(2, INFECTION))
         if is_replaced:
             await town.ingest(summary(3, HEPARIN, replaces=2))

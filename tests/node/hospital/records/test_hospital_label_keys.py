@@ -7,8 +7,8 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-import node.hospital.records.key_release
-import node.hospital.records.labels
+import node.hospital.records.labels.service
+import node.hospital.records.release.key_release
 from caretrace.keys import encryption
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.codec import encode, typed_id
@@ -19,9 +19,11 @@ from caretrace.protocol.record import HoldRecord
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.custodian import ReleaseRefusedError
-from node.hospital.records.chart_view import IngestRecordLookup
-from node.hospital.records.label_rules import member_label_key_indexes
-from node.hospital.records.label_tags import (
+from node.hospital.records.ingest.chart_view import IngestRecordLookup
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.labels.rules import member_label_key_indexes
+from node.hospital.records.labels.service import LABEL_ANSWER, LabelKeyRequest, LabelKeyUnavailableError
+from node.hospital.records.labels.tags import (
     TAGS_PER_LABEL,
     consent_tags_by_sensitivity,
     derive_hospital_label_key,
@@ -29,9 +31,7 @@ from node.hospital.records.label_tags import (
     is_hospital_label_key,
     label_tags,
 )
-from node.hospital.records.labels import LABEL_ANSWER, LabelKeyRequest, LabelKeyUnavailableError
-from node.hospital.records.read_messages import RecordKeyRequest
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.release.read_messages import RecordKeyRequest
 from node.ledger.contracts.access_decisions import applicable_consents, build_read_request
 from node.ledger.contracts.entries import PEOPLE, RECORDS
 from node.ledger.contracts.policy import EMERGENCY, decide_as_holder
@@ -497,7 +497,7 @@ async def test_a_hospital_that_has_lost_the_key_files_labelled_records_closed_an
 async def test_a_start_checks_only_some_label_keys_and_each_minute_the_next(
     ward: Labelling, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.hospital.records.label_keys.KEYS_PER_MINUTE", 2)
+    monkeypatch.setattr("node.hospital.records.labels.keys.KEYS_PER_MINUTE", 2)
     worker = ward.north.label_keys
     started = trio.current_time()
     counts = []

@@ -7,11 +7,11 @@ import pytest
 
 from caretrace.protocol.ids import IdKind
 from node.formats.analysis.identity_keys import DeduplicationKeys, ResourceOrigin
-from node.hospital.records import identity_index
-from node.hospital.records.fact_store import DeduplicationFactStore
-from node.hospital.records.identity_index import VersionDeduplicationFacts
-from node.hospital.records.ingest_request import as_chunks
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.fact_store import DeduplicationFactStore
+from node.hospital.records.ingest.request import as_chunks
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.store import identity_index
+from node.hospital.records.store.identity_index import VersionDeduplicationFacts
 from node.hospital.vault.errors import VaultFullError
 from node.hospital.vault.migration import unpack_store_to_files
 from node.hospital.vault.rows import INDEX

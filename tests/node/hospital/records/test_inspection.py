@@ -10,8 +10,8 @@ from pyrage import x25519
 
 from node.hospital.backup.sets import BackupFolder
 from node.hospital.backup.store_copy import back_up_custody_store
-from node.hospital.records.held_records import IntegrityReport
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.store.held_records import IntegrityReport
 from node.hospital.vault.folder import BlobFolder, PrivateFolder
 from node.hospital.vault.vault import Vault, blob_row_name
 from tests.support.hospitals import CONTENT, PIA, Hospitals, change_record, content_of

@@ -12,10 +12,10 @@ from caretrace.protocol.consent import Period, Revoke
 from caretrace.protocol.record import HoldRecord, RegisterRecord
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.custodian import PeerRefusal, ReleaseRefusedError
-from node.hospital.records.copies import RecordCopyError
-from node.hospital.records.fetcher import CustodianUnreachableError
-from node.hospital.records.read_messages import CONTENT_ANSWER, KEY_ANSWER, RecordKeyRequest
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.release.copies import RecordCopyError
+from node.hospital.records.release.fetcher import CustodianUnreachableError
+from node.hospital.records.release.read_messages import CONTENT_ANSWER, KEY_ANSWER, RecordKeyRequest
 from tests.support.hospitals import BEN, PIA, Hospitals, blob_of, content_of, refusal_of
 from tests.support.provisions import provision
 from tests.support.small_ledger import service

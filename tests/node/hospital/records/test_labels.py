@@ -8,9 +8,9 @@ from caretrace.protocol.consent import EndExclusion, Exclude
 from caretrace.protocol.people import Delegate
 from caretrace.protocol.record import RegisterRecord, RequestErasure
 from caretrace.protocol.transaction import derived_id
-from node.hospital.records.label_tags import label_tag
-from node.hospital.records.labels import LabelKeyUnavailableError
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.labels.service import LabelKeyUnavailableError
+from node.hospital.records.labels.tags import label_tag
 from node.ledger.contracts.entries import RECORDS
 from tests.support.hospitals import PIA, Hospitals, content_of
 from tests.support.libp2p_members import until

@@ -25,9 +25,9 @@ from node.hospital.people.linked_charts import (
 from node.hospital.people.links import LINKS_SERVICE, ChartLinkNotice
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.patient_search import PatientQuery
-from node.hospital.records.read_messages import RecordKeyRequest
-from node.hospital.records.record_search import RecordSearchRequest
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.release.read_messages import RecordKeyRequest
+from node.hospital.records.search.record_search import RecordSearchRequest
 from node.ledger.network.peers import NO_SUCH_SERVICE
 from tests.support.api_server import operating, services_of
 from tests.support.hospitals import content_of

@@ -11,8 +11,8 @@ import trio
 from caretrace.protocol.codec import encode
 from caretrace.protocol.record import DestroyedRecord, RequestErasure
 from node.hospital.member.custodian import PeerRefusal
-from node.hospital.records.copies import COPY_ANSWER, COPY_REQUEST, RecordCopyError, RecordCopyRequest
-from node.hospital.records.held_records import IntegrityReport
+from node.hospital.records.release.copies import COPY_ANSWER, COPY_REQUEST, RecordCopyError, RecordCopyRequest
+from node.hospital.records.store.held_records import IntegrityReport
 from node.hospital.vault.data_keys import DataKey
 from tests.support.hospitals import BEN, CONTENT, PIA, Hospitals, blob_of, change_record, copied, read, whole
 from tests.support.live_node import MemberNode

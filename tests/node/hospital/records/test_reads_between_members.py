@@ -10,7 +10,7 @@ from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.codec import encode
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.custodian import PeerRefusal, ReleaseRefusedError
-from node.hospital.records.read_messages import KEY_ANSWER, RecordKeyRequest, ReleasedKey
+from node.hospital.records.release.read_messages import KEY_ANSWER, RecordKeyRequest, ReleasedKey
 from node.hospital.vault.vault import PIECE_BYTES
 from node.ledger.contracts.entries import ACCESSES
 from node.ledger.mempool import Mempool

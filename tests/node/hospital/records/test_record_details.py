@@ -5,13 +5,13 @@ from hypothesis import strategies as st
 from caretrace.keys.encryption import Location, open_pointer
 from caretrace.protocol.codec import UINT_MAX
 from caretrace.protocol.codes import CATEGORIES
-from node.hospital.records.held_records import (
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.store.held_records import (
     RecordCategoriesAndDates,
     format_record_date,
     pack_record_details,
     read_record_categories_and_dates,
 )
-from node.hospital.records.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS, RecordEntry
 from node.ledger.contracts.policy import DAY_MAX, UNDATED
 from tests.support.hospitals import PIA, Hospitals, content_of

@@ -11,8 +11,8 @@ from caretrace.protocol.emergency import OpenEmergency
 from caretrace.protocol.people import Delegate
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.custodian import PeerRefusal, ReleaseRefusedError
-from node.hospital.records.copies import COPY_ANSWER, RecordCopyError, RecordCopyRequest
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.release.copies import COPY_ANSWER, RecordCopyError, RecordCopyRequest
 from tests.support.hospitals import BEN, PIA, Hospitals, blob_of, content_of, copied, hold, refusal_of, whole
 from tests.support.json_views import predict_access_decision
 from tests.support.provisions import provision

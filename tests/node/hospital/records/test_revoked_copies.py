@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-import node.hospital.records.copies
+import node.hospital.records.release.copies
 from caretrace.protocol.access import ServeAccess
 from caretrace.protocol.codec import Value
 from caretrace.protocol.consent import Exclude, Period, Revoke
@@ -14,8 +14,8 @@ from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.people import Delegate
 from caretrace.protocol.record import DestroyedRecord, HoldRecord, RequestErasure, TakeBackCopy
 from node.hospital.member.custodian import ReleaseRefusedError
-from node.hospital.records.copies import RecordCopyError
-from node.hospital.records.read_messages import RecordKeyRequest
+from node.hospital.records.release.copies import RecordCopyError
+from node.hospital.records.release.read_messages import RecordKeyRequest
 from tests.support.governance_ledger import vote_out
 from tests.support.hospitals import BEN, PIA, Hospitals, change_record, erasing, record_files, whole
 from tests.support.json_views import audit, show_erasure, show_record

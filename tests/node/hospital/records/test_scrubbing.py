@@ -11,9 +11,9 @@ from caretrace.protocol.record import RequestErasure
 from node.home import Home
 from node.hospital.backup.sets import restore_marker_file
 from node.hospital.member.custodian import ReleaseRefusedError
-from node.hospital.records import scrubbing
-from node.hospital.records.scrubbing import VaultScrubber
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.store import scrubbing
+from node.hospital.records.store.scrubbing import VaultScrubber
 from node.hospital.vault.errors import StoreMismatchError
 from node.hospital.vault.folder import PrivateFolder
 from node.hospital.vault.marked_bucket import OwnershipCheckedBucket

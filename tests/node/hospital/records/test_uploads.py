@@ -7,9 +7,9 @@ import trio
 
 from caretrace.keys.encryption import decrypt_stream, open_pointer
 from caretrace.protocol.codes import CATEGORIES, LOINC, Category
-from node.hospital.records.labels import InvalidLabelError
-from node.hospital.records.registrations import load_pending_registrations
-from node.hospital.records.uploads import RecordMetadata, UploadError, UploadService
+from node.hospital.records.ingest.registrations import load_pending_registrations
+from node.hospital.records.ingest.uploads import RecordMetadata, UploadError, UploadService
+from node.hospital.records.labels.service import InvalidLabelError
 from node.ledger.contracts.entries import RECORDS
 from tests.support.live_node import LiveChain, MemberNode, all_is_done
 from tests.support.small_ledger import Actor

@@ -3,7 +3,7 @@
 import pytest
 
 from node.hospital.member.custodian import ReleaseRefusedError
-from node.hospital.records.fetcher import CustodianUnreachableError
+from node.hospital.records.release.fetcher import CustodianUnreachableError
 from node.hospital.sso.access import record_unavailable_error
 from node.hospital.sso.schemas import FailureKind
 from node.servers.api.access import read_error_to_problem

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from node.home import Home
-from node.hospital.records.derivation_table import ClinicalFactHistory, DerivationTable
+from node.hospital.records.store.derivation_table import ClinicalFactHistory, DerivationTable
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.store_repair import rebuild_database
 from node.runtime.vaults import downgrade_store_to_files

@@ -9,7 +9,7 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.block import Outcome
 from caretrace.protocol.record import HoldRecord, RecordReleased, ReleaseRecord, release_preimage
 from caretrace.protocol.signatures import sign
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
 from tests.support.hospitals import BEN, PIA, Hospitals, content_of
 from tests.support.json_views import audit
 from tests.support.provisions import provision

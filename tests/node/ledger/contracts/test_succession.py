@@ -27,7 +27,7 @@ from caretrace.protocol.record import (
     TakeBackCopy,
 )
 from caretrace.protocol.treatment import DeclareTreatment, EndTreatment
-from node.hospital.records.label_rules import member_label_key_indexes
+from node.hospital.records.labels.rules import member_label_key_indexes
 from node.ledger.contracts.emergency import CASES, reviewers_of
 from node.ledger.contracts.entries import PEOPLE, PREDECESSORS, RECORDS, latest_successor_or_self
 from node.ledger.contracts.record_state import ERASURE_COUNTS

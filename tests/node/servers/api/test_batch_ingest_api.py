@@ -16,9 +16,10 @@ from caretrace.keys.encryption import decrypt_stream, sealed_size_bytes
 from caretrace.protocol.codec import parse_typed_id
 from caretrace.protocol.record import REGISTERED_MAX
 from node.formats.analysis.identity_keys import RECORD_URN
-from node.hospital.records import ingest, ingest_request
-from node.hospital.records.ingest_planner import IngestError
-from node.hospital.records.ingest_request import PatientIngestLocks
+from node.hospital.records.ingest import request as ingest_request
+from node.hospital.records.ingest import service as ingest
+from node.hospital.records.ingest.planner import IngestError
+from node.hospital.records.ingest.request import PatientIngestLocks
 from node.ledger.contracts.entries import PEOPLE, RECORDS
 from node.ledger.execution.includable import TransactionRejection
 from node.servers.api.record_ingest import handle_ingest_error

@@ -12,7 +12,7 @@ import trio
 from caretrace.keys.encryption import Release, decrypt_stream, open_data_key, open_descriptions
 from caretrace.protocol.access import RequestReads
 from caretrace.protocol.codec import parse_typed_id, typed_id
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
 from tests.support import story
 from tests.support.api_server import operating, services_of

@@ -11,7 +11,7 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import encode, parse_typed_id, typed_id
 from caretrace.protocol.consent import Exclude, Grant, Period
 from caretrace.protocol.transaction import derived_id
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
 from tests.support.api_server import operating, services_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision

@@ -17,10 +17,10 @@ from caretrace.protocol.people import AppointGuardian
 from caretrace.protocol.transaction import derived_id
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.member.custodian import ReleaseRefusedError
-from node.hospital.records.classification import classify_with_metadata
-from node.hospital.records.guardian_limits import age_on
-from node.hospital.records.read_messages import RecordKeyRequest
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.classification import classify_with_metadata
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.release.guardian_limits import age_on
+from node.hospital.records.release.read_messages import RecordKeyRequest
 from tests.node.servers.api.test_unclaimed_charts_api import BEN, Town
 from tests.support.api_server import services_of
 from tests.support.hospitals import content_of

@@ -19,7 +19,7 @@ from caretrace.protocol.signatures import sign
 from node.hospital.member.workers import CommittedBlock
 from node.hospital.people import key_backups
 from node.hospital.people.key_backups import KeyBackupError, WrappedKeyBackup, WrappedKeyBackupList
-from node.hospital.records.patient_transfers import PatientTransferWorker
+from node.hospital.records.labels.patient_transfers import PatientTransferWorker
 from node.hospital.vault.errors import DiskMissingError, VaultFullError
 from tests.support.api_server import services_of
 from tests.support.governance_ledger import vote_out

@@ -13,7 +13,7 @@ from caretrace.protocol.codec import parse_typed_id
 from caretrace.protocol.consent import Exclude
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
-from node.hospital.records.identity_index import FACTS
+from node.hospital.records.store.identity_index import FACTS
 from node.hospital.vault.vault import blob_row_name
 from node.ledger.contracts.record_state import load_versions
 from tests.support.hospitals import change_record
@@ -168,7 +168,7 @@ async def test_lost_lookalikes_that_return_in_another_order_keep_their_records(p
 
 async def test_a_lost_record_whose_blob_id_has_no_check_is_still_filled(play: Play) -> None:
     with lost_afterwards(play), pytest.MonkeyPatch.context() as earlier_release:
-        earlier_release.setattr("node.hospital.records.uploads.new_blob_id", lambda *_: bytes(range(16)))
+        earlier_release.setattr("node.hospital.records.ingest.uploads.new_blob_id", lambda *_: bytes(range(16)))
         await load(play, result("k"))
 
     await load(play, result("k"))

@@ -25,7 +25,7 @@ from node.hospital.messages import exchange
 from node.hospital.messages.notices import build_notice
 from node.hospital.messages.store import PrivateMessageDetails
 from node.hospital.people.mrn_index import ChangeAttribution
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.supply_chain.stock import SupplyChainError
 from node.ledger.contracts.entries import MEMBERS
 from node.ledger.views.record import show_newest_correction_request

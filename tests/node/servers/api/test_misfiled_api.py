@@ -10,7 +10,7 @@ import pytest
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import parse_typed_id, typed_id
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.policy import UNDATED
 from tests.support.api_server import operating, services_of

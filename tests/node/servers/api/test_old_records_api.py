@@ -11,9 +11,9 @@ import pytest
 from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.record import RequestErasure
 from node.formats.analysis.identity_keys import RECORD_URN
-from node.hospital.records.held_records import load_whole_part_links
-from node.hospital.records.misfiled import backfill_deduplication_facts
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.corrections.misfiled import backfill_deduplication_facts
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.store.held_records import load_whole_part_links
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_versions
 from tests.support.api_server import services_of
@@ -74,7 +74,7 @@ async def reviewed(play: Play, *options: str) -> list[tuple[str, str, str | None
     "content", [potassium(8, 7.9, id="k1"), potassium(8, 7.9), b"%PDF-1.7 letter", bytes(2 << 20)], ids=range(4)
 )
 async def test_an_old_record_is_recognised(play: Play, content: Json | bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("node.hospital.records.fact_store.SMALL_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr("node.hospital.records.ingest.fact_store.SMALL_BYTES_MAX", 1 << 20)
     record = await old(play, content)
 
     again = await deliver(play, content)

@@ -12,8 +12,8 @@ import pytest
 from caretrace.keys.did import parse_did
 from caretrace.protocol.codec import parse_typed_id
 from caretrace.protocol.record import RequestErasure
-from node.hospital.records import identity_index, record_identity
-from node.hospital.records.ingest import IngestService
+from node.hospital.records.ingest.service import IngestService
+from node.hospital.records.store import identity_index, record_identity
 from node.hospital.vault.vault import Vault
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_versions

@@ -12,8 +12,8 @@ from caretrace.keys.encryption import Release, decrypt_stream, open_data_key, op
 from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.codes import categories_in
 from node.formats.fhir import file_formats
-from node.hospital.records import ingest
-from node.hospital.records.held_records import read_record_categories_and_dates
+from node.hospital.records.ingest import service as ingest
+from node.hospital.records.store.held_records import read_record_categories_and_dates
 from node.ledger.contracts.entries import RECORDS
 from storage.database import DatabaseCorruptError
 from tests.support.api_server import RECORD_BYTES_MAX, operating, services_of, until

@@ -8,8 +8,8 @@ import pytest
 from caretrace.protocol.codec import typed_id
 from caretrace.protocol.record import release_preimage
 from caretrace.protocol.signatures import sign
-from node.hospital.records import delayed_release
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.release import delayed_release
 from tests.support.api_server import operating, services_of
 from tests.support.hospitals import content_of
 from tests.support.live_node import LiveChain, MemberNode

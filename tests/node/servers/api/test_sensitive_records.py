@@ -9,7 +9,7 @@ import pytest
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import typed_id
 from caretrace.protocol.consent import EndExclusion
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
 from node.servers.api.app import create_app
 from tests.node.hospital.records.test_hospital_label_keys import EVE, Labelling, draft, key_at

@@ -21,8 +21,8 @@ from node.formats.fhir.patient_matching import Demographics
 from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.people.patient_search import PatientQuery
 from node.hospital.people.unclaimed import CHECK_LASTS_MS, PatientRegistrationError
-from node.hospital.records.read_messages import RecordKeyRequest
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.release.read_messages import RecordKeyRequest
 from node.ledger.contracts.signers import is_unclaimed_patient
 from tests.support.api_server import operating, services_of, until
 from tests.support.hospitals import content_of

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from caretrace.protocol.codec import typed_id
-from node.hospital.records.held_records import DamagedRecord, IntegrityReport
+from node.hospital.records.store.held_records import DamagedRecord, IntegrityReport
 from node.hospital.vault.errors import VaultUnreachableError
 from node.runtime.ledger import verify_open_ledger
 from storage.integrity import IntegrityFinding, LedgerIntegrityReport

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from caretrace.protocol.codec import parse_typed_id, typed_id
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
 from node.servers.gateway import record as record_module
 from tests.support.fhir_gateways import LABORATORY, PIA, Hospital, observation
 from tests.support.hospitals import content_of

@@ -17,8 +17,8 @@ from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.record import HoldRecord
 from node.hospital.member.batching import run_both
 from node.hospital.member.custodian import PeerUnreachableError, ReleaseRefusedError
-from node.hospital.records.read_messages import DisclosedContent, DisclosureRequest, DisclosureResponse
-from node.hospital.records.release_policy import RecordReleasePolicy
+from node.hospital.records.release.read_messages import DisclosedContent, DisclosureRequest, DisclosureResponse
+from node.hospital.records.release.release_policy import RecordReleasePolicy
 from node.hospital.vault.vault import blob_row_name
 from tests.node.servers.gateway.test_read_and_ingest_cost import OF_SOUTH, SEARCH, blocks_after, file, login, until
 from tests.support.fhir_gateways import LABORATORY, PIA, code_of, observation
@@ -76,7 +76,7 @@ async def test_a_page_takes_one_transaction_and_one_decision_before_and_after_it
     decided = []
     decide = RecordReleasePolicy.for_permit
     monkeypatch.setattr(RecordReleasePolicy, "for_permit", lambda *given: decided.append(1) or decide(*given))
-    monkeypatch.setattr("node.hospital.records.key_release.SLOW_STORE_RECORDS", 0)
+    monkeypatch.setattr("node.hospital.records.release.key_release.SLOW_STORE_RECORDS", 0)
     height = chain.kept.head.height
 
     page = await get(f"{SEARCH}&_count=200")

@@ -28,7 +28,7 @@ from caretrace.protocol.record import RequestCorrection
 from caretrace.protocol.study import RegisterStudy, SetResearchRule, StudyTerms, WithdrawFromStudy
 from caretrace.protocol.transaction import derived_id
 from node.hospital.access_log.entries import OFFICES_SOURCE, OWN_SOURCE
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
 from node.servers.api.app import DOCUMENTATION, create_app, declared_routes
 from node.servers.api.authorization import allow_study_researcher
 from node.servers.api.routes import DisclosureLevel, Route, routes_of

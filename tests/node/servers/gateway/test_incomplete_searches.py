@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from caretrace.keys.did import encode_did
 from caretrace.protocol.ids import IdKind
 from node.hospital.member.custodian import ReleaseRefusedError
-from node.hospital.records.key_release import KeyReleaseService
+from node.hospital.records.release.key_release import KeyReleaseService
 from node.servers.api.app import create_app
 from node.servers.api.responses import ProblemError
 from node.servers.gateway.incomplete import GAP_EXTENSION, may_omit_refused_record

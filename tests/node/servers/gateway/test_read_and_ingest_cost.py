@@ -17,10 +17,13 @@ from node.formats.analysis import classification
 from node.hospital.member.batching import run_both, run_concurrently
 from node.hospital.member.custodian import PeerUnreachableError, ReleaseRefusedError
 from node.hospital.people.mrn_index import ChangeAttribution
-from node.hospital.records import fact_store, fetcher, identity_index, ingest_request, read_messages
-from node.hospital.records import key_release as custody
-from node.hospital.records.held_records import transactions_at
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest import fact_store
+from node.hospital.records.ingest import request as ingest_request
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.release import fetcher, read_messages
+from node.hospital.records.release import key_release as custody
+from node.hospital.records.store import identity_index
+from node.hospital.records.store.held_records import transactions_at
 from node.hospital.sso.confirmations import ReadConfirmationBatcher
 from node.hospital.sso.schemas import READINGS, ReadingRequest, Readings
 from node.hospital.vault.errors import DataKeyDamagedError

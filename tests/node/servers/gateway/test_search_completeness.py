@@ -10,8 +10,8 @@ from caretrace.keys.did import parse_did
 from caretrace.protocol.consent import Exclude
 from caretrace.protocol.ids import IdKind
 from node.formats.fhir.xml_resources import json_of_xml
-from node.hospital.records.record_search import RecordSearchService
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.search.record_search import RecordSearchService
 from tests.node.servers.gateway.test_searching_by_fhir import OF_SOUTH, PATIENT, coded, pages, result, search, store
 from tests.support.clinical_files import ALLERGIES, FILES, cda, letter, message
 from tests.support.fhir_gateways import DID, LABORATORY, PIA, code_of

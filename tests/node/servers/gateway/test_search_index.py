@@ -8,9 +8,10 @@ from msgspec.structs import replace
 from caretrace.protocol.consent import Exclude
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
-from node.hospital.records import record_search, search_index
-from node.hospital.records.held_records import HeldRecords
-from node.hospital.records.record_search import RecordSearchService
+from node.hospital.records.search import record_search
+from node.hospital.records.search.record_search import RecordSearchService
+from node.hospital.records.store import search_index
+from node.hospital.records.store.held_records import HeldRecords
 from node.hospital.vault.rows import INDEX
 from tests.node.servers.gateway.test_searching_by_fhir import OF_SOUTH, PATIENT, coded, pages, result, search, store
 from tests.support.fhir_gateways import DID, PIA

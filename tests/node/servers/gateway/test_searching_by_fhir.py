@@ -8,8 +8,8 @@ import pytest
 from caretrace.keys.did import parse_did
 from caretrace.protocol.codec import encode, parse_typed_id
 from node.hospital.member.custodian import PeerUnreachableError
-from node.hospital.records import record_search
-from node.hospital.records.record_search import (
+from node.hospital.records.search import record_search
+from node.hospital.records.search.record_search import (
     RELEVANCE_SERVICE,
     SEARCH_ANSWER,
     RecordRelevanceRequest,

@@ -11,9 +11,9 @@ from starlette.responses import Response
 
 from caretrace.keys.encryption import BlobError, BlobSealer
 from caretrace.protocol.ids import IdKind
-from node.hospital.records.held_records import transactions_at
-from node.hospital.records.ingest_request import as_chunks
-from node.hospital.records.uploads import RecordMetadata
+from node.hospital.records.ingest.request import as_chunks
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.store.held_records import transactions_at
 from node.servers.api.responses import ProblemError
 from node.servers.gateway import large_records
 from node.servers.gateway.large_records import LargeRecord, LargeRecordSpool

@@ -2,7 +2,7 @@
 
 from caretrace.protocol.members import ReplaceKeys, Upgrade
 from caretrace.protocol.versions import NEWEST
-from node.hospital.ehr.workers import CHECK_S
+from node.hospital.ehr.fhir.workers import CHECK_S
 from node.ledger.contracts.protocol import version_in_force
 from tests.simulation.years.stories.ehr import NUMBER_SYSTEMS
 from tests.simulation.years.stories.model import Person

@@ -7,14 +7,14 @@ import pytest
 from msgspec.structs import replace
 
 from cli.commands.patient import export
-from node.hospital.ehr import client
-from node.hospital.ehr.coverage import SyncGapReporter
-from node.hospital.ehr.merges import PatientMergeReconciler
+from node.hospital.ehr.fhir import client
+from node.hospital.ehr.fhir.coverage import SyncGapReporter
+from node.hospital.ehr.fhir.merges import PatientMergeReconciler
 from node.hospital.people import unclaimed
 from node.hospital.people.linked_charts import ChartRelationStore, RelatedCharts
 from node.hospital.people.tombstone_exchange import TombstoneExchange
-from node.hospital.records.chart_holds import ChartHolds
-from node.hospital.records.release_policy import RecordReleasePolicy, ReleasePolicyFactory
+from node.hospital.records.release.chart_holds import ChartHolds
+from node.hospital.records.release.release_policy import RecordReleasePolicy, ReleasePolicyFactory
 from node.ledger.contracts.entries import AccessEntry
 from node.ledger.contracts.signers import is_unclaimed_patient
 from node.servers.gateway import incomplete

@@ -18,7 +18,7 @@ from urllib3 import HTTPResponse
 from caretrace.client import many_reads
 from caretrace.client.http import Connection, TcpConnection, UnixConnection
 from node import http_client
-from node.hospital.ehr.mllp import MllpListener
+from node.hospital.ehr.hl7.mllp import MllpListener
 from node.runtime import process
 from node.servers.api.responses import ProblemError
 from node.servers.gateway.token_socket import ConnectionPool, NodeResponse

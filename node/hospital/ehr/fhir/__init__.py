@@ -1,0 +1,19 @@
+"""Synchronises a patient's chart from the EHR's FHIR server when somebody may read it.
+
+| module | job |
+|---|---|
+| ``client`` | the FHIR client. ``smart`` has its keys and client assertions |
+| ``outcomes``, ``scopes`` | detect withheld results from OperationOutcomes and from the token's scopes |
+| ``presets`` | what US Core and each vendor require. ``searches`` searches one resource type accordingly |
+| ``patients``, ``demographic_search`` | find EHR patients by MRN, or by name. ``directory`` serves emergencies |
+| ``checks`` | tests all of this for ``caretrace source test`` |
+| ``merges`` | decides which EHR patients belong to a chart, and undoes a wrong merge |
+| ``chart_locks`` | gives one task access to a chart's sync state |
+| ``former_copies`` | adds the resources copied before an MRN moved, or by a predecessor |
+| ``references`` | reads the Encounters, Binaries and Medications that resources refer to |
+| ``ingest`` | turns resources into records, and withdraws deleted ones |
+| ``sync`` | synchronises one chart. ``workers`` schedule that, and ``refresh`` does it for a waiting reader |
+| ``coverage`` | computes a chart's gaps |
+| ``bulk`` | fetches a Bulk Data export, and indexes it by patient. ``exports`` ingests it |
+| ``inventories`` | records what an export is missing, and reports it to readers |
+"""

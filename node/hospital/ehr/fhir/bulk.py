@@ -1,0 +1,387 @@
+"""Fetches a FHIR Bulk Data export, and indexes its resources by patient. Blocking; used by the command line.
+
+An export has one file for each type, with all patients mixed. The index has only ids and offsets, no content.
+"""
+
+import re
+import sqlite3
+from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from datetime import datetime
+from pathlib import Path
+from typing import Any, NamedTuple
+from urllib.parse import parse_qsl, quote, urlencode, urljoin, urlsplit
+
+import msgspec
+
+from caretrace.keys.private_file import private_writer, write_private
+from caretrace.protocol.codes import CATEGORIES
+from node.config import EHR_SEARCHES
+from node.formats.analysis.bundles import INLINED_TYPES
+from node.formats.analysis.classification import PEOPLE_AND_PLACES
+from node.formats.analysis.identity_keys import references_and_urls_in, to_relative_reference, without_version
+from node.formats.fhir.elements import values_at
+from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, as_utf8
+from node.formats.fhir.patient_matching import sanitise_text, subject_references_of
+from node.hospital.ehr.fhir.client import (
+    NAME,
+    EhrClient,
+    EhrDownError,
+    EhrError,
+    EhrRefusedError,
+    EhrResponse,
+    EhrTransientError,
+    decode_ehr_response,
+)
+from node.hospital.ehr.fhir.outcomes import issue_message, issues_of, may_have_missing_results
+from storage.sqlite import FileSchema
+
+# --- Fetching ---------------------------------------------------------------------------------------------------------
+
+MANIFEST = "manifest.json"
+"""It is written last, so a folder with ``JOB`` and without it has only a part of an export."""
+JOB = "job.txt"
+POLL_S_MAX = 60.0
+FAILED_POLLS_MAX = 10
+
+
+class _File(msgspec.Struct):
+    url: str
+    count: int | None = None
+
+
+class _Manifest(msgspec.Struct, rename="camel", kw_only=True):
+    transaction_time: str
+    request: str = ""
+    requires_access_token: bool = True
+    output: list[_File] | None = None
+    deleted: list[_File] | None = None
+    error: list[_File] | None = None
+    link: list[dict[str, Any]] | None = None
+
+
+class BulkExportRequest(NamedTuple):
+    """What to export: the patients of a ``group`` or all, some types, and only what has changed ``since``."""
+
+    group: str
+    kinds: Sequence[str]
+    since: str
+
+
+def fetch_export(
+    ehr: EhrClient, request: BulkExportRequest, folder: Path, sleep: Callable[[float], object]
+) -> tuple[str, int]:
+    """Have the EHR export into a folder. Return its time of the export, and the number of files.
+
+    After an interruption, the same call continues with the job that the folder names.
+
+    Raises:
+        EhrError: the export has failed.
+    """
+    job = folder / JOB
+    level = f"Group/{quote(request.group, safe='')}" if request.group else "Patient"
+    query = urlencode(
+        {"_type": ",".join(request.kinds)} | ({"_since": request.since} if request.since else {}), safe=","
+    )
+    url = f"{ehr.base}/{level}/$export?{query}"
+    if not job.exists():
+        reply = ehr.request(url, {"Prefer": "respond-async"})
+        if reply.status != 202 or not reply.headers.get("Content-Location"):
+            raise EhrRefusedError(f"the EHR has not started an export: status {reply.status} without Content-Location")
+        write_private(job, urljoin(url, reply.headers["Content-Location"]).encode(), replace=False)
+    body = _finished(ehr, job.read_text(), sleep).body
+    manifest = decode_ehr_response(body, _Manifest, "the manifest of an export")
+    if any(each.get("relation") == "next" for each in manifest.link or ()):
+        raise EhrRefusedError("the EHR has split the export's manifest into pages, which is not supported")
+    lists = {"output": manifest.output, "deleted": manifest.deleted, "error": manifest.error}
+    files = {f"{kind}-{place}.ndjson": each for kind, some in lists.items() for place, each in enumerate(some or (), 1)}
+    for name, each in files.items():
+        if not (folder / name).exists():
+            with private_writer(folder / name, replace=False) as file:
+                ehr.download(each.url, file, with_token=manifest.requires_access_token)
+        _require_count(folder / name, each.count)
+    # The addresses of the files may be secrets.
+    kept = {"transactionTime": manifest.transaction_time, "request": manifest.request or url}
+    write_private(folder / MANIFEST, msgspec.json.encode(kept), replace=True)
+    # This only tells the EHR that it may remove its files. They expire anyway.
+    with suppress(EhrError):
+        ehr.request(job.read_text(), method="DELETE")
+    job.unlink()
+    return manifest.transaction_time, len(files)
+
+
+def _finished(ehr: EhrClient, url: str, sleep: Callable[[float], object]) -> EhrResponse:
+    """Wait for the manifest. By Bulk Data, a transient error concerns only the request, not the export."""
+    pause_s = 0.5
+    failures = 0
+    while True:
+        pause_s = min(pause_s * 2, POLL_S_MAX)
+        try:
+            reply = ehr.request(url, {"Accept": "application/json"})
+            failures = 0
+        except (EhrTransientError, EhrDownError):
+            if (failures := failures + 1) == FAILED_POLLS_MAX:
+                raise
+            sleep(pause_s)
+            continue
+        if reply.status != 202:
+            return reply
+        sleep(ehr.retry_after_s(reply) or pause_s)
+
+
+def _require_count(path: Path, count: int | None) -> None:
+    if count is not None:
+        with path.open("rb") as file:
+            found = sum(bool(line.strip()) for line in file)
+        if found < count:
+            path.unlink()
+            raise EhrError(f"a file of the export has {found} lines, but the EHR has announced {count}")
+
+
+# --- Sorting ----------------------------------------------------------------------------------------------------------
+
+SUFFIXES = (".ndjson", ".jsonl")
+PARCEL_RESOURCES_MAX = 500
+PARCEL_BYTES_MAX = 16 << 20
+FAULTS_SHOWN = 20
+_RANKS = {"EpisodeOfCare": 0, "Encounter": 1, "AllergyIntolerance": 2, "DiagnosticReport": 3}
+"""Stays and reports come first, because they pass their labels on."""
+_KINDS = {*EHR_SEARCHES, *(kind for each in CATEGORIES.values() for kind in each.resource_types)}
+_NARROWING = ("_since", "_until", "_typeFilter")
+ALL_KINDS = "Patient"
+_SCHEMA = FileSchema(
+    """
+    CREATE TABLE IF NOT EXISTS lines (name TEXT PRIMARY KEY, patient TEXT, rank INT, file INT, start INT, length INT);
+    CREATE TABLE IF NOT EXISTS deleted (name TEXT PRIMARY KEY);
+    CREATE INDEX IF NOT EXISTS by_patient ON lines (patient, rank, file, start);
+    """,
+    pragmas=("synchronous = OFF",),
+)
+
+
+class InvalidExportError(Exception):
+    """The files are not a valid Bulk Data export."""
+
+
+class ExportScope(NamedTuple):
+    """What an export covers, by its manifest: the types ``kinds``, or all; a ``group``, or all patients.
+
+    ``since_ms`` is 0 for a whole export, and None if that is not known.
+    """
+
+    time_ms: int
+    since_ms: int | None = None
+    kinds: tuple[str, ...] = ()
+    group: str = ""
+
+
+class BulkExportFileIndex:
+    """An index of an export's NDJSON lines, by patient.
+
+    Attributes:
+        faults: the first unusable lines and errors of the EHR; ``fault_count`` counts all.
+        failures: the first fault of each incomplete type. The key is ``ALL_KINDS`` if a fault names no type.
+        skipped: how many resources belong to no patient, by type.
+        extent: what the export covers. Without a manifest, its time is that of its oldest file.
+    """
+
+    def __init__(self, path: Path, index_file: Path) -> None:
+        """Read a file, or all NDJSON files of a folder.
+
+        Raises:
+            InvalidExportError: there is none, or one is not text in UTF-8.
+        """
+        listed = sorted(path.iterdir()) if path.is_dir() else []
+        self._paths = [each for each in listed if _is_export_file(each)] if listed else [path]
+        if packed := [each.name for each in listed if each.suffix.lower() in (".gz", ".zip")]:
+            raise InvalidExportError(f"{path} has the compressed file {packed[0]}; unpack it first")
+        if path / JOB in listed:
+            raise InvalidExportError(f"{path} has only a part of an export; run caretrace source export again")
+        if path / MANIFEST not in listed and (not self._paths or self._paths[0].is_dir()):
+            raise InvalidExportError(f"{path} contains no .ndjson file")
+        self.faults = list[str]()
+        self.fault_count = 0
+        self.skipped = Counter[str]()
+        self.failures = dict[str, str]()
+        self._kinds = set[str]()
+        has_manifest = path / MANIFEST in listed
+        self.extent = _extent_in(path / MANIFEST) if has_manifest else ExportScope(min(map(_changed_ms, self._paths)))
+        self._database = _SCHEMA.open(index_file)
+        try:
+            with self._database:
+                for number in range(len(self._paths)):
+                    self._read_file(number)
+        except BaseException:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        """Close the index."""
+        self._database.close()
+
+    def patients(self) -> list[tuple[str, int]]:
+        """Return each ``Patient/id`` that has records, with their count."""
+        return self._rows("SELECT patient, count(*) FROM lines WHERE patient != '' GROUP BY patient").fetchall()
+
+    def without_records(self) -> list[str]:
+        """Return each ``Patient/id`` that has no records."""
+        query = "SELECT name FROM lines WHERE name GLOB 'Patient/*' AND name NOT IN (SELECT patient FROM lines)"
+        return [name for (name,) in self._rows(query)]
+
+    def names(self, patient: str) -> list[str]:
+        """Return the resources of a patient by type and id."""
+        return [name for (name,) in self._rows("SELECT name FROM lines WHERE patient = ?", patient)]
+
+    def kinds(self) -> list[str]:
+        """Return the types that the export was asked for. Without a manifest, return those that it has."""
+        return sorted(self.extent.kinds or (self._kinds if self.extent.since_ms is None else {*_KINDS, "Patient"}))
+
+    def may_be_full(self) -> bool:
+        """Tell whether the export may have all records. Without a manifest: if it has patients, and no deletions."""
+        if self.extent.since_ms is not None:
+            return self.extent.since_ms == 0
+        return "Patient" in self._kinds and len(self._kinds) > 1 and "Bundle" not in self._kinds
+
+    def deleted(self) -> list[str]:
+        """Return the resources that the EHR has deleted, and has not exported again."""
+        return [name for (name,) in self._rows("SELECT name FROM deleted WHERE name NOT IN (SELECT name FROM lines)")]
+
+    def content(self, name: str) -> bytes:
+        """Return a resource by type and id; empty if the export lacks it."""
+        for number, start, length in self._rows("SELECT file, start, length FROM lines WHERE name = ?", name):
+            with self._paths[number].open("rb") as file:
+                file.seek(start)
+                return _plain(file.read(length))
+        return b""
+
+    def batches(self, patient: str) -> Iterator[dict[str, bytes]]:
+        """Yield a patient's resources in groups, each with the Binaries and Medications that it refers to."""
+        parcel = dict[str, bytes]()
+        size_bytes = 0
+        query = "SELECT name FROM lines WHERE patient = ? ORDER BY rank, file, start"
+        for (name,) in self._rows(query, patient).fetchall():
+            if len(parcel) >= PARCEL_RESOURCES_MAX or size_bytes > PARCEL_BYTES_MAX:
+                yield parcel
+                parcel = {}
+                size_bytes = 0
+            waiting = [name]
+            for each in waiting:
+                if each not in parcel and (content := self.content(each)):
+                    parcel[each] = content
+                    size_bytes += len(content)
+                    referred = (
+                        to_relative_reference(address).removeprefix("/") for address in references_and_urls_in(content)
+                    )
+                    waiting += [part for part in referred if part.partition("/")[0] in INLINED_TYPES]
+        yield parcel
+
+    def _rows(self, query: str, *values: object) -> sqlite3.Cursor:
+        return self._database.execute(query, values)
+
+    def _read_file(self, file_index: int) -> None:
+        path = self._paths[file_index]
+        with path.open("rb") as file:
+            if file.peek(4).startswith((b"\x1f\x8b", b"PK\x03\x04")):
+                raise InvalidExportError(f"{path} is a compressed file; unpack it first")
+            if file.peek(4).startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
+                raise InvalidExportError(f"{path} is saved as UTF-16; save it as UTF-8")
+            start = 0
+            place = 0
+            while line := file.readline(RESOURCE_BYTES_MAX + 1):
+                if len(line) > RESOURCE_BYTES_MAX:
+                    raise InvalidExportError(f"{path} has a line of more than {RESOURCE_BYTES_MAX} bytes")
+                place += 1
+                try:
+                    if content := _plain(line):
+                        self._add(msgspec.json.decode(content, type=dict[str, Any]), (file_index, start, len(line)))
+                except (ValueError, RecursionError) as error:
+                    self._add_fault(f"{path.name}, line {place}: {sanitise_text(str(error))}", line)
+                start += len(line)
+
+    def _add_fault(self, fault: str, line: bytes) -> None:
+        """Record a line that cannot be used. Its type has failed, or the types that an error of the EHR names."""
+        self.fault_count += 1
+        self.faults += [fault][: FAULTS_SHOWN - len(self.faults)]
+        text = line[:65536].decode(errors="replace")
+        stated = re.findall(r'"resourceType"\s*:\s*"(\w+)"', text)[:1]
+        named = re.findall(r"\w+", text) if stated == ["OperationOutcome"] else stated
+        for kind in _KINDS.intersection(named) or [ALL_KINDS]:
+            self.failures.setdefault(kind, fault)
+
+    def _add(self, resource: dict[str, Any], position: tuple[int, int, int]) -> None:
+        """Index one line.
+
+        Raises:
+            ValueError: it cannot be used, or reports an error of the EHR.
+        """
+        kind = str(resource.get("resourceType"))
+        name = f"{resource.get('resourceType')}/{resource.get('id', '')}"
+        self._kinds |= {kind} & {*_KINDS, "Patient", "Bundle"}
+        if kind == "OperationOutcome":
+            if issue := next(filter(may_have_missing_results, issues_of(resource)), None):
+                raise ValueError(f"the EHR reports: {issue_message(issue)}")
+        elif kind == "Bundle":
+            self._add_deletions(resource)
+        elif kind in PEOPLE_AND_PLACES - {"Patient"}:
+            return
+        elif not NAME.fullmatch(name):
+            raise ValueError("it is not a resource with a type and an id")
+        elif (patient := "" if kind in {"Patient", *INLINED_TYPES} else _patient_of(resource)) is None:
+            self.skipped[kind] += 1
+        else:
+            self._rows("REPLACE INTO lines VALUES (?, ?, ?, ?, ?, ?)", name, patient, _RANKS.get(kind, 4), *position)
+
+    def _add_deletions(self, bundle: dict[str, Any]) -> None:
+        for entry in values_at(bundle, "entry"):
+            request = entry.get("request") if isinstance(entry, dict) else None
+            name = (
+                to_relative_reference(without_version(str(request.get("url")))).lstrip("/")
+                if isinstance(request, dict)
+                else ""
+            )
+            if not request or not NAME.fullmatch(name) or str(request.get("method")).upper() != "DELETE":
+                raise ValueError("a Bundle in an export may only delete resources by type and id")
+            self._rows("REPLACE INTO deleted VALUES (?)", name)
+
+
+def _extent_in(path: Path) -> ExportScope:
+    try:
+        manifest = decode_ehr_response(path.read_bytes(), _Manifest, "the manifest of an export")
+        time_ms = _time_ms(manifest.transaction_time)
+        request = urlsplit(manifest.request)
+        if not manifest.request:
+            return ExportScope(time_ms)
+        query = parse_qsl(request.query.replace("+", "%2B"))
+        kinds = [kind.strip() for name, value in query if name == "_type" for kind in value.split(",")]
+        # A filter leaves resources out, as if they had not changed.
+        since = (_time_ms(value) if name == "_since" else time_ms for name, value in query if name in _NARROWING)
+        group = request.path.partition("Group/")[2].partition("/")[0]
+        return ExportScope(time_ms, max(since, default=0), (*sorted({*kinds} & {*_KINDS, "Patient"}),), group)
+    except (EhrError, ValueError) as error:
+        raise InvalidExportError(f"{path} is not the manifest of an export; correct or remove it: {error}") from None
+
+
+def _time_ms(text: str) -> int:
+    return max(int(datetime.fromisoformat(text).timestamp() * 1000), 0)
+
+
+def _is_export_file(path: Path) -> bool:
+    """SMART's export client writes its own log into the folder."""
+    return path.suffix.lower() in SUFFIXES and path.stem.lower() != "log"
+
+
+def _changed_ms(path: Path) -> int:
+    return path.stat().st_mtime_ns // 1_000_000
+
+
+def _plain(line: bytes) -> bytes:
+    line = line.removeprefix(BOM_UTF8).strip()
+    return as_utf8(line)[0] if line else line
+
+
+def _patient_of(resource: dict[str, Any]) -> str | None:
+    texts = (each.get("reference") for _, each in subject_references_of(resource) if isinstance(each, dict))
+    names = (to_relative_reference(without_version(each)).removeprefix("/") for each in texts if isinstance(each, str))
+    return next((each for each in names if each.startswith("Patient/") and NAME.fullmatch(each)), None)

@@ -1,0 +1,99 @@
+"""Locks a chart for one synchronisation task at a time, with the index of the resources copied into it."""
+
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
+from copy import copy
+from weakref import WeakValueDictionary
+
+import trio
+from msgspec.structs import replace
+
+from node.hospital.ehr.fhir.former_copies import InheritedSyncIndexMerger
+from node.hospital.ehr.fhir.ingest import NO_FILE, ChartSyncTarget, EhrIngester
+from node.hospital.ehr.fhir.patients import EhrPerson
+from node.hospital.ehr.progress import SyncedResourceIndex, SyncStateStore
+from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
+from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex
+from node.ledger.contracts.entries import PEOPLE, Patient
+
+NOBODY = EhrPerson((), "")
+"""The placeholder person of a task that ingests nothing."""
+
+
+class ChartLocks:
+    """Gives tasks exclusive access to the charts of one member's patients."""
+
+    def __init__(
+        self,
+        context: MemberContext,
+        system: str,
+        mrn_index: MrnIndex,
+        ingester: EhrIngester,
+        progress: SyncStateStore,
+        former: InheritedSyncIndexMerger,
+    ) -> None:
+        """``system`` is the hospital's MRN system."""
+        self._context = context
+        self._system = system
+        self._mrn_index = mrn_index
+        self._intake = ingester
+        self._progress = progress
+        self._former = former
+        self._locks = WeakValueDictionary[bytes, trio.Lock]()
+
+    async def mrns_of(self, patient: bytes) -> tuple[str, ...]:
+        """Return a patient's MRNs in the EHR. An MRN entered without a system counts as the hospital's."""
+        mrns = await in_thread(self._mrn_index.mrns_of, patient, reads_only=True)
+        parts = (each.rpartition("|") for each in mrns if self._mrn_index.may_identify(each))
+        own = (f"{self._system}|{value}" for system, _, value in parts if system in (self._system, DESK_SYSTEM))
+        return tuple(dict.fromkeys(own))
+
+    @asynccontextmanager
+    async def lock(self, patient: bytes, person: EhrPerson, *, is_live: bool) -> AsyncIterator[ChartSyncTarget]:
+        """Lock a chart, and store its index afterwards. Unmerged EHR patients are removed from ``person``."""
+        async with self._locks.setdefault(patient, trio.Lock()):
+            stored = await self._progress.copies(patient)
+            mrns = await self.mrns_of(patient)
+            copies = self._current(patient, stored, mrns)
+            await in_thread(self._former.add_to, patient, copies)
+            labels = {each: person.mrn_of(each, self._system) for each in person.ids}
+            copies.patients |= labels
+            person = person.without({each for each, mrn in labels.items() if mrn in copies.separated})
+            try:
+                yield ChartSyncTarget(patient, person, copies, (await self._progress.of(patient)).answers, is_live)
+            finally:
+                # Also after an error: a record that this list lacks would not be withdrawn.
+                if copies != stored:
+                    with trio.CancelScope(shield=True):
+                        await self._progress.store_copies(patient, copies)
+
+    async def withdraw(self, target: ChartSyncTarget, name: str, record: str, belongs_to: bytes | None = None) -> bool:
+        """Withdraw the record of a resource, like ``EhrIngester.withdraw``."""
+        was_current = await self._intake.withdraw(target.patient, record, belongs_to)
+        if before := target.copies.entries.get(name):
+            target.copies.entries[name] = replace(before, digest="", is_withdrawn=True)
+        return was_current
+
+    async def other_chart(self, target: ChartSyncTarget, mrns: Iterable[str]) -> bytes:
+        """Return another chart of this hospital with one of these MRNs, or ``NO_FILE``."""
+        owners = await in_thread(lambda: [*map(self._mrn_index.owner, mrns)], reads_only=True)
+        return next((each for each in owners if each and each != target.patient), NO_FILE)
+
+    def _current(self, patient: bytes, stored: SyncedResourceIndex, mrns: tuple[str, ...]) -> SyncedResourceIndex:
+        """Return a mutable copy of the index, without the data that new MRNs or a new consent have invalidated."""
+        entry = PEOPLE.get(self._context.state, patient)
+        consent = entry.newest_consent if isinstance(entry, Patient) else None
+        entries = copy(stored.entries)
+        if stored.numbers != mrns:
+            # Records may have moved with an MRN, so everything is compared again.
+            entries = {name: replace(each, digest="") for name, each in entries.items()}
+        return replace(
+            stored,
+            numbers=mrns,
+            entries=entries,
+            consent=consent,
+            denied=copy(stored.denied) if consent == stored.consent else {},
+            patients=copy(stored.patients),
+            separated={mrn: each for mrn, each in stored.separated.items() if mrn not in mrns},
+        )

@@ -1,0 +1,135 @@
+"""Finds patients in the EHR for an emergency or for another hospital's admission, and reports them to the index."""
+
+import logging
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from datetime import UTC, date, datetime
+from functools import partial
+
+import trio
+from msgspec.structs import replace
+
+from node.formats.fhir.patient_matching import Demographics, demographics_of, name_edit_distance, parse_birth_dates
+from node.hospital.ehr.fhir.client import EhrClient, EhrError, EhrRefusedError
+from node.hospital.ehr.fhir.demographic_search import search_ehr_by_birth_date
+from node.hospital.ehr.fhir.patients import (
+    EhrPerson,
+    PatientIdentityError,
+    find_patient_candidates,
+    find_person_by_mrns,
+    is_replaced,
+)
+from node.hospital.ehr.fhir.sync import run_ehr_request
+from node.hospital.ehr.identity.patient_index import MasterPatientIndex
+from node.hospital.member.context import MemberContext
+from node.hospital.people.identity_rules import grade_match
+from node.hospital.people.mpi import IndexEffect
+from node.hospital.people.patient_search import PatientQuery
+from node.hospital.people.protections import protection_flags_from_ehr
+from node.hospital.people.unclaimed import PatientRegistrationError
+
+WAIT_S = 1.5
+"""The hospital that searches waits 3 s, and the registration comes after this."""
+
+DISCOVERY_WAIT_S = 8.0
+
+log = logging.getLogger("caretrace.source")
+
+
+class EhrPatientDirectory:
+    """The patients of one hospital's EHR."""
+
+    def __init__(self, context: MemberContext, ehr: EhrClient, index: MasterPatientIndex) -> None:
+        """Ask nothing yet."""
+        self._context = context
+        self._ehr = ehr
+        self._index = index
+        self._system = index.store.system
+        self._effects: list[IndexEffect] = []
+
+    async def look_up(self, query: PatientQuery) -> bool:
+        """Store MRN and name of the patients who match a search. Return False if somebody may be missing.
+
+        That is if the EHR has not answered in time or completely, or if a patient has no MRN of the hospital. A slow
+        EHR's answer is still stored, so the next search finds the patient.
+        """
+        return await self._ask_ehr(partial(self._learn, query), WAIT_S)
+
+    async def look_up_person(self, person: Demographics, identifiers: Sequence[str]) -> bool:
+        """Store the patients who have a person's identifier, or their name and birth date. False: ask again."""
+        return await self._ask_ehr(partial(self._learn_person, person, identifiers), DISCOVERY_WAIT_S)
+
+    async def _ask_ehr(self, search: Callable[[], bool], timeout_s: float) -> bool:
+        is_complete = False
+        with trio.move_on_after(timeout_s):
+            is_complete = await run_ehr_request(search)
+        effects = self._effects
+        self._effects = []
+        try:
+            await self._index.run_effects(effects)
+        except PatientRegistrationError as error:
+            log.warning("the treatment of a patient whose MRN was held cannot be declared: %s", error)
+        return is_complete
+
+    def _learn_person(self, person: Demographics, identifiers: Sequence[str]) -> bool:
+        try:
+            for identifier in identifiers:
+                # The EHR may not have this identifier, or may not search by it.
+                with suppress(PatientIdentityError, EhrRefusedError):
+                    for each in find_patient_candidates(self._ehr, [identifier]).groups():
+                        self._keep(each)
+            is_day = person.birth_date in parse_birth_dates(person.birth_date, self._today())
+            born, warning = search_ehr_by_birth_date(self._ehr, person.birth_date, person.name) if is_day else ([], "")
+        except EhrError as error:
+            log.debug("the EHR has not answered a search for another hospital's patient: %s", error.code)
+            return False
+        if warning:
+            log.warning("the EHR's result for another hospital's patient may be incomplete; try: caretrace source test")
+        for patient in born:
+            if not is_replaced(patient) and grade_match(person, self._index.store.report_of("", patient).real).grade:
+                self._keep(EhrPerson((patient,), self._ehr.base))
+        return True
+
+    def _today(self) -> date:
+        return datetime.fromtimestamp(self._context.wall_ms() / 1000, UTC).date()
+
+    def _learn(self, query: PatientQuery) -> bool:
+        today = self._today()
+        is_complete = True
+        try:
+            for day in parse_birth_dates(query.birth_date, today) if query.name else ():
+                born, warning = search_ehr_by_birth_date(self._ehr, day, query.name)
+                if warning:
+                    is_complete = False
+                    log.warning(
+                        "the EHR's result for an emergency search may be incomplete; try: caretrace source test"
+                    )
+                for each in born:
+                    if name_edit_distance(query.name, demographics_of([each])) is not None:
+                        is_complete &= self._keep(EhrPerson((each,), self._ehr.base))
+            if value := query.number.removeprefix(f"{self._system}|").strip():
+                is_complete &= self._keep(find_person_by_mrns(self._ehr, [f"{self._system}|{value}"]))
+        except (PatientIdentityError, EhrError) as error:
+            if error.code != "source.no_patient":
+                log.warning("the EHR has not answered a search for a patient in an emergency: %s", error.code)
+                return False
+        return is_complete
+
+    def _keep(self, person: EhrPerson) -> bool:
+        """Report a patient to the index. Return False if they have no MRN, or their MRN is held."""
+        store = self._index.store
+        mrns = person.mrns(self._system)
+        # Each search reads the labels again, so the other members need not be told at once.
+        store.registrar.protections.set_flags(mrns, protection_flags_from_ehr(person.resources))
+        if not mrns:
+            log.warning("a search skipped an EHR patient who has no MRN in patient_number_system")
+            return False
+        entries = [*map(store.load, mrns)]
+        entry = next((each for each in entries if each.chart), entries[0])
+        patient = min(person.resources, key=is_replaced)
+        is_retired = is_replaced(patient) and bool(entry.person.name)
+        if not is_retired and (entry.chart or all(each.may_store for each in entries)):
+            is_merged = len(store.mrns_of(entry.chart) if entry.chart else ()) > 1 or len(mrns) > 1
+            report = store.report_of(entry.mrn, patient)
+            self._effects += store.apply(replace(report, is_read=True, may_hold=not (is_merged and entry.person.name)))
+        return not (entry.chart and store.is_held(entry.chart))

@@ -1,0 +1,206 @@
+"""Ingests a Bulk Data export, one patient at a time. The command line has indexed it (``bulk``)."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from node.formats.analysis.identity_keys import references_and_urls_in, to_relative_reference
+from node.formats.fhir.elements import FhirError
+from node.formats.fhir.file_formats import parse_resource
+from node.formats.fhir.patient_matching import demographics_of
+from node.hospital.ehr.fhir.client import NAME, EhrClient, relative_reference_of
+from node.hospital.ehr.fhir.ingest import EhrIngester, SyncResult
+from node.hospital.ehr.fhir.inventories import BulkExportReconciler, ExportedResourceList
+from node.hospital.ehr.fhir.merges import PatientMergeReconciler
+from node.hospital.ehr.fhir.patients import EhrPerson, is_replaced, merge_survivor_of
+from node.hospital.ehr.fhir.sync import ChartSynchroniser, run_ehr_request
+from node.hospital.member.threads import in_thread
+from node.hospital.people.mrn_index import MrnIndex
+from node.hospital.people.protections import FORGOTTEN, PROTECTED, protection_flags_from_ehr
+from node.hospital.people.unclaimed import PatientRegistrar, PatientRegistrationError
+from node.hospital.records.ingest.request import EHR_SYSTEM
+from node.hospital.vault.data_keys import DataKeyStore
+
+UNKNOWN_SERVER = "https://ehr.invalid"
+"""Stands for the address of an EHR that gives only exports."""
+_PATIENT = b"number at the source of "
+_MEDICATION = b"medicine at the source: "
+
+
+class ChartImportResult(NamedTuple):
+    """The result of importing one patient. Without a ``patient``, ``status`` is the code of the reason."""
+
+    patient: bytes | None
+    status: str
+    sync_result: SyncResult
+
+
+class BulkImporter:
+    """Ingests the Bulk Data exports of one hospital's EHR."""
+
+    def __init__(
+        self,
+        ehr: EhrClient,
+        system: str,
+        data_keys: DataKeyStore,
+        mrn_index: MrnIndex,
+        registrar: PatientRegistrar,
+        ingester: EhrIngester,
+        synchroniser: ChartSynchroniser,
+        merges: PatientMergeReconciler,
+        inventories: BulkExportReconciler,
+    ) -> None:
+        """``system`` is the hospital's MRN system."""
+        self._ehr = ehr
+        self._system = system
+        self._data_keys = data_keys
+        self._mrn_index = mrn_index
+        self._registrar = registrar
+        self._ingester = ingester
+        self._synchroniser = synchroniser
+        self._merges = merges
+        self.inventories = inventories
+
+    async def import_patient(
+        self,
+        name: str,
+        stated: bytes,
+        resources: Mapping[str, bytes],
+        inventory: ExportedResourceList | None,
+        *,
+        registers: bool,
+        survivor: bytes = b"",
+    ) -> ChartImportResult:
+        """Ingest resources of the patient ``Patient/id``. ``stated`` is that resource, if the export has it.
+
+        ``survivor`` is the Patient of the export that replaces it.
+        With an ``inventory``, also find the records that the export no longer has.
+
+        Raises:
+            EhrError, FilingError, LabelKeyUnavailableError, PatientRegistrationError, VaultError: try again later.
+        """
+        nothing = SyncResult({}, [])
+        try:
+            person = await self._person(name, stated, survivor)
+        except (FhirError, ValueError, RecursionError):
+            return ChartImportResult(None, "fhir.invalid", nothing)
+        first = person._replace(resources=person.resources[:1])
+        if not (mrns := first.mrns(self._system)):
+            return ChartImportResult(None, "source.no_number" if person.ids else "source.no_patient", nothing)
+        resource = person.resources[0]
+        is_known = bool(chart := await self._owner(first))
+        if not is_known and (not registers or is_replaced(resource)):
+            return ChartImportResult(None, "patient.unknown", nothing)
+        # A Patient that was only remembered has no labels.
+        if (stated and len(person.ids) == 1) or "meta" in resource:
+            await self._registrar.protections.learn(mrns, protection_flags_from_ehr(person.resources))
+        if obstacle := await in_thread(self._obstacle, mrns, is_known):
+            return ChartImportResult(None, obstacle, nothing)
+        try:
+            if chart:
+                await self._merges.report_export(chart, first)
+            patient, is_new = await self._registrar.register(mrns, demographics_of([resource]))
+        except PatientRegistrationError as error:
+            if error.is_transient:
+                raise
+            return ChartImportResult(
+                None, "patient.unknown" if error.code == "registration.off" else error.code, nothing
+            )
+        if obstacle := await self._synchroniser.why_blocked(patient):
+            return ChartImportResult(None, obstacle, nothing)
+        if not resources:
+            await in_thread(self._remember, person)
+        own = person._replace(resources=person.resources[-1:])
+        tally = await self.inventories.compare(patient, own, inventory) if inventory else nothing
+        if resources:
+            medicines = {} if self._ehr.base else await in_thread(self._medicines, resources)
+            filed = await self._synchroniser.ingest_export(patient, person, medicines | {**resources})
+            tally = SyncResult(tally.outcomes | filed.outcomes, filed.problems)
+        return ChartImportResult(patient, "registered" if is_new else "linked", tally)
+
+    async def delete(self, names: Sequence[str], system: str) -> int:
+        """Withdraw the records of deleted resources, and return how many were current.
+
+        ``system`` names imports or a service client whose records came from the same EHR.
+
+        Raises:
+            FilingError, LabelKeyUnavailableError, VaultError: try again later.
+        """
+        origins = [(each, EHR_SYSTEM) for each in (self._ehr.base, UNKNOWN_SERVER) if each]
+        count = 0
+        for name in names:
+            for server, sender in (*origins, *([("", system)] if system else ())):
+                for patient, record in await self._ingester.find(name, server, sender):
+                    count += await self._synchroniser.apply_deletion(patient, name, record)
+        return count
+
+    async def _person(self, name: str, stated: bytes, survivor: bytes) -> EhrPerson:
+        """Resolve a patient. A duplicate without a chart is listed after its survivor, who gets its records."""
+        resource = await self._patient(name, stated)
+        person = EhrPerson((resource,) if resource else (), self._ehr.base or UNKNOWN_SERVER)
+        if resource and stated and not is_replaced(resource):
+            await self._undo_merge(name, person)
+        elif resource and (successor := merge_survivor_of(resource)) and not await self._owner(person):
+            other = await self._patient(relative_reference_of(survivor) or successor, survivor)
+            return person._replace(resources=(other, resource)) if other else person
+        return person
+
+    async def _undo_merge(self, name: str, person: EhrPerson) -> None:
+        """Remove a patient from the chart of the survivor that an earlier export named."""
+        before = await in_thread(self._data_keys.get_value, _PATIENT + name.encode())
+        if before and (successor := merge_survivor_of(parse_resource(before))):
+            survivor = await self._patient(successor, b"")
+            mrn = person.mrn_of(person.ids[0], self._system)
+            patient = await self._owner(person._replace(resources=(survivor,))) if survivor else None
+            if patient and await self._synchroniser.mrns_of(patient) != (mrn,):
+                await self._merges.separate(patient, [mrn])
+            await in_thread(self._data_keys.erase_value, _PATIENT + name.encode())
+
+    def _obstacle(self, mrns: Sequence[str], is_known: bool) -> str:
+        """Return the code of the reason why an export must not register a patient, if any."""
+        if self._registrar.is_forgotten(mrns):
+            return FORGOTTEN
+        return "" if is_known or self._registrar.protections.policy_for(mrns) == "open" else PROTECTED
+
+    async def _owner(self, person: EhrPerson) -> bytes | None:
+        return await in_thread(lambda: next(filter(None, map(self._mrn_index.owner, person.mrns(self._system))), None))
+
+    async def _patient(self, name: str, stated: bytes) -> dict[str, Any] | None:
+        """Return a Patient. An export of changes lacks those that have not changed."""
+        content: bytes | None = stated
+        if not content:
+            content = await in_thread(self._data_keys.get_value, _PATIENT + name.encode())
+        if not content and self._ehr.base:
+            content = await run_ehr_request(self._ehr.read, name)
+        resource = parse_resource(content) if content else None
+        return resource if isinstance(resource, dict) and f"Patient/{resource.get('id')}" == name else None
+
+    def _medicines(self, resources: Mapping[str, bytes]) -> dict[str, bytes]:
+        """Store the Medications of an export, and return those of earlier ones that it refers to.
+
+        An export of changes lacks a Medication that has not changed, and the EHR cannot be asked.
+        """
+        named = {
+            to_relative_reference(address).removeprefix("/")
+            for each in resources.values()
+            for address in references_and_urls_in(each)
+        }
+        earlier = dict[str, bytes]()
+        for name in (each for each in named if each.startswith("Medication/") and NAME.fullmatch(each)):
+            stored = self._data_keys.get_value(_MEDICATION + name.encode())
+            if name in resources and resources[name] != stored:
+                self._data_keys.put_value(_MEDICATION + name.encode(), resources[name])
+            elif stored:
+                earlier[name] = stored
+        return earlier
+
+    def _remember(self, person: EhrPerson) -> None:
+        """Store the MRNs of a patient, and of a duplicate also its survivor."""
+        for own_id in person.ids:
+            mrns = person.without({*person.ids} - {own_id}).mrns(self._system)
+            identifiers = [{"system": self._system, "value": each.partition("|")[2]} for each in mrns]
+            patient: dict[str, Any] = {"resourceType": "Patient", "id": own_id, "identifier": identifiers}
+            if own_id != person.ids[0]:
+                patient["link"] = [{"type": "replaced-by", "other": {"reference": f"Patient/{person.ids[0]}"}}]
+            self._data_keys.put_value(_PATIENT + f"Patient/{own_id}".encode(), msgspec.json.encode(patient))

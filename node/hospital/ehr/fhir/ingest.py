@@ -1,0 +1,354 @@
+"""Ingests EHR resources as records, and withdraws those that the EHR has deleted.
+
+The EHR's id identifies the record, as in a PUT. A rejected resource becomes a sync problem, and blocks no other.
+"""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from hashlib import blake2b
+from typing import Any, NamedTuple
+
+from caretrace.protocol.codes import category_of
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.record import REGISTERED_MAX
+from node.formats.analysis.bundles import INLINED_TYPES, BundleEntry, inline_binaries_and_medications
+from node.formats.analysis.classification import Classification, classify_resource
+from node.formats.analysis.identity_keys import (
+    NO_IDENTITY_KEYS,
+    deduplication_keys_of,
+    dependency_order,
+    hash_identifying_texts,
+    inherit_classifications,
+    medication_name_of,
+)
+from node.formats.fhir.elements import FhirError, values_at
+from node.formats.fhir.file_formats import parse_resource
+from node.formats.fhir.patient_matching import PatientReferenceMatcher
+from node.hospital.ehr.fhir.patients import EhrPerson
+from node.hospital.ehr.progress import SyncedResource, SyncedResourceIndex, SyncProblem, make_sync_problem
+from node.hospital.member.custodian import await_acceptance_or_refusal
+from node.hospital.member.threads import in_thread
+from node.hospital.records.ingest.chart_view import IngestRecordLookup
+from node.hospital.records.ingest.executor import COMMIT_S, IngestExecutor
+from node.hospital.records.ingest.planner import IngestEntryError, IngestError, IngestErrorKind, IngestItem
+from node.hospital.records.ingest.request import EHR_SYSTEM, IngestComponents, IngestEntry, IngestOptions, IngestResult
+from node.hospital.records.ingest.service import IngestService
+from node.hospital.records.ingest.uploads import RecordMetadata, UploadError
+from node.hospital.records.labels.service import InvalidLabelError
+from node.hospital.records.store.record_identity import DeliveryOptions
+from node.ledger.contracts.entries import RECORDS
+from node.ledger.contracts.policy import UNDATED
+
+NEW = "new"
+NOT_PERMITTED = "record.not_permitted"
+NO_FILE = b""
+"""Stands for another person who has no chart here."""
+PARCEL_BYTES_MAX = 8 << 20
+_TRANSIENT = (IngestErrorKind.BUSY, IngestErrorKind.TIMED_OUT)
+_DENIED = "the patient is registered at another hospital, and their consent does not let this one add it"
+_GO_ON = IngestOptions(continues_on_error=True)
+
+
+class ChartSyncTarget(NamedTuple):
+    """A chart being synchronised: its patient, the same person in the EHR, and its copy index.
+
+    ``is_live``: the resources are the EHR's newest, whatever their times say. An export may be old.
+    """
+
+    patient: bytes
+    person: EhrPerson
+    copies: SyncedResourceIndex
+    answers: Mapping[str, str]
+    is_live: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Resource:
+    """A resource ready for ingest. ``missing_part`` names an attachment or medicine. ``patient`` is the EHR's id."""
+
+    type: str
+    content: bytes
+    source: str
+    name: str
+    classification: Classification
+    missing_part: str
+    patient: str
+
+
+class SyncResult(NamedTuple):
+    """The ingest outcome of each accepted resource (``outcomes``), and the problems."""
+
+    outcomes: dict[str, str]
+    problems: list[SyncProblem]
+
+
+def resource_digest(content: bytes) -> str:
+    """Return a hash for detecting whether the EHR has changed a resource."""
+    return blake2b(content, digest_size=12).hexdigest()
+
+
+class EhrIngester:
+    """Ingests the resources of one member's EHR."""
+
+    def __init__(self, components: IngestComponents) -> None:
+        """Use the node's ingest components."""
+        self._components = components
+        self._ingest_service = IngestService(components)
+        self._storing = IngestExecutor(components)
+
+    async def ingest(self, target: ChartSyncTarget, resources: Mapping[str, bytes]) -> SyncResult:
+        """Ingest resources by ``Type/id``, wait for the commit, and add them to the target's ``copies``.
+
+        Binaries and Medications go into the resources that refer to them.
+
+        Raises:
+            FilingError, LabelKeyUnavailableError, VaultError: nothing is wrong with the resources; try again later.
+        """
+        sync_result = SyncResult({}, [])
+        denied = {
+            name for name, digest in target.copies.denied.items() if resource_digest(resources.get(name, b"")) == digest
+        }
+        sync_result.problems.extend(self.problem(name, NOT_PERMITTED, _DENIED) for name in denied)
+        ready = await in_thread(
+            self._prepare, target, {k: each for k, each in resources.items() if k not in denied}, sync_result
+        )
+        for batch in _batches(ready):
+            await self._deliver(target, batch, resources, sync_result)
+        return sync_result
+
+    async def withdraw(self, patient: bytes, record: str, belongs_to: bytes | None = None) -> bool:
+        """Mark a record as entered in error, and wait for the ledger. Return False if it was not current.
+
+        If it ``belongs_to`` another patient, or to ``NO_FILE``, its earlier versions become unreadable too.
+        Raises the same errors as ``ingest``.
+        """
+        async with self._components.patient_locks.wait(patient):
+            chart_records = await in_thread(IngestRecordLookup, self._components.fact_store, patient)
+            document = await in_thread(chart_records.document, record)
+            if document is None or document.is_erased or (document.newest.withdrawn and belongs_to is None):
+                return False
+            if belongs_to is None:
+                about = RecordMetadata(patient=patient, categories=(), withdraws=True)
+                made, _ = await self._storing.register_again(chart_records, record, about) or (None, b"")
+            else:
+                made = await self._storing.withdraw_misfiled(chart_records, record, belongs_to or None)
+        if made and made.transaction and (refusal := await self._refusal(made.transaction)):
+            raise IngestError(IngestErrorKind.CONFLICT, *refusal)
+        return made is not None
+
+    async def delivered_by(self, patient: bytes, mrns: Collection[str]) -> list[str]:
+        """Return the records that were delivered under one of these MRNs, and under no other MRN of the chart."""
+
+        def find() -> list[str]:
+            known = self._components.mrn_index
+            chart_records = IngestRecordLookup(self._components.fact_store, patient)
+            named = known.digests(mrns)
+            others = known.digests({*known.mrns_of(patient)} - {*mrns})
+            records = [each.record for each in chart_records.documents()]
+            deliveries = known.deliveries([version for each in records for version in chart_records.ids(each)])
+            came_by = {each: deliveries.get(IdKind.RECORD.parse(each), frozenset()) for each in records}
+            return [each for each in records if came_by[each] & named and not came_by[each] & others]
+
+        return await in_thread(find) if mrns else []
+
+    async def is_frozen(self, patient: bytes) -> bool:
+        """Tell whether a chart is frozen. An impostor may hold its key, and would see each new record's category."""
+        return await in_thread(self._components.holds.is_frozen, patient, reads_only=True)
+
+    async def lost_erasures(self, patient: bytes) -> list[str]:
+        """Return a chart's erased records whose identity keys are lost, so that ingest cannot recognise them."""
+        known = self._components.fact_store
+        lost = await in_thread(lambda: known.lost.for_patient(patient, known.index_of(patient)))
+        return [known.first_of(each) for each in lost if known.is_erased(each)]
+
+    async def unreadable(self, target: ChartSyncTarget, names: Collection[str]) -> list[str]:
+        """Decrypt the current records of some copied resources. Return those whose record is lost or damaged."""
+
+        def find() -> list[str]:
+            chart_records = IngestRecordLookup(self._components.fact_store, target.patient)
+            lost = self._components.fact_store.lost
+            return [
+                name
+                for name in names
+                if lost.filter_unreadable(chart_records.current(target.copies.entries[name].record))
+            ]
+
+        return await in_thread(find)
+
+    async def find(self, name: str, server: str, system: str) -> list[tuple[bytes, str]]:
+        """Return patient and record of a resource that came from a server, or without one from a system."""
+        known = self._components.fact_store
+        kind, _, own_id = name.partition("/")
+        facts = deduplication_keys_of(
+            {"resourceType": kind, "id": own_id}, system, f"{server}/{name}" if server else ""
+        )
+        records = await in_thread(
+            lambda: known.find_in_all_charts(hash_identifying_texts(facts, known.data_keys.digest))
+        )
+        entries = ((RECORDS.get(self._components.ledger.state, each), each) for each in records)
+        return [(entry.patient, known.first_of(record)) for entry, record in entries if entry]
+
+    def problem(self, entry: str, code: str, detail: object, candidates: Sequence[str] = ()) -> SyncProblem:
+        """Return a problem that is found now."""
+        return make_sync_problem(entry, code, detail, self._components.wall_ms(), candidates)
+
+    def _prepare(
+        self, target: ChartSyncTarget, resources: Mapping[str, bytes], sync_result: SyncResult
+    ) -> list[_Resource]:
+        """Inline Binaries and Medications, and classify each resource. Blocking."""
+        server = target.person.server
+        names = target.person.names
+        ready = list[_Resource]()
+        entries = [
+            BundleEntry(name.partition("/")[0], content, f"{server}/{name}", name)
+            for name, content in resources.items()
+        ]
+        try:
+            inserted = inline_binaries_and_medications(entries).contents
+        except (FhirError, ValueError, RecursionError) as error:
+            inserted = {}
+            sync_result.problems.append(
+                self.problem(entries[0].type, "fhir.invalid", f"parts cannot be inserted: {error}")
+            )
+        for place, entry in enumerate(entries):
+            if entry.type not in INLINED_TYPES:
+                try:
+                    whole = entry._replace(content=inserted.get(place, entry.content))
+                    ready.append(self._classified(whole, target.person, names))
+                except (FhirError, ValueError, RecursionError) as error:
+                    sync_result.problems.append(self.problem(entry.name, getattr(error, "code", "fhir.invalid"), error))
+        return [
+            replace(each, classification=filed)
+            for each, filed in zip(ready, inherit_classifications(ready), strict=True)
+        ]
+
+    def _classified(self, entry: BundleEntry, person: EhrPerson, names: PatientReferenceMatcher) -> _Resource:
+        resource = parse_resource(entry.content)
+        filed = classify_resource(
+            resource, names, datetime.fromtimestamp(self._components.wall_ms() / 1000, UTC).year + 1
+        )
+        lacks_document = len(filed.missing) > _count_spare_formats(resource)
+        missing_part = (
+            "its medicine" if medication_name_of(resource) == "" else "its document" if lacks_document else ""
+        )
+        return _Resource(
+            type=entry.type,
+            content=entry.content,
+            source=entry.source or "",
+            name=entry.name,
+            classification=filed,
+            missing_part="" if filed.is_withdrawn else missing_part,
+            patient=person.subject_id_of(resource),
+        )
+
+    async def _deliver(
+        self,
+        target: ChartSyncTarget,
+        batch: Sequence[_Resource],
+        resources: Mapping[str, bytes],
+        sync_result: SyncResult,
+    ) -> None:
+        """Ingest a batch. If it is rejected, bisect it."""
+        erased = await self.lost_erasures(target.patient)
+        unknown = {*erased} - {each.record for each in target.copies.entries.values()} if erased else set()
+        options = _GO_ON._replace(patient_mrns=target.copies.numbers)
+        try:
+            made = await self._ingest_service.ingest([_entry(target, each, erased, unknown) for each in batch], options)
+        except (IngestError, FhirError, IngestEntryError, UploadError, InvalidLabelError) as error:
+            if isinstance(error, IngestError) and error.kind in _TRANSIENT:
+                raise
+            if isinstance(error, UploadError) or error.code.startswith("tx."):  # No transaction is accepted.
+                raise IngestError(IngestErrorKind.BUSY, error.code, str(error)) from None
+            if len(batch) == 1:
+                sync_result.problems.append(self.problem(batch[0].name, error.code, error))
+                return
+            await self._deliver(target, batch[: len(batch) // 2], resources, sync_result)
+            await self._deliver(target, batch[len(batch) // 2 :], resources, sync_result)
+            return
+        transactions = {each.deposited.transaction for each in made if each.deposited}
+        refusals = {each: await self._refusal(each) for each in transactions if each}
+        for resource, filed in zip(batch, made, strict=True):
+            if refusal := refusals.get(filed.deposited.transaction or b"") if filed.deposited else None:
+                sync_result.problems.append(self.problem(resource.name, *refusal))
+                if refusal[0] == NOT_PERMITTED:
+                    target.copies.denied[resource.name] = resource_digest(resources[resource.name])
+            else:
+                self._record_result(target, resource, filed, resource_digest(resources[resource.name]), sync_result)
+
+    def _record_result(
+        self, target: ChartSyncTarget, resource: _Resource, result: IngestResult, digest: str, sync_result: SyncResult
+    ) -> None:
+        if result.answer == "ask":
+            sync_result.problems.append(self.problem(resource.name, "record.unclear", result.why, result.candidates))
+            return
+        if resource.missing_part and result.answer != "erased":
+            digest = ""
+            detail = f"it was ingested without {resource.missing_part}, which the EHR did not return"
+            sync_result.problems.append(self.problem(resource.name, "source.part_missing", detail))
+        sync_result.outcomes[resource.name] = result.answer
+        is_gone = resource.classification.is_withdrawn or result.answer == "erased"
+        target.copies.entries[resource.name] = SyncedResource(
+            digest, result.first, target.person.server, is_gone, resource.patient
+        )
+
+    async def _refusal(self, transaction: bytes) -> tuple[str, str] | None:
+        """Wait for a transaction. Return why the ledger has refused it, or None."""
+        refusal = await await_acceptance_or_refusal(
+            self._components.ledger, self._components.commits, transaction, COMMIT_S
+        )
+        if refusal and refusal[0].startswith("tx."):
+            raise IngestError(IngestErrorKind.TIMED_OUT, *refusal)
+        return refusal
+
+
+def _count_spare_formats(resource: dict[str, Any]) -> int:
+    """Count the attachments without content of a document that has arrived in another format.
+
+    By FHIR, they all show the same document. Several of one format may be its pages, so each of those is needed.
+    """
+    attachments = [*values_at(resource, "content.attachment"), *values_at(resource, "presentedForm")]
+    formats = [(str(each.get("contentType", "")), each.get("data")) for each in attachments if isinstance(each, dict)]
+    missing = [name for name, data in formats if not data]
+    return len(missing) if all(missing) and {name for name, _ in formats} - {*missing} else 0
+
+
+def _batches(resources: Sequence[_Resource]) -> Iterator[list[_Resource]]:
+    """Yield resources in groups for one transaction each. A resource follows those that it refers to."""
+    batch = list[_Resource]()
+    size_bytes = 0
+    for each in (resources[place] for place in dependency_order(resources)):
+        if batch and (len(batch) == REGISTERED_MAX or size_bytes + len(each.content) > PARCEL_BYTES_MAX):
+            yield batch
+            batch = []
+            size_bytes = 0
+        batch.append(each)
+        size_bytes += len(each.content)
+    if batch:
+        yield batch
+
+
+def _entry(target: ChartSyncTarget, resource: _Resource, erased: Collection[str], unknown: set[str]) -> IngestEntry:
+    """``erased`` are the chart's lost erasures. The ``unknown`` ones are missing from its copy index too."""
+    filed = resource.classification
+    answer = target.answers.get(resource.name, "")
+    first, last = (int(day.replace("-", "") or 0) for day in (filed.first_day, filed.last_day))
+    about = RecordMetadata(
+        patient=target.patient,
+        categories=tuple(filter(None, map(category_of, filed.categories))),
+        sensitivities=filed.labels,
+        days=(first, last) if first else UNDATED,
+        guessed=filed.guessed_labels,
+    )
+    before = target.copies.entries.get(resource.name)
+    # After the EHR has moved to another address, only this list knows that its ids are still the same.
+    record = before.record if before and (before.server != target.person.server or before.record in erased) else ""
+    how = DeliveryOptions(
+        put="id",
+        record=record if answer in ("", NEW) else answer,
+        is_new=answer == NEW,
+        is_checked=target.is_live,
+        may_be=frozenset(unknown.difference(target.copies.ruled_out.get(resource.type, ()))),
+    )
+    delivery = IngestItem(content=resource.content, resource=None, facts=NO_IDENTITY_KEYS, about=about, how=how)
+    return IngestEntry(delivery, EHR_SYSTEM, resource.source, converts=True)

@@ -1,0 +1,80 @@
+"""Finds all resources of one type and one patient, with the parameters that the EHR requires. Blocking."""
+
+from collections.abc import Iterable
+
+from node.hospital.ehr.fhir.client import EhrClient, EhrDownError, EhrError, EhrRefusedError, EhrSearchResult
+from node.hospital.ehr.fhir.presets import BEYOND_US_CORE, US_CORE, ResourceTypeSearchFilters
+
+_MAY_LACK_PARAMETER = (400, 403, 422)
+"""athenahealth answers 403 if a parameter is missing."""
+_FAILURES_MAX = 3
+"""After so many failed searches of one type, the others wait for the next attempt: each may take until its timeout."""
+_UNKNOWN_VALUE = {"value", "code-invalid", "not-supported"}
+
+
+def search_resource_type(ehr: EhrClient, kind: str, patient: str, condition: str = "") -> EhrSearchResult:
+    """Return a patient's resources of a type. Without a ``condition``, the node chooses the parameters.
+
+    Raises:
+        EhrError: no search has worked.
+    """
+    if condition:
+        return ehr.search_patient(kind, patient, condition)
+    if required := ehr.plan.preset.required.get(kind):
+        return _search_each(ehr, kind, patient, required)
+    try:
+        found = ehr.search_patient(kind, patient, "")
+    except EhrRefusedError as refusal:
+        if is_type_unsupported(ehr, kind):
+            return EhrSearchResult({}, "")
+        if kind not in US_CORE or refusal.status not in _MAY_LACK_PARAMETER or "too-costly" in refusal.issues:
+            raise
+        return _search_each(ehr, kind, patient, US_CORE[kind])
+    return (
+        EhrSearchResult({}, "") if found.warning and not found.resources and is_type_unsupported(ehr, kind) else found
+    )
+
+
+def is_type_unsupported(ehr: EhrClient, kind: str) -> bool:
+    """Tell whether the EHR says that it does not have a type, and US Core allows that.
+
+    Raises:
+        EhrError: it does not answer.
+    """
+    return kind in BEYOND_US_CORE and (offered := ehr.supported_types()) is not None and kind not in offered
+
+
+def _search_each(ehr: EhrClient, kind: str, patient: str, conditions: ResourceTypeSearchFilters) -> EhrSearchResult:
+    results = list[EhrSearchResult]()
+    refusals = list[EhrRefusedError]()
+    for condition in (*conditions.usual, *conditions.rare):
+        is_rare = condition in conditions.rare
+        if is_rare and len(refusals) == len(conditions.usual):
+            break
+        try:
+            results.append(ehr.search_patient(kind, patient, condition))
+        except EhrRefusedError as error:
+            if not is_rare:
+                refusals.append(error)
+            if not is_rare or not error.issues & _UNKNOWN_VALUE:
+                results.append(EhrSearchResult({}, f"{condition}: {error}"))
+        except EhrDownError:
+            raise
+        except EhrError as error:
+            results.append(EhrSearchResult({}, f"{condition}: {error}", has_failed=True))
+            if sum(each.has_failed for each in results) == _FAILURES_MAX:
+                break
+    if len(refusals) == len(conditions.usual):
+        raise refusals[0]
+    return merge_search_results(results)
+
+
+def merge_search_results(answers: Iterable[EhrSearchResult]) -> EhrSearchResult:
+    """Combine the resources and the warnings of several searches."""
+    results = [*answers]
+    return EhrSearchResult(
+        {name: content for each in results for name, content in each.resources.items()},
+        "; ".join(dict.fromkeys(each.warning for each in results if each.warning)),
+        any(each.has_failed for each in results),
+        any(each.is_restricted for each in results),
+    )

@@ -1,0 +1,550 @@
+"""Synchronises one patient's chart with the EHR, or with a Bulk Data export of it.
+
+A pull searches type by type, and ingests only what has changed. A record is withdrawn only if a read shows that the EHR
+no longer has it for this patient: a search may leave a resource out for many reasons. A failed request becomes a
+problem of the type or the resources that need it, and the pull goes on.
+"""
+
+import logging
+from collections import ChainMap, Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from enum import Enum, auto
+from typing import TypeVar, TypeVarTuple
+
+import trio
+from msgspec.structs import replace
+
+from node.config import EhrSettings
+from node.formats.analysis.bundles import INLINED_TYPES
+from node.formats.fhir.elements import FhirError
+from node.formats.fhir.file_formats import parse_resource
+from node.formats.fhir.patient_matching import contained_resources_by_id, subject_references_of
+from node.hospital.ehr.fhir.chart_locks import NOBODY, ChartLocks
+from node.hospital.ehr.fhir.client import (
+    GONE,
+    EhrClient,
+    EhrDownError,
+    EhrError,
+    EhrRefusedError,
+    referenced_resource_ids,
+    resource_type_of,
+)
+from node.hospital.ehr.fhir.ingest import (
+    NO_FILE,
+    NOT_PERMITTED,
+    ChartSyncTarget,
+    EhrIngester,
+    SyncResult,
+    resource_digest,
+)
+from node.hospital.ehr.fhir.merges import PatientMergeReconciler
+from node.hospital.ehr.fhir.patients import EhrPerson, PatientIdentityError, find_patient_candidates
+from node.hospital.ehr.fhir.references import STAYS, ReferencedResourceFetcher
+from node.hospital.ehr.fhir.searches import search_resource_type
+from node.hospital.ehr.progress import FAILED, RETRY_MS_MIN, WHOLE_CHART, SyncProblem, SyncStateStore, SyncWatermark
+from node.hospital.ehr.sync_triggers import RequiredFreshness, SyncTriggers, may_add_records, outdated_types
+from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
+from node.hospital.people.protections import FORGOTTEN, protection_flags_from_ehr
+from node.hospital.people.unclaimed import OBJECTED, PatientRegistrar
+from node.hospital.records.ingest.planner import IngestError
+from node.hospital.records.labels.service import LabelKeyUnavailableError
+from node.hospital.records.release.release_policy import FROZEN
+from node.ledger.contracts.entries import PEOPLE, former_hospitals, is_member_or_successor
+from node.ledger.contracts.signers import is_unclaimed_patient
+
+FIRST_KINDS = ("AllergyIntolerance", "MedicationRequest", "MedicationStatement", "Condition")
+"""What a physician needs first, in this order."""
+RESULTS = ("DiagnosticReport", "Observation")
+"""They are ingested together, because a report passes its labels to its results."""
+PARTIAL = "source.partial"
+PART_UNREAD = "source.part_unread"
+LABELS_S = 3.0
+PARTS_FRESH_MS = 86_400_000
+"""Letters are large, so a refresh reads them again only after this time."""
+BATCH_BYTES_MAX = 64 << 20
+
+T = TypeVar("T")
+Arguments = TypeVarTuple("Arguments")
+
+log = logging.getLogger("caretrace.source")
+
+
+async def run_ehr_request(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+    """Run a blocking EHR request in a thread. It uses no disk thread, and is abandoned on cancellation."""
+    return await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True)  # type: ignore[call-arg]
+
+
+class ChartSyncOutcome(Enum):
+    """How a chart's synchronisation has ended."""
+
+    DONE = auto()
+    SEARCH_FAILED = auto()
+    """The chart's state says when that search is repeated."""
+    INTERRUPTED = auto()
+    """The EHR or the ledger is down. The caller must try again."""
+
+
+class ChartSynchroniser:
+    """Synchronises the charts of one member's patients from its EHR."""
+
+    def __init__(
+        self,
+        context: MemberContext,
+        settings: EhrSettings,
+        ehr: EhrClient,
+        registrar: PatientRegistrar,
+        ingester: EhrIngester,
+        chart_locks: ChartLocks,
+        merges: PatientMergeReconciler,
+        progress: SyncStateStore,
+    ) -> None:
+        """Copy nothing yet."""
+        self._context = context
+        self._ehr = ehr
+        self._registrar = registrar
+        self.refresh_ms = settings.refresh_minutes * 60_000
+        self._ingester = ingester
+        self._chart_locks = chart_locks
+        self._merges = merges
+        self._progress = progress
+        self.mrns_of = chart_locks.mrns_of
+        stated = ehr.plan.kinds if settings.fhir else []
+        self.kinds = [
+            *dict.fromkeys((*(each for each in (*FIRST_KINDS, STAYS[0], *RESULTS) if each in stated), *stated))
+        ]
+        """The types that are searched, in their order."""
+        self.triggers = SyncTriggers(context, self.kinds)
+        self.failures: dict[bytes, str] = {}
+        """Why the last pull of a patient has failed."""
+
+    async def why_blocked(self, patient: bytes) -> str:
+        """Return the code of the reason why this hospital must not copy a chart; empty if it may."""
+        if not may_add_records(self._context.state, patient, self._context.member, self._context.wall_ms()):
+            return NOT_PERMITTED
+        if await self._registrar.has_objected(patient):
+            return OBJECTED
+        if await self._ingester.is_frozen(patient):
+            return FROZEN
+        is_forgotten = await in_thread(self._registrar.is_forgotten, await self.mrns_of(patient), reads_only=True)
+        return FORGOTTEN if is_forgotten else ""
+
+    async def why_unsynced(self, patient: bytes, *, is_own_look: bool = False) -> str:
+        """Return the cause of the gap in a chart that is not synchronised; empty if readers are told nothing.
+
+        They are told only if the ledger shows that this hospital knows the patient.
+        """
+        state = self._context.state
+        member = self._context.member
+        person = PEOPLE.get(state, patient)
+        obstacle = await self.why_blocked(patient)
+        hospitals = (person.member, *former_hospitals(state, patient)) if person else ()
+        is_own = any(is_member_or_successor(member, each, state) for each in hospitals)
+        # A patient who has objected can read their chart after claiming it, and so can those they consent to.
+        if (
+            obstacle == OBJECTED
+            and not is_own_look
+            and (is_unclaimed_patient(state, patient) or await self._registrar.is_closed(patient))
+        ):
+            return ""
+        if obstacle == FROZEN:
+            return "identity"
+        if obstacle:
+            return "not_copied" if is_own or (await self._progress.copies(patient)).entries else ""
+        # The registration desk has not entered the MRN, or it was lost in a restore.
+        return "identity" if is_own and not await self.mrns_of(patient) else ""
+
+    async def find_labels(self, mrns: Sequence[str]) -> None:
+        """Ask the EHR whether it protects a patient. If it does not answer now, the first pull learns that."""
+        with suppress(EhrError, PatientIdentityError), trio.move_on_after(LABELS_S):
+            if self._ehr.base and not self._ehr.outage:
+                await self._store_labels(mrns, await run_ehr_request(find_patient_candidates, self._ehr, mrns))
+
+    async def _store_labels(self, mrns: Sequence[str], person: EhrPerson) -> None:
+        await self._registrar.protections.learn(mrns, protection_flags_from_ehr(person.resources))
+
+    async def wanted_types(self, patient: bytes, *, with_demands: bool = True) -> dict[str, RequiredFreshness]:
+        """Return the types that somebody may read, and this hospital may copy. See ``SyncTriggers``."""
+        is_requested = (await self._progress.of(patient)).is_requested
+        found = self.triggers.of(patient, is_requested=is_requested, with_demands=with_demands)
+        return found if found and await self.mrns_of(patient) and not await self.why_blocked(patient) else {}
+
+    async def due_types(self, patient: bytes) -> list[str] | None:
+        """Return the types to search now. Return None if the chart is not synchronised."""
+        if not (wanted := self.triggers.with_rereads(patient, await self.wanted_types(patient))):
+            return None
+        progress = await self._progress.of(patient)
+        now_ms = self._context.wall_ms()
+        due = {kind for kind, retry_ms in progress.retry_times_ms().items() if kind in wanted and retry_ms <= now_ms}
+        due.update(outdated_types(self.kinds, wanted, progress, self.fresh_since_ms()))
+        return [kind for kind in self.kinds if kind in due]
+
+    async def just_failed_types(self, patient: bytes) -> set[str]:
+        """Return the types whose search has failed a moment ago. Not even a reader has them searched again."""
+        return (await self._progress.of(patient)).failed_searches(self._context.wall_ms() - RETRY_MS_MIN)
+
+    def fresh_since_ms(self, periods: int = 1) -> int:
+        """Return the time some ``periods`` of ``refresh_minutes`` ago."""
+        return self._context.wall_ms() - periods * self.refresh_ms
+
+    async def pull(self, patient: bytes, kinds: Sequence[str]) -> ChartSyncOutcome:
+        """Search those of some types that are due."""
+        outcome = ChartSyncOutcome.INTERRUPTED
+        try:
+            if await self._registrar.lacks_tombstones():
+                failure = "since its start, this node has not yet asked all members for objections and moved MRNs"
+            else:
+                failure = await self._pull(patient, kinds)
+                outcome = ChartSyncOutcome.SEARCH_FAILED
+        except (EhrError, IngestError, LabelKeyUnavailableError) as error:
+            failure = str(error)
+        if not failure:
+            self.failures.pop(patient, None)
+            return ChartSyncOutcome.DONE
+        if failure not in self.failures.values():
+            log.warning("a patient's chart cannot be copied from the EHR now; the node retries: %s", failure)
+        self.failures[patient] = failure
+        return outcome
+
+    async def ingest_export(self, patient: bytes, person: EhrPerson, resources: Mapping[str, bytes]) -> SyncResult:
+        """Ingest resources of a Bulk Data export.
+
+        Raises:
+            EhrError, FilingError, LabelKeyUnavailableError, VaultError: try again later.
+        """
+        async with self._chart_locks.lock(patient, person, is_live=False) as target:
+            try:
+                questions = await self._merges.require_own(target)
+                records = {
+                    name: each for name, each in resources.items() if resource_type_of(name) not in INLINED_TYPES
+                }
+                changed = {name: each for name, each in records.items() if _has_changed(target, name, each)}
+                sync_result = SyncResult(dict.fromkeys(records.keys() - changed, "same"), questions)
+                reader = ReferencedResourceFetcher(self._ehr, self._context.wall_ms, sync_result.problems)
+                await self._ingest(target, reader, changed, sync_result, resources)
+                for name in records.keys() - changed:
+                    if not resources.keys().isdisjoint(self._part_names(records[name])):
+                        await self._compare_parts(target, reader, name, records[name], sync_result, resources)
+            except PatientIdentityError as error:
+                sync_result = SyncResult({}, [self._ingester.problem(WHOLE_CHART, error.code, error)])
+        async with self._progress.change(patient) as progress:
+            progress.replace_problems((WHOLE_CHART, *sync_result.outcomes), sync_result.problems)
+            progress.answers = {
+                name: each for name, each in progress.answers.items() if name not in sync_result.outcomes
+            }
+        return sync_result
+
+    async def apply_deletion(self, patient: bytes, name: str, record: str) -> bool:
+        """Withdraw a record that an export reports as deleted. Return False if it was not current."""
+        async with self._chart_locks.lock(patient, NOBODY, is_live=False) as target:
+            was_current = await self._chart_locks.withdraw(target, name, record)
+        async with self._progress.change(patient) as progress:
+            progress.replace_problems([name], ())
+        return was_current
+
+    async def _pull(self, patient: bytes, kinds: Sequence[str]) -> str:
+        """Return why a search has failed; empty if none has."""
+        due = await self.due_types(patient)
+        if due is None:
+            await self._leave(patient)
+        if not (kinds := [kind for kind in kinds if kind in (due or ())]):
+            return ""
+        try:
+            if (person := await self._identify(patient)) is None:
+                return ""
+        except EhrDownError:
+            raise
+        except EhrError as error:
+            await self._record_failure(patient, kinds, [self._ingester.problem(WHOLE_CHART, FAILED, error)])
+            return f"{WHOLE_CHART}: {error}"
+        failure = ""
+        failed = (await self._progress.of(patient)).failed_searches()
+        # A search that has failed before may take until its timeout again.
+        kinds = sorted(kinds, key=failed.__contains__)
+        for group in dict.fromkeys(RESULTS if kind in RESULTS else (kind,) for kind in kinds):
+            failure = await self._pull_group(patient, person, group) or failure
+        return failure
+
+    async def _identify(self, patient: bytes) -> EhrPerson | None:
+        """Identify a chart's person in the EHR, and store any identity problems. None: nothing may be copied."""
+        readings = await self._readings(patient, self.kinds)
+        merged = (await self._progress.copies(patient)).merged
+        try:
+            found = await run_ehr_request(find_patient_candidates, self._ehr, await self.mrns_of(patient), merged)
+            person, questions = await self._merges.identify(patient, found)
+            await self._store_labels(await self.mrns_of(patient), person)
+        except (PatientIdentityError, EhrRefusedError) as error:
+            is_retired = error.code == "source.no_patient" and await self._merges.is_merged_away(patient)
+            person = NOBODY
+            questions = [] if is_retired else [self._ingester.problem(WHOLE_CHART, error.code, error)]
+        async with self._progress.change(patient) as progress:
+            ids = tuple(sorted(person.ids))
+            if ids and ids != progress.searched_ids:
+                progress.mark_changed(progress.readings)
+            progress.searched_ids = ids
+        await self._finish(patient, {} if ids else readings, SyncResult({}, questions), WHOLE_CHART)
+        return person if ids else None
+
+    async def _pull_group(self, patient: bytes, person: EhrPerson, group: Sequence[str]) -> str:
+        """Synchronise types that belong together. Return why a search has failed; empty if none has."""
+        async with self._chart_locks.lock(patient, person, is_live=True) as target:
+            # Another task may have done it while this one waited for the lock.
+            if {*group}.isdisjoint(await self.due_types(patient) or ()):
+                return ""
+            kinds = [kind for kind in group if kind in self.kinds]
+            readings = await self._readings(patient, kinds)
+            sync_result = SyncResult({}, [])
+            reader = ReferencedResourceFetcher(self._ehr, self._context.wall_ms, sync_result.problems)
+            found = await self._search_group(target, kinds, sync_result)
+            failures = {each.kind: each for each in sync_result.problems if each.is_failed_search}
+            readings = {kind: each for kind, each in readings.items() if kind not in failures}
+            failed = {each.entry for each in sync_result.problems if each.code != PARTIAL}
+            partial = {each.entry for each in sync_result.problems}
+            copied = (name for name, each in target.copies.entries.items() if not each.is_withdrawn)
+            for name in [name for name in copied if name not in found and resource_type_of(name) in {*kinds} - failed]:
+                found |= await self._read_missing(
+                    target, reader, name, sync_result, may_hide=resource_type_of(name) in partial
+                )
+            changed = {name: each for name, each in found.items() if _has_changed(target, name, each)}
+            if (await self._progress.of(patient)).is_requested:
+                unchanged = [name for name in found if name not in changed]
+                changed |= {name: found[name] for name in await self._ingester.unreadable(target, unchanged)}
+            await self._ingest(target, reader, changed, sync_result, {})
+            await self._refresh_parts(
+                target, reader, readings, {k: each for k, each in found.items() if k not in changed}, sync_result
+            )
+            if not sync_result.problems and (erased := await self._ingester.lost_erasures(patient)):
+                target.copies.ruled_out = target.copies.ruled_out | dict.fromkeys(kinds, erased)
+            await self._finish(patient, readings, sync_result)
+            await self._record_failure(patient, [*failures], ())
+            return "; ".join(f"{kind}: {each.detail}" for kind, each in failures.items())
+
+    async def _refresh_parts(
+        self,
+        target: ChartSyncTarget,
+        reader: ReferencedResourceFetcher,
+        readings: Mapping[str, SyncWatermark],
+        unchanged: Mapping[str, bytes],
+        sync_result: SyncResult,
+    ) -> None:
+        """Compare the Binaries and Medications of unchanged resources: after a correction, on request, or daily."""
+        before = await self._progress.of(target.patient)
+        read_ms = {} if before.is_requested else before.parts_read_ms
+        due = {kind for kind, each in readings.items() if read_ms.get(kind, 0) < each.time_ms - PARTS_FRESH_MS}
+        for name, content in unchanged.items():
+            if resource_type_of(name) in due:
+                await self._compare_parts(target, reader, name, content, sync_result, {})
+        if done := due - {each.kind for each in sync_result.problems if each.code == PART_UNREAD}:
+            async with self._progress.change(target.patient) as progress:
+                # A notice that came meanwhile may be about a part that was read before it.
+                done = {kind for kind in done if progress.notices.get(kind, 0) == readings[kind].notices}
+                progress.parts_read_ms |= {kind: readings[kind].time_ms for kind in done}
+
+    async def _compare_parts(
+        self,
+        target: ChartSyncTarget,
+        reader: ReferencedResourceFetcher,
+        name: str,
+        content: bytes,
+        sync_result: SyncResult,
+        given: Mapping[str, bytes],
+    ) -> None:
+        """Ingest an unchanged resource again if one of its Binaries or Medications has changed."""
+        before = target.copies.entries[name]
+        named = self._part_names(content)
+        if before.is_withdrawn or not named:
+            return
+        parts = await run_ehr_request(reader.read_parts, name, {name: content}, given)
+        if self._parts_digest(content, parts) == before.parts:
+            return
+        if named - parts.keys():
+            detail = "its document or its medicine cannot be read again, so its record may be outdated"
+            sync_result.problems.append(self._ingester.problem(name, PART_UNREAD, detail))
+        else:
+            await self._ingest(target, reader, {name: content}, sync_result, parts)
+
+    def _part_names(self, content: bytes) -> set[str]:
+        return {*referenced_resource_ids(self._ehr.base, content, INLINED_TYPES)}
+
+    def _parts_digest(self, content: bytes, parts: Mapping[str, bytes]) -> str:
+        digests = [resource_digest(parts.get(name, b"")) for name in sorted(self._part_names(content))]
+        return resource_digest("".join(digests).encode()) if digests else ""
+
+    async def _search_group(
+        self, target: ChartSyncTarget, kinds: Sequence[str], sync_result: SyncResult
+    ) -> dict[str, bytes]:
+        found = dict[str, bytes]()
+        for kind in kinds:
+            if any(each.is_failed_search for each in sync_result.problems):
+                sync_result.problems.append(
+                    self._ingester.problem(kind, FAILED, f"it waits for the labels of {kinds[0]}")
+                )
+            else:
+                found |= await self._search(target, kind, sync_result)
+        return found
+
+    async def _search(self, target: ChartSyncTarget, kind: str, sync_result: SyncResult) -> dict[str, bytes]:
+        found = dict[str, bytes]()
+        is_restricted = False
+        conditions = self._ehr.plan.conditions.get(kind, [""])
+        for own_id, condition in ((one, other) for one in target.person.ids for other in conditions):
+            try:
+                matches = await run_ehr_request(search_resource_type, self._ehr, kind, own_id, condition)
+            except EhrDownError:
+                raise
+            except EhrError as error:
+                sync_result.problems.append(self._ingester.problem(kind, error.code, error))
+                continue
+            found |= matches.resources
+            is_restricted |= matches.is_restricted
+            if matches.warning:
+                sync_result.problems.append(
+                    self._ingester.problem(kind, FAILED if matches.has_failed else PARTIAL, matches.warning)
+                )
+        if is_restricted or all(each.code == PARTIAL for each in sync_result.problems if each.entry == kind):
+            await self._registrar.protections.learn(target.copies.numbers, {f"restricted {kind}": is_restricted})
+        return found
+
+    async def _read_missing(
+        self,
+        target: ChartSyncTarget,
+        reader: ReferencedResourceFetcher,
+        name: str,
+        sync_result: SyncResult,
+        *,
+        may_hide: bool,
+    ) -> dict[str, bytes]:
+        """Read a resource that the search has left out. Return it, or withdraw its record.
+
+        ``may_hide``: the EHR has withheld a part of the search, so its 404 does not show a deletion.
+        """
+        try:
+            content = (await run_ehr_request(reader.fetch, name, (410,) if may_hide else GONE)).get(name)
+        except EhrError as error:
+            detail = f"the search no longer lists it, and its record may be outdated: {error}"
+            code = error.code if isinstance(error, EhrRefusedError) else FAILED
+            sync_result.problems.append(self._ingester.problem(name, code, detail))
+            return {}
+        if content is not None and not _is_anothers(target.person, content):
+            return {name: content}
+        await self._chart_locks.withdraw(target, name, target.copies.entries[name].record, NO_FILE if content else None)
+        if content:
+            await self._merges.resync_merged_charts(target.patient)
+        sync_result.outcomes[name] = "withdrawn"
+        return {}
+
+    async def _ingest(
+        self,
+        target: ChartSyncTarget,
+        reader: ReferencedResourceFetcher,
+        changed: Mapping[str, bytes],
+        sync_result: SyncResult,
+        given: Mapping[str, bytes],
+    ) -> None:
+        """Ingest resources and what they refer to, in batches that fit into memory. ``given`` are not read again."""
+        resources = _in_order_of_attempt(changed, (await self._progress.of(target.patient)).failed_ms)
+        if resources and self._ehr.base:
+            stays = await run_ehr_request(reader.read_stays, target.person.ids, resources, target.copies.entries)
+            resources = {name: each for name, each in stays.items() if _has_changed(target, name, each)} | resources
+        batch = dict[str, bytes]()
+        size_bytes = 0
+        known = ChainMap(batch, {name: each for name, each in given.items() if resource_type_of(name) in INLINED_TYPES})
+        for name, content in resources.items():
+            new = {name: content}
+            if name not in reader.deferred and self._part_names(content):
+                new |= await run_ehr_request(reader.read_parts, name, resources, known)
+            if name not in reader.deferred:
+                size_bytes += sum(len(each) for key, each in new.items() if key not in batch)
+                batch |= new
+            if size_bytes > BATCH_BYTES_MAX:
+                await self._ingest_batch(target, batch, sync_result)
+                batch.clear()
+                size_bytes = 0
+        if batch:
+            await self._ingest_batch(target, batch, sync_result)
+        for name in {each.entry for each in sync_result.problems} & sync_result.outcomes.keys() & changed.keys():
+            target.copies.entries[name] = replace(target.copies.entries[name], digest="")
+
+    async def _ingest_batch(self, target: ChartSyncTarget, batch: Mapping[str, bytes], sync_result: SyncResult) -> None:
+        done = await self._ingester.ingest(target, batch)
+        sync_result.outcomes.update(done.outcomes)
+        sync_result.problems.extend(done.problems)
+        for name in done.outcomes:
+            digest = self._parts_digest(batch[name], batch)
+            target.copies.entries[name] = replace(target.copies.entries[name], parts=digest)
+
+    async def _readings(self, patient: bytes, kinds: Iterable[str]) -> dict[str, SyncWatermark]:
+        notices = (await self._progress.of(patient)).notices
+        height = self._context.ledger.head.height
+        return {kind: SyncWatermark(height, self._context.wall_ms(), notices.get(kind, 0)) for kind in kinds}
+
+    async def _finish(
+        self, patient: bytes, readings: Mapping[str, SyncWatermark], sync_result: SyncResult, *checked: str
+    ) -> None:
+        """Store that some types were searched. Their problems, and those of the ``checked`` types, are replaced."""
+        async with self._progress.change(patient) as progress:
+            before = {*progress.problems}
+            unused = {*progress.readings, *progress.failed_ms} - {*self.kinds}
+            progress.readings = {
+                kind: each for kind, each in (progress.readings | {**readings}).items() if kind not in unused
+            }
+            progress.replace_problems((*checked, *readings, *unused), sync_result.problems)
+            failed = {each.kind for each in sync_result.problems if each.code == FAILED}
+            progress.failed_ms = {
+                kind: each for kind, each in progress.failed_ms.items() if kind in self.kinds and kind not in readings
+            } | dict.fromkeys(sorted(failed), self._context.wall_ms())
+            progress.answers = {
+                name: each for name, each in progress.answers.items() if name not in sync_result.outcomes
+            }
+            progress.is_requested &= bool(progress.outdated(self.kinds, 0, 0))
+            codes = Counter(each.code for each in progress.problems if each not in before)
+        if codes:
+            counts = ", ".join(f"{count} {code}" for code, count in codes.items())
+            log.warning("a patient's chart is missing EHR resources (%s); see: caretrace source problems", counts)
+
+    async def _record_failure(self, patient: bytes, kinds: Sequence[str], problems: Iterable[SyncProblem]) -> None:
+        """Keep the types of failed searches due, so that readers see a gap until a search works."""
+        if kinds:
+            async with self._progress.change(patient) as progress:
+                progress.mark_changed(kinds)
+                progress.replace_problems((), problems)
+                progress.failed_ms |= dict.fromkeys(kinds, self._context.wall_ms())
+
+    async def _leave(self, patient: bytes) -> None:
+        """Stop synchronising a chart. The next sync trigger finds its problems again."""
+        async with self._progress.change(patient) as progress:
+            # Without a search, they are those of an export.
+            progress.problems = [] if progress.readings or progress.failed_ms else progress.problems
+            progress.readings = {}
+            progress.notices = {}
+            progress.is_requested = False
+            progress.searched_ids = ()
+            progress.parts_read_ms = {}
+            progress.failed_ms = {}
+
+
+def _in_order_of_attempt(resources: Mapping[str, bytes], failed_ms: Mapping[str, int]) -> dict[str, bytes]:
+    """Shuffle each type after a failure. Otherwise the same few timeouts would use up each attempt."""
+    if not failed_ms:
+        return {**resources}
+    salt = max(failed_ms.values())
+    names = sorted(resources, key=lambda name: (resource_type_of(name), resource_digest(f"{salt}{name}".encode())))
+    return {name: resources[name] for name in names}
+
+
+def _has_changed(target: ChartSyncTarget, name: str, content: bytes) -> bool:
+    before = target.copies.entries.get(name)
+    return before is None or before.digest != resource_digest(content)
+
+
+def _is_anothers(person: EhrPerson, content: bytes) -> bool:
+    """Tell whether the EHR has moved a resource to another patient."""
+    try:
+        resource = parse_resource(content)
+    except (FhirError, ValueError, RecursionError):
+        return False
+    names = person.names
+    return "another" in {
+        names.judge(each, contained_resources_by_id(resource)) for _, each in subject_references_of(resource)
+    }

@@ -1,0 +1,403 @@
+"""Turns the EHR's HL7 v2 messages into events of the master patient index (IHE PAM, ITI-30 and ITI-31).
+
+Every ADT message updates the demographics. Any message has the patient's chart copied from the EHR again.
+"""
+
+import logging
+from collections.abc import Callable, Sequence
+from itertools import product
+from shlex import quote
+from typing import Literal, NamedTuple
+from weakref import WeakValueDictionary
+
+import trio
+from msgspec.structs import replace
+from typing_extensions import override
+
+from caretrace.keys.did import encode_did
+from caretrace.protocol.treatment import Reason
+from node.config import Config
+from node.formats.fhir.patient_matching import is_placeholder_identifier, traits_of
+from node.formats.hl7v2.ack import Hl7Rejection, build_ack
+from node.formats.hl7v2.events import Hl7Event, Hl7Identifier, Hl7Patient, control_id, parse_hl7_event
+from node.hospital.ehr.fhir.sync import RESULTS, ChartSynchroniser
+from node.hospital.ehr.hl7.message_store import Hl7MessageStore
+from node.hospital.ehr.hl7.mllp import Hl7MessageError
+from node.hospital.ehr.identity.patient_index import MasterPatientIndex
+from node.hospital.ehr.progress import HOSPITAL, SyncProblem, SyncStateStore, make_sync_problem
+from node.hospital.ehr.visits import Visit, VisitHistory
+from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import SingleJobWorker
+from node.hospital.people import mpi
+from node.hospital.people.mpi_store import MRN_TYPE, find_chart_by_mrns
+from node.hospital.people.unclaimed import PatientRegistrationError
+from node.hospital.records.ingest.planner import IngestError
+from node.hospital.records.labels.service import LabelKeyUnavailableError
+from node.hospital.vault.errors import VaultError
+
+ADMISSIONS = ("A01", "A04", "A06", "A07", "A13")
+"""Admitted, registered for a visit, changed between inpatient and outpatient, or the discharge was cancelled."""
+DISCHARGES = ("A03", "A11", "A23")
+"""Discharged, or the visit was cancelled or deleted."""
+MERGES = ("A18", "A30", "A34", "A36", "A39", "A40")
+RENUMBERINGS = ("A46", "A47")
+VISIT_MOVES = ("A44", "A45")
+DISCHARGE = "A03"
+CANCELLED_DISCHARGE = "A13"
+LINK = "A24"
+UNLINK = "A37"
+MERGED = "source.merged"
+_INVALID = "source.message_invalid"
+MESSAGES_KEPT_MS = 7 * 86_400_000
+_REASONS: dict[str, Reason] = {"I": "inpatient", "B": "inpatient"}
+_PLANS = ("A05", "A14", "A27", "A38")
+"""A planned admission, or its cancellation."""
+_NEWS = {"ORU": (*RESULTS, "DocumentReference"), "OUL": RESULTS, "MDM": ("DocumentReference",)}
+"""The types that a kind of message may announce. Any other message may announce all."""
+
+log = logging.getLogger("caretrace.source")
+
+
+class _Subject(NamedTuple):
+    """A message's patient with this hospital's MRNs in PID-3, first one that has a chart, and those in MRG-1."""
+
+    stated: Hl7Patient
+    mrns: list[str]
+    former: list[str]
+    report: mpi.DemographicsReceived
+
+
+class AdtHandler:
+    """Processes one hospital's HL7 v2 messages.
+
+    Attributes:
+        received_ms: when the last message arrived; None if none has since the start.
+    """
+
+    def __init__(
+        self,
+        context: MemberContext,
+        config: Config,
+        index: MasterPatientIndex,
+        synchroniser: ChartSynchroniser,
+        progress: SyncStateStore,
+        enqueue_sync: Callable[[bytes], None],
+        store: Hl7MessageStore,
+    ) -> None:
+        """``enqueue_sync`` enqueues a chart for synchronisation."""
+        self._context = context
+        self._settings = config.source
+        self._system = config.patient_number_system
+        self._national_system = config.national_identifier_system
+        self._registrar = index.store.registrar
+        self._index = index
+        self._synchroniser = synchroniser
+        self._progress = progress
+        self._enqueue_sync = enqueue_sync
+        self._store = store
+        self._locks = WeakValueDictionary[str, trio.Lock]()
+        self.received_ms: int | None = None
+
+    async def handle_message(self, message: bytes, fault: str = "") -> bytes:
+        """Carry out a message, unless it came with a ``fault``. Return its acknowledgement; empty if none is wanted."""
+        self.received_ms = self._context.wall_ms()
+        rejection = None
+        name = f"Message/{control_id(message)}"
+        try:
+            await self._carry_out(await in_thread(_read, message, fault), message)
+            async with self._progress.change(HOSPITAL) as progress:
+                progress.replace_problems([name], ())
+        except (Hl7MessageError, PatientRegistrationError) as error:
+            rejection = Hl7Rejection(error.code, str(error), error.is_transient)
+            await self._keep(make_sync_problem(name, error.code, error, self._context.wall_ms()))
+        except VaultError as error:
+            rejection = Hl7Rejection(error.code, "the node cannot use its disk now; send it again", is_transient=True)
+            log.error("cannot process an HL7 message from the EHR: %s", error)
+        return build_ack(message, rejection, self._context.wall_ms())
+
+    async def report_disconnect(self, sender: str, why: str) -> None:
+        """Note that a sender was disconnected."""
+        await self._keep(make_sync_problem(f"Sender/{sender}", "source.sender", why, self._context.wall_ms()))
+
+    async def _keep(self, found: SyncProblem) -> None:
+        try:
+            async with self._progress.change(HOSPITAL) as progress:
+                if not any((each.entry, each.code) == (found.entry, found.code) for each in progress.problems):
+                    log.warning("%s of the EHR: %s; see: caretrace source problems", found.kind.lower(), found.code)
+                progress.replace_problems([found.entry], [found])
+        except VaultError as error:
+            log.error("a problem with the EHR's messages (%s) cannot be stored: %s", found.code, error)
+
+    async def _carry_out(self, notice: Hl7Event, message: bytes) -> None:
+        """Check the whole message, act on each of its patients, and then store its clinical content."""
+        if not notice.is_production:
+            raise Hl7MessageError(_INVALID, "the message is for training or debugging (MSH-11)")
+        event = notice.event if notice.kind == "ADT" else ""
+        if not notice.subjects and event in (*ADMISSIONS, *DISCHARGES, *MERGES, *RENUMBERINGS, *VISIT_MOVES):
+            raise Hl7MessageError(_INVALID, "the message has no PID segment")
+        if len(notice.subjects) < 2 and event in (LINK, UNLINK):
+            raise Hl7MessageError(_INVALID, "the message has no PID segment for each of its two patients")
+        subjects = [await self._read_subject(notice, event, each) for each in notice.subjects]
+        for subject in subjects:
+            if event or subject.stated.protections:
+                async with self._locks.setdefault(subject.mrns[0], trio.Lock()):
+                    await self._act_once(notice, subject, subjects)
+            if chart := await self._index.chart_of(*subject.mrns):
+                await self._follow_news(notice, chart)
+        await self._store.store_message(message, notice.kind, [(each.mrns, each.report) for each in subjects])
+
+    async def _read_subject(self, notice: Hl7Event, event: str, stated: Hl7Patient) -> _Subject:
+        charts = {each: await self._index.chart_of(each) for each in self._own(stated.identifiers, "PID-3")}
+        mrns = sorted(charts, key=lambda each: not charts[each])
+        former = []
+        if event in (*MERGES, *RENUMBERINGS, *VISIT_MOVES):
+            former = self._own(stated.merged, "MRG-1")
+            # Some senders repeat the retired MRN in PID-3.
+            mrns = [each for each in mrns if each not in former] or mrns
+        elif event and {each.value for each in stated.merged} - {each.value for each in stated.identifiers}:
+            raise Hl7MessageError(_INVALID, f"{event} with another patient in MRG-1 is not supported; send A40 or A47")
+        if event in ADMISSIONS and (chart := charts[mrns[0]]) and len(mrns) > 1:
+            matched = (await in_thread(self._index.relations.relations, chart)).matched
+            if {*charts.values()} - {None, chart, *matched}:
+                raise Hl7MessageError("patient.another", "these MRNs belong to different patients here")
+        return _Subject(stated, mrns, former, replace(self._report_of(mrns[0], stated), event_s=notice.recorded_s))
+
+    def _report_of(self, mrn: str, stated: Hl7Patient) -> mpi.DemographicsReceived:
+        national = {self._national_system, self._settings.mllp_national_authority} - {""}
+        own = {self._system, self._settings.mllp_authority}
+        listed = [each for each in stated.resource["identifier"] if each["system"] == self._national_system]
+        for each in stated.identifiers:
+            if national & each.authorities:
+                listed.append({"system": self._national_system, "value": each.value})
+            elif each.kind in ("MR", "MRN", "PI") and own.isdisjoint(each.authorities):
+                listed += [{"system": name, "value": each.value, "type": MRN_TYPE} for name in each.authorities]
+        report = self._index.store.report_of(mrn, stated.resource | {"identifier": listed})
+        is_alias = stated.is_unidentified
+        return replace(report, real=replace(report.real, given="", family="", birth_date="")) if is_alias else report
+
+    async def _follow_news(self, notice: Hl7Event, chart: bytes) -> None:
+        """Prolong a stay that goes on, and copy what the message may announce."""
+        is_staying = notice.patient_class in _REASONS and notice.event not in (*ADMISSIONS, *DISCHARGES, *_PLANS)
+        if is_staying and not await in_thread(self._index.store.is_held, chart):
+            await self._index.treatments.renew(chart)
+        # After a merge, messages name only the survivor, although entries may stay with the duplicate.
+        for each in (chart, *(await in_thread(self._index.relations.relations, chart)).matched):
+            await self._sync_announced_types(notice, each)
+
+    async def _sync_announced_types(self, notice: Hl7Event, chart: bytes) -> None:
+        if await self._synchroniser.due_types(chart) is not None:
+            async with self._progress.change(chart) as progress:
+                kinds = (each for each in self._synchroniser.kinds if each in _NEWS.get(notice.kind, (each,)))
+                progress.mark_changed(kinds, with_parts=notice.is_correction)
+            self._enqueue_sync(chart)
+
+    async def _mrns_of_person(self, mrns: Sequence[str]) -> tuple[list[str], list[str]]:
+        """Return some MRNs with the others of their chart; and those of the charts that are merged with it."""
+        if (chart := await self._index.chart_of(*mrns)) is None:
+            return [*mrns], []
+        own = await self._synchroniser.mrns_of(chart)
+        return [*dict.fromkeys((*mrns, *own))], await in_thread(self._index.matched_mrns, chart)
+
+    async def _act_once(self, notice: Hl7Event, subject: _Subject, subjects: Sequence[_Subject]) -> None:
+        """Carry out an event for one patient, unless this message was carried out before."""
+        own, merged = await self._mrns_of_person(subject.mrns)
+        histories = self._progress.histories
+        texts = (f"{notice.fingerprint} {subjects.index(subject)}", notice.visit, notice.former_visit)
+        history = await in_thread(histories.of, [*own, *merged], texts)
+        message, visit, former_visit = await in_thread(lambda: [*map(histories.key, texts)])
+        if message in history.messages:
+            return
+        flags = history.apply_protections(subject.stated.protections, notice.event_s)
+        await self._registrar.protections.learn(own, flags)
+        history.rename(former_visit, visit)
+        if notice.event in (*MERGES, *RENUMBERINGS):
+            await self._merge(subject, "merge" if notice.event in MERGES else "renumber")
+        elif notice.event in (LINK, UNLINK):
+            await (self._link if notice.event == LINK else self._unlink)(subject, subjects)
+        elif notice.kind == "ADT":
+            await self._follow_visit(notice, subject, history, visit)
+        history.messages[message] = self._context.wall_ms()
+        await in_thread(histories.store, [*own, *merged], history)
+
+    async def _follow_visit(self, notice: Hl7Event, subject: _Subject, history: VisitHistory, key: str) -> None:
+        index = self._index
+        registrar = self._registrar
+        digest = self._progress.histories.key
+        is_back = notice.event == CANCELLED_DISCHARGE
+        is_admission = notice.event in ADMISSIONS and (is_back or not history.has_ended(key, notice.event_s))
+        may_be_protected = is_admission and registrar.is_on and registrar.protections.policy != "open"
+        if may_be_protected and not await index.chart_of(*subject.mrns):
+            await self._synchroniser.find_labels(subject.mrns)
+        await index.apply(subject.report)
+        visit = Visit(
+            state="open",
+            reason=_REASONS.get(notice.patient_class, "outpatient"),
+            event_s=notice.event_s,
+            seen_ms=self._context.wall_ms(),
+            mrn=digest(subject.mrns[0]),
+            account=digest(subject.stated.account),
+        )
+        if is_admission:
+            await self._admit(subject, visit.reason)
+            history.admit(key, visit)
+        elif notice.event in DISCHARGES:
+            end = replace(visit, state="ended" if notice.event == DISCHARGE else "cancelled")
+            await self._discharge(subject.mrns[0], history, key, end)
+        elif notice.event in VISIT_MOVES:
+            for former in {*subject.former} - {*subject.mrns}:
+                await self._move_visits(former, subject, history, {key, digest(notice.former_visit)}, visit)
+
+    async def _admit(self, subject: _Subject, reason: Reason) -> None:
+        aliases = [each for each in subject.mrns[1:] if not await self._index.chart_of(each)]
+        await self._index.apply(mpi.PatientAdmitted(subject.mrns[0], reason, subject.report.person, (*aliases,)))
+
+    async def _discharge(self, mrn: str, history: VisitHistory, key: str, end: Visit) -> None:
+        if reason := history.discharge(key, end, self._index.treatments.lapsed_before_ms()):
+            await self._index.apply(mpi.PatientDischarged(mrn, reason))
+
+    async def _move_visits(
+        self, former: str, subject: _Subject, history: VisitHistory, keys: set[str], like: Visit
+    ) -> None:
+        """Move the open visits with some numbers, or of an account, to their right patient. Review both charts."""
+        mrns = [each for some in await self._mrns_of_person([former]) for each in some]
+        theirs = await in_thread(self._progress.histories.of, mrns)
+        for key, visit in [*theirs.visits.items()]:
+            is_named = key in keys if any(keys) else bool(like.account) and visit.account == like.account
+            if is_named and visit.state == "open":
+                await self._admit(subject, visit.reason)
+                history.admit(key, replace(like, reason=visit.reason))
+                await self._discharge(former, theirs, key, replace(like, state="cancelled", reason=visit.reason))
+        await in_thread(self._progress.histories.store, mrns, theirs)
+        if chart := await self._index.chart_of(former):
+            for one, other in ((former, subject.mrns[0]), (subject.mrns[0], former)):
+                await self._index.apply(mpi.MrnReviewChanged(one, mpi.MrnReview("account", other), is_open=True))
+            await self._index.resync(chart)
+
+    def _own(self, identifiers: Sequence[Hl7Identifier], field: str) -> list[str]:
+        """Return the hospital's MRNs. An identifier without an assigning authority counts only if it is alone."""
+        names = {self._system, self._settings.mllp_authority} - {""}
+        kinds = self._settings.mllp_number_types
+        is_alone = len(identifiers) == 1 and not identifiers[0].authorities
+        own = [each for each in identifiers if is_alone or names & each.authorities]
+        found = [each for each in own if each.kind in ("", *map(str.upper, kinds))]
+        if mrns := [mrn for each in found if not is_placeholder_identifier(mrn := f"{self._system}|{each.value}")]:
+            return mrns
+        if found or not identifiers:
+            advice = "It is empty, or a placeholder"
+        elif own:
+            advice = f"Set source.mllp_number_types; the message has {', '.join(sorted({each.kind for each in own}))}"
+        else:
+            stated = ", ".join(sorted({name for each in identifiers for name in each.authorities})) or "none"
+            advice = f"Set source.mllp_authority; the message names {stated}"
+        raise Hl7MessageError("source.message_no_number", f"{field} has no MRN of this hospital. {advice}")
+
+    async def _merge(self, subject: _Subject, how: Literal["merge", "renumber"]) -> None:
+        index = self._index
+        mrn = subject.mrns[0]
+        report = subject.report
+        for old in subject.former:
+            # A restore may have lost these MRNs' charts, and after the merge nothing would look them up.
+            for each in (old, mrn) if how == "merge" else (old,):
+                if await index.chart_of(each) is None:
+                    is_forgotten = await in_thread(self._registrar.is_forgotten, [each])
+                    await self._registrar.recover(each, report.person, stores_name=not is_forgotten)
+            before = await index.chart_of(old)
+            survivor = await index.chart_of(mrn)
+            await index.apply(replace(report, may_hold=how == "merge" and before != survivor))
+            await index.apply(mpi.MrnRelationReported(mrn, old, how, report.event_s))
+            if await in_thread(_awaits_review, index, [old, mrn]) and survivor:
+                detail = (
+                    "the EHR has merged two patients who each have a chart here; see: caretrace patient worklist. To "
+                    f"join them, run: caretrace patient move-number {quote(old)} --to {encode_did(survivor)} "
+                    "--reason merged"
+                )
+                await self._keep(make_sync_problem(f"Merge/{old}", MERGED, detail, self._context.wall_ms(), [mrn]))
+        await index.apply(replace(report, may_hold=False))
+
+    async def _link(self, subject: _Subject, subjects: Sequence[_Subject]) -> None:
+        await self._index.apply(subject.report)
+        await self._index.apply(
+            mpi.MrnRelationReported(subjects[0].mrns[0], subject.mrns[0], "link", subject.report.event_s)
+        )
+
+    async def _unlink(self, subject: _Subject, subjects: Sequence[_Subject]) -> None:
+        """Separate a patient from those that follow in the message. One who loses the chart takes their visit along."""
+        index = self._index
+        misfits = [mrn for each in subjects if await self._is_misfit(each) for mrn in each.mrns]
+        others = [mrn for each in subjects[subjects.index(subject) + 1 :] for mrn in each.mrns]
+        try:
+            for one, other in product(subject.mrns, others):
+                await index.apply(mpi.MrnRelationReported(one, other, "unlink", subject.report.event_s, (*misfits,)))
+        except (IngestError, LabelKeyUnavailableError) as error:
+            raise Hl7MessageError(
+                "source.failed", f"a record cannot be withdrawn: {error}", is_transient=True
+            ) from None
+        await index.apply(replace(subject.report, may_hold=False))
+        if not await index.chart_of(*subject.mrns) and (reason := await index.open_visit_reason(subject.mrns)):
+            await self._admit(subject, reason)
+
+    async def _is_misfit(self, subject: _Subject) -> bool:
+        if (chart := await self._index.chart_of(*subject.mrns)) is None:
+            return False
+        mrns = await self._synchroniser.mrns_of(chart)
+        traits = traits_of([subject.stated.resource])
+        return bool(await self._index.store.mrn_index.differences(chart, mrns, traits))
+
+
+class AdtCleanupWorker(SingleJobWorker):
+    """Drops the merges that a person has carried out, old problems with messages, and old visits."""
+
+    name = "source_problems"
+    follows_blocks = False
+    rescan_s = 600.0
+
+    def __init__(
+        self,
+        context: MemberContext,
+        progress: SyncStateStore,
+        index: MasterPatientIndex,
+        permanent_codes: Sequence[str] = (),
+    ) -> None:
+        """Problems with a code of ``permanent_codes`` never expire."""
+        super().__init__(context)
+        self._progress = progress
+        self._index = index
+        self._permanent_codes = permanent_codes
+
+    @override
+    async def do(self) -> bool:
+        """Look at each problem that has no patient."""
+        # If only this machine's clock jumps ahead, no visit is forgotten.
+        now_ms = min(self._context.wall_ms(), self._context.ledger.head.header.time_ms)
+        await in_thread(self._progress.histories.expire, now_ms)
+        async with self._progress.change(HOSPITAL) as progress:
+            progress.problems = await in_thread(lambda: [*filter(self._is_open, progress.problems)])
+            merges = [each for each in progress.problems if each.code == MERGED]
+        try:
+            for each in merges:
+                await self._index.review_old_merge(each.entry.partition("/")[2], *each.candidates)
+        except PatientRegistrationError as error:
+            log.warning("a merge of an earlier release cannot be given to the desk now; the node retries: %s", error)
+            return False
+        return True
+
+    def _is_open(self, found: SyncProblem) -> bool:
+        if found.code != MERGED:
+            return found.code in self._permanent_codes or found.time_ms > self._context.wall_ms() - MESSAGES_KEPT_MS
+        return _awaits_review(self._index, [found.entry.partition("/")[2], *found.candidates])
+
+
+def _awaits_review(index: MasterPatientIndex, merged: Sequence[str]) -> bool:
+    """Tell whether two merged MRNs have two charts, about which nobody has decided. This blocks."""
+    one, other = (find_chart_by_mrns(index.store.mrn_index, [each]) for each in merged)
+    return bool(one and other and one != other and index.relations.relations(one).grade_of(other) in (None, "possible"))
+
+
+def _read(message: bytes, fault: str) -> Hl7Event:
+    if fault:
+        raise Hl7MessageError(_INVALID, fault)
+    try:
+        return parse_hl7_event(message)
+    except ValueError as error:
+        raise Hl7MessageError(_INVALID, str(error)) from None

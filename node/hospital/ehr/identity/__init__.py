@@ -1,0 +1,10 @@
+"""Who a patient is, and which charts are theirs (docs/spec/identity.md).
+
+| module | job |
+|---|---|
+| ``patient_index`` | runs the master patient index. ``treatments`` follow its visits |
+| ``discovery`` | matches charts between hospitals, by ``discovery_messages`` |
+| ``consenting`` | remembers other hospitals' patients who have given this one a consent |
+| ``matched_charts`` | tells readers of a chart's matches |
+| ``merged_restrictions`` | copies objections and protections in a merge, and removes them in an unmerge |
+"""

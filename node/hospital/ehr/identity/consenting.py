@@ -1,0 +1,180 @@
+"""Remembers other hospitals' patients who have given this hospital a consent, as digests of name and birth date.
+
+If such a person is admitted, their hospital is asked for the chart, even if it is no discovery partner.
+"""
+
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
+from itertools import islice
+
+import msgspec
+from typing_extensions import override
+
+from caretrace.protocol.codec import DecodeError
+from caretrace.protocol.consent import ConsentGranted, Provision
+from caretrace.protocol.declaring import StateReader
+from node.formats.fhir.patient_matching import Demographics, name_tokens
+from node.hospital.ehr.identity.discovery_messages import TRAITS_SERVICE, ChartIdentityRequest, PatientTraits
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import PeerUnreachableError
+from node.hospital.member.patient_worker import PersistentPatientWorker
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import CommittedBlock
+from node.hospital.people.demographics_store import DemographicsStore
+from node.hospital.people.mrn_index import load_patient_value
+from node.hospital.vault.data_keys import DataKeyStore
+from node.ledger.contracts.entries import CONSENTS, PEOPLE, Patient, is_member_or_successor
+from node.ledger.contracts.signers import active_member_or_successor
+from node.ledger.network.peers import NO_SUCH_SERVICE
+from node.ledger.views.people import all_patients
+from node.ledger.views.rendering import walk_linked_list
+
+_SCANNED = b"the consents of earlier releases are indexed"
+_UNNAMED_PER_RESCAN = 256
+_UNNAMED_PER_VISIT = 4
+
+
+def has_treatment_consent_for_member(state: StateReader, patient: bytes, member: str, now_ms: int) -> bool:
+    """Tell whether a patient's consent for treatment names a member, one of its roles, or one of its practitioners."""
+
+    def names_member(provision: Provision) -> bool:
+        if provision.purposes and "TREAT" not in provision.purposes:
+            return False
+        staff = (person.member for did in provision.practitioners if (person := PEOPLE.get(state, did)))
+        named = (*provision.members, *(role.partition("/")[0] for role in provision.roles), *staff)
+        is_named = provision.effect == "permit" and any(is_member_or_successor(member, each, state) for each in named)
+        return is_named or any(map(names_member, provision.provisions))
+
+    entry = PEOPLE.get(state, patient)
+    newest = entry.newest_consent if isinstance(entry, Patient) else None
+    rules = (each for _, each in walk_linked_list(newest, partial(CONSENTS.get, state), 1 << 40))
+    granted = (each.provision for each in rules if not each.is_exclusion and each.ended_ms is None)
+    return any(names_member(each) for each in granted if each.period.end is None or now_ms // 1000 <= each.period.end)
+
+
+class ConsentingPatientIndex(PersistentPatientWorker):
+    """Fetches the name of each such patient from their hospital, and stores only keyed digests of it.
+
+    A patient can consent before their hospital knows their name. Those *unnamed* patients are asked for again: in turns
+    at each rescan, and the newest ones at each visit.
+    """
+
+    name = "consenting_patients"
+    stored_as = b"consenting patients to index"
+    needs_current_ledger = True
+
+    def __init__(
+        self,
+        context: MemberContext,
+        data_keys: DataKeyStore,
+        names: DemographicsStore,
+        on_possible_match: Callable[[bytes], Awaitable[None]],
+    ) -> None:
+        """``on_possible_match`` gets this hospital's charts with the name and birth date of a consenting patient."""
+        super().__init__(context, data_keys)
+        self._names = names
+        self._on_possible_match = on_possible_match
+        self._unnamed = data_keys.rows("unnamed")
+        self._newest_unnamed = deque[bytes](maxlen=_UNNAMED_PER_VISIT)
+        self._turns: Iterator[bytes] = iter(())
+
+    def retry_newest_unnamed(self) -> None:
+        """Ask again for the names of those who have consented last."""
+        self.enqueue(*self._newest_unnamed)
+
+    def hospitals_for(self, person: Demographics) -> set[str]:
+        """Return the hospitals of the consenting patients with a name and birth date. This blocks."""
+        return {self._hospital_of(did) for name in _row_names(person) for did in self._listed(name)} - {""}
+
+    @override
+    def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
+        """Yield the patients with a new consent."""
+        return (event.patient for _, event in block.events("consent.") if isinstance(event, ConsentGranted))
+
+    @override
+    async def pending_jobs(self) -> set[bytes]:
+        """Return the unfinished patients. Once, add those who consented before this worker first ran."""
+        if await in_thread(self._data_keys.get_value, _SCANNED, reads_only=True):
+            return await super().pending_jobs() | await in_thread(self._next_unnamed, reads_only=True)
+        patients = (did for did, _ in all_patients(self._context.ledger))
+        self.enqueue(*await in_thread(lambda: [*filter(self._hospital_of, patients)], reads_only=True))
+        due = await super().pending_jobs()
+        await in_thread(self._data_keys.put_value, _SCANNED, b"\x01")
+        return due
+
+    @override
+    async def work_for(self, patients: Sequence[bytes]) -> list[bytes]:
+        """Index these patients. Return those whose hospital has not answered."""
+        silent = set[str]()
+        left = []
+        for patient in patients:
+            member = self._hospital_of(patient)
+            if not member:
+                await self._mark_unnamed(patient, is_unnamed=False)
+            elif member in silent or not await self._index_patient(patient, member):
+                silent.add(member)
+                left.append(patient)
+        return left
+
+    async def _index_patient(self, patient: bytes, member: str) -> bool:
+        request = ChartIdentityRequest(patient, self._context.ledger.head.height)
+        try:
+            traits = await TRAITS_SERVICE.request(self._context.peers, member, request)
+        except (PeerUnreachableError, DecodeError) as error:
+            traits = PatientTraits() if str(error) == NO_SUCH_SERVICE else None
+        if traits is None:
+            return False
+        person = traits.to_demographics()
+        for chart in await in_thread(self._store_digests, patient, person):
+            await self._on_possible_match(chart)
+        await self._mark_unnamed(patient, is_unnamed=not _row_names(person))
+        return True
+
+    async def _mark_unnamed(self, patient: bytes, *, is_unnamed: bool) -> None:
+        if is_unnamed == bool(await in_thread(self._unnamed.get, patient, reads_only=True)):
+            return
+        if is_unnamed:
+            await in_thread(self._unnamed.put, patient, b"\x01")
+            self._newest_unnamed.append(patient)
+        else:
+            await in_thread(self._unnamed.remove, patient)
+            if patient in self._newest_unnamed:
+                self._newest_unnamed.remove(patient)
+
+    def _next_unnamed(self) -> set[bytes]:
+        if due := {*islice(self._turns, _UNNAMED_PER_RESCAN)}:
+            return due
+        self._turns = iter([did for did, _ in self._unnamed.items()])
+        return {*islice(self._turns, _UNNAMED_PER_RESCAN)}
+
+    def _store_digests(self, patient: bytes, person: Demographics) -> list[bytes]:
+        """Return this hospital's other charts with the same name and birth date."""
+        names = _row_names(person)
+        for name in names:
+            self._data_keys.put_value(name, msgspec.msgpack.encode(sorted({*self._listed(name), patient})))
+        born = self._names.by_birth_date(person.birth_date) if names else []
+        return [each.did for each in born if each.did and each.did != patient and names & _row_names(each.person)]
+
+    def _listed(self, name: bytes) -> list[bytes]:
+        return load_patient_value(self._data_keys, name, list[bytes]) or []
+
+    def _hospital_of(self, patient: bytes) -> str:
+        """Return the hospital of a patient who has consented to this one; empty for any other patient."""
+        context = self._context
+        person = PEOPLE.get(self._context.state, patient)
+        member = (active_member_or_successor(person.member, context.state) if person else "") or ""
+        is_other = member not in ("", context.member)
+        return (
+            member
+            if is_other and has_treatment_consent_for_member(context.state, patient, context.member, context.wall_ms())
+            else ""
+        )
+
+
+def _row_names(person: Demographics) -> set[bytes]:
+    """The store keeps the name of a value only as a keyed hash."""
+    givens = name_tokens(person.given)[:1] if person.birth_date else []
+    return {
+        f"consenting {person.birth_date} {one} {other}".encode() for one in givens for other in person.family_tokens
+    }

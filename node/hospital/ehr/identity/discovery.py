@@ -1,0 +1,312 @@
+"""Asks other hospitals for their charts of an admitted patient, and tells them the desk's decisions.
+
+An admission never waits for this. Until a hospital has answered once, the chart has a gap.
+"""
+
+import logging
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
+from functools import partial
+
+import trio
+from msgspec.structs import replace
+from typing_extensions import override
+
+from caretrace.protocol.codec import DecodeError
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.treatment import TreatmentDeclared, TreatmentEnded
+from node.config import Config
+from node.formats.fhir.patient_matching import TEXT_MAX, Demographics
+from node.hospital.ehr.identity.consenting import ConsentingPatientIndex
+from node.hospital.ehr.identity.discovery_messages import (
+    DISCOVERY_SERVICE,
+    LINKS_MAX,
+    DiscoveryRequest,
+    DiscoveryResponse,
+    PatientTraits,
+    name_birth_and_sex_of,
+)
+from node.hospital.ehr.identity.treatments import VisitTreatmentDeclarer
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import PeerUnreachableError
+from node.hospital.member.patient_worker import PersistentPatientWorker
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
+from node.hospital.people.identity_rules import grade_match
+from node.hospital.people.linked_charts import ChartLink, ChartRelationStore, StoredChartRelations
+from node.hospital.people.mpi_store import MpiStore
+from node.hospital.people.patient_erasure import PatientErasureService
+from node.hospital.people.possible_matches import UnclaimedChartMatchWorker
+from node.hospital.people.unclaimed import PatientRegistrationError
+from node.hospital.records.release.guardian_limits import ADULT_AGE, age_on
+from node.hospital.vault.data_keys import DataKeyStore
+from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, Patient, is_member_or_successor, latest_successor_or_self
+from node.ledger.contracts.signers import DELEGATES, is_unclaimed_patient
+from node.ledger.contracts.treatment import other_treating_members
+from node.ledger.network.peers import NO_SUCH_SERVICE
+
+DESK_WAIT_S = 8.0
+
+log = logging.getLogger("caretrace.source")
+
+
+class PatientDiscoveryError(Exception):
+    """A hospital that the desk has named cannot be asked for a patient."""
+
+
+def sponsor_of_chart(state: StateReader, chart: bytes) -> str:
+    """Return the member that sponsors a chart; empty if the ledger does not have the chart."""
+    person = PEOPLE.get(state, chart)
+    return latest_successor_or_self(person.member, state) if isinstance(person, Patient) else ""
+
+
+def is_sponsor_or_custodian(state: StateReader, member: str, chart: bytes) -> bool:
+    """Tell whether a member sponsors a chart, or has records in it. It may link no other."""
+    sponsor = sponsor_of_chart(state, chart)
+    return bool(sponsor) and any(
+        is_member_or_successor(member, each, state) for each in (sponsor, *CUSTODIANS.get(state, chart))
+    )
+
+
+async def discoverable_demographics(store: MpiStore, chart: bytes) -> Demographics | None:
+    """Return a chart's real demographics; None if it is held, or its patient is protected, objects or is forgotten."""
+
+    def load() -> Demographics | None:
+        known = store.names.by_did(chart)
+        if not known or not known.person.name or store.is_held(chart):
+            return None
+        is_open = store.registrar.protections.policy_for(known.mrns) == "open"
+        return store.real_traits(known.person) if is_open else None
+
+    return None if await store.registrar.has_objected(chart) else await in_thread(load, reads_only=True)
+
+
+class PatientDiscoveryWorker(PersistentPatientWorker):
+    """Keeps the links of this hospital's charts current, and extends their treatments to the matches."""
+
+    name = "discovery"
+    stored_as = b"charts to discover"
+    needs_current_ledger = True
+
+    def __init__(
+        self,
+        context: MemberContext,
+        config: Config,
+        data_keys: DataKeyStore,
+        store: MpiStore,
+        treatments: VisitTreatmentDeclarer,
+        notices: UnclaimedChartMatchWorker,
+        tombstones: PatientErasureService,
+    ) -> None:
+        """``notices`` tells patients of another chart."""
+        super().__init__(context, data_keys)
+        self._config = config
+        self._index = store
+        self._treatments = treatments
+        self._notices = notices
+        self._relations = ChartRelationStore(data_keys)
+        self._tombstones = tombstones
+        self._outdated = set[str]()
+        self.consenting = ConsentingPatientIndex(context, data_keys, store.names, partial(self.request, is_visit=True))
+
+    async def request(self, chart: bytes, *, is_visit: bool, is_first: bool = False) -> None:
+        """Store which hospitals must compare a chart.
+
+        These are the hospitals of its links and of consenting namesakes, and for a visit also the partners.
+        With ``is_first``, leave out those that have compared it before.
+        """
+        state = self._context.state
+        relations = await in_thread(self._relations.relations, chart)
+        members = {sponsor_of_chart(state, each.chart) for each in relations.graded}
+        if is_visit and not is_first:
+            self.consenting.retry_newest_unnamed()
+        if traits := await self._traits_of(chart):
+            members |= self._partners() if is_visit else set()
+            members |= await in_thread(self.consenting.hospitals_for, traits.to_demographics())
+        members &= {*other_treating_members(state, self._context.member)}
+        members -= relations.discovered_at | relations.to_ask if is_first else set()
+        if members and is_sponsor_or_custodian(state, self._context.member, chart):
+            await self._mark_to_ask(chart, members)
+            self.enqueue(chart)
+
+    async def ask_hospital(self, chart: bytes, member: str) -> None:
+        """Have a hospital compare a chart now, because the desk names it. If it is offline, it is asked again later.
+
+        Raises:
+            PatientDiscoveryError: it cannot be asked for this patient.
+        """
+        state = self._context.state
+        own = self._context.member
+        member = latest_successor_or_self(member, state)
+        hospitals = other_treating_members(state, own)
+        if member not in hospitals:
+            raise PatientDiscoveryError(f"name another hospital that treats patients: {', '.join(hospitals)}")
+        if not (self._index.system and is_sponsor_or_custodian(state, own, chart)):
+            raise PatientDiscoveryError("this patient has no writable chart here, or patient_number_system is not set")
+        if not await self._traits_of(chart):
+            raise PatientDiscoveryError(
+                "no discovery for a patient who is unidentified, on hold, protected or opted out"
+            )
+        await self._mark_to_ask(chart, {member})
+        try:
+            with trio.move_on_after(DESK_WAIT_S):
+                await self._update_chart(chart, set())
+        finally:
+            self.enqueue(chart)
+        if member in self._outdated:
+            raise PatientDiscoveryError(
+                f"{member} must upgrade before it can compare patients; scan the patient's code"
+            )
+
+    def unsearched_partners(self, relations: StoredChartRelations) -> set[str]:
+        """Return the partners whose release could not compare a chart, unless the desk has matched one of theirs."""
+        matched = {sponsor_of_chart(self._context.state, each) for each in relations.matched}
+        return (self._partners() & relations.too_old) - matched
+
+    def _partners(self) -> set[str]:
+        return {latest_successor_or_self(each, self._context.state) for each in self._config.discovery_partners}
+
+    async def _mark_to_ask(self, chart: bytes, members: set[str]) -> None:
+        def marked(now: StoredChartRelations) -> StoredChartRelations:
+            return replace(now, to_ask=now.to_ask | members, revision=now.revision + 1)
+
+        await in_thread(self._relations.change, chart, marked)
+
+    async def store_link(self, chart: bytes, link: ChartLink) -> None:
+        """Store a link, have the members keep its restrictions, and tell this hospital's patient of it."""
+        state = self._context.state
+        member = self._context.member
+        for pair in await in_thread(self._relations.set_link, state, chart, link):
+            await self._tombstones.record_possible_match(*pair)
+        if link.grade in ("match", "possible"):
+            for own, other in ((chart, link.chart), (link.chart, chart)):
+                if sponsor_of_chart(state, own) == member and is_unclaimed_patient(state, other):
+                    await self._notices.notify_patient(own, sponsor_of_chart(state, other))
+
+    def needs_desk(self, chart: bytes) -> bool:
+        """Tell whether only a desk may match a chart. This blocks.
+
+        That is so if an unmerged chart here fits as well. It is also so for an adolescent with a guardian, who would
+        see the other hospital's treatment.
+        """
+        if (known := self._index.names.by_did(chart)) is None or not known.person.birth_date:
+            return False
+        person = known.person
+        same = {None, chart, *self._relations.relations(chart).matched}
+        rivals = (each for each in self._index.names.by_national_id(person.national_id) if each.did not in same)
+        if any(grade_match(person, each.person).grade == "match" for each in rivals):
+            return True
+        age = age_on(datetime.fromtimestamp(self._context.now_s(), UTC).date(), person.birth_date, at_most=True)
+        return self._config.private_from_age <= age < ADULT_AGE and bool(DELEGATES.get(self._context.state, chart))
+
+    def warning(self) -> str:
+        """Name the configured partners that cannot be asked; empty if there is none."""
+        state = self._context.state
+        member = self._context.member
+        hospitals = {member, *other_treating_members(state, member)}
+        unknown = [
+            each for each in self._config.discovery_partners if latest_successor_or_self(each, state) not in hospitals
+        ]
+        if unknown:
+            return f"discovery_partners names no member that treats patients: {', '.join(unknown)}"
+        outdated = ", ".join(sorted(self._partners() & self._outdated))
+        return outdated and f"admissions find no charts at these partners until they upgrade: {outdated}"
+
+    def on_connected(self, _member: str) -> None:
+        """Ask a hospital at once when it is back."""
+        self.enqueue(*self.pending)
+
+    @override
+    def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
+        """Yield the charts whose treatment by this hospital has changed, also without an ADT message."""
+        for _, event in block.events("treatment."):
+            if isinstance(event, TreatmentDeclared | TreatmentEnded) and event.member == self._context.member:
+                yield event.patient
+
+    @override
+    async def pending_jobs(self) -> set[bytes]:
+        """Return the unfinished charts, and those that a hospital must still compare."""
+        return await super().pending_jobs() | {*await in_thread(self._relations.unsettled_charts, reads_only=True)}
+
+    @override
+    async def work_for(self, patients: Sequence[bytes]) -> list[bytes]:
+        """Work on the newest charts first. A hospital that does not respond is asked once in a round."""
+        silent = set[str]()
+        return [chart for chart in reversed(patients) if not await self._update_chart(chart, silent)]
+
+    async def _update_chart(self, chart: bytes, silent: set[str]) -> bool:
+        is_own = bool(await in_thread(self._index.mrns_of, chart))
+        if is_own and self._treatments.current(chart):
+            await self.request(chart, is_visit=True, is_first=True)
+        relations = await in_thread(self._relations.relations, chart)
+        asked = relations.to_ask | self.unsearched_partners(relations)
+        left = await run_jobs_concurrently(sorted(asked), partial(self._ask, chart, relations, silent))
+        try:
+            if is_own and not await in_thread(self._index.is_held, chart):
+                await self._treatments.extend_to_matches(chart)
+        except PatientRegistrationError as error:
+            log.warning("a treatment cannot be extended to a matched chart now; the node retries: %s", error)
+            return False
+
+        def settled(now: StoredChartRelations) -> StoredChartRelations:
+            to_ask = frozenset(left) if now.revision == relations.revision else now.to_ask
+            answered = asked - {*left}
+            too_old = (now.too_old - answered) | (answered & self._outdated)
+            return replace(now, to_ask=to_ask, discovered_at=now.discovered_at | answered, too_old=too_old)
+
+        await in_thread(self._relations.change, chart, settled)
+        return not left
+
+    async def _ask(self, chart: bytes, relations: StoredChartRelations, silent: set[str], member: str) -> bool:
+        """Store one hospital's response. Return whether it is complete."""
+        context = self._context
+        if member in silent or member not in other_treating_members(context.state, context.member):
+            return member not in silent
+        links = (each for each in relations.graded if is_sponsor_or_custodian(context.state, member, each.chart))
+        decided = tuple((each.chart, each.grade) for each in links if each.by or each.grade == "ended")
+        traits = await self._traits_of(chart)
+        needs_desk = await in_thread(self.needs_desk, chart)
+        request = DiscoveryRequest(chart, context.ledger.head.height, traits, decided[-LINKS_MAX:], needs_desk)
+        if not (traits or decided):
+            return True
+        try:
+            response = await DISCOVERY_SERVICE.request(context.peers, member, request)
+        except (PeerUnreachableError, DecodeError) as error:
+            log.debug("%s has not compared an admitted patient: %s", member, error)
+            # Releases up to 0.7.0 cannot compare, and must not keep sensitive records withheld.
+            (self._outdated if str(error) == NO_SUCH_SERVICE else silent).add(member)
+            return member not in silent
+        self._outdated.discard(member)
+        if response is None or not await context.catch_up(response.height):
+            return False
+        if (await in_thread(self._relations.relations, chart)).revision != relations.revision:
+            return False
+        await self._store_links(chart, relations, member, response)
+        return response.is_complete
+
+    async def _store_links(
+        self, chart: bytes, relations: StoredChartRelations, member: str, response: DiscoveryResponse
+    ) -> None:
+        state = self._context.state
+        for found in response.charts:
+            before = relations.link_to(found.chart)
+            is_refused = before is not None and before.grade == "distinct" and bool(before.by)
+            if is_refused or found.chart == chart or not is_sponsor_or_custodian(state, member, found.chart):
+                continue
+            kept = before if before and before.grade == found.grade else ChartLink(found.chart, found.grade)
+            link = replace(kept, traits=found.traits, is_review=found.grade == "possible")
+            await self.store_link(chart, link)
+
+    async def _traits_of(self, chart: bytes) -> PatientTraits | None:
+        """Return what other hospitals compare; None if the patient is unidentified, or must not be named."""
+        person = await discoverable_demographics(self._index, chart)
+        system = self._config.national_identifier_system
+        if person is None or not (person.family and person.birth_date):
+            return None
+        return replace(
+            name_birth_and_sex_of(person),
+            birth_order=person.birth_order,
+            address=person.address,
+            national_id=f"{system}|{person.national_id}"[:TEXT_MAX] if person.national_id else "",
+            other_mrns=person.other_mrns,
+        )

@@ -1,0 +1,113 @@
+"""Tells readers of a chart about the same person's other charts, and about doubts who the person is.
+
+A chart with a match has the gap ``linked``. So no reader misses the other chart silently, whatever their release. A
+reader who goes on to the matches removes that gap. A link grants nothing: each chart needs its own permission.
+"""
+
+from collections.abc import Awaitable, Callable, Iterable
+
+from msgspec.structs import replace
+
+from caretrace.answers.gaps import RecordGap
+from node.hospital.ehr.gap_messages import ChartSyncCoverage, CoverageGap, SyncCoverageQuery
+from node.hospital.ehr.identity.discovery import is_sponsor_or_custodian, sponsor_of_chart
+from node.hospital.ehr.identity.discovery_messages import LINKS_MAX, MATCHES_SERVICE, ChartIdentityRequest
+from node.hospital.ehr.identity.patient_index import MasterPatientIndex
+from node.hospital.ehr.sync_triggers import SyncTriggers, may_add_records
+from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
+from node.hospital.people.patient_search import is_clinician
+from node.ledger.contracts.entries import PEOPLE, Practitioner, is_member_or_successor
+from node.ledger.views.access import PractitionerChartRights
+
+LINKED = "linked"
+OLD_PARTNER = "old_partner"
+
+Coverage = Callable[[bytes, SyncCoverageQuery], Awaitable[ChartSyncCoverage | None]]
+
+
+class MatchedChartFinder:
+    """Finds a chart's matches for a clinician, here and at the chart's hospital."""
+
+    def __init__(self, context: MemberContext, index: MasterPatientIndex, triggers: SyncTriggers) -> None:
+        """``triggers`` tells whether anybody may read a chart."""
+        self._context = context
+        self._index = index
+        self._triggers = triggers
+
+    def known_matches(self, chart: bytes) -> list[bytes]:
+        """Return the matches that this hospital has stored, unless either side is held. This blocks."""
+        matched = self._index.relations.relations(chart).matched
+        is_held = self._index.store.is_held
+        return [each for each in matched if not is_held(each) and not is_held(chart)][:LINKS_MAX]
+
+    def may_read(self, reader: bytes, chart: bytes) -> bool:
+        """Tell whether somebody is a clinician who may read a chart now."""
+        state = self._context.state
+        person = PEOPLE.get(self._context.state, reader)
+        if not isinstance(person, Practitioner) or not is_clinician(person):
+            return False
+        return PractitionerChartRights(state, reader, person, chart, self._context.wall_ms()).is_under_way
+
+    async def find(self, chart: bytes, reader: bytes, gaps: Iterable[RecordGap]) -> dict[str, list[bytes]]:
+        """Return a chart's matches by hospital: this one, and each that has reported the gap ``linked`` and answers."""
+        context = self._context
+        if not is_clinician(PEOPLE.get(context.state, reader)):
+            return {}
+        found = {context.member: await in_thread(self.known_matches, chart, reads_only=True)}
+        request = ChartIdentityRequest(chart, context.ledger.head.height, reader)
+        for member in sorted({each.member for each in gaps if each.cause == LINKED} - {context.member}):
+            if is_sponsor_or_custodian(context.state, member, chart):
+                named = await MATCHES_SERVICE.try_request(context.peers, member, request)
+                if named and all(sponsor_of_chart(context.state, each) for each in named):
+                    found[member] = [each for each in named if each != chart]
+        return found
+
+    @MATCHES_SERVICE.handler
+    async def on_request(self, peer: str, request: ChartIdentityRequest) -> tuple[bytes, ...] | None:
+        """Answer for a clinician of the asking member who may read the chart."""
+        if request.reader is None or not await self._context.catch_up(request.height):
+            return None
+        state = self._context.state
+        person = PEOPLE.get(self._context.state, request.reader)
+        if (
+            not person
+            or not is_member_or_successor(peer, person.member, state)
+            or not self.may_read(request.reader, request.chart)
+        ):
+            return None
+        return tuple(await in_thread(self.known_matches, request.chart, reads_only=True))
+
+    async def add_identity_gaps(
+        self, coverage: Coverage, chart: bytes, query: SyncCoverageQuery
+    ) -> ChartSyncCoverage | None:
+        """Return this hospital's ``coverage`` of a chart, with the gaps that the index knows."""
+        found = await coverage(chart, query)
+        causes = await in_thread(self._gap_causes, chart, query.is_own, reads_only=True)
+        if not causes or not (query.is_own or self._triggers.of(chart, is_requested=False, with_demands=False)):
+            return found
+        if OLD_PARTNER in causes:
+            self._index.discovery.enqueue(chart)  # It may have upgraded.
+        found = found or ChartSyncCoverage()
+        return replace(found, lacks=(*dict.fromkeys((*found.lacks, *(CoverageGap(each, ()) for each in causes))),))
+
+    def _gap_causes(self, chart: bytes, is_own: bool) -> list[str]:
+        context = self._context
+        store = self._index.store
+        relations = self._index.relations.relations(chart)
+        mrns = store.mrns_of(chart)
+        if not mrns and not (relations.graded and is_sponsor_or_custodian(context.state, context.member, chart)):
+            return []
+        states = [*filter(None, map(store.state_of, mrns))]
+        matches = self.known_matches(chart)
+        is_reviewed = any(each.hold or any(review.kind != "link" for review in each.reviews) for each in states)
+        is_treated = bool(mrns) and self._index.treatments.current(chart) is not None
+        causes = {
+            "identity": is_reviewed or len(matches) < len(relations.matched),
+            "possible_match": not is_own and any(each.grade == "possible" for each in relations.graded),
+            "matching": not is_own and bool(relations.to_ask - relations.discovered_at),
+            OLD_PARTNER: not is_own and bool(self._index.discovery.unsearched_partners(relations)),
+            "not_copied": is_treated and not may_add_records(context.state, chart, context.member, context.wall_ms()),
+            LINKED: bool(matches),
+        }
+        return [cause for cause, applies in causes.items() if applies]

@@ -1,0 +1,319 @@
+"""Feeds events into the master patient index, and carries out their effects."""
+
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import Any, assert_never
+
+from caretrace.protocol.treatment import Reason
+from node.formats.fhir.patient_matching import Demographics, IdentityTraits, traits_of
+from node.hospital.ehr.identity.discovery import PatientDiscoveryWorker
+from node.hospital.ehr.identity.merged_restrictions import MrnRestrictionCopier
+from node.hospital.ehr.identity.treatments import VisitTreatmentDeclarer
+from node.hospital.ehr.sync_triggers import may_add_records
+from node.hospital.ehr.visits import VisitHistoryStore
+from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
+from node.hospital.people import mpi
+from node.hospital.people.linked_charts import ChartLink, ChartRelationStore, LinkGrade
+from node.hospital.people.mpi_store import MpiStore, find_chart_by_mrns, mrn_without_hospital_system
+from node.hospital.people.mrn_index import ChangeAttribution
+from node.hospital.people.protections import protection_flags_from_delivery
+from node.hospital.people.unclaimed import OBJECTED, PatientRegistrationError
+from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, is_member_or_successor
+from node.ledger.contracts.signers import is_unclaimed_patient
+
+BY_MERGE = "a merge in the EHR"
+"""Who has decided a link that a chart has inherited from one that is merged with it."""
+
+
+def _rests_on_merge(link: ChartLink) -> bool:
+    """The other hospital makes an inherited match a possible one, without traits, if the two people are not alike."""
+    return link.by == BY_MERGE or (link.grade == "possible" and not (link.by or link.traits))
+
+
+class MasterPatientIndex:
+    """One hospital's index. Its methods raise ``PatientRegistrationError`` and ``VaultError``; they can be repeated.
+
+    Attributes:
+        resync: has a chart copied from the EHR again.
+        separate_records: removes MRNs from a chart, with the records that came under them.
+    """
+
+    resync: Callable[[bytes], Awaitable[None]]
+    separate_records: Callable[[bytes, Sequence[str]], Awaitable[object]]
+
+    def __init__(
+        self,
+        context: MemberContext,
+        store: MpiStore,
+        relations: ChartRelationStore,
+        restrictions: MrnRestrictionCopier,
+        treatments: VisitTreatmentDeclarer,
+        discovery: PatientDiscoveryWorker,
+        visits: VisitHistoryStore,
+    ) -> None:
+        """Use a node's components."""
+        self._context = context
+        self._registrar = store.registrar
+        self._mrn_index = store.mrn_index
+        self.store = store
+        self.relations = relations
+        self.treatments = treatments
+        self._restrictions = restrictions
+        self.discovery = discovery
+        self._visits = visits
+
+    async def apply(self, event: mpi.IndexEvent) -> None:
+        """Store an event, and carry out its effects."""
+        await self.run_effects(await in_thread(self.store.apply, event))
+
+    async def run_effects(self, effects: Iterable[mpi.IndexEffect]) -> None:
+        """Carry out the effects of a stored event."""
+        for effect in effects:
+            match effect:
+                case mpi.StartTreatmentEffect(admission):
+                    await self._open_visit(admission)
+                case mpi.EndTreatmentEffect(chart, reason, has_died):
+                    await self.treatments.discharge(chart, reason, has_died=has_died)
+                case mpi.RematchChartEffect(chart, was_held):
+                    await self.rematch_chart(chart)
+                    if was_held:
+                        await self.resync(chart)
+                case mpi.CopyRestrictions(old, new, is_merge):
+                    await self._restrictions.copy_restrictions(old, new, is_merge=is_merge)
+                case mpi.AttachMrn():
+                    await self._attach_mrn(effect)
+                case mpi.LinkCharts():
+                    await self._link_merged(effect)
+                case mpi.UnmergeMrns():
+                    await self._separate_mrns(effect)
+                case _:
+                    assert_never(effect)
+
+    async def rematch_chart(self, chart: bytes) -> None:
+        """Compare a chart with other hospitals' again, because its demographics have changed."""
+        if self.store.system:
+            await self.discovery.request(chart, is_visit=self.treatments.current(chart) is not None)
+
+    async def check_delivery(
+        self, chart: bytes, mrns: Sequence[str], people: Sequence[dict[str, Any]], *, is_update: bool
+    ) -> list[str]:
+        """Return the traits in which Patients from the gateway or from a file cannot be a chart's person."""
+        unfamiliar = await self._mrn_index.differences(chart, mrns, traits_of(people))
+        report = await in_thread(self.store.report_of_delivery, chart, mrns, people)
+        return await in_thread(lambda: self.store.check_delivery(report, unfamiliar, is_update=is_update))
+
+    async def store_delivery(
+        self, chart: bytes, mrns: Sequence[str], people: Sequence[dict[str, Any]], *, is_confirmed: bool
+    ) -> None:
+        """Store Patients that have passed ``check_delivery``, or that somebody has confirmed."""
+        names = self.store.names
+        traits = traits_of(people)
+        report = await in_thread(self.store.report_of_delivery, chart, mrns, people)
+        if flags := protection_flags_from_delivery(people):
+            await self._registrar.protections.learn(await in_thread(self._mrn_index.mrns_of, chart), flags)
+        if report.mrn and not is_confirmed and await self._mrn_index.differences(chart, mrns, traits):
+            await self.apply(report)
+        before = await in_thread(names.by_did, chart)
+        await self._mrn_index.learn(chart, mrns, traits)
+        await in_thread(names.learn, chart, mrns, report.person)
+        for mrn in mrns if is_confirmed and people else ():
+            await self.confirm_person(mrn, report.person)
+        if await in_thread(names.by_did, chart) != before:
+            await self.rematch_chart(chart)
+
+    async def chart_of(self, *mrns: str) -> bytes | None:
+        """Return the chart with one of these MRNs."""
+        return await in_thread(find_chart_by_mrns, self._mrn_index, mrns)
+
+    def matched_mrns(self, chart: bytes) -> list[str]:
+        """Return the MRNs of this hospital's other charts of the same person. This blocks."""
+        return [mrn for other in self.relations.relations(chart).matched for mrn in self.store.mrns_of(other)]
+
+    def find_shown_did(self, chart: bytes) -> bytes | None:
+        """Return the one chart with a key that this hospital has confirmed for an unclaimed chart. This blocks."""
+        state = self._context.state
+        links = self.relations.relations(chart).graded if is_unclaimed_patient(state, chart) else ()
+        confirmed = (each.chart for each in links if each.grade == "match" and each.by not in ("", BY_MERGE))
+        shown = [each for each in confirmed if not is_unclaimed_patient(state, each) and not self.store.mrns_of(each)]
+        return shown[0] if len(shown) == 1 else None
+
+    async def confirm_person(self, number: str, person: Demographics) -> None:
+        """Take demographics that staff have confirmed as the baseline of an MRN."""
+        if mrn := self.store.own_mrn(number):
+            await self.apply(mpi.IdentityConfirmedAtDesk(mrn, person, self.store.real_traits(person)))
+
+    async def link_charts(self, chart: bytes, other: bytes, grade: LinkGrade, by: str = "") -> None:
+        """Store how a chart is related to another one, tell its hospital, and adjust the treatments."""
+        link = ChartLink(other, grade, by=by, is_review=grade == "possible")
+        await self.discovery.store_link(chart, link)
+        for each in (chart, other):
+            identifiers = await in_thread(self._mrn_index.mrns_of, each)
+            if identifiers and self.store.system:
+                await self.discovery.request(each, is_visit=False)
+                await self.resync(each)
+            await self.treatments.extend_to_matches(each)
+        if await in_thread(self.store.mrns_of, other) and grade != "ended":
+            await self._share_matches(chart, other, is_merged=grade == "match")
+            await self._share_matches(other, chart, is_merged=grade == "match")
+
+    async def review_old_merge(self, duplicate: str, survivor: str) -> None:
+        """Give the desk a merge of two charts that release 0.7.0 only noted. The EHR may have undone it since."""
+        chart = await self.chart_of(duplicate)
+        other = await self.chart_of(survivor)
+        if chart and other and chart != other and not (await in_thread(self.relations.relations, chart)).link_to(other):
+            await self.link_charts(chart, other, "possible")
+
+    async def _share_matches(self, source: bytes, target: bytes, *, is_merged: bool) -> None:
+        """Give a merged chart the matches that another one has at other hospitals, or take them back."""
+        given, known = [await in_thread(self.relations.relations, each) for each in (source, target)]
+        for other in given.matched:
+            link = known.link_to(other)
+            if await in_thread(self.store.mrns_of, other) or other == target:
+                continue
+            if is_merged and (link is None or link.grade in ("possible", "ended")):
+                await self.link_charts(target, other, "match", BY_MERGE)
+            elif not is_merged and link and _rests_on_merge(link):
+                await self.link_charts(target, other, "ended")
+
+    async def may_match_shown_code(self, chart: bytes, shown: bytes) -> bool:
+        """Tell whether an unclaimed chart can be matched with the DID that its patient shows.
+
+        This hospital's own patients claim it instead, unless a restore has lost their MRN.
+        """
+        state = self._context.state
+        person = PEOPLE.get(self._context.state, shown)
+        own, theirs = [await in_thread(self.store.mrns_of, each) for each in (chart, shown)]
+        if person is None or theirs or not own:
+            return False
+        if shown in (await in_thread(self.relations.relations, chart)).matched:
+            return True
+        is_foreign = not is_member_or_successor(self._context.member, person.member, state)
+        return is_unclaimed_patient(state, chart) and (
+            is_foreign or shown in await in_thread(self._registrar.lost_mrns.patients)
+        )
+
+    async def undo_merge(self, chart: bytes, mrns: Iterable[str], withdrawn: Sequence[str]) -> None:
+        """End what a merge has shared between a chart and MRNs that have left it, and report ``withdrawn`` records."""
+        own = await in_thread(self.store.mrns_of, chart)
+        for mrn in mrns:
+            other = await self.chart_of(mrn)
+            if other and (await in_thread(self.relations.relations, chart)).grade_of(other) in ("match", "possible"):
+                await self.link_charts(chart, other, "distinct")
+            if withdrawn and own and self.store.own_mrn(mrn):
+                await self.apply(
+                    mpi.MrnReviewChanged(mrn, mpi.MrnReview("unmerge", own[0], (*withdrawn,)), is_open=True)
+                )
+
+    async def follow_move(self, numbers: Iterable[str], source: bytes, target: bytes) -> None:
+        """Let visits and links follow the MRNs that staff have moved to another chart."""
+        if not (mrns := [*filter(None, map(self.store.own_mrn, numbers))]):
+            return
+        for mrn in mrns:
+            await in_thread(self.store.reset_state, mrn)
+        is_empty = not await in_thread(self.store.mrns_of, source)
+        treatment = self.treatments.current(source)
+        relations = await in_thread(self.relations.relations, source)
+        if treatment and (relations.grade_of(target) in ("match", "possible") or await self.open_visit_reason(mrns)):
+            await self._open_visit(mpi.PatientAdmitted(mrns[0], treatment.reason))
+        for link in relations.graded if is_empty else ():
+            await self.link_charts(source, link.chart, "ended")
+            if link.chart != target and link.grade in ("match", "possible"):
+                await self.link_charts(target, link.chart, link.grade if link.by else "possible", link.by)
+        if is_empty:
+            await self.discovery.request(source, is_visit=False)
+
+    async def open_visit_reason(self, mrns: Sequence[str]) -> Reason | None:
+        """Return the kind of the visit that has begun under one of these MRNs, and still needs a treatment."""
+        return (await in_thread(self._visits.of, mrns)).open_reason(self.treatments.lapsed_before_ms())
+
+    async def _open_visit(self, admission: mpi.PatientAdmitted) -> None:
+        """Register the patient and declare the treatment, unless the hospital or the patient has decided otherwise."""
+        entry = await in_thread(self.store.load, admission.mrn)
+        stated = [admission.mrn, *admission.aliases]
+        person = admission.person if entry.person == mpi.NOBODY else entry.person
+        mrns = [*stated, *(await in_thread(self.store.mrns_of, entry.chart) if entry.chart else ())]
+        if await in_thread(self._registrar.protections.policy_for, mrns) != "open":
+            return
+        try:
+            chart, _ = await self._registrar.register(stated, person, is_admitted=True)
+        except PatientRegistrationError as error:
+            if error.code in ("registration.off", OBJECTED):
+                return
+            raise
+        await in_thread(self._registrar.record_readmission, chart, stated, person)
+        chart = await self._writable_chart(chart, entry.mrn, person)
+        await self.discovery.request(chart, is_visit=True)
+        await self.treatments.begin(chart, admission.reason)
+
+    async def _writable_chart(self, chart: bytes, mrn: str, person: Demographics) -> bytes:
+        """Return the chart for this hospital's records. Another hospital's patient gets one that is matched to theirs.
+
+        A patient who has let this hospital add records, and has withdrawn that, gets none.
+        """
+        state = self._context.state
+        member = self._context.member
+        registrar = self._registrar
+        if may_add_records(state, chart, member, self._context.wall_ms()) or registrar.why_unavailable():
+            return chart
+        has_withdrawn = any(is_member_or_successor(member, each, state) for each in CUSTODIANS.get(state, chart))
+        objection = await in_thread(registrar.objections.find, [mrn])
+        if has_withdrawn or objection or await registrar.is_closed(chart):
+            return chart
+        own = await registrar.register_second_chart(mrn, person)
+        mrns = await in_thread(self._mrn_index.mrns_of, chart)
+        await self.discovery.store_link(own, ChartLink(chart, "match", by="the registration desk"))
+        await in_thread(self.store.names.learn, chart, mrns, person)
+        cause = ChangeAttribution(self._context.wall_ms(), "admission", "this hospital writes a chart of its own")
+        await self._mrn_index.link(own, mrns, cause)
+        await registrar.register([mrn], person, is_admitted=True)
+        return own
+
+    async def _attach_mrn(self, effect: mpi.AttachMrn) -> None:
+        chart, mrn, known, role = effect
+        await self._mrn_index.link(chart, [mrn])
+        await self._mrn_index.learn(chart, [mrn, known, mrn_without_hospital_system(known)], IdentityTraits())
+        if role == "renumbered":
+            await in_thread(self._mrn_index.record_renumbering, known, mrn)
+        elif role == "duplicate":
+            await in_thread(self._mrn_index.record_merge, mrn, known)
+        elif role == "survivor":
+            await in_thread(self._mrn_index.record_merge, known, mrn)
+
+    async def _link_merged(self, effect: mpi.LinkCharts) -> None:
+        """Link the charts of a merge. A merge that contradicts the desk opens a review."""
+        chart = effect.duplicate
+        other = effect.survivor
+        before = (await in_thread(self.relations.relations, chart)).link_to(other)
+        if before and before.by and before.grade == "match":
+            return
+        await self.link_charts(chart, other, "possible" if before and before.by else effect.grade)
+        for each in (chart, other):
+            await self.rematch_chart(each)
+
+    async def _separate_mrns(self, effect: mpi.UnmergeMrns) -> None:
+        """Unlink two people. A chart with the MRNs of both keeps the one who fits it, or else the older MRN."""
+        one, other, misfits = effect
+        await self._restrictions.undo_merge([one], [other])
+        for chart in filter(None, dict.fromkeys([await self.chart_of(one), await self.chart_of(other)])):
+            own = await in_thread(self.store.mrns_of, chart)
+            treatment = self.treatments.current(chart)
+            staying = min((each for each in own if each in (one, other)), key=misfits.__contains__, default=one)
+            leaving = other if staying == one else one
+            for each in (chart, *await in_thread(self._charts_staying_with, chart, await self.chart_of(leaving))):
+                await self.separate_records(each, [leaving])
+                await self.undo_merge(each, [leaving], ())
+                await self.resync(each)
+            has_visit_left = leaving in own and await self.open_visit_reason([leaving])
+            if treatment and has_visit_left and not await self.open_visit_reason([*{*own} - {leaving}]):
+                await self.treatments.end(chart, treatment.reason)
+
+    def _charts_staying_with(self, chart: bytes, leaving: bytes | None) -> list[bytes]:
+        """Return this hospital's matches of a chart, except those that matched the ``leaving`` one first. Blocking."""
+
+        def first_match_of(other: bytes) -> bytes | None:
+            return next((each for each in self.relations.relations(other).matched if each in (chart, leaving)), None)
+
+        matched = self.relations.relations(chart).matched
+        return [
+            each for each in matched if each != leaving and self.store.mrns_of(each) and first_match_of(each) == chart
+        ]

@@ -1,0 +1,323 @@
+"""Keeps derived records in step with their originals: when one is added, replaced, relabelled, withdrawn or erased."""
+
+import logging
+from collections.abc import Iterable, Iterator, Sequence
+
+import trio
+from msgspec.structs import replace
+from typing_extensions import override
+
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.record import REGISTERED_MAX, AmendRecord, AmendRecordOfKinds, DestroyedRecord, RequestErasure
+from caretrace.protocol.transaction import calls_of, registered_records
+from node.formats.analysis.identity_keys import RESULTS
+from node.formats.conversion.facts import ConversionGap
+from node.formats.conversion.originals import WRAPPING_CATEGORIES
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import await_acceptance_or_refusal
+from node.hospital.member.patient_worker import PersistentPatientWorker
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
+from node.hospital.records.conversion.planner import (
+    UNREADABLE,
+    ConversionCache,
+    ConversionPlan,
+    ConversionPlanner,
+    without_added_elements,
+)
+from node.hospital.records.ingest.chart_view import IngestRecordLookup
+from node.hospital.records.ingest.executor import COMMIT_S, IngestExecutor
+from node.hospital.records.ingest.planner import (
+    IngestEntryError,
+    IngestError,
+    IngestErrorKind,
+    IngestItem,
+    with_labels,
+)
+from node.hospital.records.ingest.request import IngestComponents
+from node.hospital.records.ingest.service import IngestService
+from node.hospital.records.ingest.uploads import RecordMetadata, UploadedRecord, UploadError
+from node.hospital.records.labels.service import InvalidLabelError, LabelKeyUnavailableError
+from node.hospital.records.store.derivation_table import (
+    ConversionRoleFlags,
+    DerivationTable,
+    SourceConversionState,
+    read_row_unless_damaged,
+)
+from node.hospital.records.store.erasure import destroy_record, has_member_confirmed_destruction
+from node.hospital.records.store.search_index import erase_search_index
+from node.hospital.vault.vault import Vault
+from node.ledger.contracts.entries import RECORDS, is_member_or_successor
+from node.ledger.contracts.record_state import load_versions
+
+log = logging.getLogger("caretrace.custody")
+
+CONVERSIONS_AT_ONCE = 4
+
+
+class RecordConverter:
+    """Derives FHIR records from one member's C-CDA documents and HL7 v2 messages."""
+
+    def __init__(self, components: IngestComponents) -> None:
+        """Use a node's ingest components."""
+        self._components = components
+        self._table = DerivationTable(components.fact_store.data_keys)
+        self._ingest = IngestService(components)
+        self._executor = IngestExecutor(components)
+
+    async def convert(self, version: bytes, *, again: bool = False) -> SourceConversionState | None:
+        """Convert a record unless that is done, and wait for the commits. Return None if it is no original.
+
+        Raises:
+            IngestError, UploadError, LabelKeyUnavailableError, VaultError: try again later.
+            One of ``UNREADABLE``: the original is lost or damaged.
+        """
+        state = self._components.ledger.state
+        if (entry := RECORDS.get(state, version)) is None:
+            return None
+        waiting = [first := load_versions(state, version)[0]]
+        async with self._components.patient_locks.wait(entry.patient):
+            parsed = self._components.held.just_parsed.pop(version)
+            row = await self._find(first)
+            newest = load_versions(state, first)[-1]
+            if (
+                row
+                and row.is_done
+                and row.version == newest
+                and not (again or self._components.fact_store.is_erased(newest))
+            ):
+                return row
+            for each in waiting:
+                cache = ConversionCache(parsed if each == first else None)
+                waiting += await self._convert_one(entry.patient, each, cache) - {*waiting}
+            # Only now, so that an interruption leaves none of the others behind.
+            for each in reversed(waiting[1:]):
+                await in_thread(self._mark_done, each)
+            return await in_thread(self._mark_done, first)
+
+    async def _find(self, first: bytes) -> SourceConversionState | None:
+        return await in_thread(read_row_unless_damaged, self._table.find_original, first)
+
+    def _mark_done(self, first: bytes) -> SourceConversionState | None:
+        if row := self._table.find_original(first):
+            row.is_done = True
+            self._table.store_original(first, row)
+        return row
+
+    def _plan(
+        self, patient: bytes, first: bytes, cache: ConversionCache
+    ) -> tuple[IngestRecordLookup, ConversionPlan | None]:
+        chart = IngestRecordLookup(self._components.fact_store, patient)
+        if plan := ConversionPlanner(self._components, chart, first, cache).plan():
+            plan.deliveries = [*map(self._classify_fact, plan.deliveries)]
+        return chart, plan
+
+    async def _convert_one(self, patient: bytes, first: bytes, cache: ConversionCache) -> set[bytes]:
+        """Return the other originals that must be converted again."""
+        components = self._components
+        chart, plan = await in_thread(self._plan, patient, first, cache)
+        if plan is None:
+            return set()
+        made = list[tuple[str, UploadedRecord | None]]()
+        for start in range(0, len(plan.deliveries), REGISTERED_MAX):
+            made += await self._deliver(plan, plan.deliveries[start : start + REGISTERED_MAX])
+        made += [
+            (chart.type(each), await self._revise(chart, plan, first, each))
+            for each in (*plan.withdrawals, *plan.unlabelled)
+        ]
+        for transaction in {each.transaction for _, each in made if each and each.transaction}:
+            if refusal := await await_acceptance_or_refusal(
+                components.ledger, components.commits, transaction, COMMIT_S
+            ):
+                if refusal[0].startswith("tx."):
+                    raise IngestError(IngestErrorKind.TIMED_OUT, *refusal)
+                kinds = {kind for kind, each in made if each and each.transaction == transaction}
+                why = f"the ledger has refused a record ({refusal[0]})"
+                plan.converted.gaps += (ConversionGap(each, why) for each in kinds)
+                plan.records.clear()
+        if not all(map(plan.records.get, plan.stated)):
+            chart = await in_thread(IngestRecordLookup, components.fact_store, patient)
+        missing = await in_thread(self._store_records, chart, first, plan)
+        await components.part_links.link(patient, {first: (*plan.converted.records.values(), *plan.stated_earlier)})
+        if missing and await self._executor.register_again(chart, IdKind.RECORD.id(first), missing):
+            newest = await self._executor.newest(chart, IdKind.RECORD.id(first))
+            return plan.others | (
+                await self._convert_one(patient, first, cache) if newest != plan.converted.version else set()
+            )
+        return plan.others
+
+    def _classify_fact(self, delivery: IngestItem) -> IngestItem:
+        said = without_added_elements(delivery)
+        return replace(self._ingest.classify(replace(delivery, resource=said)), resource=delivery.resource)
+
+    async def _deliver(
+        self, plan: ConversionPlan, deliveries: Sequence[IngestItem]
+    ) -> list[tuple[str, UploadedRecord | None]]:
+        try:
+            results = await self._ingest.ingest_derived(deliveries)
+        except (IngestError, IngestEntryError, InvalidLabelError) as error:
+            if isinstance(error, IngestError) and error.kind in (IngestErrorKind.BUSY, IngestErrorKind.TIMED_OUT):
+                raise
+            if len(deliveries) > 1:
+                return [made for each in deliveries for made in await self._deliver(plan, [each])]
+            plan.converted.gaps.append(ConversionGap(deliveries[0].facts.type, f"a record is refused ({error.code})"))
+            return []
+        done = [*zip(deliveries, results, strict=True)]
+        plan.records |= {each.facts.address.name: result.first for each, result in done if result.answer == "different"}
+        pairs = [(each.facts.type, result) for each, result in done]
+        plan.converted.gaps += (
+            ConversionGap(kind, each.why) for kind, each in pairs if each.answer in ("ask", "erased")
+        )
+        # The original says what the patient has excluded or erased, so her decision covers it too. But a result that
+        # only has the same test and day may be a second measurement.
+        same = (
+            each for kind, each in pairs if each.answer == "erased" or (each.answer == "ask" and kind not in RESULTS)
+        )
+        hidden = [IdKind.RECORD.parse(record) for each in same for record in each.candidates or (each.first,) if record]
+        await self._components.part_links.link(deliveries[0].about.patient, {plan.converted.version: hidden})
+        return [(kind, each.deposited) for kind, each in pairs]
+
+    async def _revise(
+        self, chart: IngestRecordLookup, plan: ConversionPlan, first: bytes, record: str
+    ) -> UploadedRecord | None:
+        """Withdraw a derived record, or remove the labels that were denied for its original."""
+        if plan.withdrawals.get(record):
+            return await self._executor.withdraw_misfiled(chart, record, None)
+        denied = await in_thread(chart.denied, IdKind.RECORD.id(first)) if record in plan.unlabelled else ()
+        if denied:
+            await in_thread(self._components.classification_reviewer.denied.keep, IdKind.RECORD.parse(record), denied)
+        about = RecordMetadata(patient=chart.patient, categories=(), not_about=denied, withdraws=not denied)
+        done = await self._executor.register_again(chart, record, about)
+        return done[0] if done else None
+
+    def _store_records(self, chart: IngestRecordLookup, first: bytes, plan: ConversionPlan) -> RecordMetadata | None:
+        """Store an original's records. Return the categories and labels of its facts, if it lacks some."""
+        row = plan.converted
+        named = {name: plan.records.get(name) or chart.named(name) for name in plan.stated}
+        row.records = {name: IdKind.RECORD.parse(record) for name, record in named.items() if record}
+        self._table.store_original(first, row)
+        may_lack_some = plan.deliveries or plan.categories or plan.labels
+        if not may_lack_some or (known := self._components.held.known(row.version)) is None:
+            return None
+        original = IdKind.RECORD.id(first)
+        labels = plan.labels.union(*(each.about.guessed for each in plan.deliveries)) - chart.topics(original).all
+        categories = plan.categories.union(*(each.about.categories for each in plan.deliveries)) - {*known.categories}
+        labels, categories = (each - {*chart.denied(original), *WRAPPING_CATEGORIES} for each in (labels, categories))
+        about = RecordMetadata(patient=chart.patient, categories=tuple(sorted(categories)))
+        return with_labels(about, labels) if labels or categories else None
+
+    def derived_versions(self, version: bytes) -> list[bytes]:
+        """Return the derived versions of all facts that an original has stated. This blocks."""
+        state = self._components.ledger.state
+        entry = RECORDS.get(state, version)
+        row = read_row_unless_damaged(self._table.find_original, load_versions(state, version)[0])
+        if entry is None or row is None:
+            return []
+        chart = IngestRecordLookup(self._components.fact_store, entry.patient)
+        found = ((each, RECORDS.get(state, each)) for name in row.facts for each in chart.ids(chart.named(name)))
+        return [each for each, its in found if its is None or ConversionRoleFlags.DERIVED in self._table.role_of(its)]
+
+    def forget_original(self, version: bytes, patient: bytes) -> None:
+        """Remove the digests of an erased original's facts, unless another original states them. This blocks."""
+        orphans = [each for each in self.derived_versions(version) if self._table.originals_of(each)[1] == [version]]
+        # While a law retains them, the table must still lead to their keys.
+        if all(map(self._table.has_tombstone, orphans)):
+            for each in orphans:
+                self._components.fact_store.forget(each, patient)
+            self._table.forget_statements(self._components.ledger.state, version)
+
+
+class ConversionWorker(PersistentPatientWorker):
+    """Converts originals once the ledger has them, whichever way they came. Its jobs are records, not patients."""
+
+    name = "conversions"
+    stored_as = b"originals to convert"
+    needs_current_ledger = True
+
+    def __init__(self, context: MemberContext, components: IngestComponents, vault: Vault) -> None:
+        """Work on the records of a node's member."""
+        super().__init__(context, components.fact_store.data_keys)
+        self._components = components
+        self._vault = vault
+        self._converter = RecordConverter(components)
+        self._table = DerivationTable(self._data_keys)
+        self._slots = trio.CapacityLimiter(CONVERSIONS_AT_ONCE)
+
+    @override
+    def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
+        """Yield this member's new originals, and its records that were corrected or erased."""
+        state = self._context.state
+        member = self._context.member
+        for each in block.transactions:
+            for record in registered_records(each) if each.body.payer == member else ():
+                if ConversionRoleFlags.ORIGINAL in self._table.role_of(RECORDS.get(state, record)):
+                    yield record
+        for each in calls_of(block.transactions, AmendRecord, AmendRecordOfKinds, RequestErasure, DestroyedRecord):
+            if (entry := RECORDS.get(state, each.arguments.record)) and is_member_or_successor(
+                member, entry.custodian, state
+            ):
+                yield each.arguments.record
+
+    @override
+    async def work_for(self, patients: Sequence[bytes]) -> Iterable[bytes]:
+        """Convert those of some records that are originals."""
+        return await run_jobs_concurrently(
+            await in_thread(lambda: [*filter(self._is_original, patients)]), self._convert
+        )
+
+    def _is_original(self, version: bytes) -> bool:
+        state = self._context.state
+        has_role = ConversionRoleFlags.ORIGINAL in self._table.role_of(RECORDS.get(state, version))
+        return (
+            has_role or read_row_unless_damaged(self._table.find_original, load_versions(state, version)[0]) is not None
+        )
+
+    async def _convert(self, version: bytes) -> bool:
+        try:
+            async with self._slots:
+                # A restored store has the keys again.
+                is_destroyed = has_member_confirmed_destruction(self._context.state, self._context.member, version)
+                if is_destroyed and not await self.destroy_derived(version):
+                    return False
+                row = await self._converter.convert(version)
+        except UNREADABLE as error:
+            log.error("record %s is not converted; see caretrace vault verify: %s", version.hex(), error)
+        except (IngestError, UploadError, LabelKeyUnavailableError) as error:
+            log.warning("record %s is converted later: %s", version.hex(), error.code)
+            return False
+        else:
+            if row and row.disputed:
+                log.warning(
+                    "record %s contradicts an earlier one; see: caretrace record review --convert", version.hex()
+                )
+        return True
+
+    async def destroy_derived(self, version: bytes) -> bool:
+        """Destroy the derived versions whose last original is being destroyed. Return False if the chart is busy."""
+        entry = RECORDS.get(self._context.state, version)
+        if entry is None or not await in_thread(self._is_original, version):
+            return True
+        try:
+            async with self._components.patient_locks.wait(entry.patient):
+                await in_thread(self._destroy_orphans, version, entry.patient)
+        except IngestError:
+            return False
+        return True
+
+    def _destroy_orphans(self, erased: bytes, patient: bytes) -> None:
+        def is_gone(original: bytes) -> bool:
+            is_keyless = self._components.fact_store.is_erased(original) and not self._data_keys.has(original)
+            return (
+                original == erased
+                or is_keyless
+                or has_member_confirmed_destruction(self._context.state, self._context.member, original)
+            )
+
+        for each in self._converter.derived_versions(erased):
+            _, originals = read_row_unless_damaged(self._table.originals_of, each) or ("", [])
+            if all(map(is_gone, originals)):
+                self._table.store_tombstone(each)
+                destroy_record(self._vault, self._data_keys, each)
+        erase_search_index(self._data_keys, patient)
+        if (known := self._components.fact_store.find(erased)) and known.facts is None:
+            self._converter.forget_original(erased, patient)

@@ -1,0 +1,1 @@
+"""Mends stored records that were mixed up, or entered in error."""

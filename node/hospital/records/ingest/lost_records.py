@@ -1,0 +1,114 @@
+"""Finds the lost record that a delivered content replaces.
+
+If a record is lost with its facts and the key of its commitment, nobody can prove that a content is the same. The node
+compares what the ledger still has: patient, categories, days, the exact length, and a check of the resource's id. The
+content becomes the next version of the lost record, so its id, labels and exclusions stay. Everything here blocks.
+"""
+
+from collections.abc import Container, Iterable, Iterator
+from datetime import datetime
+from functools import partial
+from threading import Lock
+from weakref import WeakKeyDictionary
+
+from node.formats.analysis.identity_keys import DeduplicationKeys
+from node.hospital.records.ingest.id_checks import is_blob_id_of_other_resource
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.labels.usage import CHAIN_LENGTH_MAX
+from node.hospital.records.store.held_records import HeldRecords
+from node.hospital.records.store.identity_index import StoredDeduplicationIndex
+from node.hospital.records.store.inspection import check_record_integrity
+from node.hospital.records.store.lost_exclusions import LedgerRecordSummary, is_version_lost
+from node.hospital.records.store.record_identity import stable_resource_id
+from node.hospital.vault.data_keys import DataKeyStore
+from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
+from node.ledger.contracts.record_state import load_versions
+from node.ledger.views.rendering import walk_linked_list
+from storage.ledger import Ledger
+
+_CLOCKS_APART_MS = 300_000
+_DAY_MS = 86_400_000
+
+
+class LostRecords:
+    """The records that this member has ingested, and has lost."""
+
+    def __init__(self, ledger: Ledger, data_keys: DataKeyStore, held: HeldRecords) -> None:
+        """Read nothing yet."""
+        self._ledger = ledger
+        self._data_keys = data_keys
+        self._held = held
+        # While a patient's index is in memory: the newest record that was looked at, and the lost ones up to it.
+        self._found = WeakKeyDictionary[
+            StoredDeduplicationIndex, tuple[bytes | None, dict[bytes, LedgerRecordSummary]]
+        ]()
+        self._looking = Lock()
+
+    def for_patient(self, patient: bytes, index: StoredDeduplicationIndex) -> dict[bytes, LedgerRecordSummary]:
+        """Return a patient's versions that are lost with their facts and were not replaced, the oldest first."""
+        if not index.has_old_records:  # All records have their facts.
+            return {}
+        state = self._ledger.state
+        person = PEOPLE.get(self._ledger.state, patient)
+        newest = person.newest_record if isinstance(person, Patient) else None
+        with self._looking:
+            seen, lost = self._found.get(index, (None, {}))
+            lost = lost | dict(reversed([*self._lost_between(newest, seen)]))
+            self._found[index] = newest, lost
+        # Another holder or a backup may have brought one back.
+        missing = (each for each in lost if not self._data_keys.has(each))
+        return {each: lost[each] for each in missing if load_versions(state, each)[-1] == each}
+
+    def is_unreadable(self, version: bytes) -> bool:
+        """Tell whether the key or the content of a version is missing or damaged. This reads all of it.
+
+        Raises:
+            VaultUnreachableError: that cannot be checked now.
+        """
+        if (entry := RECORDS.get(self._ledger.state, version)) is None:  # Its registration is pending.
+            return not self._data_keys.has(version)
+        return check_record_integrity(self._held, version, entry) is not None
+
+    def filter_unreadable(self, versions: Iterable[bytes]) -> dict[bytes, LedgerRecordSummary]:
+        """Return those of some versions that are unreadable, although the node may have their facts."""
+        unreadable = filter(self.is_unreadable, versions)
+        return {each: outline for each in unreadable if (outline := self._held.knowledge().outline(each))}
+
+    def had_other_id(self, lost: LedgerRecordSummary, new: DeduplicationKeys) -> bool:
+        """Tell whether the ledger shows that a lost version was another resource than a new one."""
+        return is_blob_id_of_other_resource(self._data_keys.digest, lost.blob, stable_resource_id(new))
+
+    def _lost_between(self, newest: bytes | None, seen: bytes | None) -> Iterator[tuple[bytes, LedgerRecordSummary]]:
+        state = self._ledger.state
+        knowledge = self._held.knowledge()
+        for version, _ in walk_linked_list(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
+            if version == seen:
+                return
+            if is_version_lost(self._data_keys, version) and (outline := knowledge.outline(version)):
+                yield version, outline
+
+
+def matching_lost_versions(
+    lost: dict[bytes, LedgerRecordSummary], metadata: RecordMetadata, sizes_bytes: Container[int], clinical_time: str
+) -> list[bytes]:
+    """Return the lost versions that a content may be. ``clinical_time`` is its clinical time, if it has one."""
+    moment_ms = datetime.fromisoformat(clinical_time).timestamp() * 1000 if clinical_time else 0
+    return [
+        version
+        for version, each in lost.items()
+        if each.size_bytes in sizes_bytes
+        and each.categories.issuperset(metadata.categories)
+        and each.days == metadata.days
+        # A later result of the same day often has the same length. Only a planned event is days ahead.
+        and not _CLOCKS_APART_MS < moment_ms - each.time_ms < _DAY_MS
+    ]
+
+
+def similar_lost_versions(lost: dict[bytes, LedgerRecordSummary], metadata: RecordMetadata) -> list[bytes]:
+    """Return the lost versions that share a category and a day with a content, whatever their length is."""
+    first, last = metadata.days
+    return [
+        version
+        for version, each in lost.items()
+        if not each.categories.isdisjoint(metadata.categories) and first <= each.days[1] and each.days[0] <= last
+    ]

@@ -1,0 +1,148 @@
+"""The entries, options and results of an ingest request, and the components and locks that it uses."""
+
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import NamedTuple
+
+import msgspec
+import trio
+
+from node.hospital.member.batching import SubmissionBarrier
+from node.hospital.member.custodian import CommitFeed
+from node.hospital.people.mrn_index import MrnIndex
+from node.hospital.records.ingest.classification import ClassificationReviewer
+from node.hospital.records.ingest.fact_store import DeduplicationFactStore
+from node.hospital.records.ingest.planner import IngestError, IngestErrorKind, IngestItem
+from node.hospital.records.ingest.uploads import UploadedRecord, UploadService
+from node.hospital.records.release.chart_holds import ChartHolds
+from node.hospital.records.store.held_records import HeldRecords, WholePartLinkService
+from storage.ledger import Ledger
+
+TURN_WAIT_S = 30.0
+EHR_SYSTEM = "source"
+"""The sender of what the node copies from its EHR, as ``record import --system`` names others."""
+IMPORT = "import"
+"""The system of everything that the operator or MLLP delivers, unless a request names another."""
+
+
+class IngestEntry(NamedTuple):
+    """An unparsed content with its sender's metadata. ``system`` and ``url`` say where it is from.
+
+    ``converts``: if it is C-CDA or HL7 v2, its facts become records too.
+    """
+
+    delivery: IngestItem
+    system: str
+    url: str = ""
+    converts: bool = False
+
+
+class IngestOptions(NamedTuple):
+    """Options that apply to a whole ingest request.
+
+    Attributes:
+        continues_on_error: store the other entries if some are unclear or erased.
+        is_dry_run: only decide.
+        reimported_ids: erased records that the person ``by`` wants added again, under ``legal_basis``.
+        patient_mrns: the MRNs by which the sender identified the patient. The records follow if one is moved.
+    """
+
+    continues_on_error: bool = False
+    is_dry_run: bool = False
+    reimported_ids: tuple[str, ...] = ()
+    legal_basis: str = ""
+    by: str = ""
+    patient_mrns: Sequence[str] = ()
+
+
+DEFAULT_INGEST_OPTIONS = IngestOptions()
+
+
+class PatientIngestLocks:
+    """Lets one request at a time add records of a patient.
+
+    The node compares new records with those that it has. It would add a record twice if both were compared at once.
+    """
+
+    def __init__(self) -> None:
+        """Start with no lock held."""
+        self._locks: dict[bytes, trio.Lock] = {}
+        self._gathering = SubmissionBarrier()
+
+    async def gather(self) -> None:
+        """Wait briefly until the requests for other patients are ready too. A block costs more than a record."""
+        await self._gathering.wait()
+
+    @asynccontextmanager
+    async def wait(self, patient: bytes) -> AsyncIterator[None]:
+        """Hold the patient's lock for the duration of the context.
+
+        Raises:
+            IngestError: earlier requests have taken too long.
+        """
+        lock = self._locks.setdefault(patient, trio.Lock())
+        with trio.move_on_after(TURN_WAIT_S) as waiting:
+            await lock.acquire()
+        if waiting.cancelled_caught:
+            detail = f"other records of this patient have kept the node busy for {TURN_WAIT_S:g} s"
+            raise IngestError(IngestErrorKind.BUSY, "http.busy", detail)
+        try:
+            with self._gathering.preparing():
+                yield
+        finally:
+            lock.release()
+            if not lock.locked():
+                self._locks.pop(patient, None)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class IngestComponents:
+    """The components of a node that ingestion uses."""
+
+    ledger: Ledger
+    commits: CommitFeed
+    uploads: UploadService
+    fact_store: DeduplicationFactStore
+    held: HeldRecords
+    classification_reviewer: ClassificationReviewer
+    holds: ChartHolds
+    part_links: WholePartLinkService
+    mrn_index: MrnIndex
+    patient_locks: PatientIngestLocks
+    wall_ms: Callable[[], int]
+
+
+class IngestResult(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of one delivery.
+
+    Attributes:
+        deposited: the version that has this content; None if nothing was stored or found.
+        answer: how the delivery relates to its record
+        (``node.hospital.records.store.record_identity.IdentityVerdict``). first: the lasting id of the record: that of
+        its first version. version: the position of ``deposited`` among the versions, from 1. amends: the version that
+        was replaced. guesses: what was guessed about its classification, as text. why: the reason for the decision, or
+        what the sender must clarify. candidates: the records that an unclear delivery may belong to. inherited: the
+        labels that it got from other records. converts: it is an original, from which the node derives records.
+    """
+
+    deposited: UploadedRecord | None
+    answer: str
+    first: str
+    version: int
+    amends: bytes | None = None
+    guesses: tuple[str, ...] = ()
+    why: str = ""
+    candidates: tuple[str, ...] = ()
+    inherited: tuple[str, ...] = ()
+    moved_from: str = ""
+    converts: bool = False
+
+
+PIECE_BYTES = 1 << 20
+
+
+async def as_chunks(content: bytes) -> AsyncIterable[bytes]:
+    """Yield a content like a body that arrives in chunks."""
+    for start in range(0, len(content), PIECE_BYTES):
+        yield content[start : start + PIECE_BYTES]

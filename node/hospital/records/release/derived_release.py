@@ -1,0 +1,151 @@
+"""Finds what an original and its derived records mean for each other's release. Splitting a document opens nothing."""
+
+from collections.abc import Callable
+from functools import cache
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from caretrace.protocol.declaring import StateReader
+from node.hospital.records.store.derivation_table import (
+    ConversionRoleFlags,
+    DerivationTable,
+    SourceConversionState,
+    is_erasure_requested,
+    iter_chart_versions,
+)
+from node.hospital.records.store.held_records import OffLedgerRecordFactsReader, explicitly_denied_record_ids
+from node.hospital.vault.data_keys import DataKeyStore
+from node.ledger.contracts.entries import RECORDS, RecordEntry, is_member_or_successor
+from node.ledger.contracts.policy import RecordFacts
+from node.ledger.contracts.record_state import load_versions, merge_record_facts
+
+ERASED = "record.erased"
+MISFILED = "record.misfiled"
+DAMAGED = "record.damaged"
+IN_DOUBT = "record.in_doubt"
+_SUMMARY_CATEGORIES = {"allergy", "medication"}
+_REPORTS = ("DiagnosticReport", "DocumentReference")
+
+
+class DerivedRecordRestrictions(NamedTuple):
+    """The limits on one record.
+
+    Attributes:
+        refusal_code: the code of the reason why nobody gets it.
+        is_for_patient_only: the patient has erased all its originals, which a law retains; or one of its facts.
+        through_originals: a derived record's facts, widened by those of each original. One of them must be permitted.
+    """
+
+    refusal_code: str = ""
+    is_for_patient_only: bool = False
+    through_originals: tuple[RecordFacts, ...] = ()
+
+
+NO_LIMITS = DerivedRecordRestrictions()
+
+
+class DerivedRestrictionReader:
+    """Reads each original's facts once, so use it for one request only. It blocks on the disk."""
+
+    def __init__(
+        self, state: StateReader, member: str, data_keys: DataKeyStore, is_misfiled: Callable[[bytes], bool]
+    ) -> None:
+        """``is_misfiled`` tells whether a version is in another patient's chart."""
+        self._state = state
+        self._member = member
+        self._table = DerivationTable(data_keys)
+        self._is_misfiled = cache(is_misfiled)
+        self._converted = cache(self._table.find_original)
+        self._known = cache(OffLedgerRecordFactsReader(state, data_keys, member).known)
+        self._hides_facts = dict[bytes, bool]()
+        self._not_genetic = dict[bytes, set[bytes]]()
+
+    def limits_of(self, record: bytes, entry: RecordEntry, facts: RecordFacts) -> DerivedRecordRestrictions:
+        """Return the limits on a version. Only its custodian knows any."""
+        if not is_member_or_successor(self._member, entry.custodian, self._state):
+            return NO_LIMITS
+        role = self._table.role_of(entry)
+        if ConversionRoleFlags.DERIVED in role:
+            return self._of_derived(record, facts)
+        # An original of an earlier release has no role, but is linked to its derived records.
+        versions = load_versions(self._state, record) if role or facts.together else ()
+        converted = self._converted(versions[0]) if versions else None
+        is_pending = not (converted and converted.is_done and converted.version == versions[-1])
+        if role and is_pending and self._has_hidden_fact(entry.patient):
+            return DerivedRecordRestrictions(IN_DOUBT)  # Only its conversion shows whether it repeats that fact.
+        if converted is None:
+            return NO_LIMITS
+        parts = (each for each in facts.together if is_erasure_requested(self._state, each))
+        return DerivedRecordRestrictions(MISFILED if converted.misfiled else "", any(map(self._is_derived, parts)))
+
+    def _is_derived(self, version: bytes) -> bool:
+        return ConversionRoleFlags.DERIVED in self._table.role_of(RECORDS.get(self._state, version))
+
+    def _has_hidden_fact(self, patient: bytes) -> bool:
+        """Tell whether a patient has erased a derived record, or excluded one by its id."""
+        if patient not in self._hides_facts:
+            erased = (
+                each for each in iter_chart_versions(self._state, patient) if is_erasure_requested(self._state, each)
+            )
+            self._hides_facts[patient] = any(
+                map(self._is_derived, (*explicitly_denied_record_ids(self._state, patient), *erased))
+            )
+        return self._hides_facts[patient]
+
+    def _of_derived(self, record: bytes, facts: RecordFacts) -> DerivedRecordRestrictions:
+        if self._table.has_tombstone(record):
+            return DerivedRecordRestrictions(ERASED)
+        kind, originals = self._table.originals_of(record)
+        # The ledger may come from an older backup than the table.
+        if not (originals := [each for each in originals if RECORDS.get(self._state, each)]):
+            return DerivedRecordRestrictions(DAMAGED)
+        if not (own := [each for each in originals if not self._is_misfiled(each)]):
+            return DerivedRecordRestrictions(MISFILED)
+        kept = [each for each in own if not is_erasure_requested(self._state, each)]
+        # The links to the originals are only stored after the registration.
+        versions = (version for each in own for version in load_versions(self._state, each))
+        linked = replace(facts, together=tuple(dict.fromkeys((*facts.together, *versions))))
+        if kind == "AllergyIntolerance" and any(map(self._frees_allergies, kept)):
+            return DerivedRecordRestrictions(through_originals=(linked,))
+        through = (
+            _widen(linked, known, self._incidental_categories(record, kind, each, known) - {*facts.categories})
+            for each in kept or own
+            if (known := self._known(each))
+        )
+        widened = tuple(dict.fromkeys(through))
+        return DerivedRecordRestrictions("" if widened else DAMAGED, not kept, widened)
+
+    def _incidental_categories(self, record: bytes, kind: str, original: bytes, known: RecordFacts) -> set[str]:
+        """Return the categories of an original that say nothing about one of its facts."""
+        found = set[str]()
+        # A report or an attachment may repeat the finding of a summary's X-ray.
+        if _SUMMARY_CATEGORIES.issubset(known.categories) and kind not in _REPORTS:
+            found.add("imaging")
+        if "genetics" in known.categories and load_versions(self._state, record)[0] in self._beside_genetics(original):
+            found.add("genetics")
+        return found
+
+    def _beside_genetics(self, original: bytes) -> set[bytes]:
+        if original not in self._not_genetic:
+            row = self._converted(load_versions(self._state, original)[0]) or SourceConversionState()
+            names = row.beside_genetics & row.records.keys() if row.version == original else ()
+            self._not_genetic[original] = {row.records[name] for name in names}
+        return self._not_genetic[original]
+
+    def _frees_allergies(self, original: bytes) -> bool:
+        versions = load_versions(self._state, original)
+        converted = self._converted(versions[0])
+        return converted is not None and converted.frees_allergies and converted.version == versions[-1]
+
+
+def _widen(own: RecordFacts, original: RecordFacts, incidental: set[str]) -> RecordFacts:
+    """Add an original's categories, days and labels, but not its links: a sibling's exclusion does not count."""
+    return replace(
+        merge_record_facts((own, original)),
+        together=own.together,
+        doubtful=own.doubtful,
+        suspected=tuple(dict.fromkeys((*own.suspected, *original.suspected))),
+        marks=tuple(dict.fromkeys((*own.marks, *original.marks))),
+        incidental=tuple(each for each in original.categories if each in incidental),
+    )

@@ -1,0 +1,170 @@
+"""The holder's side of a disclosure: checks a reader's signed list, signs it too, and releases keys after the commit.
+
+This member signs only a list of which it would release every record. Otherwise it names the records that it withholds,
+and the reader signs the rest. So a withheld record does not count as read, and spends no use of a consent.
+"""
+
+import logging
+import math
+from collections.abc import Callable, Mapping
+from contextlib import nullcontext
+from functools import partial
+
+from caretrace.keys.encryption import seal_disclosed_keys
+from caretrace.protocol.access import DISCLOSED_MAX, READS_MAX, DiscloseRecords, RecordsDisclosed
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.refusals import refusal_of
+from caretrace.protocol.transaction import Transaction, encode_envelope, sign_body
+from node.hospital.member.batching import SubmissionBarrier, run_concurrently
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import DETAIL_CHARACTERS_MAX, PeerRefusal, ReleaseRefusedError, to_peer_refusal
+from node.hospital.records.release.expected_permits import simulate_transaction
+from node.hospital.records.release.key_release import KeyReleaseService, PreparedKeyReleases
+from node.hospital.records.release.read_messages import (
+    CONTENTS_BYTES_MAX,
+    DISCLOSE_SERVICE,
+    DisclosedContent,
+    DisclosureRequest,
+    DisclosureResponse,
+    WithheldRecord,
+)
+from node.ledger.contracts.entries import PEOPLE, is_member_or_successor
+from node.ledger.contracts.rule import ContractError, StateOverlay
+from node.ledger.contracts.signers import load_key_owner
+from node.ledger.execution.includable import (
+    AdmissionError,
+    check_method_in_protocol_version,
+    decode_includable_transaction,
+)
+from node.ledger.views.access import predict_refused_reads
+from node.ledger.views.disclosure import Disclosure, load_disclosure
+
+log = logging.getLogger("caretrace.custody")
+
+
+class DisclosureService:
+    """Discloses this member's records to readers at all members, including its own."""
+
+    def __init__(
+        self, context: MemberContext, releases: KeyReleaseService, pending_state: Callable[[], StateReader]
+    ) -> None:
+        """``pending_state`` returns the state after the revocations that are still pending."""
+        self._context = context
+        self._releases = releases
+        self._pending_state = pending_state
+        self._under_way: set[bytes] = set()
+        self._gathering = SubmissionBarrier()
+
+    @DISCLOSE_SERVICE.handler
+    async def on_requests(
+        self, peer: str, requests: tuple[DisclosureRequest, ...]
+    ) -> tuple[DisclosureResponse | PeerRefusal, ...]:
+        """Answer the requests of a peer's readers, each by itself. They share the room for contents."""
+
+        async def answer(request: DisclosureRequest) -> DisclosureResponse | PeerRefusal:
+            try:
+                return await self.disclose(peer, request, CONTENTS_BYTES_MAX // len(requests))
+            except ReleaseRefusedError as error:
+                log.warning("a disclosure to %s is refused: %s", peer, error.code)
+                return to_peer_refusal(error)
+
+        return tuple(await run_concurrently([partial(answer, each) for each in requests]))
+
+    async def disclose(
+        self, peer: str, request: DisclosureRequest, room_bytes: int = CONTENTS_BYTES_MAX
+    ) -> DisclosureResponse:
+        """Commit a disclosure, and return its keys, with ``room_bytes`` of ciphertext for each 64 records.
+
+        Raises:
+            ReleaseRefusedError: the whole request is refused, or the ledger has not committed it in time.
+        """
+        await self._releases.wait_until_ready(request.height)
+        transaction = self._countersign(peer, request)
+        # Attack: a member repeats a signed request, and reads twice with one trace.
+        is_committed = self._context.ledger.is_replay(transaction.id, transaction.body.not_after_s)
+        if is_committed or transaction.id in self._under_way:
+            raise ReleaseRefusedError("tx.replayed", "this disclosure was requested before; sign a new one")
+        self._under_way.add(transaction.id)
+        try:
+            shares = math.ceil(len(transaction.arguments.records) / READS_MAX)
+            return await self._commit_and_release(peer, transaction, shares * room_bytes)
+        finally:
+            self._under_way.remove(transaction.id)
+
+    def _countersign(self, peer: str, request: DisclosureRequest) -> Transaction:
+        """Return the transaction with both signatures. It must not leave this node before its records are checked."""
+        context = self._context
+        custodian = self._context.custodian
+        envelope = encode_envelope(request.body, (request.signature, sign_body(request.body, custodian.service_seed)))
+        try:
+            transaction = decode_includable_transaction(envelope, custodian.chain_id, context.now_s(), verify=True)
+            check_method_in_protocol_version(transaction, context.state)
+        except AdmissionError as error:
+            raise ReleaseRefusedError(error.code, error.detail) from None
+        # Attack: a peer has this member's service key sign another transaction, such as an enrolment.
+        if not isinstance(transaction.arguments, DiscloseRecords):
+            raise ReleaseRefusedError("request.invalid", "the transaction is not a disclosure")
+        if not is_member_or_successor(peer, transaction.body.payer, context.state):
+            raise ReleaseRefusedError("access.other_member", "only the reader's member can request a disclosure")
+        return transaction
+
+    async def _commit_and_release(self, peer: str, transaction: Transaction, room_bytes: int) -> DisclosureResponse:
+        context = self._context
+        state = self._pending_state()
+        try:
+            (event,) = simulate_transaction(context, state, transaction).events
+        except ContractError as error:
+            return self._explain_refusal(transaction, error.code)
+        assert isinstance(event, RecordsDisclosed), "an accepted disclosure has this event"
+        expected = Disclosure(transaction.id, context.ledger.head.height + 1, transaction.body.signers[0], event)
+        records = dict(zip(expected.accesses, event.records, strict=True))
+        draft = StateOverlay(state)
+        draft.apply(expected.permit_writes())
+        # A full page is worth a block. The reader then works on it while this node opens the next one.
+        is_full = len(records) == DISCLOSED_MAX
+        with nullcontext() if is_full else self._gathering.preparing():
+            opened = await self._releases.open_records(peer, records, draft, room_bytes)
+            if opened.withheld:
+                return _withhold({records[access]: error for access, error in opened.withheld.items()})
+            if event.case is None and not is_full:
+                await self._gathering.wait(len(records))
+        outcome = await self._releases.commit_envelope(transaction.envelope)
+        if (committed := load_disclosure(context.ledger, transaction.id)) is None:
+            return self._explain_refusal(transaction, outcome.code)
+        opened = await self._releases.check_again(peer, opened, committed.permit_writes())
+        return self._release(committed, records, opened)
+
+    def _explain_refusal(self, transaction: Transaction, code: str) -> DisclosureResponse:
+        """Name all records that the ledger refuses, because its outcome names only the first.
+
+        Raises:
+            ReleaseRefusedError: the refusal is not about single records.
+        """
+        asked: DiscloseRecords = transaction.arguments
+        state = self._pending_state()
+        refused = dict[bytes, str]()
+        # With too many provisions, this would be the very work that the ledger has refused to do.
+        if not code.startswith("access.") and (reader := load_key_owner(state, transaction.body.signers[0])):
+            about = (asked.records, asked.purpose, self._context.wall_ms())
+            refused = predict_refused_reads(state, reader[0], *about, lambda _: None, asked.case)
+        if not refused:
+            raise ReleaseRefusedError(code, refusal_of(code).words)
+        return _withhold({record: ReleaseRefusedError(its, refusal_of(its).words) for record, its in refused.items()})
+
+    def _release(
+        self, committed: Disclosure, records: Mapping[bytes, bytes], opened: PreparedKeyReleases
+    ) -> DisclosureResponse:
+        reader = PEOPLE.get(self._context.state, committed.event.requester)
+        assert reader is not None, "a disclosure is to a person who is registered"
+        keys = [each.data_key.key for each in opened.ready.values()]
+        return DisclosureResponse(
+            height=committed.height,
+            sealed_keys=seal_disclosed_keys(reader.sealing_key, keys, committed.transaction),
+            contents=tuple(DisclosedContent(records[access], each.data) for access, each in opened.ready.items()),
+            withheld=_withhold({records[access]: error for access, error in opened.withheld.items()}).withheld,
+        )
+
+
+def _withhold(errors: Mapping[bytes, ReleaseRefusedError]) -> DisclosureResponse:
+    withheld = (WithheldRecord(record, each.code, str(each)[:DETAIL_CHARACTERS_MAX]) for record, each in errors.items())
+    return DisclosureResponse(height=None, sealed_keys=b"", contents=(), withheld=tuple(withheld))

@@ -1,0 +1,389 @@
+"""The reader's side of a read: fetches ciphertext and wrapped data keys from a record's holders."""
+
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Protocol, TypeVar
+
+import trio
+from msgspec.structs import replace as replace_fields
+
+from caretrace.protocol.access import disclosed_access_id
+from caretrace.protocol.codec import DecodeError
+from caretrace.protocol.study import EXPORT_SINCE
+from caretrace.protocol.transaction import transaction_id
+from node.hospital.member.batching import RequestBatcher, run_concurrently
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import CiphertextChunk, PeerRefusal, PeerUnreachableError, ReleaseRefusedError
+from node.hospital.member.peer_service import PeerRpcMethod
+from node.hospital.records.release.disclosures import DisclosureService
+from node.hospital.records.release.key_release import KeyReleaseService, deidentified_only_error
+from node.hospital.records.release.read_messages import (
+    ANNOUNCE_GROUP_SERVICE,
+    ANNOUNCE_SERVICE,
+    CONTENT_SERVICE,
+    DISCLOSE_SERVICE,
+    GROUP_MAX,
+    GROUP_SERVICE,
+    GROUPED_READS_MAX,
+    KEY_SERVICE,
+    KEYS_SERVICE,
+    CiphertextRequest,
+    DisclosureRequest,
+    DisclosureResponse,
+    ForwardedReadRequest,
+    RecordKeyRequest,
+    RecordKeysRequest,
+    ReleasedKey,
+    ReleasedKeys,
+)
+from node.hospital.vault.errors import VaultUnreachableError
+from node.ledger.contracts.access_decisions import releasing_members
+from node.ledger.contracts.entries import (
+    ACCESSES,
+    RECORDS,
+    AccessEntry,
+    is_member_or_successor,
+    latest_successor_or_self,
+)
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.views.disclosure import Disclosure, StateWithDisclosurePermits, load_disclosure
+
+T = TypeVar("T")
+log = logging.getLogger("caretrace.custody")
+R = TypeVar("R")
+
+GROUPS_AT_ONCE = 2
+GROUP_WAIT_S = 0.5
+"""A group waits this long for earlier ones, which may be held up by a slow object store."""
+
+
+CHUNK_ATTEMPTS = 3
+CHUNK_PAUSE_S = 0.5
+
+ASK_ANOTHER = frozenset({"record.not_held", "record.damaged", "vault.unreachable"})
+"""After these refusals, another holder may still have the record."""
+
+
+class _ServedRead(Protocol):
+    @property
+    def height(self) -> int:
+        """The height at which the read was served."""
+
+
+S = TypeVar("S", bound=_ServedRead)
+
+
+class CustodianUnreachableError(Exception):
+    """The custodian's node does not answer. It can be asked again while the permit is valid.
+
+    Attributes:
+        since_ms: when it stopped answering, in milliseconds since 1970.
+    """
+
+    code = "custodian.unreachable"
+
+    def __init__(self, custodian: str, since_ms: int, detail: str) -> None:
+        """Give the custodian, the time and the reason."""
+        super().__init__(f"{custodian} does not answer: {detail}")
+        self.custodian = custodian
+        self.since_ms = since_ms
+
+
+_KeysAnswer = ReleasedKeys | PeerRefusal | CustodianUnreachableError
+
+
+class RecordFetcher:
+    """Fetches ciphertext and keys for this member's readers from the custodian, which may be this member itself."""
+
+    def __init__(self, context: MemberContext, own: KeyReleaseService, disclosures: DisclosureService) -> None:
+        """Ask ``own`` and ``disclosures`` for records that this member keeps, and other members for the rest."""
+        self._context = context
+        self._own = own
+        self._disclosures = disclosures
+        self._with_disclosures = StateWithDisclosurePermits(context.ledger)
+        self._silent_since_ms: dict[str, int] = {}
+        self._groups = RequestBatcher[RecordKeysRequest, _KeysAnswer](GROUPS_AT_ONCE, GROUP_MAX, GROUP_WAIT_S)
+        self._disclosure_groups = RequestBatcher[DisclosureRequest, DisclosureResponse | PeerRefusal](
+            GROUPS_AT_ONCE, GROUP_MAX, GROUP_WAIT_S
+        )
+
+    async def disclose(
+        self, holder: str, request: DisclosureRequest, records: Sequence[bytes]
+    ) -> tuple[DisclosureResponse, Disclosure | None]:
+        """Have a holder disclose ``records``. Return its response, and the disclosure on this node's ledger, if any.
+
+        Raises:
+            ReleaseRefusedError, CustodianUnreachableError: as for ``fetch_key``.
+        """
+        response: DisclosureResponse | PeerRefusal
+        if holder == self._context.member:
+            response = await self._disclosures.disclose(holder, request)
+        elif len(records) > GROUPED_READS_MAX:
+            response = (await self._send_disclosures(holder, [request]))[request]
+        else:
+            response = await self._disclosure_groups.ask(holder, request, partial(self._send_disclosures, holder))
+        if isinstance(response, PeerRefusal):
+            raise ReleaseRefusedError(response.code, response.detail)
+        answered = {each.record for each in response.contents} | {each.record for each in response.withheld}
+        if not answered or not answered <= {*records} or (response.height is not None and answered != {*records}):
+            raise self._unreachable(holder, "its response is about other records")
+        if not response.contents:
+            return response, None
+        first = disclosed_access_id(tx_id := transaction_id(request.body), 0)
+        await self._require_block(holder, response.height or 0, first)
+        if (committed := load_disclosure(self._context.ledger, tx_id)) is None:
+            raise self._without_trace(holder, first)
+        return response, committed
+
+    async def _send_disclosures(
+        self, holder: str, requests: Sequence[DisclosureRequest]
+    ) -> dict[DisclosureRequest, DisclosureResponse | PeerRefusal]:
+        responses = await self._ask(holder, DISCLOSE_SERVICE, tuple(requests), attempts=1)
+        if len(responses) != len(requests):
+            raise self._unreachable(holder, "it has not answered each request")
+        return dict(zip(requests, responses, strict=True))
+
+    def reachable_first(self, members: Iterable[str]) -> list[str]:
+        """Return record holders in the order in which to ask them: those that were silent before come last."""
+        return sorted(members, key=self._silent_since_ms.__contains__)
+
+    async def announce(self, custodian: str, envelope: bytes, *, is_group: bool = False) -> None:
+        """Show a custodian a signed request, so that it can serve early. The caller then fetches the keys as usual.
+
+        Submit a single request afterwards, because it can share a block with its serving. Submit a group before.
+        """
+        context = self._context
+        service = ANNOUNCE_GROUP_SERVICE if is_group else ANNOUNCE_SERVICE
+        announced = ForwardedReadRequest(envelope, context.ledger.head.height)
+        member = latest_successor_or_self(custodian, context.state)
+        if member == context.member:
+            with trio.move_on_after(service.timeout_s):
+                await self._own.serve_with_request(member, announced)
+        elif member not in self._silent_since_ms:
+            await service.try_request(context.peers, member, announced)
+
+    async def fetch_key(self, access_id: bytes, *, builds_view: bool = False) -> ReleasedKey:
+        """Return the record's key, wrapped for the reader of an access.
+
+        Custodians of 0.5.0 give a study the key. It is passed on only to a client that ``builds_view`` itself.
+
+        Attack: a custodian sends a key without recording the read on the ledger, as a favour. The node logs this, and
+        does not pass the key on.
+
+        Raises:
+            ReleaseRefusedError: there is no such permit here, or the custodian refuses, or has not recorded the read.
+            CustodianUnreachableError: the custodian does not answer.
+        """
+        access, members = self._permit(access_id)
+        if not builds_view:
+            self._refuse_study(access)
+        request = RecordKeyRequest(access_id, access.height)
+        return await self._from_any(members, lambda member: self._key(member, request))
+
+    def _refuse_study(self, access: AccessEntry) -> None:
+        # From that version on, no custodian runs 0.5.0, and each decides itself which study gets names.
+        if access.study is not None and version_in_force(self._context.state) < EXPORT_SINCE:
+            raise deidentified_only_error()
+
+    async def fetch_served(
+        self,
+        access_id: bytes,
+        service: PeerRpcMethod[RecordKeyRequest, S | PeerRefusal],
+        own: Callable[[str, RecordKeyRequest], Awaitable[S]],
+    ) -> S:
+        """Return what a holder releases in place of a key, as ``fetch_key`` does. ``own`` is this member's answer."""
+        access, members = self._permit(access_id)
+        request = RecordKeyRequest(access_id, access.height)
+
+        async def ask(member: str) -> S:
+            if member == self._context.member:
+                return await own(member, request)
+            try:
+                response = await service.request(self._context.peers, member, request)
+            except (PeerUnreachableError, DecodeError) as error:
+                raise self._unreachable(member, str(error)) from None
+            if isinstance(response, PeerRefusal):
+                raise ReleaseRefusedError(response.code, response.detail)
+            await self._require_trace(member, response.height, access_id)
+            return response
+
+        return await self._from_any(members, ask)
+
+    async def _key(self, custodian: str, request: RecordKeyRequest) -> ReleasedKey:
+        if custodian == self._context.member:
+            return await self._own.key(self._context.member, request)
+        response = await self._ask(custodian, KEY_SERVICE, request, attempts=1)
+        if isinstance(response, PeerRefusal):
+            raise ReleaseRefusedError(response.code, response.detail)
+        await self._require_trace(custodian, response.height, request.access)
+        return response
+
+    async def _require_trace(self, custodian: str, height: int, access: bytes) -> None:
+        await self._require_block(custodian, height, access)
+        if self._permit(access)[0].served_height != height:
+            raise self._without_trace(custodian, access)
+
+    async def _require_block(self, custodian: str, height: int, access: bytes) -> None:
+        """Wait for the block in which a custodian has served something."""
+        if not await self._context.catch_up(height):
+            # This node may be behind: the trace may be in a block that it does not have yet.
+            log.warning("%s offers the key of access %s for a block not yet received", custodian, access.hex())
+            detail = f"{custodian} served it in block {height}, which this node does not have yet; ask again"
+            raise ReleaseRefusedError(VaultUnreachableError.code, detail)
+
+    def _without_trace(self, custodian: str, access: bytes) -> ReleaseRefusedError:
+        log.error("%s offers the key of access %s, but the ledger has no such read", custodian, access.hex())
+        return ReleaseRefusedError(
+            "custodian.no_trace", f"{custodian} offers a key for a read that is not on the ledger"
+        )
+
+    async def fetch_keys(self, accesses: Sequence[bytes], *, with_contents: bool) -> list[ReleasedKeys]:
+        """Return the keys of several records, wrapped for their reader, as one response from each holder.
+
+        With ``with_contents``, a response also has the ciphertexts that fit into it. ``fetch_chunk`` fetches the
+        others.
+
+        Raises:
+            ReleaseRefusedError, CustodianUnreachableError: as for ``fetch_key``.
+        """
+        held_by: dict[tuple[str, ...], list[bytes]] = {}
+        height = 0
+        for access_id in accesses:
+            access, members = self._permit(access_id)
+            self._refuse_study(access)
+            held_by.setdefault(members, []).append(access_id)
+            height = max(height, access.height)
+        responses = []
+        for members, part in held_by.items():
+            responses += await self._keys_of(members, RecordKeysRequest(tuple(part), height, with_contents))
+        return responses
+
+    def is_receiving(self, accesses: Iterable[bytes]) -> bool:
+        """Tell whether a response is arriving from a member that holds one of these permits' records."""
+        holders = {member for access in accesses for member in self._holders(access)}
+        return any(map(self._context.peers.is_answering, holders))
+
+    def _holders(self, access: bytes) -> tuple[str, ...]:
+        with suppress(ReleaseRefusedError):  # ``fetch_keys`` reports it.
+            return self._permit(access)[1]
+        return ()
+
+    async def _keys_of(self, members: Sequence[str], request: RecordKeysRequest) -> list[ReleasedKeys]:
+        """Ask one holder for keys, and other holders for the records that it has lost."""
+        asked: list[str] = []
+
+        async def ask(member: str) -> ReleasedKeys:
+            asked.append(member)
+            return await self._keys(member, request)
+
+        response = await self._from_any(members, ask)
+        lost = tuple(each.access for each in response.withheld if each.code in ASK_ANOTHER)
+        others = [member for member in members if member not in asked]
+        if lost and others:
+            with suppress(ReleaseRefusedError, CustodianUnreachableError):
+                found = await self._keys_of(others, replace_fields(request, accesses=lost))
+                withheld = tuple(each for each in response.withheld if each.access not in lost)
+                return [replace_fields(response, withheld=withheld), *found]
+        return [response]
+
+    async def _keys(self, custodian: str, request: RecordKeysRequest) -> ReleasedKeys:
+        if custodian == self._context.member:
+            return await self._own.keys(self._context.member, request)
+        if len(request.accesses) > GROUPED_READS_MAX:
+            response = await self._ask_alone(custodian, request)
+        else:
+            response = await self._groups.ask(custodian, request, partial(self._ask_together, custodian))
+        if isinstance(response, CustodianUnreachableError):
+            raise response
+        if isinstance(response, PeerRefusal):
+            raise ReleaseRefusedError(response.code, response.detail)
+        await self._require_block(custodian, response.height, request.accesses[0])
+        for read in response.reads:
+            if read.access not in request.accesses or self._permit(read.access)[0].served_height is None:
+                raise self._without_trace(custodian, read.access)
+        return response
+
+    async def _ask_together(
+        self, custodian: str, requests: Sequence[RecordKeysRequest]
+    ) -> dict[RecordKeysRequest, _KeysAnswer]:
+        responses: Sequence[_KeysAnswer] = ()
+        if len(requests) > 1:
+            responses = await GROUP_SERVICE.try_request(self._context.peers, custodian, tuple(requests)) or ()
+        if len(responses) != len(requests):  # Release 0.5.0 does not take groups.
+            responses = await run_concurrently([partial(self._ask_alone, custodian, each) for each in requests])
+        return dict(zip(requests, responses, strict=True))
+
+    async def _ask_alone(self, custodian: str, request: RecordKeysRequest) -> _KeysAnswer:
+        try:
+            return await self._ask(custodian, KEYS_SERVICE, request, attempts=1)
+        except CustodianUnreachableError as error:
+            return error
+
+    async def fetch_chunk(self, access_id: bytes, offset: int) -> CiphertextChunk:
+        """Return up to 1 MiB of the ciphertext from an offset. Only the reader's wallet can check it.
+
+        Raises:
+            ReleaseRefusedError: there is no such permit here, or the custodian refuses.
+            CustodianUnreachableError: the custodian does not answer, or its answer is malformed.
+        """
+        access, members = self._permit(access_id)
+        request = CiphertextRequest(access_id, access.height, offset)
+        return await self._from_any(members, lambda member: self._chunk(member, request))
+
+    async def _chunk(self, custodian: str, request: CiphertextRequest) -> CiphertextChunk:
+        if custodian == self._context.member:
+            return await self._own.content(self._context.member, request)
+        response = await self._ask(custodian, CONTENT_SERVICE, request, CHUNK_ATTEMPTS)
+        if isinstance(response, PeerRefusal):
+            raise ReleaseRefusedError(response.code, response.detail)
+        left_bytes = max(0, response.size_bytes - request.offset)
+        if len(response.data) > left_bytes or (left_bytes and not response.data):
+            raise self._unreachable(custodian, "it sent a chunk of the wrong length")
+        return response
+
+    async def _from_any(self, members: Sequence[str], ask: Callable[[str], Awaitable[T]]) -> T:
+        """Ask the custodian and then the other holders until one answers."""
+        error: ReleaseRefusedError | CustodianUnreachableError | None = None
+        for member in self.reachable_first(members):
+            try:
+                return await ask(member)
+            except CustodianUnreachableError as silent:
+                error = silent
+            except ReleaseRefusedError as withheld:
+                if withheld.code not in ASK_ANOTHER:
+                    raise
+                error = error or withheld
+        assert error is not None, "a permitted record has a holder"
+        raise error
+
+    def _permit(self, access_id: bytes) -> tuple[AccessEntry, tuple[str, ...]]:
+        access = ACCESSES.get(self._with_disclosures, access_id)
+        if access is None:
+            raise ReleaseRefusedError("access.not_found", "the ledger of this node has no such permit")
+        if not is_member_or_successor(self._context.member, access.member, self._context.state):
+            member = latest_successor_or_self(access.member, self._context.state)
+            raise ReleaseRefusedError("access.other_member", f"ask the node of {member}, the reader's member")
+        record = RECORDS.get(self._context.state, access.record)
+        assert record is not None, "a permit is for a registered record"
+        return access, releasing_members(self._context.state, access, record) or (record.custodian,)
+
+    async def _ask(self, custodian: str, service: PeerRpcMethod[R, T], request: R, attempts: int) -> T:
+        for attempt in range(1, attempts + 1):
+            try:
+                response = await service.request(self._context.peers, custodian, request)
+            except DecodeError as error:
+                raise self._unreachable(custodian, f"its response is malformed: {error}") from None
+            except PeerUnreachableError as error:
+                if attempt == attempts:
+                    raise self._unreachable(custodian, str(error)) from None
+                await trio.sleep(CHUNK_PAUSE_S)
+                continue
+            self._silent_since_ms.pop(custodian, None)
+            return response
+        raise AssertionError("at least one attempt is made")
+
+    def _unreachable(self, custodian: str, detail: str) -> CustodianUnreachableError:
+        since_ms = self._silent_since_ms.setdefault(custodian, self._context.wall_ms())
+        return CustodianUnreachableError(custodian, since_ms, detail)

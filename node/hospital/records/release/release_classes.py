@@ -1,0 +1,33 @@
+"""Lets a record holder apply its release policy once for each class of records, instead of once for each record."""
+
+from collections.abc import Callable, Hashable
+from dataclasses import fields
+from operator import attrgetter
+
+from node.hospital.records.release.release_policy import RecordReleasePolicy
+from node.ledger.contracts.record_classes import AccessDecisionCache
+
+# Taken from the declaration, so that a new fact of the policy tells classes apart without a change here.
+_holders_facts = attrgetter(
+    *(each.name for each in fields(RecordReleasePolicy) if each.name not in ("record", "entry", "known"))
+)
+
+
+def cached_release_refusal_code(
+    decisions: AccessDecisionCache[str],
+    policy: RecordReleasePolicy,
+    decide_alone: Callable[[], str],
+    ground: Hashable = None,
+) -> str:
+    """Return the refusal code that ``decide_alone`` gives for a policy. ``ground`` is what else it depends on."""
+    charts = policy.other_files
+    if charts.moved:  # Rules in the former chart name such records by their former ids.
+        return decide_alone()
+    return decisions.decide(
+        policy.record,
+        policy.entry,
+        decide_alone,
+        facts=policy.known,
+        other_charts=(*charts.linked, *charts.possible),
+        other_facts=(_holders_facts(policy), ground),
+    )

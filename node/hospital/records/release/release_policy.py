@@ -1,0 +1,448 @@
+"""Decides whether a record's content may leave this member: to a reader, in a search, as a copy, or for a study.
+
+The ledger has decided before, by what every member knows. The holder knows more, and can only be stricter. It asks in
+this order:
+
+1. Is the record blocked for everybody? It is another patient's, or its chart is frozen or objected to.
+2. Do the patient's rules permit it, with all its categories, days, labels, wholes and parts?
+3. Do the exclusions in the same person's other charts permit it (docs/adr/0079)?
+
+A record that was derived from C-CDA or HL7 v2 must pass with the facts of one of its originals (``derived_release``).
+"""
+
+import dataclasses
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import cache, partial
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from caretrace.protocol.codes import EMERGENCY_PURPOSE, HIDDEN_MARK, marks_in
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.refusals import refusal_of
+from caretrace.protocol.treatment import BY_CLAIM, BY_TREATMENT
+from node.config import ProtectionPolicy
+from node.formats.analysis.identity_keys import NOT_STRICT
+from node.hospital.member.context import MemberContext
+from node.hospital.people.linked_charts import ChartRelationStore, RelatedCharts
+from node.hospital.people.lost_mrns import ChartsMissingMrnStore
+from node.hospital.people.mrn_index import MrnIndex
+from node.hospital.people.protections import PROTECTED, PatientProtections
+from node.hospital.people.unclaimed import OBJECTED, ChartOptOutStore
+from node.hospital.records.labels.tags import decode_label_tags, unreadable_tags
+from node.hospital.records.release.chart_holds import ChartHolds
+from node.hospital.records.release.derived_release import ERASED, NO_LIMITS, DerivedRestrictionReader
+from node.hospital.records.store.held_records import find_label_key
+from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
+from node.ledger.contracts.access_decisions import (
+    applicable_consents,
+    build_read_request,
+    decide_for_delegate,
+    decide_for_study,
+    decide_with_delegate_exclusions,
+    is_denied_by_holder,
+    with_record_facts,
+)
+from node.ledger.contracts.entries import (
+    CONSENTS,
+    PEOPLE,
+    RECORDS,
+    AccessEntry,
+    Practitioner,
+    RecordEntry,
+    is_member_or_successor,
+)
+from node.ledger.contracts.policy import PolicyRequest, RecordFacts, evaluate_consents
+from node.ledger.contracts.record import is_copy_permitted
+from node.ledger.contracts.record_state import load_record_facts, load_versions
+from node.ledger.contracts.signers import is_unclaimed_patient
+from node.ledger.contracts.study import RESEARCH_RULES, SEALED_RULES
+from node.ledger.views.access import PractitionerChartRights
+
+log = logging.getLogger("caretrace.custody")
+
+DENIED = "consent.denied"
+MISFILED = "record.misfiled"
+FROZEN = "file.frozen"
+DAMAGED = "record.damaged"
+DERIVED = "derived"
+"""Why a copy or a study does not get a converted fact. They get a message or a gap, and not this code."""
+IN_DOUBT = "record.in_doubt"
+SILENT = frozenset({DENIED, MISFILED, ERASED})
+"""The refusals that a response need not mention. After any other, it is incomplete."""
+_COPYING = ("share", "read")
+_DAMAGE = (RowDamagedError, DataKeyDamagedError)
+
+_IsExcluded = Callable[[RecordEntry, RecordFacts], bool]
+"""Tells whether an exclusion would apply to a record with these facts, in the chart that its entry names."""
+
+
+def refusal_message(code: str) -> str:
+    """Return the message for a refusal code of ``RecordReleasePolicy``."""
+    if code == DERIVED:
+        return "this record was converted from a document or message; hold a copy of that original instead"
+    if code == DAMAGED:
+        return "the custodian has lost data that it needs to decide about this record; ask that hospital"
+    return refusal_of(code).words
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class RecordReleasePolicy:
+    """Decides who may get one record. Its methods do no I/O, and return a refusal code or an empty string.
+
+    Attributes:
+        refusal_code: the code of the reason why nobody gets it.
+        objected_ms: when the patient has objected to the chart, which she has claimed. Only her later choices open it.
+        protection: what opens it beside a consent: ``open`` is anything, and ``emergency`` no declared treatment.
+        is_sensitive: it has a label that a private topic may mean. Only set if the person has ``other_files``.
+        is_for_patient_only, through_originals: as in ``DerivedRecordRestrictions``.
+    """
+
+    record: bytes
+    entry: RecordEntry
+    known: RecordFacts
+    closed: str
+    objected_ms: int | None
+    protection: ProtectionPolicy
+    other_files: RelatedCharts
+    is_sensitive: bool
+    is_for_patient_only: bool = False
+    through_originals: tuple[RecordFacts, ...] = ()
+
+    def for_permit(self, state: StateReader, permit: AccessEntry, time_ms: int) -> str:
+        """Decide about a valid permit: of the patient, a delegate, a practitioner or a study."""
+        if self.closed or permit.consent == BY_CLAIM:
+            return self.closed
+        if self.is_for_patient_only and permit.requester != self.entry.patient:
+            return ERASED
+        if self.through_originals:
+            return (
+                DENIED if permit.study else self._by_any_original(lambda each: each.for_permit(state, permit, time_ms))
+            )
+        return self._for_reader(state, permit, time_ms)
+
+    def _by_any_original(self, decide: Callable[["RecordReleasePolicy"], str]) -> str:
+        """Permit if one original does. Otherwise prefer a refusal that the reader must learn of."""
+        codes = (decide(dataclasses.replace(self, known=each, through_originals=())) for each in self.through_originals)
+        return min(codes, key=lambda code: (bool(code), code in SILENT))
+
+    def _for_reader(self, state: StateReader, permit: AccessEntry, time_ms: int) -> str:
+        if self.objected_ms is not None and self._is_permit_objected(state, permit, time_ms // 1000):
+            return OBJECTED
+        if is_denied_by_holder(state, permit, self.entry, time_ms, self.known):
+            return self._denial(lambda known: not is_denied_by_holder(state, permit, self.entry, time_ms, known))
+        if (self.protection != "open" and permit.consent == BY_TREATMENT) or (
+            self.protection == "closed" and permit.case
+        ):
+            return PROTECTED
+        if permit.requester == self.entry.patient:
+            return ""
+        if (permit.consent, permit.study, permit.case) == (None, None, None):
+            return self._in_related_charts(state, partial(self._hides_from_delegate, state, permit, time_ms // 1000))
+        about = (permit.requester, permit.purpose, time_ms // 1000, permit.study)
+        return self._in_related_charts(state, partial(self._excludes_reader, state, *about, permit.case is not None))
+
+    def for_search(self, state: StateReader, reader: bytes, treatment: PractitionerChartRights, time_s: int) -> str:
+        """Decide whether a practitioner may read it for any purpose, and so may learn its type and its dates."""
+        if self.is_for_patient_only or self.closed == ERASED:
+            return ERASED
+        if self.through_originals:
+            return self._by_any_original(lambda each: each.for_search(state, reader, treatment, time_s))
+        if not treatment.covers(self.record, self.known):
+            return self._denial(partial(treatment.covers, self.record))
+        if self.objected_ms is not None:
+            treatment = treatment.by_consent(with_emergencies=False, since_ms=self.objected_ms)
+            if not treatment.covers(self.record, self.known):
+                return OBJECTED
+        if self.protection != "open" and not self.closed:
+            treatment = treatment.by_consent(with_emergencies=self.protection == "emergency")
+            if not treatment.covers(self.record, self.known):
+                return PROTECTED
+        if self.closed or not any(self.other_files):
+            return self.closed
+        ways = [(each, False) for each in treatment.purposes] + [(EMERGENCY_PURPOSE, True)] * treatment.is_emergency
+        codes = {
+            self._in_related_charts(
+                state, partial(self._excludes_reader, state, reader, purpose, time_s, None, is_emergency)
+            )
+            for purpose, is_emergency in ways
+        }
+        return "" if "" in codes else IN_DOUBT if IN_DOUBT in codes else DENIED
+
+    def for_copy(self, state: StateReader, member: str, time_s: int) -> str:
+        """Decide whether a member may have a copy. The custodian always gets its own record back."""
+        if is_member_or_successor(member, self.entry.custodian, state):
+            return ""
+        if self.through_originals or self.is_for_patient_only:
+            return DERIVED if self.through_originals else ERASED
+        if self.closed or not is_copy_permitted(state, member, self.record, self.entry, time_s, facts=self.known):
+            return self.closed or DENIED
+        sharing = PolicyRequest.of_member(member, action="share", purpose="TREAT", time_s=time_s)
+        if self._is_objected(state, with_record_facts(state, sharing, self.record, self.entry)):
+            return OBJECTED
+
+        def is_excluded(entry: RecordEntry, known: RecordFacts) -> bool:
+            requests = (
+                PolicyRequest.of_member(member, action=each, purpose="TREAT", time_s=time_s) for each in _COPYING
+            )
+            return any(
+                _is_excluded(state, entry, with_record_facts(state, e, self.record, entry), known) for e in requests
+            )
+
+        return self._in_related_charts(state, is_excluded)
+
+    def for_study(self, state: StateReader, request: PolicyRequest) -> str:
+        """Decide about a researcher's request in an export, which has no permit for each record."""
+
+        def permits(known: RecordFacts) -> bool:
+            return not decide_for_study(state, self.entry.patient, request, None, known)[0]
+
+        if self.is_for_patient_only or self.closed == ERASED:
+            return DENIED
+        if self.through_originals:
+            # A study of results must learn of those in a summary, whose other categories it does not cover.
+            narrowed = tuple(replace(each, categories=self.known.categories) for each in self.through_originals)
+            policy = dataclasses.replace(self, through_originals=narrowed)
+            return policy._by_any_original(lambda each: each.for_study(state, request)) or DERIVED
+        if self.closed or not permits(self.known):
+            return self.closed or self._denial(permits)
+        if self._is_objected(state, request):
+            return OBJECTED
+        assert request.practitioner is not None, "a researcher asks"
+        about = (request.practitioner, request.purpose, request.time_s, request.study)
+        return self._in_related_charts(state, partial(self._excludes_reader, state, *about, False))
+
+    def as_sensitive(self) -> "RecordReleasePolicy":
+        """Return the policy that the record would have with a sensitive label."""
+        return dataclasses.replace(self, is_sensitive=True)
+
+    def _is_permit_objected(self, state: StateReader, permit: AccessEntry, time_s: int) -> bool:
+        """Decide by all later consents, because the ledger may have named an earlier one in the permit."""
+        reader = PEOPLE.get(state, permit.requester)
+        if not isinstance(reader, Practitioner) or (permit.consent, permit.study, permit.case) == (None, None, None):
+            return False
+        grant = CONSENTS.get(state, permit.consent) if permit.consent else None
+        if grant and (self.objected_ms or 0) <= grant.time_ms:  # This permit may have used its last read.
+            return False
+        about = (self.record, self.entry, permit.purpose, time_s)
+        asked = build_read_request(state, permit.requester, reader, *about, study=permit.study)
+        return permit.case is not None or self._is_objected(state, asked)
+
+    def _is_objected(self, state: StateReader, request: PolicyRequest) -> bool:
+        """Tell whether the patient has objected, and none of her later choices permits a request."""
+        if (since_ms := self.objected_ms) is None:
+            return False
+        rule = SEALED_RULES.get(state, self.entry.patient) or RESEARCH_RULES.get(state, self.entry.patient)
+        if request.study and rule and rule.ended_ms is None and since_ms <= rule.time_ms:
+            return False
+        consents = applicable_consents(state, self.entry.patient, request)
+        later = [(name, each) for name, each in consents if name != BY_TREATMENT and since_ms <= each.time_ms]
+        return not decide_with_delegate_exclusions(
+            state, later, request, self.known, evaluate_consents(later, request)
+        ).is_permitted
+
+    def _denial(self, permits: Callable[[RecordFacts], bool]) -> str:
+        """Return a denial's code. It is not silent if the record merely might belong to a lost, excluded one."""
+        return DAMAGED if self.known.doubtful and permits(self.known.without_uncertain_links()) else DENIED
+
+    def _in_related_charts(self, state: StateReader, is_excluded: _IsExcluded) -> str:
+        """Decide as if the record were in each other chart.
+
+        This member cannot read the topics in their rules. So each topic counts for each sensitive record.
+        """
+        files = self.other_files
+        if not any(files):
+            return ""
+
+        own = {*load_versions(state, self.record), *self.known.together} if files.moved else set()
+        former = tuple(each for new, old in files.moved if new in own for each in load_versions(state, old))
+
+        def applies(dids: Iterable[bytes], marks: tuple[bytes, ...]) -> bool:
+            known = replace(self.known, labels=(), suspected=(), together=former, marks=marks)
+            return any(is_excluded(replace(self.entry, patient=did, tags=()), known) for did in dids)
+
+        if applies(files.linked, ()):
+            return DENIED
+        if self.is_sensitive:
+            return IN_DOUBT if files.unanswered or applies((*files.linked, *files.possible), (HIDDEN_MARK,)) else ""
+        return IN_DOUBT if applies(files.possible, ()) else ""
+
+    def _excludes_reader(
+        self,
+        state: StateReader,
+        reader: bytes,
+        purpose: str,
+        time_s: int,
+        study: bytes | None,
+        is_emergency: bool,
+        entry: RecordEntry,
+        facts: RecordFacts,
+    ) -> bool:
+        person = PEOPLE.get(state, reader)
+        assert isinstance(person, Practitioner), "only practitioners read for others"
+        asked = build_read_request(state, reader, person, self.record, entry, purpose, time_s, study=study)
+        return _is_excluded(state, entry, asked, facts, is_emergency=is_emergency)
+
+    def _hides_from_delegate(
+        self, state: StateReader, permit: AccessEntry, time_s: int, entry: RecordEntry, facts: RecordFacts
+    ) -> bool:
+        decision = decide_for_delegate(state, permit.requester, self.record, entry, permit.purpose, time_s, facts)
+        return not decision.is_permitted
+
+
+def _is_excluded(
+    state: StateReader, entry: RecordEntry, request: PolicyRequest, facts: RecordFacts, *, is_emergency: bool = False
+) -> bool:
+    rules = applicable_consents(state, entry.patient, request)
+    exclusions = [(name, rule) for name, rule in rules if rule.is_exclusion and (rule.emergency or not is_emergency)]
+    return any(evaluate_consents(exclusions, each).reason == "excluded" for each in request.at_holder(facts))
+
+
+class _ChartFacts(NamedTuple):
+    """Whether any member has frozen a chart, when its patient has objected, and the person's other charts."""
+
+    has_freeze: bool
+    objected_ms: int | None
+    protection: ProtectionPolicy
+    related_charts: RelatedCharts
+
+
+_OPEN_CHART = _ChartFacts(False, None, "open", RelatedCharts())
+
+
+class ReleasePolicyFactory:
+    """Builds each record's ``RecordReleasePolicy`` from what this member knows.
+
+    Attributes:
+        permit_checks: refusals that need more than ``RecordReleasePolicy`` has, such as a guardian's limits. Each
+        raises
+            ``ReleaseRefusedError``. ``KeyReleaseService`` awaits them for each permit.
+    """
+
+    def __init__(
+        self,
+        context: MemberContext,
+        data_keys: DataKeyStore,
+        holds: ChartHolds,
+        relation_store: ChartRelationStore,
+        protections: PatientProtections,
+    ) -> None:
+        """Use a node's components."""
+        self._context = context
+        self._data_keys = data_keys
+        self._mrn_index = MrnIndex(data_keys)
+        self._objections = ChartOptOutStore(data_keys)
+        self._lost_mrns = ChartsMissingMrnStore(data_keys)
+        self.holds = holds
+        self.relation_store = relation_store
+        self.protections = protections
+        self.permit_checks: list[Callable[[AccessEntry, RecordEntry], Awaitable[None]]] = []
+
+    def for_request(self) -> Callable[[bytes, RecordFacts | None], RecordReleasePolicy]:
+        """Return a function that blocks on the disk, and takes a record with its off-ledger facts.
+
+        It reads each chart's facts once, so use it for one request only.
+        """
+        limits = DerivedRestrictionReader(self._context.state, self._context.member, self._data_keys, self._is_misfiled)
+        return partial(self._of_record, cache(self._of_chart), limits)
+
+    def is_restricted(self, patient: bytes) -> bool:
+        """Tell whether a chart's records may be refused for a reason that a response must mention. This blocks."""
+        try:
+            return self._of_chart(patient) != _OPEN_CHART
+        except _DAMAGE:
+            return True
+
+    def chart_block_reason(self, patient: bytes) -> str:
+        """Return the code of a freeze or of damage that blocks this member's part of a chart. Reads the disk."""
+        try:
+            return FROZEN if self._of_chart(patient).has_freeze and self.holds.is_frozen(patient) else ""
+        except _DAMAGE:
+            return DAMAGED
+
+    def is_frozen(self, record: bytes, entry: RecordEntry) -> bool:
+        """Tell whether a record is in a frozen chart, and has not left it for the right patient's. This blocks."""
+        return self.holds.is_frozen(entry.patient, entry.custodian) and not self.holds.is_misfiled(record)
+
+    def _of_chart(self, patient: bytes) -> _ChartFacts:
+        state = self._context.state
+        relations = self.relation_store.relations(patient)
+        is_keyless = is_unclaimed_patient(state, patient)
+        numbers = [each for chart in (patient, *relations.matched) for each in self._mrn_index.mrns_of(chart)]
+        objection = self._objections.for_chart(state, patient, numbers)
+        protection = self.protections.policy_for(numbers)
+        if protection == "closed" and not is_keyless:
+            protection = "emergency"  # A patient with a key decides about emergencies herself.
+        files = self.relation_store.related_charts(state, patient)
+        if relations.follows_restore and is_keyless and self._lost_mrns.hides_exclusions(state):
+            files = files._replace(unanswered=files.unanswered | {self._context.member})
+        return _ChartFacts(
+            bool(self.holds.freezes(patient)), objection.cause.time_ms if objection else None, protection, files
+        )
+
+    def _of_record(
+        self,
+        facts_of_chart: Callable[[bytes], _ChartFacts],
+        derivations: DerivedRestrictionReader,
+        record: bytes,
+        facts: RecordFacts | None,
+    ) -> RecordReleasePolicy:
+        state = self._context.state
+        entry = RECORDS.get(state, record)
+        assert entry is not None, "the caller has found the record"
+        facts = facts or replace(load_record_facts(state, record, entry), marks=marks_in(entry.tags))
+        try:
+            chart_facts = facts_of_chart(entry.patient)
+            limits = derivations.limits_of(record, entry, facts)
+            closed = limits.refusal_code or self._why_closed(record, entry, chart_facts)
+        except _DAMAGE as error:
+            log.error("record %s is withheld, because its restrictions cannot be read: %s", record.hex(), error)
+            chart_facts = _OPEN_CHART
+            closed = DAMAGED
+            limits = NO_LIMITS
+        return RecordReleasePolicy(
+            record=record,
+            entry=entry,
+            known=facts,
+            closed=closed,
+            is_for_patient_only=limits.is_for_patient_only,
+            through_originals=limits.through_originals,
+            objected_ms=chart_facts.objected_ms,
+            protection=chart_facts.protection,
+            other_files=chart_facts.related_charts,
+            is_sensitive=any(chart_facts.related_charts) and self._is_sensitive(entry.patient, record, facts.together),
+        )
+
+    def _why_closed(self, record: bytes, entry: RecordEntry, chart_facts: _ChartFacts) -> str:
+        if self._is_misfiled(record):
+            return MISFILED
+        if chart_facts.has_freeze and self.holds.is_frozen(entry.patient, entry.custodian):
+            return FROZEN
+        return (
+            OBJECTED
+            if chart_facts.objected_ms is not None and is_unclaimed_patient(self._context.state, entry.patient)
+            else ""
+        )
+
+    def _is_misfiled(self, record: bytes) -> bool:
+        return self.holds.is_misfiled(record) or self._has_moved(record)
+
+    def _has_moved(self, record: bytes) -> bool:
+        """Tell whether a version has moved with an MRN. Releases before 0.7.0 stored no hold for that."""
+        versions = load_versions(self._context.state, record)
+        move = self._mrn_index.record_move(versions[0]) if len(versions) > 1 else None
+        if move is None or not move.result or move.version not in versions:
+            return False
+        return record in versions[: versions.index(move.version) + 2]
+
+    def _is_sensitive(self, patient: bytes, record: bytes, together: Sequence[bytes]) -> bool:
+        state = self._context.state
+        entries = (RECORDS.get(state, each) for each in (*load_versions(state, record), *together))
+        if not (tags := {tag for each in entries if each for tag in each.tags}):
+            return False
+        key = find_label_key(self._data_keys, patient)
+        return bool(unreadable_tags(tags, key)) or any(
+            each.code not in NOT_STRICT for each in decode_label_tags(tags, key).values()
+        )

@@ -1,0 +1,1 @@
+"""Finds a patient's records at all their holders, and names what a reader misses."""

@@ -1,0 +1,731 @@
+"""Searches a patient's records, and logs each listing on the ledger (docs/spec/records.md, Searches).
+
+The ledger knows only categories and years. The custodian also discloses a record's FHIR type and dates, but only of
+records that the reader may read, and only after the listing is on the ledger. It discloses no codes: a search by code
+reads the records, so that each one is in the patient's trail. A record of another type is in the response if it may
+hold facts of the wanted type, so that the reader learns what was not searched.
+
+For a chart summary, it discloses on the same terms which records are paperwork, and which have lasting facts.
+"""
+
+import heapq
+import logging
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import cache, partial
+from itertools import chain as joined
+from itertools import islice
+from typing import Annotated, Literal, NamedTuple, TypeVar
+
+import msgspec
+import trio
+
+from caretrace.keys.encryption import BlobError, SealError
+from caretrace.protocol.access import NoteListing
+from caretrace.protocol.codec import Bytes32, Form, Uint, Value
+from caretrace.protocol.ids import IdKind
+from node.formats.analysis.search_fields import SearchFields
+from node.formats.fhir.elements import FhirError
+from node.formats.fhir.relevance import Relevance
+from node.formats.fhir.search import (
+    ADDED,
+    DATES,
+    DOCUMENT,
+    LETTERS,
+    DateFilterAndSort,
+    may_match_categories,
+)
+from node.hospital.member.context import MemberContext
+from node.hospital.member.peer_service import PeerRpcMethod
+from node.hospital.member.threads import in_thread
+from node.hospital.records.ingest.uploads import is_entered_in_error_version
+from node.hospital.records.release.release_classes import cached_release_refusal_code
+from node.hospital.records.release.release_policy import DENIED, MISFILED, SILENT, ReleasePolicyFactory
+from node.hospital.records.search.conversion_status import (
+    CONVERSION_SERVICE,
+    ConversionStatus,
+    ConversionStatusReader,
+    ConversionStatusRequest,
+)
+from node.hospital.records.store.held_records import HeldRecords
+from node.hospital.records.store.search_index import SearchIndex, SearchIndexEntry
+from node.hospital.vault.errors import VaultError, VaultUnreachableError
+from node.hospital.vault.lru_cache import BoundedCache
+from node.ledger.contracts.access import is_listing_logged
+from node.ledger.contracts.entries import (
+    CUSTODIANS,
+    MEMBERS,
+    PEOPLE,
+    RECORDS,
+    Patient,
+    Practitioner,
+    RecordEntry,
+    is_member_or_successor,
+    latest_successor_or_self,
+    member_and_predecessors,
+)
+from node.ledger.contracts.policy import RecordFacts
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.record_classes import AccessDecisionCache
+from node.ledger.contracts.record_state import load_holders, load_versions, serving_members
+from node.ledger.contracts.signers import enrolment_refusal_code
+from node.ledger.views.access import PractitionerChartRights
+from node.ledger.views.rendering import format_time_ms
+from storage.ledger import Ledger
+
+log = logging.getLogger("caretrace.custody")
+
+
+# --- Messages between nodes -------------------------------------------------------------------------------------------
+
+
+FOUND_MAX = 1024
+_Name = Annotated[str, msgspec.Meta(max_length=64)]
+_Value = Annotated[str, msgspec.Meta(max_length=1024)]
+_Position = Annotated[int, msgspec.Meta(gt=-(1 << 62), lt=1 << 62)]
+
+
+class RecordSearchRequest(Value, frozen=True, kw_only=True):
+    """Asks for the first ``limit`` records that a reader may read, behind the position and the record in ``after``.
+
+    ``kind`` is a FHIR type; ``category``, ``dates`` and ``order`` are as in a FHIR search. ``records`` restricts it.
+    """
+
+    patient: Bytes32
+    reader: Bytes32
+    height: Uint
+    kind: _Name
+    category: _Value
+    records: Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=FOUND_MAX)]
+    dates: Annotated[tuple[tuple[_Value, _Value], ...], msgspec.Meta(max_length=16)]
+    order: _Name
+    after: tuple[_Position, Bytes32] | None
+    limit: Annotated[int, msgspec.Meta(ge=1, le=FOUND_MAX)]
+
+
+class RecordSearchHit(Value, frozen=True):
+    """A record's position in a search, and its FHIR type: empty if it is no resource, None if that is not known."""
+
+    position: _Position
+    record: Bytes32
+    kind: _Name | None
+
+
+SEARCH_ANSWER: Form[tuple[RecordSearchHit, ...] | None] = Form(tuple[RecordSearchHit, ...] | None, FOUND_MAX * 128)
+
+
+class RecordRelevanceRequest(Value, frozen=True):
+    """Asks for the relevance, or the status, of some records that a reader may read."""
+
+    patient: Bytes32
+    reader: Bytes32
+    height: Uint
+    records: Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=FOUND_MAX)]
+
+
+_ReadersRequest = RecordSearchRequest | RecordRelevanceRequest | ConversionStatusRequest
+_Relevances = tuple[tuple[Bytes32, Relevance], ...] | None
+DocumentStatus = Literal["superseded", "entered-in-error"]
+_Statuses = tuple[tuple[Bytes32, DocumentStatus], ...] | None
+_Fact = TypeVar("_Fact")
+
+
+# --- Searches ---------------------------------------------------------------------------------------------------------
+
+
+REQUEST_TIMEOUT_S = 10.0
+SEARCH_SERVICE: PeerRpcMethod[RecordSearchRequest, tuple[RecordSearchHit, ...] | None] = PeerRpcMethod(
+    "custody.search", Form(RecordSearchRequest, 128 * 1024), SEARCH_ANSWER, REQUEST_TIMEOUT_S, lambda _: None
+)
+RELEVANCE_SERVICE: PeerRpcMethod[RecordRelevanceRequest, _Relevances] = PeerRpcMethod(
+    "custody.relevance",
+    Form(RecordRelevanceRequest, 64 * 1024),
+    Form(_Relevances, FOUND_MAX * 64),
+    REQUEST_TIMEOUT_S / 2,  # In an emergency, the medicines wait for the answer.
+    lambda _: None,
+)
+STATUS_SERVICE: PeerRpcMethod[RecordRelevanceRequest, _Statuses] = PeerRpcMethod(
+    "custody.statuses",
+    Form(RecordRelevanceRequest, 64 * 1024),
+    Form(_Statuses, FOUND_MAX * 64),
+    REQUEST_TIMEOUT_S / 2,
+    lambda _: None,
+)
+FIRST = -(1 << 50)
+"""The position of a letter that may hold facts of the wanted type, so that the first page names it."""
+CURSORS_MAX = 32
+"""So many searches can go on where their last page has stopped."""
+
+_Knowledge = Callable[[bytes], RecordFacts | None]
+
+
+class RecordSearchHits(NamedTuple):
+    """The first records of a search. ``unsorted`` are all whose position only their content can tell."""
+
+    found: list[RecordSearchHit]
+    unsorted: list[RecordSearchHit]
+
+
+class _Candidate(NamedTuple):
+    """A record that may match, and the lowest position that it can have. ``found`` is set once that is exact."""
+
+    position: int
+    name: str
+    index_entry: SearchIndexEntry
+    found: RecordSearchHit | None = None
+
+
+class _Cursor(NamedTuple):
+    """Those of ``index_entries`` that may come behind a rank, as a heap. It has no decision about a reader's rights."""
+
+    index_entries: Sequence[SearchIndexEntry]
+    after: tuple[int, str] | None
+    waiting: list[_Candidate]
+
+
+class RecordSearchService:
+    """Selects and sorts a patient's records for a practitioner, here and at the other custodians.
+
+    Attributes:
+        index: the types and dates of the records. A node runs it as a follower.
+    """
+
+    def __init__(self, context: MemberContext, held: HeldRecords, release_policies: ReleasePolicyFactory) -> None:
+        """Search the records in ``held``."""
+        self._context = context
+        self._held = held
+        self._release_policies = release_policies
+        self.index = SearchIndex(context, held)
+        self._cursors = BoundedCache[RecordSearchRequest, _Cursor](CURSORS_MAX)
+
+    async def select(self, request: RecordSearchRequest) -> RecordSearchHits:
+        """Ask all custodians of a patient, and merge their responses.
+
+        If one does not answer, or runs a release that cannot, this node selects its records by what the ledger knows.
+
+        Raises:
+            FhirError: a date of the request is not valid.
+        """
+        timing = DateFilterAndSort(request.kind, request.dates, request.order)
+        selection = RecordSearchHits([], [])
+
+        async def ask(member: str) -> None:
+            if member == self._context.member:
+                response = await self._of_own(request, timing)
+            else:
+                response = await self._of_peer(member, request)
+            if response is None:
+                guessed = await in_thread(self._by_ledger, member, request, timing, reads_only=True)
+                (selection.found if timing.sorted_by == ADDED else selection.unsorted).extend(guessed)
+            selection.found.extend(response or ())
+
+        state = self._context.state
+        async with trio.open_nursery() as nursery:
+            for member in {latest_successor_or_self(name, state) for name in CUSTODIANS.get(state, request.patient)}:
+                nursery.start_soon(ask, member)
+        return RecordSearchHits(heapq.nsmallest(request.limit, selection.found, _rank), selection.unsorted)
+
+    async def _of_own(self, request: RecordSearchRequest, timing: DateFilterAndSort) -> list[RecordSearchHit] | None:
+        found = await in_thread(self._own, request, timing, reads_only=True)
+        self.index.enqueue(request.patient)
+        return found
+
+    async def _of_peer(self, member: str, request: RecordSearchRequest) -> list[RecordSearchHit] | None:
+        response = await SEARCH_SERVICE.try_request(self._context.peers, member, request)
+        if response is None:
+            return None
+        # Attack: a custodian names records of another patient, which the reader would take for this patient's.
+        entries = ((each, RECORDS.get(self._context.state, each.record)) for each in response)
+        names = member_and_predecessors(member, self._context.state)
+        return [
+            each
+            for each, entry in entries
+            if entry and entry.patient == request.patient and entry.custodian in names and _is_after(each, request)
+        ]
+
+    @SEARCH_SERVICE.handler
+    async def on_request(self, peer: str, request: RecordSearchRequest) -> tuple[RecordSearchHit, ...] | None:
+        """Answer the member whose practitioner searches. Answer None if this node cannot tell."""
+        try:
+            timing = DateFilterAndSort(request.kind, request.dates, request.order)
+        except FhirError as error:
+            log.warning("%s sent a malformed search: %s", peer, error)
+            return None
+        if request.kind not in DATES or not await self._is_readers_member(peer, request):
+            return None
+        found = await self._of_own(request, timing)
+        # Attack: a member learns the dates of records, and the patient's trail does not show that anybody has looked.
+        return tuple(found) if found is not None and await self._is_noted(request) else None
+
+    async def relevances(self, request: RecordRelevanceRequest) -> dict[bytes, Relevance]:
+        """Ask the custodians of some records. Those of a custodian that does not answer have no relevance."""
+        return await self._ask_custodians(RELEVANCE_SERVICE, self._own_relevances, request)
+
+    async def statuses(self, request: RecordRelevanceRequest) -> dict[bytes, DocumentStatus]:
+        """Ask the custodians which of some files are not current, although the ledger has no later version."""
+        return await self._ask_custodians(STATUS_SERVICE, self._own_statuses, request)
+
+    async def _ask_custodians(
+        self,
+        service: PeerRpcMethod[RecordRelevanceRequest, tuple[tuple[bytes, _Fact], ...] | None],
+        find_own: Callable[[RecordRelevanceRequest], tuple[tuple[bytes, _Fact], ...] | None],
+        request: RecordRelevanceRequest,
+    ) -> dict[bytes, _Fact]:
+        state = self._context.state
+        found = dict[bytes, _Fact]()
+        by_member = defaultdict[str, list[bytes]](list)
+        for record in request.records:
+            by_member[latest_successor_or_self(self._entry(record).custodian, state)].append(record)
+
+        async def ask(member: str) -> None:
+            its = msgspec.structs.replace(request, records=tuple(by_member[member]))
+            if member == self._context.member:
+                response = await in_thread(find_own, its, reads_only=True)
+            else:
+                response = await service.try_request(self._context.peers, member, its)
+            # Attack: a custodian keeps the records of another hospital out of the chart.
+            told = dict(response or ())
+            found.update({record: told[record] for record in its.records if record in told})
+
+        async with trio.open_nursery() as nursery:
+            for member in by_member:
+                nursery.start_soon(ask, member)
+        return found
+
+    @STATUS_SERVICE.handler
+    async def on_status_request(self, peer: str, request: RecordRelevanceRequest) -> _Statuses:
+        """Answer the member whose practitioner lists documents. Answer None if this node cannot tell."""
+        if not await self._is_readers_member(peer, request) or not await self._is_noted(request):
+            return None
+        return await in_thread(self._own_statuses, request, reads_only=True)
+
+    def _own_statuses(self, request: RecordRelevanceRequest) -> _Statuses:
+        state = self._context.state
+        conversions = self._conversions(request)
+        found = dict[bytes, DocumentStatus]()
+        refusal = self._refusals(request)
+        known = self._held.knowledge().known
+        for record in request.records:
+            if (entry := RECORDS.get(state, record)) is None or entry.patient != request.patient:
+                continue
+            versions = load_versions(state, record)
+            if len(versions) > 1 and is_entered_in_error_version(self._held.data_keys, record, versions[-2]):
+                found[record] = "entered-in-error"
+            elif conversions.is_superseded(record):
+                found[record] = "superseded"
+        return tuple((record, status) for record, status in found.items() if refusal(record, known) in ("", MISFILED))
+
+    @RELEVANCE_SERVICE.handler
+    async def on_relevance_request(self, peer: str, request: RecordRelevanceRequest) -> _Relevances:
+        """Answer the member whose practitioner opens a chart. Answer None if this node cannot tell."""
+        if not await self._is_readers_member(peer, request) or not await self._is_noted(request):
+            return None
+        return await in_thread(self._own_relevances, request, reads_only=True)
+
+    def _own_relevances(self, request: RecordRelevanceRequest) -> _Relevances:
+        """Return the relevance of this member's records; None if it cannot read them now. This blocks on the vault."""
+        named = frozenset(request.records)
+        names = member_and_predecessors(self._context.member, self._context.state)
+        index_entries = self.index.entries_of(request.patient)
+        is_offered = self._offer(request)
+        known = self._held.knowledge().known
+        try:
+            return tuple(
+                (index_entry.record, facts.relevance)
+                for index_entry in index_entries
+                if index_entry.record in named and index_entry.custodian in names
+                if (
+                    facts := index_entry.facts
+                    or (is_offered(index_entry.record, lambda _: None) and self._facts(index_entry))
+                )
+                if facts.relevance and is_offered(index_entry.record, known)
+            )
+        except (SealError, VaultUnreachableError) as error:
+            log.error("records cannot be chosen for a chart: %s", error)
+            return None
+
+    async def offers_all(self, peer: str, request: RecordRelevanceRequest, categories: set[str]) -> bool | None:
+        """Tell whether nothing of some categories is closed to a reader; None unless their listing is on the ledger."""
+        if not await self._is_readers_member(peer, request) or not await self._is_noted(request):
+            return None
+        return await in_thread(self._offers_all, request, categories, reads_only=True)
+
+    def _offers_all(self, request: RecordRelevanceRequest, categories: set[str]) -> bool:
+        state = self._context.state
+        now_ms = self._context.wall_ms()
+        reader = PEOPLE.get(state, request.reader)
+        names = member_and_predecessors(self._context.member, state)
+        if not isinstance(reader, Practitioner):
+            return False
+        is_offered = self._offer(request)
+        known = self._held.knowledge().known
+        own = [each for each in self.index.entries_of(request.patient) if each.custodian in names]
+        wanted = (each.record for each in own if categories.issuperset(each.categories))
+        if not own:
+            return False
+        # Only the release policy knows of holds, objections, protections and the person's other charts.
+        chart = self._release_policies.for_request()(own[0].record, None)
+        access_to = partial(PractitionerChartRights, state, request.reader, reader, time_ms=now_ms)
+        access = access_to(request.patient)
+        others = chart.other_files
+        if chart.objected_ms is not None or chart.protection != "open":
+            with_emergencies = chart.objected_ms is None and chart.protection == "emergency"
+            access = access.by_consent(with_emergencies=with_emergencies, since_ms=chart.objected_ms or 0)
+        return (
+            access.covers_all_of(categories)
+            and not others.unanswered
+            and not any(access_to(each).has_exclusions for each in (*others.linked, *others.possible))
+            and any(is_offered(each.record, known) for each in own)
+            and all(is_offered(each, known) for each in wanted if load_versions(state, each)[-1] == each)
+        )
+
+    async def conversions(self, patient: bytes, reader: bytes) -> ConversionStatus:
+        """Ask all custodians about converted originals. Those of one that does not answer count as unconverted."""
+        request = ConversionStatusRequest(patient, reader, self._context.ledger.head.height)
+        state = self._context.state
+        responses = list[ConversionStatus]()
+
+        async def ask(member: str) -> None:
+            if member == self._context.member:
+                responses.append(await self._own_conversions(request))
+            elif response := await CONVERSION_SERVICE.try_request(self._context.peers, member, request):
+                responses.append(response.limit_to(member, state))
+
+        async with trio.open_nursery() as nursery:
+            for member in {latest_successor_or_self(name, state) for name in CUSTODIANS.get(state, patient)}:
+                nursery.start_soon(ask, member)
+        return ConversionStatus.join(responses)
+
+    async def local_conversions(self, patient: bytes) -> ConversionStatus:
+        """Return the status of this member's originals, for the patient's own chart."""
+        reader = ConversionStatusReader(self._context, self._held.derivations, lambda _: "")
+        return await in_thread(lambda: reader.status_of(self.index.entries_of(patient)), reads_only=True)
+
+    @CONVERSION_SERVICE.handler
+    async def on_conversion_request(self, peer: str, request: ConversionStatusRequest) -> ConversionStatus | None:
+        """Answer the member whose practitioner opens a chart. Answer None if this node cannot tell."""
+        if not await self._is_readers_member(peer, request):
+            return None
+        found = await self._own_conversions(request)
+        return found if found == ConversionStatus() or await self._is_noted(request) else None
+
+    async def _own_conversions(self, request: ConversionStatusRequest) -> ConversionStatus:
+        return await in_thread(
+            lambda: self._conversions(request).status_of(self.index.entries_of(request.patient)), reads_only=True
+        )
+
+    def _conversions(self, request: _ReadersRequest) -> ConversionStatusReader:
+        refusals = cache(partial(self._refusals, request))
+        known = self._held.knowledge().known
+        return ConversionStatusReader(self._context, self._held.derivations, lambda record: refusals()(record, known))
+
+    async def _is_readers_member(self, peer: str, request: _ReadersRequest) -> bool:
+        is_ready = await self._context.catch_up(request.height)
+        reader = PEOPLE.get(self._context.state, request.reader)
+        return is_ready and reader is not None and is_member_or_successor(peer, reader.member, self._context.state)
+
+    async def _is_noted(self, request: _ReadersRequest) -> bool:
+        """Wait until the ledger says that the reader has listed the patient's records today."""
+        return await wait_until_listing_logged(
+            self._context.ledger,
+            request.patient,
+            request.reader,
+            self._context.wall_ms,
+            self._context.catch_up,
+            REQUEST_TIMEOUT_S / 2,
+        )
+
+    def _own(self, request: RecordSearchRequest, timing: DateFilterAndSort) -> list[RecordSearchHit] | None:
+        """Return this member's first records; None if it cannot read them now. This blocks on the vault."""
+        try:
+            found = self._in_order(request, timing)
+            last = found[-1].position if len(found) == request.limit else None
+            distinct = {each.record: each for each in joined(found, self._withheld(request, timing, last))}
+            return heapq.nsmallest(request.limit, distinct.values(), _rank)
+        except (SealError, VaultUnreachableError) as error:
+            log.error("records cannot be sorted for a search: %s", error)
+            return None
+
+    def _withheld(
+        self, request: RecordSearchRequest, timing: DateFilterAndSort, last: int | None
+    ) -> Iterator[RecordSearchHit]:
+        """Yield the records up to the position ``last`` that may match, and whose refusal the reader must learn of.
+
+        It tells only their years, and that a letter may hold the wanted type.
+        """
+        knowledge = self._held.knowledge()
+        if not (self._release_policies.is_restricted(request.patient) or knowledge.lost_exclusions(request.patient)):
+            return
+        refusal = self._refusals(request)
+        names = member_and_predecessors(self._context.member, self._context.state)
+        after = _after(request)
+        for index_entry in self.index.entries_of(request.patient):
+            is_wanted = index_entry.custodian in names and (
+                not request.records or index_entry.record in request.records
+            )
+            is_filed_so = may_match_categories(index_entry.categories, request.kind, request.category)
+            if not is_wanted or (not is_filed_so and LETTERS.isdisjoint(index_entry.categories)):
+                continue
+            position = timing.earliest_position(index_entry.added_ms, index_entry.years)
+            if (
+                position is None
+                or (after and (position, index_entry.name) <= after)
+                or (last is not None and position > last)
+            ):
+                continue
+            if refusal(index_entry.record, knowledge.known) in ("", *SILENT):
+                continue
+            if is_filed_so or (facts := self._facts(index_entry)) is None or request.kind in facts.unsearched:
+                # With a type, a refused read makes the result incomplete, also at a gateway of 0.6.0.
+                yield RecordSearchHit(position, index_entry.record, request.kind)
+
+    def _in_order(self, request: RecordSearchRequest, timing: DateFilterAndSort) -> list[RecordSearchHit]:
+        """Return this member's first records in order. Look at each only when its years and days let it be next."""
+        is_offered = self._offer(request)
+        known = self._held.knowledge().known
+        after = _after(request)
+        search = msgspec.structs.replace(request, height=0, after=None, limit=1)
+        index_entries = self.index.entries_of(request.patient)
+        cursor = self._cursors.pop(search)
+        if (
+            cursor
+            and after
+            and cursor.index_entries is index_entries
+            and (cursor.after is None or cursor.after <= after)
+        ):
+            waiting = cursor.waiting
+        else:
+            waiting = list(self._unopened(self._context.member, index_entries, request, timing, with_letters=True))
+            heapq.heapify(waiting)
+        conversions = self._conversions(request)
+        found = list[RecordSearchHit]()
+        kept = list[_Candidate]()
+        while waiting and len(found) < request.limit:
+            each = heapq.heappop(waiting)
+            if each.found is None:
+                index_entry = each.index_entry
+                may_look = (
+                    index_entry.facts
+                    or _needs_days(index_entry, timing)
+                    or is_offered(index_entry.record, lambda _: None)
+                )
+                if not (may_look or conversions.is_orphan(index_entry.record)):
+                    kept.append(each)
+                elif closer := self._closer(index_entry, request.kind, timing, conversions):
+                    heapq.heappush(waiting, closer)
+            elif after is None or (each.position, each.name) > after:
+                # Other custodians' records may fill this page, so the next one can begin with any of these.
+                kept.append(each)
+                found += (
+                    [each.found]
+                    if is_offered(each.index_entry.record, known) or conversions.is_orphan(each.index_entry.record)
+                    else []
+                )
+        if len(found) == request.limit and not request.records:
+            for each in kept:
+                heapq.heappush(waiting, each)
+            self._cursors.put(search, _Cursor(index_entries, after, waiting))
+        return found
+
+    def _closer(
+        self, index_entry: SearchIndexEntry, kind: str, timing: DateFilterAndSort, conversions: ConversionStatusReader
+    ) -> _Candidate | None:
+        """Return a record with a more exact position; None if it does not match."""
+        if _needs_days(index_entry, timing):
+            self.index.read_days(index_entry)
+            lowest = _lowest_position(index_entry, kind, timing)
+            return None if lowest is None else _Candidate(lowest, index_entry.name, index_entry)
+        facts = conversions.narrow_unsearched(index_entry.record, self._facts(index_entry), kind)
+        if (position := _position(index_entry, facts, kind, timing)) is None:
+            return None
+        return _Candidate(
+            position,
+            index_entry.name,
+            index_entry,
+            RecordSearchHit(position, index_entry.record, facts.kind if facts else None),
+        )
+
+    def _by_ledger(self, member: str, request: RecordSearchRequest, timing: DateFilterAndSort) -> list[RecordSearchHit]:
+        """Return the records of a member that may match, by what the ledger knows."""
+        refusal = self._refusals(request)
+        known = self._held.knowledge().known
+        unopened = self._unopened(member, self.index.entries_of(request.patient), request, timing)
+        found = (RecordSearchHit(each.position, each.index_entry.record, None) for each in sorted(unopened))
+        if timing.sorted_by != ADDED:
+            return [each for each in found if refusal(each.record, known) not in SILENT]
+        later = (each for each in found if _is_after(each, request) and refusal(each.record, known) not in SILENT)
+        return list(islice(later, request.limit))
+
+    def _unopened(
+        self,
+        member: str,
+        index_entries: Sequence[SearchIndexEntry],
+        request: RecordSearchRequest,
+        timing: DateFilterAndSort,
+        *,
+        with_letters: bool = False,
+    ) -> Iterator[_Candidate]:
+        """Yield a member's records that may match, each with the lowest position that it can have.
+
+        A letter may hold facts that its categories do not show. Only its custodian can look without a read.
+        """
+        named = frozenset(request.records)
+        names = member_and_predecessors(member, self._context.state)
+        may_fit = cache(partial(may_match_categories, kind=request.kind, wanted_category=request.category))
+        for index_entry in index_entries:
+            is_letter = with_letters and not LETTERS.isdisjoint(index_entry.categories)
+            if not (is_letter or may_fit(index_entry.categories)) or (named and index_entry.record not in named):
+                continue
+            earliest = (
+                timing.earliest_position(index_entry.added_ms, index_entry.time_range)
+                if index_entry.custodian in names
+                else None
+            )
+            if earliest is not None:
+                yield _Candidate(
+                    FIRST if is_letter and request.kind != DOCUMENT else earliest, index_entry.name, index_entry
+                )
+
+    def _offer(self, request: _ReadersRequest) -> Callable[[bytes, _Knowledge], bool]:
+        """Return a function that tells whether a record is current, and the reader may read it by what is known."""
+        refusal = self._refusals(request)
+        return lambda record, known: not refusal(record, known)
+
+    def _refusals(self, request: _ReadersRequest) -> Callable[[bytes, _Knowledge], str]:
+        """Return a function that gives the code of the reason why a record is not offered; empty if it is."""
+        state = self._context.state
+        now_ms = self._context.wall_ms()
+        reader = PEOPLE.get(state, request.reader)
+        if not isinstance(reader, Practitioner) or enrolment_refusal_code(reader, now_ms // 1000, state):
+            return lambda _record, _known: DENIED
+        classes = AccessDecisionCache[str](state, request.reader, request.patient, now_ms // 1000, is_holder=True)
+        treatment = PractitionerChartRights(state, request.reader, reader, request.patient, now_ms)
+        clear = self._release_policies.for_request()
+        has_all_versions = isinstance(request, RecordSearchRequest) and request.kind == DOCUMENT
+
+        def refusal(record: bytes, known: _Knowledge) -> str:
+            holders = load_holders(state, record, self._entry(record))
+            is_current = has_all_versions or load_versions(state, record)[-1] == record
+            if not is_current or holders.requested_ms is not None or not serving_members(state, holders):
+                return DENIED
+            policy = clear(record, known(record))
+            decide_alone = partial(policy.for_search, state, request.reader, treatment, now_ms // 1000)
+            code = cached_release_refusal_code(classes, policy, decide_alone)
+            # The DocumentReference has only the ledger's facts, and tells clients that the record is withdrawn.
+            return "" if code == MISFILED and has_all_versions else code
+
+        return refusal
+
+    def _facts(self, index_entry: SearchIndexEntry) -> SearchFields | None:
+        """Return a record's type and dates, and what else it holds; None if the record is damaged."""
+        try:
+            return self.index.read_facts(index_entry)
+        except VaultUnreachableError:
+            raise
+        except (BlobError, VaultError) as error:
+            log.error("record %s cannot be decrypted: %s; see caretrace vault verify", index_entry.record.hex(), error)
+            return None
+
+    def _entry(self, record: bytes) -> RecordEntry:
+        entry = RECORDS.get(self._context.state, record)
+        assert entry is not None, "a patient's list has only registered records"
+        return entry
+
+
+def _needs_days(index_entry: SearchIndexEntry, timing: DateFilterAndSort) -> bool:
+    return timing.uses_days and index_entry.days is None
+
+
+def _position(
+    index_entry: SearchIndexEntry, facts: SearchFields | None, kind: str, timing: DateFilterAndSort
+) -> int | None:
+    """Return the exact position of a record; None if it does not match."""
+    earliest = timing.earliest_position(index_entry.added_ms, index_entry.time_range)
+    if facts is None or earliest is None:
+        # A damaged record may match. The reader who tries to open it learns that the result is incomplete.
+        return earliest
+    # Every record has a DocumentReference.
+    if kind not in (facts.kind, DOCUMENT):
+        return _lowest_position(index_entry, kind, timing) if kind in facts.unsearched else None
+    dates = facts.dates_for(kind, format_time_ms(index_entry.added_ms))
+    return max(timing.position(dates), earliest) if timing.matches(dates) else None
+
+
+def _lowest_position(index_entry: SearchIndexEntry, kind: str, timing: DateFilterAndSort) -> int | None:
+    """Return the lowest position that a record can have at its custodian; None if its days do not match."""
+    earliest = timing.earliest_position(index_entry.added_ms, index_entry.time_range)
+    is_letter = kind != DOCUMENT and not LETTERS.isdisjoint(index_entry.categories)
+    return FIRST if is_letter and earliest is not None else earliest
+
+
+def _rank(found: RecordSearchHit) -> tuple[int, str]:
+    return found.position, IdKind.RECORD.id(found.record)
+
+
+def _after(request: RecordSearchRequest) -> tuple[int, str] | None:
+    return request.after and (request.after[0], IdKind.RECORD.id(request.after[1]))
+
+
+def _is_after(found: RecordSearchHit, request: RecordSearchRequest) -> bool:
+    return (after := _after(request)) is None or _rank(found) > after
+
+
+# --- Logging each listing  --------------------------------------------------------------------------------------------
+# The ledger has these entries since protocol version 1.
+
+
+NOTE_LIFETIME_S = 600
+NOTED_WITHIN_MS = 600_000
+"""A listing of the previous day still counts for this long, because members' clocks differ."""
+
+
+async def wait_until_listing_logged(
+    ledger: Ledger,
+    patient: bytes,
+    reader: bytes,
+    wall_ms: Callable[[], int],
+    wait_for_height: Callable[[int], Awaitable[bool]],
+    timeout_s: float,
+) -> bool:
+    """Wait until the ledger says that a reader has listed a patient's records today. Return whether it does.
+
+    ``wait_for_height`` waits for a height. If it returns False, the waiting ends early.
+    """
+    with trio.move_on_after(timeout_s):
+        while True:
+            height = ledger.head.header.height
+            now_ms = wall_ms()
+            times = (now_ms, now_ms - NOTED_WITHIN_MS, now_ms + NOTED_WITHIN_MS)
+            if any(is_listing_logged(ledger.state, patient, reader, each) for each in times):
+                return True
+            if not await wait_for_height(height + 1):
+                break
+    return False
+
+
+class ChartListingLogger:
+    """Logs on the ledger who has listed a patient's records, at most once a day per reader and patient."""
+
+    def __init__(self, context: MemberContext) -> None:
+        """Sign the transactions as the member."""
+        self._context = context
+        self._pending_until_ms: dict[tuple[bytes, bytes], int] = {}
+
+    async def log_listing(self, patient: bytes, practitioner: bytes | None) -> None:
+        """Log that a practitioner, or the operator of this node, was shown the list of a patient's records."""
+        state = self._context.state
+        now_ms = self._context.wall_ms()
+        if version_in_force(state) < 1 or not isinstance(PEOPLE.get(state, patient), Patient):
+            return
+        member = MEMBERS.get(state, self._context.member)
+        if member is None or not member.roles:
+            return
+        reader = practitioner or member.organisation_key
+        pending = {key: until_ms for key, until_ms in self._pending_until_ms.items() if until_ms > now_ms}
+        if is_listing_logged(state, patient, reader, now_ms) or (patient, reader) in pending:
+            return
+        self._pending_until_ms = pending | {(patient, reader): now_ms + NOTE_LIFETIME_S * 1000}
+        response = await self._context.send(NoteListing(patient, practitioner), now_ms // 1000 + NOTE_LIFETIME_S)
+        if not isinstance(response, bytes):
+            del self._pending_until_ms[patient, reader]
+            log.warning("a listing of a patient's records was not logged on the ledger: %s", response.code)

@@ -1,0 +1,225 @@
+"""Stores which originals state each derived record (docs/spec/conversion.md).
+
+The rows are encrypted beside the data keys, so every backup has them. A record's role is in its pointer on the ledger.
+So a derived record whose rows are lost is refused, and never taken for an independent one.
+"""
+
+import logging
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from enum import IntFlag
+from functools import partial
+from typing import TypeVar
+
+import msgspec
+
+from caretrace.keys.encryption import SealError
+from caretrace.protocol.declaring import StateReader
+from node.formats.conversion.facts import ConversionGap
+from node.hospital.records.store.derivation_rules import SourceFactStatement
+from node.hospital.records.store.identity_index import FACTS, VersionDeduplicationFacts
+from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
+from node.hospital.vault.rows import DERIVED_MARK
+from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry
+from node.ledger.contracts.record_state import load_holders, load_versions
+from node.ledger.views.rendering import walk_linked_list
+
+log = logging.getLogger("caretrace.custody")
+
+T = TypeVar("T")
+Row = TypeVar("Row")
+
+_HISTORY = b"statements about "
+_ORIGINAL = b"conversion of "
+_TOMBSTONE = b"erased with its original "
+_DISPUTED = "it contradicts another document or message, and is no correction; its sender must correct one of them"
+
+
+class ConversionRoleFlags(IntFlag):
+    """What a version has to do with conversion. These are bits of ``Location.details`` that earlier releases ignore.
+
+    ``LABELLED``: the sender or a person has given the original a sensitive label.
+    """
+
+    NONE = 0
+    LABELLED = 1 << 21
+    ORIGINAL = 1 << 22
+    DERIVED = 1 << 23
+
+
+_ROLE_BITS = int(ConversionRoleFlags.LABELLED | ConversionRoleFlags.ORIGINAL | ConversionRoleFlags.DERIVED)
+
+
+class ClinicalFactHistory(msgspec.Struct, array_like=True):
+    """All statements about one fact, in the order of arrival. ``name`` is ``Type/id``, and ``sender`` a digest."""
+
+    name: str
+    sender: str
+    statements: list[SourceFactStatement] = []
+
+
+class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
+    """The state of one original's conversion. Facts are named as ``Type/id``. Stored: do not rename fields.
+
+    Attributes:
+        version: the version that was converted last.
+        is_done: the ledger has decided about all its derived records.
+        frees_allergies: its allergies are released by their own classification.
+        facts: those that any version has stated.
+        records: the record of each fact of this version, by its first id.
+        disputed, outdated, misfiled: the facts whose ``Resolution`` says so of this original.
+        beside_genetics: the facts of a genetic original whose context is not genetic.
+    """
+
+    version: bytes = b""
+    is_done: bool = False
+    frees_allergies: bool = False
+    facts: set[str] = set()
+    records: dict[str, bytes] = {}
+    gaps: list[ConversionGap] = []
+    disputed: set[str] = set()
+    outdated: set[str] = set()
+    misfiled: set[str] = set()
+    beside_genetics: set[str] = set()
+
+    def all_gaps(self) -> list[ConversionGap]:
+        """Return the gaps of the conversion, and those of open contradictions."""
+        return sorted({*self.gaps, *(ConversionGap(resource_type_of_fact(each), _DISPUTED) for each in self.disputed)})
+
+
+def resource_type_of_fact(name: str) -> str:
+    """Return the resource type in ``Type/id``."""
+    return name.partition("/")[0]
+
+
+def is_erasure_requested(state: StateReader, version: bytes) -> bool:
+    """Tell whether the patient has asked to erase a version."""
+    entry = RECORDS.get(state, version)
+    return entry is not None and load_holders(state, version, entry).requested_ms is not None
+
+
+def iter_chart_versions(state: StateReader, patient: bytes) -> Iterator[bytes]:
+    """Yield all versions of a patient's records, the newest first."""
+    person = PEOPLE.get(state, patient)
+    newest = person.newest_record if isinstance(person, Patient) else None
+    return (version for version, _ in walk_linked_list(newest, partial(RECORDS.get, state), sys.maxsize))
+
+
+class DerivationTable:
+    """One member's table. All methods block on the disk, and raise ``DataKeyDamagedError`` for a damaged row."""
+
+    def __init__(self, data_keys: DataKeyStore) -> None:
+        """Keep no state beside the store."""
+        self._data_keys = data_keys
+
+    def role_of(self, entry: RecordEntry | None) -> ConversionRoleFlags:
+        """Return a version's role; none for another member's. This reads no row."""
+        if entry is not None:
+            with suppress(SealError):
+                return ConversionRoleFlags(
+                    self._data_keys.decrypt_pointer(entry.pointer, entry.commitment).details & _ROLE_BITS
+                )
+        return ConversionRoleFlags.NONE
+
+    def find_original(self, first: bytes) -> SourceConversionState | None:
+        """Return the conversion of a record, by its first version; None if it was never converted."""
+        stored = self._data_keys.get_value(_ORIGINAL + first)
+        return msgspec.msgpack.decode(stored, type=SourceConversionState) if stored else None
+
+    def store_original(self, first: bytes, converted: SourceConversionState) -> None:
+        """Replace the conversion of a record."""
+        self._data_keys.put_value(_ORIGINAL + first, msgspec.msgpack.encode(converted))
+
+    def find_history(self, name: str) -> ClinicalFactHistory | None:
+        """Return the statements about a fact; None if there are none."""
+        return self.find_history_by_digest(self._data_keys.digest(name))
+
+    def find_history_by_digest(self, digest: str) -> ClinicalFactHistory | None:
+        """Do the same for a name as a record's stored identity keys have it."""
+        stored = self._data_keys.get_value(_HISTORY + digest.encode())
+        return msgspec.msgpack.decode(stored, type=ClinicalFactHistory) if stored else None
+
+    def store_history(self, *histories: ClinicalFactHistory) -> None:
+        """Replace the statements about some facts."""
+        if histories:
+            self._mark_store()
+        for history in histories:
+            self._data_keys.put_value(self._history_row(history.name), msgspec.msgpack.encode(history))
+
+    def _mark_store(self) -> None:
+        with suppress(RowDamagedError):
+            if self._data_keys.store.get(DERIVED_MARK):
+                return
+        kind, _, name = DERIVED_MARK.partition("-")
+        self._data_keys.rows(kind).put(bytes.fromhex(name), b"\x01")
+
+    def _history_row(self, name: str) -> bytes:
+        return _HISTORY + self._data_keys.digest(name).encode()
+
+    def originals_of(self, version: bytes) -> tuple[str, list[bytes]]:
+        """Return a derived version's type, and the versions of originals that state it, the last to arrive first."""
+        stored = self._data_keys.get_value(FACTS + version)
+        keys = msgspec.msgpack.decode(stored, type=VersionDeduplicationFacts).facts if stored else None
+        history = self.find_history_by_digest(keys.address.name) if keys else None
+        if keys is None or history is None:
+            return "", []
+        # A withdrawal repeats the content that it withdraws. A successor has digested it anew.
+        content = keys.content.rpartition(" ")[2]
+        found = [each for each in history.statements if self._data_keys.digest(each.content) == content]
+        found = found or [each for each in history.statements if keys.withdrawn and each.content]
+        return keys.type, [*dict.fromkeys(each.original for each in reversed(found))]
+
+    def has_tombstone(self, version: bytes) -> bool:
+        """Tell whether a derived version was destroyed with its original. The ledger does not know that."""
+        return self._data_keys.get_value(_TOMBSTONE + version) is not None
+
+    def is_destroyed(self, version: bytes, entry: RecordEntry) -> bool:
+        """Like ``has_tombstone``, for any record. A damaged tombstone is still one."""
+        try:
+            return ConversionRoleFlags.DERIVED in self.role_of(entry) and self.has_tombstone(version)
+        except DataKeyDamagedError:
+            return True
+
+    def store_tombstone(self, version: bytes) -> None:
+        """Note that a derived version is destroyed on purpose."""
+        self._data_keys.put_value(_TOMBSTONE + version, b"\x01")
+
+    def histories_of(self, first: bytes) -> Iterator[ClinicalFactHistory]:
+        """Yield the history of each fact that an original has stated."""
+        converted = self.find_original(first)
+        return filter(None, map(self.find_history, sorted(converted.facts) if converted else ()))
+
+    def forget_statements(self, state: StateReader, version: bytes) -> None:
+        """Destroy the digests of what an erased version has stated."""
+        for history in self.histories_of(load_versions(state, version)[0]):
+            history.statements = [each for each in history.statements if each.original != version]
+            if history.statements:
+                self.store_history(history)
+            else:
+                self._data_keys.erase_value(self._history_row(history.name))
+
+    def adopt_chart(self, predecessor: "DerivationTable", state: StateReader, patient: bytes) -> None:
+        """Copy what a predecessor's table has about a patient's records."""
+        for version in iter_chart_versions(state, patient):
+            self._adopt_version(predecessor, version)
+
+    def _adopt_version(self, predecessor: "DerivationTable", version: bytes) -> None:
+        if predecessor.has_tombstone(version):
+            self.store_tombstone(version)
+        if (converted := predecessor.find_original(version)) is not None:
+            for history in predecessor.histories_of(version):
+                own = self.find_history(history.name)
+                history.statements = [*dict.fromkeys((*history.statements, *(own.statements if own else ())))]
+                self.store_history(history)
+            self.store_original(version, converted)
+
+
+def read_row_unless_damaged(find: Callable[[T], Row | None], name: T) -> Row | None:
+    """Read a row of the table. A damaged one counts as missing, so that converting the originals again mends it."""
+    try:
+        return find(name)
+    except DataKeyDamagedError as error:
+        log.error("the derivation table is damaged; run caretrace record review --convert: %s", error)
+        return None

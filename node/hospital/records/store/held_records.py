@@ -1,0 +1,731 @@
+"""Decrypts the records that this member holds, and provides their off-ledger metadata.
+
+That metadata is all categories and dates of a record, and its links to wholes and parts (a report and its results).
+``inspection`` and ``scrubbing`` check for damaged records.
+"""
+
+import logging
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import date
+from functools import cache, lru_cache, partial
+from typing import NamedTuple
+
+import trio
+from msgspec.structs import replace
+from typing_extensions import override
+
+from caretrace.keys.encryption import Location, SealError, decrypt_stream, sealed_size_bytes
+from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value, encode
+from caretrace.protocol.codes import CATEGORIES, marks_in
+from caretrace.protocol.consent import Exclude, Grant, Provision
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.record import (
+    AmendRecord,
+    AmendRecordOfKinds,
+    RegisterRecord,
+    RegisterRecordOfKinds,
+    RegisterRecords,
+)
+from caretrace.protocol.transaction import Transaction, calls_of, decode_transaction
+from node.formats.analysis.search_fields import SearchFields
+from node.formats.conversion.originals import ParsedOriginal
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import Custodian
+from node.hospital.member.patient_worker import PersistentPatientWorker
+from node.hospital.member.peer_service import PeerRpcMethod
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
+from node.hospital.records.labels.tags import (
+    consent_tags_by_sensitivity,
+    key_markers_denial_must_cover,
+    possible_narrower_label_tags,
+)
+from node.hospital.records.labels.usage import CHAIN_LENGTH_MAX
+from node.hospital.records.store.derivation_table import ConversionRoleFlags, DerivationTable
+from node.hospital.records.store.lost_exclusions import (
+    LedgerRecordSummary,
+    LostDeniedRecords,
+    is_lost_version_reingested,
+)
+from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.errors import DataKeyDamagedError, VaultError
+from node.hospital.vault.lru_cache import BoundedCache
+from node.hospital.vault.vault import Vault
+from node.ledger.contracts.entries import (
+    CONSENTS,
+    CUSTODIANS,
+    PEOPLE,
+    RECORDS,
+    ConsentEntry,
+    Patient,
+    RecordEntry,
+    is_member_or_successor,
+)
+from node.ledger.contracts.policy import DAY_MAX, UNDATED, RecordFacts, day_range
+from node.ledger.contracts.record import must_destroy_copy
+from node.ledger.contracts.record_state import (
+    KINDS,
+    VERSIONS_MAX,
+    facts_from_classification,
+    holder_entries_of,
+    is_erasure_pending,
+    load_holders,
+    load_record_classification,
+    load_record_facts,
+    load_versions,
+    merge_record_facts,
+    serving_members,
+)
+from node.ledger.contracts.signers import active_members_or_successors
+from node.ledger.views.index import LedgerIndex
+from node.ledger.views.rendering import walk_linked_list
+from storage.ledger import Ledger
+
+log = logging.getLogger("caretrace.custody")
+
+
+# --- Listing and opening ----------------------------------------------------------------------------------------------
+
+
+ALL_READ = b"all records have their facts"
+"""Marks that the facts of all records were read. Remove it when a lost record returns: it may lack facts."""
+JUST_FILED_MAX = 16_384
+JUST_PARSED_MAX = 16
+
+
+def transactions_at(ledger: Ledger, height: int) -> list[Transaction]:
+    """Return the transactions of a stored block."""
+    return [decode_transaction(envelope) for envelope in ledger.block(height).envelopes]
+
+
+class HeldRecords:
+    """The records that one member holds according to the ledger. All methods block on the disk.
+
+    Attributes:
+        just_ingested: the facts of new records, until ``search_index`` takes them. That saves decrypting these records.
+        just_parsed: new originals by their versions, until ``conversion`` takes them. That saves parsing them again.
+    """
+
+    def __init__(self, custodian: Custodian, ledger: Ledger, vault: Vault, data_keys: DataKeyStore) -> None:
+        """Read the records that one member holds."""
+        self._custodian = custodian
+        self._ledger = ledger
+        self._vault = vault
+        self.data_keys = data_keys
+        self.derivations = DerivationTable(data_keys)
+        self.just_ingested = BoundedCache[bytes, SearchFields](JUST_FILED_MAX)
+        self.just_parsed = BoundedCache[bytes, ParsedOriginal](JUST_PARSED_MAX)
+
+    def after(self, record: bytes | None) -> Iterator[bytes]:
+        """Yield all records that this member holds according to the ledger, beginning after ``record``.
+
+        This does not list the folder, because records that were lost would then be missing.
+        """
+        yield from filter(self._holds, LedgerIndex(self._ledger).list_records(self._custodian.member, record))
+
+    def content(self, record: bytes, entry: RecordEntry, location: Location | None = None) -> Iterator[bytes]:
+        """Yield the content of a record in authenticated chunks. It is complete only if no error occurs.
+
+        Raises:
+            BlobError, SealError, VaultError: it is damaged or missing, or the vault cannot be reached.
+        """
+        data_key = self.data_keys.get(record)
+        ciphertext = self._vault.chunks(*self.place(record, entry, location))
+        return decrypt_stream(data_key.key, ciphertext, entry.commitment)
+
+    def place(self, record: bytes, entry: RecordEntry, location: Location | None = None) -> tuple[bytes, int]:
+        """Return the id and the length of a record's blob."""
+        location = location or self.locate(record, entry)
+        return location.blob, sealed_size_bytes(location.size_bytes)
+
+    def locate(self, record: bytes, entry: RecordEntry) -> Location:
+        """Return the location of a record.
+
+        Raises:
+            SealError: this member does not know it.
+        """
+        return self.data_keys.locate(record, entry.pointer, entry.commitment)
+
+    def mark_recovered(self) -> None:
+        """Mark that a lost record was recovered, so that the node reads its facts at the next start."""
+        self.data_keys.erase_value(ALL_READ)
+
+    def kept(self, record: bytes) -> "StoredRecordInfo | None":
+        """Return the location of a record, and what this member knows about it; None if it does not keep it."""
+        with suppress(SealError):
+            return self.knowledge().kept(record)
+        return None
+
+    def known(self, record: bytes) -> RecordFacts | None:
+        """Return ``OffLedgerRecordFactsReader.known`` for a single record."""
+        return self.knowledge().known(record)
+
+    def has_returned(self, record: bytes) -> bool:
+        """Tell whether a lost version was sent again, and is here as a later version."""
+        return is_lost_version_reingested(self._ledger.state, self.data_keys, record, self.knowledge().outline)
+
+    def must_keep(self, record: bytes, time_s: int) -> bool:
+        """Tell whether this member holds a record according to the ledger, and has no reason to destroy it."""
+        state = self._ledger.state
+        member = self._custodian.member
+        if (entry := RECORDS.get(state, record)) is None or self.derivations.is_destroyed(record, entry):
+            return False
+        holders = holder_entries_of(state, load_holders(state, record, entry), member)
+        own = [each for each in holders if each.destroyed_ms is None]
+        if any(each.until_s is not None and time_s <= each.until_s for each in own):
+            return True
+        is_due = any(is_erasure_pending(state, record, each.member) for each in own)
+        return bool(own) and not is_due and not must_destroy_copy(state, member, record, entry, time_s)
+
+    def knowledge(self) -> "OffLedgerRecordFactsReader":
+        """Return what this member knows now, for a request about several records."""
+        return OffLedgerRecordFactsReader(self._ledger.state, self.data_keys, self._custodian.member)
+
+    def _holds(self, subject: bytes) -> bool:
+        entry = RECORDS.get(self._ledger.state, subject)
+        if entry is None:
+            return False
+        own = holder_entries_of(
+            self._ledger.state, load_holders(self._ledger.state, subject, entry), self._custodian.member
+        )
+        return any(each.destroyed_ms is None for each in own)
+
+
+# --- What counts for access -------------------------------------------------------------------------------------------
+
+
+class StoredRecordInfo(NamedTuple):
+    """The location of a record, and everything that counts for decisions about access to it."""
+
+    location: Location
+    facts: RecordFacts
+
+
+class OffLedgerRecordFactsReader:
+    """Reads the off-ledger facts about records that access decisions need. All methods block on the disk.
+
+    It reads each patient's links and label key once, so use it for one request only.
+    """
+
+    def __init__(self, state: StateReader, data_keys: DataKeyStore, member: str = "") -> None:
+        """With the name of the ``member``, ``known`` does not try to decrypt the pointers of other custodians."""
+        self._member = member
+        self._state = state
+        self._data_keys = data_keys
+        self._links = cache(partial(load_whole_part_links, data_keys))
+        self._label_key = cache(partial(find_label_key, data_keys))
+        self._lost: dict[bytes, LostDeniedRecords] = {}
+
+    def lost_exclusions(self, patient: bytes) -> LostDeniedRecords:
+        """Return the records that a patient has denied, and this member has lost."""
+        if patient not in self._lost:
+            denied = explicitly_denied_record_ids(self._state, patient)
+            has_links = self._links(patient).is_complete
+            self._lost[patient] = LostDeniedRecords(
+                self._state, self._data_keys, denied, self.outline, has_links=has_links
+            )
+        return self._lost[patient]
+
+    def outline(self, version: bytes) -> LedgerRecordSummary | None:
+        """Return what the ledger tells about a version that this member has ingested; None for any other."""
+        if entry := RECORDS.get(self._state, version):
+            with suppress(SealError):
+                location = self._data_keys.decrypt_pointer(entry.pointer, entry.commitment)
+                categories, days = read_record_categories_and_dates(entry, location)
+                return LedgerRecordSummary(
+                    frozenset(categories), days, location.size_bytes, entry.height, entry.time_ms, location.blob
+                )
+        return None
+
+    def known(self, record: bytes) -> RecordFacts | None:
+        """Return what this member knows about a record; None if only the ledger's facts.
+
+        Of a record that it does not hold, it knows the marks of label keys, and may know the wholes and parts.
+        """
+        entry = RECORDS.get(self._state, record)
+        assert entry is not None, "the caller has found the record"
+        if (
+            not self._member
+            or is_member_or_successor(self._member, entry.custodian, self._state)
+            or self._has_copy(record, entry)
+        ):
+            with suppress(SealError):
+                return self._facts(record, entry, self._data_keys.describe(record, entry.pointer, entry.commitment))
+        together = self._links(entry.patient).together(self._state, record)
+        if not (marks := marks_in(entry.tags)) and not together:
+            return None
+        return replace(load_record_facts(self._state, record, entry), together=together, marks=marks, is_partial=True)
+
+    def _has_copy(self, record: bytes, entry: RecordEntry) -> bool:
+        holders = load_holders(self._state, record, entry)
+        return bool(holder_entries_of(self._state, holders, self._member)) and self._data_keys.has(record)
+
+    def kept(self, record: bytes) -> StoredRecordInfo:
+        """Return the location of a record, and what this member knows about it.
+
+        Raises:
+            SealError: this member does not keep the record.
+        """
+        entry = RECORDS.get(self._state, record)
+        assert entry is not None, "the caller has found the record"
+        location = self._data_keys.locate(record, entry.pointer, entry.commitment)
+        return StoredRecordInfo(location, self._facts(record, entry, location))
+
+    def _facts(self, record: bytes, entry: RecordEntry, location: Location) -> RecordFacts:
+        """Categories and labels that a correction adds count too. Otherwise the old version would stay readable."""
+        state = self._state
+        data_keys = self._data_keys
+        known = [_known(entry, location)]
+        tags = dict.fromkeys(entry.tags)
+        versions = load_versions(state, record)
+        # Each correction is read from the disk, so only the newest 64 count.
+        later = versions[versions.index(record) + 1 :][-VERSIONS_MAX:]
+        for version in later:
+            correction = RECORDS.get(state, version)
+            if correction is None:
+                # The block with this correction is just being written.
+                continue
+            known.append(_known_of_correction(state, data_keys, version, correction))
+            tags |= dict.fromkeys(correction.tags)
+        stated = (kinds.labels for version in (record, *later) if (kinds := KINDS.get(state, version)))
+        labels = dict.fromkeys(label for labels in stated for label in labels)
+        key = self._label_key(entry.patient) if tags else None
+        if tags:
+            labels |= dict.fromkeys(consent_tags_by_sensitivity(tags, key, labels))
+        linked = self._links(entry.patient).together(state, record)
+        doubtful = tuple(self.lost_exclusions(entry.patient).together(record, linked).difference(linked))
+        return replace(
+            merge_record_facts(known),
+            labels=tuple(labels),
+            together=(*linked, *doubtful),
+            doubtful=doubtful,
+            suspected=possible_narrower_label_tags(tags, key),
+            marks=key_markers_denial_must_cover(tags, key),
+        )
+
+
+def _known(entry: RecordEntry, location: Location) -> RecordFacts:
+    categories, days = read_record_categories_and_dates(entry, location)
+    return RecordFacts(categories=categories, labels=(), days=days)
+
+
+def _known_of_correction(state: StateReader, data_keys: DataKeyStore, record: bytes, entry: RecordEntry) -> RecordFacts:
+    try:
+        return _known(entry, data_keys.locate(record, entry.pointer, entry.commitment))
+    except SealError:
+        # Another member has made this correction.
+        return facts_from_classification(load_record_classification(state, record, entry))
+
+
+def find_label_key(data_keys: DataKeyStore, patient: bytes) -> bytes | None:
+    """Return the key of a patient's labels; None if it is not here or damaged. This blocks on the disk."""
+    try:
+        return data_keys.find_label_key(patient)
+    except DataKeyDamagedError as error:
+        log.error("labels are compared with rules by equality only: %s", error)
+        return None
+
+
+# --- Categories and days ----------------------------------------------------------------------------------------------
+# A custodian knows all categories of a record, and its earliest and latest day. These details are one integer in the
+# record's encrypted location. Releases of protocol version 0 ignore it, so they can still decrypt and serve such a
+# record (docs/spec/records.md).
+
+
+_CATEGORY_BITS = 24
+_DAY_BITS = 18
+_DAY_MASK = (1 << _DAY_BITS) - 1
+# Days are counted from 1850-01-01, which is day 1. 0 is an open end.
+_BEFORE_FIRST = date(1850, 1, 1).toordinal() - 1
+_CATEGORY_NAMES = tuple(CATEGORIES)
+assert len(_CATEGORY_NAMES) < min(ConversionRoleFlags).bit_length(), "each category has a bit below those of the role"
+
+
+class RecordCategoriesAndDates(NamedTuple):
+    """The categories of a record, the one on the ledger first, and its earliest and latest day (20261103)."""
+
+    categories: tuple[str, ...]
+    days: tuple[int, int]
+
+
+def pack_record_details(details: RecordCategoriesAndDates) -> int:
+    """Return the details that neither the ledger nor the location's day contains, as a number; 0 if there are none."""
+    main, *further = details.categories
+    number = sum(1 << _CATEGORY_NAMES.index(category) for category in {*further} - {main})
+    first, last = details.days
+    if first == last:
+        return number
+    packed = _pack_day(first) | _pack_day(last) << _DAY_BITS
+    return number | packed << _CATEGORY_BITS
+
+
+def read_record_categories_and_dates(record: RecordEntry, location: Location) -> RecordCategoriesAndDates:
+    """Return the details that a holder of a record knows, from the ledger and the location."""
+    further = (name for place, name in enumerate(_CATEGORY_NAMES) if location.details >> place & 1)
+    packed = location.details >> _CATEGORY_BITS
+    if packed:
+        days = _unpack_day(packed & _DAY_MASK) or 0, _unpack_day(packed >> _DAY_BITS & _DAY_MASK) or DAY_MAX
+    else:
+        days = day_range(record.year, int(location.date.replace("-", "") or 0))
+    return RecordCategoriesAndDates(tuple(dict.fromkeys((record.category, *further))), days)
+
+
+def format_record_date(days: tuple[int, int]) -> str:
+    """Return the day of a record in ISO 8601; empty if it has several days or none."""
+    return _date(days[0]).isoformat() if days[0] == days[1] else ""
+
+
+def _date(day: int) -> date:
+    return date(day // 10_000, day // 100 % 100, day % 100)
+
+
+def _pack_day(day: int) -> int:
+    if day in UNDATED:
+        return 0
+    count = _date(day).toordinal() - _BEFORE_FIRST
+    # A day out of range becomes an open end. That makes the range wider, and the decision about access stricter.
+    return count if 0 < count <= _DAY_MASK else 0
+
+
+def _unpack_day(count: int) -> int:
+    if not count:
+        return 0
+    day = date.fromordinal(count + _BEFORE_FIRST)
+    return day.year * 10_000 + day.month * 100 + day.day
+
+
+# --- Wholes and parts -------------------------------------------------------------------------------------------------
+# A letter and its text, or a report and its results, are separate records. A rule that denies one of them also denies
+# its wholes and its parts, but not the other parts of its wholes. The ledger does not have these links. The custodian
+# stores them, and other members fetch them to decide about copies and to leave excluded records out of lists.
+
+
+# A clinician may be waiting for a list.
+WHOLES_TIMEOUT_S = 1.0
+FRESH_S = 30.0
+"""For this long, a custodian is not asked again about a patient who has no new record or rule."""
+GATHER_S = 1.0
+_PATIENTS_MAX = 4096
+
+Link = tuple[bytes, bytes]
+"""A whole and one of its parts, each by any of its versions."""
+
+
+class WholePartLinksRequest(Value, frozen=True):
+    """Asks for the links between a patient's records, as of ``height`` or later."""
+
+    patient: Bytes32
+    height: Uint
+
+
+WHOLES: Form[tuple[Link, ...]] = Form(tuple[tuple[Bytes32, Bytes32], ...], 16 << 20)
+WHOLES_SERVICE: PeerRpcMethod[WholePartLinksRequest, tuple[Link, ...] | None] = PeerRpcMethod(
+    "custody.wholes",
+    Form(WholePartLinksRequest, 64),
+    Form(tuple[tuple[Bytes32, Bytes32], ...] | None, WHOLES.size_bytes_max),
+    WHOLES_TIMEOUT_S,
+    lambda _: None,
+)
+
+
+_SOME_LOST: Link = (bytes(32), bytes(32))
+"""Takes the place of links that were damaged."""
+
+
+class WholePartLinks:
+    """The whole/part links between one patient's records."""
+
+    def __init__(self, links: Iterable[Link] = ()) -> None:
+        """Index the links in both directions."""
+        self.all = frozenset(links)
+        self._parts = defaultdict[bytes, list[bytes]](list)
+        self._wholes = defaultdict[bytes, list[bytes]](list)
+        for whole, part in self.all:
+            self._parts[whole].append(part)
+            self._wholes[part].append(whole)
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether none was lost by damage."""
+        return _SOME_LOST not in self.all
+
+    def together(self, state: StateReader, record: bytes) -> tuple[bytes, ...]:
+        """Return all versions of a record's wholes and of their wholes, and likewise of its parts."""
+        if not self.all:
+            return ()
+        own = load_versions(state, record)
+        return tuple({*_reached(state, own, self._parts), *_reached(state, own, self._wholes)} - {*own})
+
+
+def _reached(state: StateReader, start: Iterable[bytes], steps: Mapping[bytes, list[bytes]]) -> set[bytes]:
+    left = list(start)
+    found = set(left)
+    while left:
+        for other in steps.get(left.pop(), ()):
+            if other not in found:
+                versions = load_versions(state, other)
+                found.update(versions)
+                left += versions
+    return found
+
+
+def load_whole_part_links(data_keys: DataKeyStore, patient: bytes) -> WholePartLinks:
+    """Return the links that this member knows. This blocks on the disk."""
+    try:
+        return _read_links(data_keys, patient)
+    except VaultError as error:
+        log.error("the links between a patient's records cannot be read now: %s", error)
+        return WholePartLinks([_SOME_LOST])
+
+
+def _read_links(data_keys: DataKeyStore, patient: bytes) -> WholePartLinks:
+    try:
+        return _decode_links(data_keys.get_value(_links_name(patient)))
+    except (DataKeyDamagedError, DecodeError) as error:
+        log.error("record links are damaged, so an exclusion now covers all possibly linked records: %s", error)
+        return WholePartLinks([_SOME_LOST])
+
+
+@lru_cache(maxsize=16)
+def _decode_links(content: bytes | None) -> WholePartLinks:
+    return WholePartLinks(WHOLES.decode(content) if content else ())
+
+
+def _links_name(patient: bytes) -> bytes:
+    return b"wholes " + patient
+
+
+class _LastFetch(NamedTuple):
+    """What was true when the custodians were last asked about a patient, and until when their response is valid."""
+
+    patient: Patient
+    as_holder: bool
+    until_s: float
+
+
+class WholePartLinkService(PersistentPatientWorker):
+    """Stores whole/part links, gives them to other members, and fetches theirs.
+
+    It keeps the links of copies current: a copy is read when its custodian is offline, and then it is too late to ask.
+    """
+
+    name = "record_links"
+    stored_as = b"patients with missing links"
+    gather_s = GATHER_S
+    retry_s = FRESH_S
+
+    def __init__(self, context: MemberContext, data_keys: DataKeyStore) -> None:
+        """Store the links beside the data keys."""
+        super().__init__(context, data_keys)
+        self._writing = trio.Lock()
+        self._fetched: dict[bytes, _LastFetch] = {}
+        # The newest rules of patients whose rules deny no record.
+        self._without_denials: dict[bytes, bytes | None] = {}
+        # The patients whose fetch has failed, in the order of the attempts.
+        self._failed: dict[bytes, None] = {}
+
+    async def link(self, patient: bytes, parts: Mapping[bytes, Iterable[bytes]]) -> None:
+        """Add the parts of some of a patient's records. Nothing is written if all are known.
+
+        Raises:
+            VaultFullError: nothing changed.
+        """
+        await self.add(patient, {(whole, part) for whole, its in parts.items() for part in its})
+
+    async def add(self, patient: bytes, links: set[Link]) -> None:
+        """Add links between a patient's wholes and their parts."""
+
+        def add() -> None:
+            known = _read_links(self._data_keys, patient).all
+            if not links <= known:
+                with self._data_keys.store.transaction():
+                    self._data_keys.put_value(_links_name(patient), encode(sorted(known | links)))
+                    self._data_keys.patients_with_copies.touch(patient)
+
+        if links:
+            async with self._writing:
+                await in_thread(add)
+
+    async def refresh(self, patient: bytes) -> None:
+        """Fetch the links from the other custodians, if one of the patient's rules denies single records."""
+        person = PEOPLE.get(self._context.state, patient)
+        newest = person.newest_consent if isinstance(person, Patient) else None
+        if not self._others(patient) or self._without_denials.get(patient) == newest:
+            return
+        if await in_thread(explicitly_denied_record_ids, self._context.state, patient, reads_only=True):
+            await self._fetch_once(patient, as_holder=False)
+            return
+        if len(self._without_denials) >= _PATIENTS_MAX:
+            self._without_denials.clear()
+        self._without_denials[patient] = newest
+
+    async def refresh_for(self, records: Iterable[bytes]) -> None:
+        """Do the same for the patients of these records. Unknown records are skipped."""
+        for patient in {entry.patient for record in records if (entry := RECORDS.get(self._context.state, record))}:
+            await self.refresh(patient)
+
+    async def follow(self, patient: bytes) -> None:
+        """Fetch the links, because this member gets a copy of a patient's record."""
+        if not await self._fetch_once(patient, as_holder=True):
+            self.enqueue(patient)
+
+    async def _fetch_once(self, patient: bytes, *, as_holder: bool) -> bool:
+        person = PEOPLE.get(self._context.state, patient)
+        last = self._fetched.get(patient)
+        now_s = trio.current_time()
+        if not isinstance(person, Patient):
+            return True
+        if last is not None and last.patient == person and last.as_holder >= as_holder and now_s < last.until_s:
+            return True
+        is_complete = await self._fetch(patient)
+        self._fetched = {did: each for did, each in self._fetched.items() if now_s < each.until_s}
+        self._fetched[patient] = _LastFetch(person, as_holder, now_s + FRESH_S)
+        return is_complete
+
+    async def _fetch(self, patient: bytes) -> bool:
+        """Ask all other custodians of the patient, and store their links. Return whether all have answered."""
+        request = WholePartLinksRequest(patient, self._context.ledger.head.header.height)
+        links = set[Link]()
+
+        async def ask(member: str) -> bool:
+            told = await WHOLES_SERVICE.try_request(self._context.peers, member, request)
+            links.update(await in_thread(self._its_own, member, patient, told or (), reads_only=True))
+            return told is not None
+
+        silent = await run_jobs_concurrently(self._others(patient), ask)
+        try:
+            await self.add(patient, links)
+        except VaultError as error:
+            log.error("the links between a patient's records were not stored: %s", error)
+            return False
+        return not silent
+
+    def _others(self, patient: bytes) -> list[str]:
+        state = self._context.state
+        return [
+            member
+            for member in active_members_or_successors(CUSTODIANS.get(state, patient), state)
+            if member != self._context.member
+        ]
+
+    def _its_own(self, member: str, patient: bytes, links: Iterable[Link]) -> list[Link]:
+        """Attack: a member calls another hospital's record a part of an excluded one, so that nobody can read it."""
+        state = self._context.state
+
+        def is_its(record: bytes) -> bool:
+            entries = (RECORDS.get(state, version) for version in load_versions(state, record))
+            return any(
+                each and each.patient == patient and is_member_or_successor(member, each.custodian, state)
+                for each in entries
+            )
+
+        return [link for link in links if all(map(is_its, link))]
+
+    @WHOLES_SERVICE.handler
+    async def on_request(self, peer: str, request: WholePartLinksRequest) -> tuple[Link, ...] | None:
+        """Give all links to a member that holds a record of the patient, and those of denied records to the others."""
+        if not await self._context.catch_up(request.height):
+            return None
+        return tuple(await in_thread(self._links_for, peer, request.patient, reads_only=True))
+
+    def _links_for(self, peer: str, patient: bytes) -> list[Link]:
+        state = self._context.state
+        links = load_whole_part_links(self._data_keys, patient)
+        if not links.all or self._holds_any(peer, patient):
+            return sorted(links.all)
+        denied = explicitly_denied_record_ids(state, patient)
+        shut = {each for record in denied for each in (*load_versions(state, record), *links.together(state, record))}
+        return sorted(link for link in links.all if shut.issuperset(link))
+
+    def _holds_any(self, member: str, patient: bytes) -> bool:
+        state = self._context.state
+        person = PEOPLE.get(self._context.state, patient)
+        newest = person.newest_record if isinstance(person, Patient) else None
+        records = walk_linked_list(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX)
+        return any(member in serving_members(state, load_holders(state, *each)) for each in records)
+
+    @override
+    def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
+        """Yield the patients whose links a block may have changed, or made important."""
+        state = self._context.state
+        transactions = block.transactions
+        for each in calls_of(transactions, RegisterRecord, RegisterRecordOfKinds, RegisterRecords):
+            if each.body.payer != self._context.member:
+                yield each.arguments.patient
+        for each in calls_of(transactions, AmendRecord, AmendRecordOfKinds):
+            before = RECORDS.get(state, each.arguments.record)
+            # A correction of another member's record is a part of that member's wholes.
+            if before is not None and not each.body.payer == before.custodian == self._context.member:
+                yield before.patient
+        for each in calls_of(transactions, Grant, Exclude):
+            denied = next(_denied_in(each.arguments.provision), None)
+            if denied is not None and (entry := RECORDS.get(state, denied)):
+                yield entry.patient
+
+    @override
+    async def work_for(self, patients: Sequence[bytes]) -> list[bytes]:
+        """Fetch the links of those patients of whom this member holds a record."""
+        due = await in_thread(lambda: set(filter(self._follows, patients)), reads_only=True)
+        for patient in {*patients} - due:
+            self._failed.pop(patient, None)
+        silent = list[list[str]]()
+        for patient in (*due - self._failed.keys(), *(each for each in self._failed if each in due)):
+            others = self._others(patient)
+            # Retry only one patient of custodians that are offline, because each attempt may wait for the timeout.
+            if patient in self._failed and others in silent:
+                continue
+            self._failed.pop(patient, None)
+            if not await self._fetch(patient):
+                self._failed[patient] = None
+                silent.append(others)
+        return [patient for patient in patients if patient in self._failed]
+
+    def _follows(self, patient: bytes) -> bool:
+        # Copies and corrections need a grant for more than reading. Few patients have one, and this check is cheap.
+        grants = (rule.provision for rule in _rules_of(self._context.state, patient) if not rule.is_exclusion)
+        is_shared = bool(self._others(patient)) and any(grant.actions != ("read",) for grant in grants)
+        return is_shared and self._holds_any(self._context.member, patient)
+
+
+def explicitly_denied_record_ids(state: StateReader, patient: bytes) -> set[bytes]:
+    """Return the records that a patient's consents and exclusions deny by their ids, unless they were ended."""
+    standing = (rule for rule in _rules_of(state, patient) if rule.ended_ms is None)
+    return {record for rule in standing for record in _denied_in(rule.provision)}
+
+
+def _rules_of(state: StateReader, patient: bytes) -> Iterator[ConsentEntry]:
+    person = PEOPLE.get(state, patient)
+    newest = person.newest_consent if isinstance(person, Patient) else None
+    return (rule for _, rule in walk_linked_list(newest, partial(CONSENTS.get, state), CHAIN_LENGTH_MAX))
+
+
+def _denied_in(provision: Provision) -> Iterator[bytes]:
+    if provision.effect == "deny":
+        yield from provision.records
+    for child in provision.provisions:
+        yield from _denied_in(child)
+
+
+# --- Damaged records --------------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class DamagedRecord:
+    """A record that this member cannot serve any more, with the reason as a code and as text."""
+
+    record: bytes
+    code: str
+    why: str
+
+
+@dataclass(frozen=True, slots=True)
+class IntegrityReport:
+    """The number of checked records, and those that are damaged, were restored from a backup, or were discarded."""
+
+    records: int
+    damaged: tuple[DamagedRecord, ...]
+    restored: tuple[bytes, ...] = ()
+    discarded: tuple[bytes, ...] = ()

@@ -1,0 +1,167 @@
+"""``vault verify``: decrypts every record as its reader would, and restores damaged ones from a backup."""
+
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from functools import partial
+from pathlib import Path
+
+from caretrace.keys.encryption import BlobError, SealError
+from node.hospital.records.store.erasure import destroy_record
+from node.hospital.records.store.held_records import DamagedRecord, HeldRecords, IntegrityReport
+from node.hospital.records.store.lost_exclusions import content_digest
+from node.hospital.vault.errors import (
+    ObjectVersionRetainedError,
+    StoreMismatchError,
+    VaultError,
+    VaultFullError,
+    VaultUnreachableError,
+)
+from node.hospital.vault.folder import BlobFolder, PrivateFolder
+from node.hospital.vault.inventory import LOST_RECORDS, read_record_ids
+from node.hospital.vault.marked_bucket import OwnershipCheckedBucket
+from node.hospital.vault.rows import DATABASE, SCHEMA, SEGMENTS, unpack_rows
+from node.hospital.vault.store_files import STORE
+from node.hospital.vault.vault import Vault
+from node.ledger.contracts.entries import RECORDS, RecordEntry
+from node.ledger.contracts.record_state import load_versions
+from storage.ledger import Ledger
+
+
+def check_record_integrity(
+    held: HeldRecords, record: bytes, entry: RecordEntry, on_chunk: Callable[[], None] = lambda: None
+) -> DamagedRecord | None:
+    """Read a whole record, and return what is wrong with it. ``on_chunk`` is called for each chunk.
+
+    Raises:
+        VaultFullError, VaultUnreachableError: that cannot be checked now.
+    """
+    on_chunk()
+    try:
+        for _ in held.content(record, entry):
+            on_chunk()
+    except (VaultFullError, VaultUnreachableError):
+        raise
+    except (BlobError, SealError, VaultError) as error:
+        return DamagedRecord(record, error.code, str(error))
+    return None
+
+
+class VaultVerifier:
+    """Decrypts records as their readers would, and compares them with the ledger.
+
+    Attributes:
+        on_findings: gets the result of each run, in the thread of the run.
+    """
+
+    def __init__(self, held: HeldRecords, ledger: Ledger, vault: Vault, home: Path) -> None:
+        """Verify the records that one member holds."""
+        self._held = held
+        self._ledger = ledger
+        self._vault = vault
+        self._lost_file = home / LOST_RECORDS
+        self.on_findings: Callable[[IntegrityReport], None] = lambda _findings: None
+
+    def run(
+        self, progress: Callable[[int, int], None], backup: Path | None = None, discards: bool = False
+    ) -> IntegrityReport:
+        """Check every record, in a thread of its own. ``progress`` gets the number of checked and of all records.
+
+        With ``backup``, the vault of a backup or an earlier vault folder, restore damaged and missing ones from there.
+        If it ``discards``, destroy the remains of those that were sent again or given up.
+
+        Raises:
+            VaultFullError, VaultUnreachableError: the inspection cannot continue now. Restored records stay.
+        """
+        records = list(self._held.after(None))
+        try:
+            if self._vault.store:
+                self._vault.store.check_database()
+            damaged = self._damaged(records, progress)
+            suspects = [each.record for each in damaged]
+        except StoreMismatchError:
+            if backup is None:
+                raise
+            damaged = []
+            suspects = records
+        if backup:
+            self._mend(backup, partial(progress, 0, len(records)))
+            damaged = self._damaged(suspects, progress, Vault(BlobFolder(PrivateFolder.open_read_only(backup))))
+        restored = tuple(sorted({*suspects} - {each.record for each in damaged}))
+        discarded = self._discard([each.record for each in damaged]) if discards else ()
+        losses = tuple(each for each in damaged if not self._held.has_returned(each.record))
+        findings = IntegrityReport(len(records), losses, restored, discarded)
+        self.on_findings(findings)
+        return findings
+
+    def _discard(self, damaged: list[bytes]) -> tuple[bytes, ...]:
+        """Destroy leftover keys and ciphertexts that nobody needs, which each backup would report as lost."""
+        data_keys = self._held.data_keys
+        given_up = read_record_ids(self._lost_file)
+        unreadable = {*damaged}
+
+        def is_replaced(record: bytes) -> bool:
+            if not content_digest(data_keys, record):  # An equal length is too weak a reason to destroy a key.
+                return False
+            versions = load_versions(self._ledger.state, record)
+            later = versions[versions.index(record) + 1 :]
+            return self._held.has_returned(record) and not any(map(data_keys.has, unreadable.intersection(later)))
+
+        settled = tuple(each for each in damaged if data_keys.has(each) and (each in given_up or is_replaced(each)))
+        for record in settled:
+            destroy_record(self._vault, data_keys, record)
+        return settled
+
+    def _damaged(
+        self, records: list[bytes], progress: Callable[[int, int], None], source: Vault | None = None
+    ) -> list[DamagedRecord]:
+        damaged = []
+        for count, record in enumerate(records):
+            entry = RECORDS.get(self._ledger.state, record)
+            assert entry is not None, "a record's entry is never removed"
+            look = partial(check_record_integrity, self._held, record, entry, partial(progress, count, len(records)))
+            damage = look()
+            if damage and source and self._put_back(record, entry, source):
+                damage = look()
+            damaged += [damage] if damage and self._must_keep(record) else []
+        return damaged
+
+    def _must_keep(self, record: bytes) -> bool:
+        return self._held.must_keep(record, self._ledger.head.header.time_ms // 1000)
+
+    def _mend(self, backup: Path, tell: Callable[[], None]) -> None:
+        """Put back the rows that a backup has, and accept the bucket that the settings name."""
+        if self._vault.store and self._vault.store.restore_rows(
+            _rows_in(backup, self._vault.store.place.database, tell)
+        ):
+            self._held.mark_recovered()
+        if isinstance(self._vault.files, OwnershipCheckedBucket):
+            self._vault.files.mark()
+
+    def _put_back(self, record: bytes, entry: RecordEntry, source: Vault) -> bool:
+        """Restore a record's ciphertext if the backup has it complete. Return whether it has."""
+        try:
+            blob, size_bytes = self._held.place(record, entry)
+            # First read all of it, so that an incomplete record never replaces a damaged one.
+            for _ in source.chunks(blob, size_bytes):
+                pass
+        except (SealError, VaultError):
+            return False
+        with suppress(
+            ObjectVersionRetainedError
+        ):  # The damaged version is hidden, and removed when the record is erased.
+            self._vault.remove(blob)
+        self._held.mark_recovered()
+        self._vault.copy_from(source, blob, size_bytes)
+        return True
+
+
+def _rows_in(backup: Path, own: Path, tell: Callable[[], None]) -> Iterator[tuple[int, bytes]]:
+    """Yield the encrypted rows in the vault of a backup, or in an earlier vault folder."""
+    for path in (backup / SEGMENTS).glob("[0-9a-f]" * 64):
+        tell()
+        yield from unpack_rows(path.read_bytes())
+    if (path := backup / STORE / DATABASE).exists() and path.resolve() != own.resolve():
+        with closing(SCHEMA.open_read_only(path, is_changing=False)) as database:
+            for row in database.execute("SELECT slot, sealed FROM items"):
+                tell()
+                yield row

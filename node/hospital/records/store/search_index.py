@@ -1,0 +1,373 @@
+"""Lists a patient's records with their types and dates, so that a search decrypts only what it returns.
+
+The store has the lists as pages (docs/spec/store.md, The index for searches). They only save time: whatever is missing
+or damaged in them is read again from the ledger and from the records.
+"""
+
+import logging
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from importlib.metadata import version
+from itertools import chain as joined
+from itertools import count, takewhile
+from threading import Lock
+from zlib import crc32
+
+import msgspec
+import trio
+from msgspec.structs import replace
+from typing_extensions import override
+
+from caretrace.keys.encryption import BlobError, SealError
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.record import RegisterRecord, RegisterRecordOfKinds, RegisterRecords
+from caretrace.protocol.transaction import calls_of
+from node.formats.analysis.search_fields import AMBIGUOUS, SearchFields, search_fields_of
+from node.formats.fhir.elements import FhirError
+from node.formats.fhir.file_formats import read_stream_as_resource
+from node.formats.fhir.search import DATES, Span, span_of_days
+from node.formats.text_extraction import PDF
+from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import CommittedBlock, Worker
+from node.hospital.records.store.held_records import HeldRecords, read_record_categories_and_dates
+from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultError, VaultUnreachableError
+from node.hospital.vault.rows import INDEX
+from node.hospital.vault.store import ErasableRows, deferred_fsync
+from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, Patient, RecordEntry, member_and_predecessors
+from node.ledger.contracts.record_state import load_holders, load_record_classification, possible_day_range
+from node.ledger.views.people import all_patients
+from node.ledger.views.rendering import walk_linked_list
+
+log = logging.getLogger("caretrace.custody")
+
+LINES_MAX = 100_000
+"""How many records are kept in memory. The patients who were searched longest ago are dropped first."""
+PAGE_LINES = 256
+UNSAVED_MAX = 32
+"""The pages are written when they lack so many records. Each backup copies every page that was written again."""
+OPENED_BYTES_MAX = 4 << 20
+"""Larger records are only decrypted when a search needs them."""
+OPENED_PER_TURN = 50
+PAUSE_S = 0.01
+_DATES_CHARACTERS_MAX = 512
+_RELEASE = f"{version('caretrace')}+{crc32(msgspec.json.encode(DATES)):x}"
+"""Pages of another release, or for other search parameters, are rebuilt."""
+_NOTE = "index for searches"
+_EVERYBODY = b""
+_WRITING = Lock()
+"""Keeps a page that was made before an erasure from being written after it."""
+
+
+class SearchIndexEntry(msgspec.Struct, kw_only=True, array_like=True, gc=False):
+    """The immutable facts of one record that searches use.
+
+    Attributes:
+        name: its id as text, by which records of the same position are sorted.
+        years: the moments within its years on the ledger.
+        days: those within its days; None until its pointer is decrypted.
+        facts: None until its content is decrypted.
+    """
+
+    record: bytes
+    name: str
+    custodian: str
+    added_ms: int
+    categories: tuple[str, ...]
+    years: Span
+    days: Span | None = None
+    facts: SearchFields | None = None
+
+    @property
+    def time_range(self) -> Span:
+        """The record's clinical time range, as exactly as it is known."""
+        return self.days or self.years
+
+
+class _Page(msgspec.Struct, array_like=True):
+    """Entries in the order of the ledger, the release that has made them, and the record before the first one."""
+
+    release: str
+    after: bytes | None
+    lines: list[SearchIndexEntry]
+
+
+_decode_page = msgspec.msgpack.Decoder(_Page).decode
+
+
+@dataclass(slots=True)
+class _ChartIndex:
+    """A patient's entries. ``stored`` has the size of each page, and ``tried`` counts the completed entries."""
+
+    entries: list[SearchIndexEntry] = field(default_factory=list)
+    stored: list[tuple[int, int]] = field(default_factory=list)
+    tried: int = 0
+
+
+def _size(index_entries: Sequence[SearchIndexEntry]) -> tuple[int, int]:
+    return len(index_entries), sum(index_entry.facts is not None for index_entry in index_entries)
+
+
+def _page_name(patient: bytes, page_number: int) -> bytes:
+    # One byte longer than the names of the index of facts.
+    return patient + page_number.to_bytes(5)
+
+
+def _has_row(rows: ErasableRows, name: bytes) -> bool:
+    try:
+        return rows.get(name) is not None
+    except RowDamagedError:
+        return True
+
+
+def erase_search_index(data_keys: DataKeyStore, patient: bytes) -> None:
+    """Destroy a patient's pages, because they may have the type and the dates of an erased record. This blocks."""
+    rows = ErasableRows(data_keys.store, INDEX)
+    names = (_page_name(patient, page_number) for page_number in count())
+    with _WRITING:
+        if stored := [*takewhile(lambda name: _has_row(rows, name), names)]:
+            rows.erase(*stored)
+
+
+def request_full_index_scan(data_keys: DataKeyStore) -> None:
+    """Let the next scan pass over all patients, because records have come from elsewhere. This blocks."""
+    data_keys.store.set_metadata(_NOTE, None)
+
+
+class SearchIndex(Worker[bytes]):
+    """Indexes the charts in which this member has records. Methods that are not ``async`` block on the disk."""
+
+    name = "search_index"
+    gather_s = 2.0
+    retry_s = 300.0
+
+    def __init__(self, context: MemberContext, held: HeldRecords) -> None:
+        """List the records in ``held``, beside the other members' records of the same patients."""
+        super().__init__(context)
+        self._held = held
+        self._store = held.data_keys.store
+        self._rows = held.data_keys.rows(INDEX)
+        self._chart_indexes: dict[bytes, _ChartIndex] = {}
+        self._entry_count = 0
+        self._listing = Lock()
+
+    # --- Reading ------------------------------------------------------------------------------------------------------
+
+    def entries_of(self, patient: bytes) -> Sequence[SearchIndexEntry]:
+        """Return all records of a patient, the oldest first. The result is the same object until there is a new one."""
+        return self._chart_index_of(patient).entries
+
+    def read_days(self, index_entry: SearchIndexEntry) -> None:
+        """Fill in an entry's days."""
+        entry = self._entry(index_entry.record)
+        days = index_entry.years
+        # Without the key of a predecessor, the years on the ledger are all that is known.
+        with suppress(SealError):
+            location = self._held.data_keys.describe(index_entry.record, entry.pointer, entry.commitment)
+            days = span_of_days(*read_record_categories_and_dates(entry, location).days)
+        index_entry.days = days
+
+    def read_facts(self, index_entry: SearchIndexEntry) -> SearchFields:
+        """Fill in an entry's facts, and return them.
+
+        Raises:
+            BlobError, SealError, VaultError: the record cannot be decrypted.
+        """
+        index_entry.facts = facts = (
+            index_entry.facts or self._held.just_ingested.pop(index_entry.record) or self._opened(index_entry)
+        )
+        return facts
+
+    def _opened(self, index_entry: SearchIndexEntry) -> SearchFields:
+        pieces = self._held.content(index_entry.record, self._entry(index_entry.record))
+        first = next(filter(None, pieces), b"")
+        try:
+            # A search does not look into PDFs, so their other chunks are not needed.
+            resource = None if first.startswith(PDF) else read_stream_as_resource(joined([first], pieces))
+        except FhirError:
+            return AMBIGUOUS
+        return search_fields_of(resource, index_entry.categories)
+
+    def _chart_index_of(self, patient: bytes) -> _ChartIndex:
+        with self._listing:
+            chart_index = self._chart_indexes.get(patient) or self._load(patient)
+            new = self._new_entries(patient, chart_index.entries)
+            if self._chart_indexes.pop(patient, None):
+                self._entry_count -= len(chart_index.entries) + 1
+            while self._chart_indexes and self._entry_count > LINES_MAX:
+                self._entry_count -= len(self._chart_indexes.pop(next(iter(self._chart_indexes))).entries) + 1
+            chart_index.entries = chart_index.entries + new if new else chart_index.entries
+            self._chart_indexes[patient] = chart_index
+            self._entry_count += len(chart_index.entries) + 1
+            return chart_index
+
+    def _new_entries(self, patient: bytes, known: Sequence[SearchIndexEntry]) -> list[SearchIndexEntry]:
+        state = self._context.state
+        new = list[SearchIndexEntry]()
+        person = PEOPLE.get(state, patient)
+        newest = person.newest_record if isinstance(person, Patient) else None
+        if known and known[-1].record == newest:
+            return []
+        listed = {index_entry.record for index_entry in known}
+        for record, entry in walk_linked_list(newest, lambda each: RECORDS.get(state, each), 1 << 40):
+            if record in listed:
+                break
+            kinds = load_record_classification(state, record, entry)
+            index_entry = SearchIndexEntry(
+                record=record,
+                name=IdKind.RECORD.id(record),
+                custodian=entry.custodian,
+                added_ms=entry.time_ms,
+                categories=kinds.categories,
+                years=span_of_days(*possible_day_range(kinds)),
+            )
+            new.append(index_entry)
+        return new[::-1]
+
+    def _load(self, patient: bytes) -> _ChartIndex:
+        """Read the pages as far as they are intact, of this release, and on this node's ledger."""
+        chart_index = _ChartIndex()
+        try:
+            while stored := self._rows.get(_page_name(patient, len(chart_index.stored))):
+                page = _decode_page(stored)
+                if (page.release, page.after) != (
+                    _RELEASE,
+                    chart_index.entries[-1].record if chart_index.entries else None,
+                ):
+                    break
+                # The ledger may come from an older backup than the store.
+                entry = RECORDS.get(self._context.state, page.lines[-1].record)
+                if entry is None or entry.time_ms != page.lines[-1].added_ms:
+                    break
+                chart_index.entries += page.lines
+                chart_index.stored.append(_size(page.lines))
+        except (RowDamagedError, DataKeyDamagedError, msgspec.DecodeError) as error:
+            log.warning("a patient's search index is being rebuilt: %s", error)
+        except VaultError as error:
+            log.debug("a patient's records are listed from the ledger: %s", error)  # The node's status names the disk.
+        return chart_index
+
+    def _entry(self, record: bytes) -> RecordEntry:
+        entry = RECORDS.get(self._context.state, record)
+        assert entry is not None, "a patient's list has only registered records"
+        return entry
+
+    # --- Writing ------------------------------------------------------------------------------------------------------
+
+    @override
+    def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
+        """Yield the patients for whom this member has ingested records."""
+        for each in calls_of(block.transactions, RegisterRecord, RegisterRecordOfKinds, RegisterRecords):
+            if each.body.payer == self._context.member:
+                yield each.arguments.patient
+
+    @override
+    async def pending_jobs(self) -> Iterable[bytes]:
+        """Ask for one pass over all patients after an upgrade, a restoration or a merger."""
+        return (
+            () if await in_thread(self._store.get_metadata, _NOTE, reads_only=True) == self._origin() else (_EVERYBODY,)
+        )
+
+    @override
+    async def work(self, keys: Sequence[bytes]) -> Iterable[bytes]:
+        """Complete and store the entries of these patients."""
+        origin = self._origin()
+        is_pass = _EVERYBODY in keys
+        for patient in await in_thread(self._own_patients, reads_only=True) if is_pass else keys:
+            chart_index = await in_thread(self._chart_index_of, patient, reads_only=True)
+            chart_index.tried = 0 if is_pass else chart_index.tried
+            while await in_thread(self._advance, patient, chart_index):  # noqa: ASYNC110
+                await trio.sleep(PAUSE_S)
+        if is_pass:
+            await in_thread(self._store.set_metadata, _NOTE, origin)
+        return ()
+
+    def _origin(self) -> int:
+        return crc32(" ".join((_RELEASE, *self._own_names())).encode())
+
+    def _own_names(self) -> tuple[str, ...]:
+        return member_and_predecessors(self._context.member, self._context.state)
+
+    def _own_patients(self) -> list[bytes]:
+        names = {*self._own_names()}
+        state = self._context.state
+        return [
+            did for did, _ in all_patients(self._context.ledger) if not names.isdisjoint(CUSTODIANS.get(state, did))
+        ]
+
+    def _advance(self, patient: bytes, chart_index: _ChartIndex) -> bool:
+        """Index some of a patient's records, and write the pages after the last one. Return whether more are left."""
+        index_entries = chart_index.entries
+        names = self._own_names()
+        if len(index_entries) - chart_index.tried < UNSAVED_MAX:
+            return False
+        opened = 0
+        for place in range(chart_index.tried, len(index_entries)):
+            index_entry = index_entries[place]
+            if index_entry.custodian in names and (index_entry.facts is None or index_entry.days is None):
+                opened += self._complete(index_entry)
+            if opened >= OPENED_PER_TURN and len(index_entries) - place > UNSAVED_MAX:
+                chart_index.tried = place + 1
+                return True
+        self._save(patient, chart_index, index_entries)
+        chart_index.tried = len(index_entries)
+        return False
+
+    def _complete(self, index_entry: SearchIndexEntry) -> bool:
+        """Fill in an entry's days and facts. Return whether that has needed the record's content."""
+        if self._is_erased(index_entry):
+            return False
+        index_entry.facts = index_entry.facts or self._held.just_ingested.pop(index_entry.record)
+        self.read_days(index_entry)
+        if index_entry.facts:
+            return False
+        try:
+            if self._held.locate(index_entry.record, self._entry(index_entry.record)).size_bytes <= OPENED_BYTES_MAX:
+                self.read_facts(index_entry)
+        except VaultUnreachableError:
+            raise
+        except (BlobError, SealError, VaultError) as error:
+            # A search tries again, and tells its reader. The scrubber tells the operator.
+            log.debug("record %s is not indexed: %s", index_entry.record.hex(), error)
+        return True
+
+    def _is_erased(self, index_entry: SearchIndexEntry) -> bool:
+        return (
+            load_holders(self._context.state, index_entry.record, self._entry(index_entry.record)).requested_ms
+            is not None
+        )
+
+    def _save(self, patient: bytes, chart_index: _ChartIndex, index_entries: Sequence[SearchIndexEntry]) -> None:
+        pages = [index_entries[first : first + PAGE_LINES] for first in range(0, len(index_entries), PAGE_LINES)]
+        sizes = [*map(_size, pages)]
+        with _WRITING, deferred_fsync(), self._store.transaction():
+            is_there = _has_row(ErasableRows(self._store, INDEX), _page_name(patient, 0))
+            stored = chart_index.stored if is_there else []
+            changed = {
+                page_number: [*map(self._storable, page)]
+                for page_number, page in enumerate(pages)
+                if stored[page_number : page_number + 1] != [sizes[page_number]]
+            }
+            if not is_there and not any(index_entry.facts for page in changed.values() for index_entry in page):
+                return
+            for page_number, page in changed.items():
+                after = pages[page_number - 1][-1].record if page_number else None
+                self._rows.put(_page_name(patient, page_number), msgspec.msgpack.encode(_Page(_RELEASE, after, page)))
+        chart_index.stored = sizes
+
+    def _storable(self, index_entry: SearchIndexEntry) -> SearchIndexEntry:
+        """Leave out what is known about an erased record, and dates that would fill a page or cannot be encoded."""
+        if self._is_erased(index_entry):
+            index_entry.days = index_entry.facts = None
+        dates = (
+            "".join(joined.from_iterable(joined.from_iterable(index_entry.facts.dates.values())))
+            if index_entry.facts
+            else ""
+        )
+        return (
+            replace(index_entry)
+            if dates.isascii() and len(dates) <= _DATES_CHARACTERS_MAX
+            else replace(index_entry, facts=None)
+        )
