@@ -189,35 +189,35 @@ class NodeServices:
     ledger: Ledger
     commits: CommitNotifier
     submit: Submit
-    deposits: UploadService
-    labels: LabelTagService
-    reader: RecordFetcher
-    known: DeduplicationFactStore
-    patient_numbers: MrnIndex
+    uploads: UploadService
+    label_tags: LabelTagService
+    record_fetcher: RecordFetcher
+    fact_store: DeduplicationFactStore
+    mrn_index: MrnIndex
     patient_search: PatientSearch
     registrar: PatientRegistrar
-    forgetting: PatientErasureService
-    held: HeldRecords
-    gatekeeper: KeyReleaseService
-    guardian_limits: GuardianRecordFilter
-    misfiled: ClassificationReviewer
-    staff: StaffListService
-    key_boxes: KeyBackupService
+    patient_erasure: PatientErasureService
+    held_records: HeldRecords
+    key_release: KeyReleaseService
+    guardian_filter: GuardianRecordFilter
+    classification_reviewer: ClassificationReviewer
+    staff_lists: StaffListService
+    key_backups: KeyBackupService
     mailer: Mailer
-    messages: MessagingComponents
-    named: LedgerIndex
-    linked: LinkedChartFinder
-    matching: StudyMatcher
-    study_data: ResearchComponents
-    catalogue: RecordSearchService
-    listings: ChartListingLogger
-    gaps: ChartGapExchange
-    source: EhrConnector
+    messaging: MessagingComponents
+    ledger_index: LedgerIndex
+    linked_chart_finder: LinkedChartFinder
+    study_matcher: StudyMatcher
+    research: ResearchComponents
+    record_search: RecordSearchService
+    listing_logger: ChartListingLogger
+    chart_gaps: ChartGapExchange
+    ehr: EhrConnector
     logins_folder: Path
-    own_log: AccessLog
+    access_log: AccessLog
     patient_logs: PatientLogService
-    trade: SupplyChainComponents
-    copies: RecordCopyService
+    supply_chain: SupplyChainComponents
+    record_copies: RecordCopyService
     capture: CaptureService
     status: Callable[[], Status]
     last_hour: Callable[[], LastHour]
@@ -225,17 +225,17 @@ class NodeServices:
     """Whether this node reaches a quorum, and has the newest blocks."""
     why_not_ready: Callable[[], Sequence[str]]
     metrics: Callable[[], Awaitable[bytes]]
-    verify: VerifyLedger
-    inspect: VerifyVault
-    pruning: BlockPruner
-    past: RemoteBlockLookup
+    verify_ledger: VerifyLedger
+    verify_vault: VerifyVault
+    block_pruner: BlockPruner
+    remote_blocks: RemoteBlockLookup
     on_damage: Callable[[DatabaseCorruptError], None]
     wall_ms: Callable[[], int]
     record_bytes_max: int
     gln: str
     catch_up: Callable[[], Awaitable[int | None]]
-    turns: PatientIngestLocks = field(default_factory=PatientIngestLocks)
-    older_programs: OutdatedClientCounter = field(default_factory=OutdatedClientCounter)
+    ingest_locks: PatientIngestLocks = field(default_factory=PatientIngestLocks)
+    outdated_clients: OutdatedClientCounter = field(default_factory=OutdatedClientCounter)
     log_sources: Mapping[str, LogSourceSettings] = field(default_factory=dict)
     patient_notice: str = ""
     trade_problem: str = ""
@@ -246,19 +246,19 @@ class NodeServices:
     moved_to: Callable[[str], Sequence[str] | None] = lambda _name: None
 
     @property
-    def clearance(self) -> ReleasePolicyFactory:
+    def release_policies(self) -> ReleasePolicyFactory:
         """The policy that decides whether a record's content may leave this member."""
-        return self.gatekeeper.release_policies
+        return self.key_release.release_policies
 
     @property
-    def waiting(self) -> DelayedReleases:
+    def delayed_releases(self) -> DelayedReleases:
         """The records whose release to the patient is delayed until a clinician has explained them."""
-        return self.gatekeeper.waiting
+        return self.key_release.waiting
 
     @property
-    def wholes(self) -> WholePartLinkService:
+    def part_links(self) -> WholePartLinkService:
         """The links between wholes and their parts, which copies need too."""
-        return self.copies.wholes
+        return self.record_copies.wholes
 
     @property
     def custodian(self) -> Custodian:
@@ -266,19 +266,19 @@ class NodeServices:
         return self.context.custodian
 
     @property
-    def filing(self) -> IngestComponents:
+    def ingest_components(self) -> IngestComponents:
         """The components that ingest records."""
         return IngestComponents(
             ledger=self.ledger,
             commits=self.commits,
-            uploads=self.deposits,
-            fact_store=self.known,
-            held=self.held,
-            classification_reviewer=self.misfiled,
-            holds=self.clearance.holds,
-            part_links=self.wholes,
-            mrn_index=self.patient_numbers,
-            patient_locks=self.turns,
+            uploads=self.uploads,
+            fact_store=self.fact_store,
+            held=self.held_records,
+            classification_reviewer=self.classification_reviewer,
+            holds=self.release_policies.holds,
+            part_links=self.part_links,
+            mrn_index=self.mrn_index,
+            patient_locks=self.ingest_locks,
             wall_ms=self.wall_ms,
         )
 
@@ -296,10 +296,10 @@ async def add_custodian_fields(services: NodeServices, records: list[Record]) ->
     ``derived_from`` are the C-CDA documents or HL7 v2 messages that state a converted record.
     """
     own = [each for each in records if each.present_custodian == services.custodian.member]
-    until = await services.waiting.until([IdKind.RECORD.parse(each.record) for each in own])
+    until = await services.delayed_releases.until([IdKind.RECORD.parse(each.record) for each in own])
     found = {each.record: format_time_ms(until_ms) for each, until_ms in zip(own, until, strict=True) if until_ms}
     corrections = {IdKind.RECORD.parse(each.record): IdKind.RECORD.parse(each.amends) for each in own if each.amends}
-    withdrawals = {IdKind.RECORD.id(record) for record in await services.known.withdrawals(corrections)}
+    withdrawals = {IdKind.RECORD.id(record) for record in await services.fact_store.withdrawals(corrections)}
     if own:
         await in_thread(_add_originals, services, own, reads_only=True)
     for each in records:
@@ -308,7 +308,7 @@ async def add_custodian_fields(services: NodeServices, records: list[Record]) ->
 
 
 def _add_originals(services: NodeServices, own: list[Record]) -> None:
-    table = services.held.derivations
+    table = services.held_records.derivations
     for each in own:
         version = IdKind.RECORD.parse(each.record)
         entry = RECORDS.get(services.ledger.state, version)
@@ -322,7 +322,7 @@ async def find_creating_transaction(services: NodeServices, object_id: bytes, he
     """Return the transaction that created something at a height, or None if no connected member has its block."""
     ledger = services.ledger
     if height < ledger.history_from:
-        tx_id = await services.past.creator(object_id, height)
+        tx_id = await services.remote_blocks.creator(object_id, height)
     else:
         tx_id = ledger.outcome(*next(ledger.trail(object_id, from_height=height, limit=1))).id
     return None if tx_id is None else tx_id.hex()

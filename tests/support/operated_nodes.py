@@ -113,7 +113,7 @@ def operated(
                     genesis_file=genesis_file.read_bytes(),
                     why_not_ready=lambda: why_not_ready,
                     log_sources=load_config(Home(folder / name), {}).log_sources,
-                    verify=partial(verify_open_ledger, chain.kept, chain.genesis),
+                    verify_ledger=partial(verify_open_ledger, chain.kept, chain.genesis),
                 )
                 await stack.enter_async_context(served(create_app(services), folder / name / "run" / "node.sock"))
             tokens.append(trio.lowlevel.current_trio_token())

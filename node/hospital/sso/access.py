@@ -392,7 +392,7 @@ class ReadPermitService:
         """Return how the ledger would answer. Cite the given emergency, or an open one if no consent permits a read."""
         if not new:
             return {}
-        await self._services.wholes.refresh_for(wanted.record for wanted in new)
+        await self._services.part_links.refresh_for(wanted.record for wanted in new)
         first = next(iter(new))
         given = parse_id_field(IdKind.CASE, first.emergency_id, "case") if first.emergency_id else None
         codes = await self._refusals(user, new, first.purpose, given)
@@ -413,7 +413,7 @@ class ReadPermitService:
         about = (
             purpose if emergency_id is None else EMERGENCY_PURPOSE,
             now_ms,
-            self._services.held.knowledge().known,
+            self._services.held_records.knowledge().known,
             emergency_id,
         )
         return await in_thread(
@@ -444,7 +444,7 @@ class ReadPermitService:
         login = await self._log_request(user, common.patient)
         purpose = wanted[0].purpose if common.emergency_id is None else EMERGENCY_PURPOSE
         payload = RequestReads(tuple(each.record for each in wanted), purpose, common.emergency_id, login)
-        announce = partial(self._services.reader.announce, common.custodian)
+        announce = partial(self._services.record_fetcher.announce, common.custodian)
         is_group = len(wanted) > 1
         sent = await self._sender.send(
             payload, [user.keys.signing], announce if is_announced and not is_group else None
@@ -620,7 +620,7 @@ class ReadPermitService:
 
         async def fetch(some: Mapping[bytes, AccessEntry]) -> None:
             try:
-                responses = await self._services.reader.fetch_keys(tuple(some), with_contents=with_contents)
+                responses = await self._services.record_fetcher.fetch_keys(tuple(some), with_contents=with_contents)
             except (ReleaseRefusedError, CustodianUnreachableError) as error:
                 for access in some:
                     found[access] = record_unavailable_error(error)
@@ -637,7 +637,7 @@ class ReadPermitService:
                     found[read.access] = self._unwrap_key(user, read, some[read.access])
 
         def is_receiving() -> bool:
-            return self._services.reader.is_receiving(permits.keys() - found.keys())
+            return self._services.record_fetcher.is_receiving(permits.keys() - found.keys())
 
         async with trio.open_nursery() as watching:
             watching.start_soon(_cancel_when_stalled, watching.cancel_scope, is_receiving)
@@ -900,10 +900,10 @@ class BatchRecordReader:
                 fresh
                 and PractitionerChartRights(state, user.did, user.person, patient, services.wall_ms()).is_under_way
             ):
-                await services.gaps.find(patient, SyncCoverageQuery(fresh=tuple(sorted(fresh))))
+                await services.chart_gaps.find(patient, SyncCoverageQuery(fresh=tuple(sorted(fresh))))
 
     async def _ids_of(self, patients: Iterable[bytes]) -> dict[str, str]:
-        known = [await self._services.patient_numbers.find_patient(did=patient) for patient in patients]
+        known = [await self._services.mrn_index.find_patient(did=patient) for patient in patients]
         return {encode_did(each.did): each.id for each in known if each}
 
     def _locate(self, text: str, *, newest: bool) -> tuple[bytes, str]:
@@ -1034,7 +1034,7 @@ async def list_search_candidates(services: NodeServices, user: LoggedInPerson, a
         after=None if asked.after is None else (asked.after[0], parse_id_field(IdKind.RECORD, asked.after[1], "after")),
         limit=asked.limit + 1,
     )
-    await services.listings.log_listing(patient, user.did)
+    await services.listing_logger.log_listing(patient, user.did)
     try:
         (gaps, ehr_copies), (found, unsorted) = await _select_with_gaps(services, request)
     except FhirError as error:
@@ -1058,7 +1058,7 @@ async def _find_statuses(
 ) -> dict[bytes, DocumentStatus]:
     """Ask only about files that are no FHIR resources: those cannot state their status themselves."""
     files = tuple(each.record for each in hits if each.kind == "")
-    return await services.catalogue.statuses(
+    return await services.record_search.statuses(
         RecordRelevanceRequest(search.patient, search.reader, search.height, files)
     )
 
@@ -1075,12 +1075,14 @@ async def _select_with_gaps(
     before = PEOPLE.get(ledger.state, patient)
 
     async def select() -> RecordSearchHits:
-        return await services.catalogue.select(replace(request, height=ledger.head.height))
+        return await services.record_search.select(replace(request, height=ledger.head.height))
 
     is_whole_chart = request.kind == DOCUMENT and not request.records
     completeness, selection = await run_both(
         partial(
-            services.gaps.find, patient, SyncCoverageQuery(fresh=FRESH_KINDS if is_whole_chart else (request.kind,))
+            services.chart_gaps.find,
+            patient,
+            SyncCoverageQuery(fresh=FRESH_KINDS if is_whole_chart else (request.kind,)),
         ),
         select,
     )

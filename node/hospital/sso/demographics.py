@@ -10,7 +10,7 @@ async def find_demographics(services: NodeServices, user: LoggedInPerson, did: s
     """Return what a chart's banner shows, and log that as a listing. It comes only from readable charts."""
     asked = parse_did_field(did, "patient")
     search = services.patient_search
-    finder = services.source.matches
+    finder = services.ehr.matches
     matches = await in_thread(finder.known_matches, asked, reads_only=True)
     # Attack: somebody tries one MRN after the other, and so lists all patients.
     if not (readable := [each for each in (asked, *matches) if finder.may_read(user.did, each)]):
@@ -22,7 +22,7 @@ async def find_demographics(services: NodeServices, user: LoggedInPerson, did: s
     match, *_ = await search.with_details(named, user.did)
     deaths = await search.deaths(readable, user.did)
     for chart in sorted({patient, *(each for each, _, _ in deaths)}):
-        await services.listings.log_listing(chart, user.did)
+        await services.listing_logger.log_listing(chart, user.did)
     own = await in_thread(search.names.by_did, patient)
     return PatientDemographics(
         name=match.name,

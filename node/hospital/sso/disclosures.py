@@ -82,7 +82,7 @@ class DisclosureReadOperation:
 
     async def _ask_holders(self, holders: Sequence[str], records: Sequence[bytes]) -> None:
         """Ask the custodian, and then the holders of copies for what it has lost or cannot send."""
-        for holder in self.services.reader.reachable_first(holders):
+        for holder in self.services.record_fetcher.reachable_first(holders):
             await self._ask_holder(holder, records)
             if not (records := [each for each in records if _may_be_elsewhere(self.results[each])]):
                 return
@@ -92,7 +92,9 @@ class DisclosureReadOperation:
         self.asked_holders.add(holder)
         try:
             while records:
-                response, committed = await self.services.reader.disclose(holder, self._sign(holder, records), records)
+                response, committed = await self.services.record_fetcher.disclose(
+                    holder, self._sign(holder, records), records
+                )
                 answered = self._unwrap(response, committed)
                 self.results |= answered
                 records = [each for each in records if each not in answered]

@@ -24,7 +24,7 @@ async def list_records_of_matched_charts(
     Raises:
         SsoRequestError: the caller may read none of these charts, or the request is not valid.
     """
-    finder = services.source.matches
+    finder = services.ehr.matches
     named = parse_did_field(request.patient, "patient")
     found = dict[bytes, Candidates]()
     if finder.may_read(user.did, named):

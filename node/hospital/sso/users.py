@@ -430,7 +430,7 @@ class UserEnrolmentService:
         return UserWithKeys(login, keys.did, person, keys)
 
     async def _list_name(self, name: str, did: bytes) -> None:
-        staff = self._services.staff
+        staff = self._services.staff_lists
         if self._lists_names and name and staff.name_of(did, self._services.custodian.member) != name:
             try:
                 await staff.change(None, None, {did: name})

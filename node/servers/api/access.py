@@ -225,7 +225,7 @@ class RecordReadRoutes:
         raw = parse_id_param(IdKind.ACCESS, access, "access")
         options = await read_body(request, KeyQuestion)
         try:
-            released = await self._services.reader.fetch_key(raw, builds_view=options.builds_view)
+            released = await self._services.record_fetcher.fetch_key(raw, builds_view=options.builds_view)
         except (ReleaseRefusedError, CustodianUnreachableError) as error:
             raise read_error_to_problem(error) from None
         return RecordKey(
@@ -239,7 +239,7 @@ class RecordReadRoutes:
     async def view(self, access: AccessId) -> StudyView:
         """Have the custodian serve a study's access and return the de-identified record, encrypted for the reader."""
         try:
-            released = await self._services.study_data.views.fetch(parse_id_param(IdKind.ACCESS, access, "access"))
+            released = await self._services.research.views.fetch(parse_id_param(IdKind.ACCESS, access, "access"))
         except (ReleaseRefusedError, CustodianUnreachableError) as error:
             raise read_error_to_problem(error) from None
         return StudyView(sealed=released.sealed.hex(), served=released.served.hex(), height=released.height)
@@ -256,7 +256,7 @@ class RecordReadRoutes:
         A client can start at any byte, so it need not fetch anything twice.
         """
         raw = parse_id_param(IdKind.ACCESS, access, "access")
-        reader = self._services.reader
+        reader = self._services.record_fetcher
         range_match = _FROM.match(rest)
         start = int(range_match[1]) if range_match else 0
         try:
@@ -294,7 +294,7 @@ class RecordReadRoutes:
     async def _follow(self, access: bytes, offset: int, size_bytes: int, following: list[CiphertextChunk]) -> None:
         """Append the next chunk of a record's ciphertext to ``following``, unless fetching fails."""
         try:
-            chunk = await self._services.reader.fetch_chunk(access, offset)
+            chunk = await self._services.record_fetcher.fetch_chunk(access, offset)
         except (ReleaseRefusedError, CustodianUnreachableError) as error:
             log.warning("the content for access %s ends at byte %d: %s", access.hex(), offset, error)
             return
@@ -341,7 +341,7 @@ class RecordReadRoutes:
         if caller_did(request) not in (None, decided.requester):
             raise not_a_party_error()
         try:
-            answers = await self._services.reader.fetch_keys(decided.accesses, with_contents=contents)
+            answers = await self._services.record_fetcher.fetch_keys(decided.accesses, with_contents=contents)
         except (ReleaseRefusedError, CustodianUnreachableError) as error:
             raise read_error_to_problem(error) from None
         return await self._shown(tx_id, decided, answers)

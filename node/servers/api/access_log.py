@@ -144,7 +144,7 @@ class AccessLogIngestRoutes:
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
-        self._log = services.own_log
+        self._log = services.access_log
 
     @route(
         "POST /v1/audit/events",
@@ -251,7 +251,7 @@ class AccessLogIngestRoutes:
         return KnownOwners(owners=await in_thread(self._owners, body.source, body.names))
 
     def _owners(self, source: str, names: Sequence[str]) -> dict[str, str]:
-        mrn_index = self._services.patient_numbers
+        mrn_index = self._services.mrn_index
         found = {name: mrn_index.owner(name) if "|" in name else self._owner_of_record(source, name) for name in names}
         return {name: encode_did(did) for name, did in found.items() if did}
 
@@ -264,7 +264,7 @@ class AccessLogIngestRoutes:
         *stated, kind, id_ = reference.split("/") if "/" in reference else ("", reference)
         own_server = self._services.log_sources.get(source, LogSourceSettings()).server.rstrip("/")
         server = "/".join(stated) or own_server
-        known = self._services.known
+        known = self._services.fact_store
         name = known.data_keys.digest(f"{kind}/{id_}")
         addresses = [ResourceOrigin(name, EVERYWHERE), ResourceOrigin(name, server, source)]
         addresses += [ResourceOrigin(name, "", source)] if server == own_server else []
@@ -308,9 +308,9 @@ class AccessLogIngestRoutes:
         except InvalidAuditEventError:
             raise ProblemError(400, "request.invalid", "write SYSTEM|VALUE or Patient/ID", field="numbers") from None
         did = parse_did_param(body.patient, "patient") if body.patient else b""
-        own = await in_thread(self._services.patient_numbers.mrns_of, did) if did else []
+        own = await in_thread(self._services.mrn_index.mrns_of, did) if did else []
         try:
-            done = await self._services.forgetting.forget("log", did, ids + own)
+            done = await self._services.patient_erasure.forget("log", did, ids + own)
         except AccessLogStorageError as error:
             raise _unusable(error, "fix the cause; the node then finishes this request automatically") from None
         log.warning("the access log has forgotten %d ids of a patient, at the operator's request", done.found)
@@ -398,7 +398,7 @@ class AccessLogEntryRoutes:
         """This member's repeated key releases for a patient's records, with proofs against its checkpoints."""
         await refuse_if_records_hidden(request, self._services, parse_did_param(did, "did"))
         try:
-            page = await in_thread(self._services.own_log.page, encode_did(parse_did_param(did, "did")), seal)
+            page = await in_thread(self._services.access_log.page, encode_did(parse_did_param(did, "did")), seal)
         except AccessLogStorageError as error:
             hint = "the node's operator can repair it: docs/operating/repair.md"
             raise ProblemError(500, error.code, "this node cannot read its access log", hint=hint) from None
@@ -603,7 +603,7 @@ class AccessHistoryRoutes:
         services = self._services
         if selector.patient:
             first = parse_did_param(selector.patient, "patient")
-        elif owner := await in_thread(services.patient_numbers.owner, selector.mrn):
+        elif owner := await in_thread(services.mrn_index.owner, selector.mrn):
             first = owner
         else:
             return _PatientIdentifiers([selector.mrn], {})
@@ -623,8 +623,8 @@ class AccessHistoryRoutes:
 
     def _add_merged_charts(self, dids: Sequence[bytes]) -> list[bytes] | None:
         """Return charts with the unclaimed ones that this hospital has merged with them; None if it cannot tell."""
-        relations = self._services.clearance.relation_store.relations
-        mrns_of = self._services.patient_numbers.mrns_of
+        relations = self._services.release_policies.relation_store.relations
+        mrns_of = self._services.mrn_index.mrns_of
         charts = [*dids]
         try:
             for chart in charts:
@@ -701,7 +701,7 @@ class AccessHistoryRoutes:
         self, who: _PatientIdentifiers, member: str, patient: str, query: EntriesQuery
     ) -> tuple[LogCoverage, _EntryPage]:
         """Return what the list covers of a member's log, and its entries."""
-        staff = self._services.staff.of(member)
+        staff = self._services.staff_lists.of(member)
         about = LogCoverage(
             member=member,
             hospital=staff.hospital or None,

@@ -182,7 +182,7 @@ class NodeRoutes:
     async def count_client_version(self, request: Request) -> None:
         """Record the protocol version of the client that sends a write."""
         if request.method == "POST" and _PROVEN_WRITES.fullmatch(request.scope["path"]):
-            record_client_version(self._services.older_programs, request, self._services.wall_ms())
+            record_client_version(self._services.outdated_clients, request, self._services.wall_ms())
 
     @route("GET /v1/confirmed", reveals=DisclosureLevel.NETWORK, people=authorization.allow_any_person)
     async def confirmed(self) -> ConfirmedHeight:
@@ -211,7 +211,7 @@ class NodeRoutes:
     @route("GET /v1/hospitals", reveals=DisclosureLevel.NETWORK, anybody=True)
     async def hospitals(self) -> Hospitals:
         """The current members, with the names and contacts that they give to patients."""
-        lists = map(self._services.staff.of, MEMBER_NAMES.get(self._services.ledger.state))
+        lists = map(self._services.staff_lists.of, MEMBER_NAMES.get(self._services.ledger.state))
         hospitals = [
             Hospital(member=each.member, name=each.hospital or None, ask=each.contact or None) for each in lists
         ]

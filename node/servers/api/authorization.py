@@ -465,9 +465,9 @@ def record_visibility_filter(request: Request, patient: bytes, services: NodeSer
         if not is_fresh:
             if not await _select_covered(context, patient, records, lambda _: None):
                 return ()
-            await services.wholes.refresh(patient)
+            await services.part_links.refresh(patient)
             is_fresh = True
-        return await _select_covered(context, patient, records, services.held.knowledge().known)
+        return await _select_covered(context, patient, records, services.held_records.knowledge().known)
 
     return select_visible
 
@@ -544,7 +544,7 @@ class StaffNameLookupPolicy:
 
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
-        self._named = services.named
+        self._named = services.ledger_index
         self._day = 0
         self._choices: dict[bytes, set[bytes]] = {}
 

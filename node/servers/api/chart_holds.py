@@ -33,8 +33,8 @@ class ChartHoldRoutes:
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
-        self._chart_holds = services.clearance.holds
-        self._charts = services.clearance.relation_store
+        self._chart_holds = services.release_policies.holds
+        self._charts = services.release_policies.relation_store
 
     @route(operations.CHANGE_FREEZE.name, reveals=DisclosureLevel.REGISTRATION, body=JSON.of(FreezeChange))
     async def freeze(self, request: Request) -> Freezes:
@@ -89,7 +89,7 @@ class ChartHoldRoutes:
     def _wrongly_claimed(self, mrn: str, right: bytes | None) -> tuple[bytes, bytes | None]:
         """Return the claimed chart of an MRN, and the MRN's new chart if an earlier request has moved it."""
         state = self._services.ledger.state
-        numbers = self._services.patient_numbers
+        numbers = self._services.mrn_index
         owner = numbers.owner(mrn)
         moves = numbers.moves(mrn)
         if owner is None:
@@ -140,6 +140,6 @@ class ChartHoldRoutes:
             await in_thread(self._charts.change, did, lambda now: replace(now, separated=(*now.separated, new)))
             if known.link_to(other):
                 with translate_mpi_errors():
-                    await self._services.source.index.link_charts(did, other, "distinct", new[1].by or "operator")
+                    await self._services.ehr.index.link_charts(did, other, "distinct", new[1].by or "operator")
             log.warning("%s says that %s and %s are different people", new[1].by, body.patient, body.other)
         return await self.other_files(body.patient)

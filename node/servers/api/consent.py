@@ -109,10 +109,10 @@ class ConsentRoutes:
         self._services = services
         self._ledger = services.ledger
         self._genesis = services.genesis
-        self._held = services.held
-        self._wholes = services.wholes
-        self._labels = services.labels
-        self._waiting = services.waiting
+        self._held = services.held_records
+        self._wholes = services.part_links
+        self._labels = services.label_tags
+        self._waiting = services.delayed_releases
         self._wall_ms = services.wall_ms
 
     @property
@@ -262,7 +262,7 @@ class ConsentRoutes:
     async def _is_closed_to(self, requester: bytes, record: bytes) -> bool:
         """Tell whether the requester is a guardian from whom the record holder withholds this record."""
         entry = RECORDS.get(self._ledger.state, record)
-        limits = self._services.guardian_limits
+        limits = self._services.guardian_filter
         return entry is not None and record in (await limits.hidden_from(requester, entry.patient)).records
 
     async def _deny_if_waiting(self, shown: ReadCheck, requester: bytes, record: bytes) -> None:
@@ -332,7 +332,7 @@ class SensitivityTagRoutes:
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
-        self._labels = services.labels
+        self._labels = services.label_tags
 
     @route(
         operations.LABEL_TAG.name,
@@ -399,21 +399,21 @@ class SensitivityTagRoutes:
         did = parse_did_param(patient, "patient")
         await refuse_if_records_hidden(request, services, did)
         with translate_ingest_errors():
-            if (keeper := services.labels.key_owner(did).name) != services.custodian.member:
+            if (keeper := services.label_tags.key_owner(did).name) != services.custodian.member:
                 detail = "only the patient's own hospital can read all labels"
                 hint = f"ask the node of {keeper}"
                 raise ProblemError(409, "labels.other_hospital", detail, hint=hint)
-            denials, not_covered = await services.labels.denials(did)
-        gaps, _ = await services.gaps.find(
+            denials, not_covered = await services.label_tags.denials(did)
+        gaps, _ = await services.chart_gaps.find(
             did, SyncCoverageQuery(is_own=authorization.caller_may_read_for_patient(request, did))
         )
         state = services.ledger.state
-        known = services.held.knowledge().known
+        known = services.held_records.knowledge().known
         if request.scope.get("asked") is None:
-            await services.listings.log_listing(did, None)
+            await services.listing_logger.log_listing(did, None)
         records = current_records(state, did)
         shown = list[SensitiveRecord]()
-        clear = services.clearance.for_request()
+        clear = services.release_policies.for_request()
 
         def is_open(record: tuple[bytes, object]) -> bool:
             """The topics of a frozen chart, or of a misfiled record, may be another person's."""
@@ -425,7 +425,7 @@ class SensitivityTagRoutes:
                 find_sensitive_topics, state, filter(is_open, some.items()), denials, known, reads_only=True
             )
             # The topic of a result under delayed release would tell the patient the result.
-            waits = await services.waiting.until(list(topics))
+            waits = await services.delayed_releases.until(list(topics))
             shown += [
                 SensitiveRecord(
                     record=IdKind.RECORD.id(record),

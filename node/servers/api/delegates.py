@@ -42,7 +42,7 @@ async def caller_as_restricted_delegate(
     """Return the caller if records of this patient are hidden from them: by an exclusion, or as a guardian."""
     did = caller_did(request)
     delegate = caller_if_restricted_delegate(request, services, patient)
-    closed = NOTHING_CLOSED if did is None else await services.guardian_limits.hidden_from(did, patient)
+    closed = NOTHING_CLOSED if did is None else await services.guardian_filter.hidden_from(did, patient)
     if did is None or closed == NOTHING_CLOSED:
         return delegate
     delegate = delegate or RestrictedDelegate(did=did, patient=patient, time_s=services.context.now_s())
@@ -108,8 +108,8 @@ async def is_record_hidden_from_delegate(
         delegate = await caller_as_restricted_delegate(request, services, entry.patient)
     if delegate is None:
         return False
-    await services.wholes.refresh_for([record])
-    known = await in_thread(services.held.known, record, reads_only=True)
+    await services.part_links.refresh_for([record])
+    known = await in_thread(services.held_records.known, record, reads_only=True)
     if delegate.sees_record(state, record, known):
         return False
     if record in delegate.closed:
@@ -173,7 +173,7 @@ async def viewer_if_trail_filtered(
     delegate = None if subject is None else await caller_as_restricted_delegate(request, services, subject)
     if delegate is None:
         return viewer_of(request)
-    await services.wholes.refresh(delegate.patient)
+    await services.part_links.refresh(delegate.patient)
 
     def seen_records() -> frozenset[bytes]:
         state = services.ledger.state
@@ -181,6 +181,8 @@ async def viewer_if_trail_filtered(
         records = walk_linked_list(
             person.newest_record if isinstance(person, Patient) else None, partial(RECORDS.get, state), _ALL
         )
-        return frozenset(each for each, _ in records if delegate.sees_record(state, each, services.held.known(each)))
+        return frozenset(
+            each for each, _ in records if delegate.sees_record(state, each, services.held_records.known(each))
+        )
 
     return DelegateViewer("", delegate=delegate, records=await in_thread(seen_records, reads_only=True))

@@ -66,7 +66,7 @@ class EhrRoutes:
     def __init__(self, services: NodeServices) -> None:
         """Use a node's EHR connector."""
         self._services = services
-        self._ehr = services.source
+        self._ehr = services.ehr
 
     @route(operations.SOURCE.name, reveals=DisclosureLevel.NOTHING)
     async def source(self) -> SourceStatus:
@@ -207,7 +207,7 @@ class EhrRoutes:
             patient: bytes | None = require_patient_did(self._services, typed_text)
         else:
             mrn = f"{system}|{typed_text.removeprefix(f'{system}|')}"
-            patient = await in_thread(find_chart_by_mrns, self._services.patient_numbers, [mrn])
+            patient = await in_thread(find_chart_by_mrns, self._services.mrn_index, [mrn])
         if patient is None or not await self._ehr.pulls.mrns_of(patient):
             detail = f"{typed_text} matches no patient here with an MRN of the system {system}"
             hint = "link the MRN to the patient: caretrace patient name NUMBER --patient PATIENT"

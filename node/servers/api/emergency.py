@@ -63,7 +63,7 @@ class EmergencyRoutes:
         self._services = services
         self._ledger = services.ledger
         self._custodian = services.custodian
-        self._linked = services.linked
+        self._linked = services.linked_chart_finder
         self._wall_ms = services.wall_ms
 
     @route(

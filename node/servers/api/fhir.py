@@ -104,7 +104,7 @@ class FhirRoutes:
         self._services = services
         self._ledger = services.ledger
         self._genesis = services.genesis
-        self._labels = services.labels
+        self._labels = services.label_tags
         self._url = people_url.rstrip("/")
 
     @route("GET /fhir/metadata", reveals=DisclosureLevel.NETWORK, people=authorization.allow_any_person)

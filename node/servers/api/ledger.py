@@ -143,7 +143,7 @@ class TransactionRoutes:
     async def post(self, request: Request) -> answers.Submission:
         """Submit up to 500 signed envelopes, as a MessagePack array; returns their ids and the refused ones."""
         envelopes = await _decoded(request, _decode_batch)
-        record_client_version(self._services.older_programs, request, self._services.wall_ms())
+        record_client_version(self._services.outdated_clients, request, self._services.wall_ms())
         if len(envelopes) >= BULK_MIN and (busy := self._services.refusal_of_bulk(envelopes)):
             raise rejection_to_problem(busy)
         for each in envelopes:
@@ -170,12 +170,12 @@ class TransactionRoutes:
         record = RECORDS.get(state, arguments.record) if isinstance(arguments, RequestErasure) else None
         if record is None:
             return
-        if await in_thread(self._services.clearance.is_frozen, arguments.record, record, reads_only=True):
+        if await in_thread(self._services.release_policies.is_frozen, arguments.record, record, reads_only=True):
             raise ProblemError(
                 403, FROZEN, "records cannot be erased while the chart is frozen", hint=hint_for_code(FROZEN)
             )
         if signer := load_key_owner(state, transaction.body.signers[0]):
-            closed = await self._services.guardian_limits.hidden_from(signer[0], record.patient)
+            closed = await self._services.guardian_filter.hidden_from(signer[0], record.patient)
             code = "tx.closed_record"
             if arguments.record in closed.records:
                 raise ProblemError(403, code, message_for_code(code), hint=hint_for_code(code))
@@ -211,7 +211,7 @@ class TransactionRoutes:
     async def receipt(self, request: Request, tx_id: HexId, wait: Wait = 0) -> ReceiptFile:
         """The file that proves a transaction and its outcome to anyone."""
         raw = parse_hex_id(tx_id, "tx_id")
-        receipt = self._services.past.receipt(raw) if self._ledger.history_from > 1 else None
+        receipt = self._services.remote_blocks.receipt(raw) if self._ledger.history_from > 1 else None
         if receipt is None:
             await self.wait_until_committed(request, raw, wait)
             receipt = self._ledger.receipt(raw)
@@ -280,7 +280,7 @@ class TransactionRoutes:
         if code := await in_thread(life_event_refusal_code, transaction, *known, now_s):
             raise ProblemError(403, code, message_for_code(code), hint=hint_for_code(code))
         payload = transaction.arguments
-        if isinstance(payload, HoldRecord) and await services.copies.is_derived_elsewhere(payload.record):
+        if isinstance(payload, HoldRecord) and await services.record_copies.is_derived_elsewhere(payload.record):
             hint = "at its custodian, caretrace record show names the original"
             raise ProblemError(403, "record.not_permitted", refusal_message(DERIVED), field="record", hint=hint)
         request.scope["change"] = CHANGING_METHODS.get(transaction.method.name, "")
@@ -626,7 +626,7 @@ class VerificationRoutes:
         async with self._busy["log"]:
             try:
                 report = _log_report(
-                    await _Run(partial(services.own_log.inspect, count, verify)).run_with_progress(write)
+                    await _Run(partial(services.access_log.inspect, count, verify)).run_with_progress(write)
                 )
             except* AccessLogStorageError as errors:
                 report = answers.StoppedJob(stopped=str(errors.exceptions[0]))
@@ -635,7 +635,7 @@ class VerificationRoutes:
     @route(operations.PRUNE_LEDGER.name, reveals=DisclosureLevel.NETWORK)
     async def prune_ledger(self) -> PruningLines:
         """Remove blocks that are older than the setting, if enough other members have them; with progress."""
-        pruning = self._services.pruning
+        pruning = self._services.block_pruner
         if not pruning.history_days:
             detail = "pruning is disabled on this node: history_days is 0"
             hint = "history_days = 2192 in config.toml keeps six years; restart the node, then prune"
@@ -648,7 +648,7 @@ class VerificationRoutes:
 
     async def _tell_pruning(self, copies: list[str], write: Write) -> None:
         async with self._busy["ledger"]:
-            blocks = await _Run(self._services.pruning.run).run_with_progress(write)
+            blocks = await _Run(self._services.block_pruner.run).run_with_progress(write)
         await write(
             _line(answers.PruningReport(blocks=blocks, from_=self._services.ledger.history_from, kept_by=copies))
         )
@@ -661,7 +661,7 @@ class VerificationRoutes:
 
     async def _tell_ledger(self, write: Write) -> None:
         async with self._busy["ledger"]:
-            report = await _Run(self._services.verify).run_with_progress(write)
+            report = await _Run(self._services.verify_ledger).run_with_progress(write)
         await write(_line(_ledger_report(report)))
         bad = report.first_bad
         if bad is not None:
@@ -672,7 +672,7 @@ class VerificationRoutes:
         async with self._busy["vault"]:
             try:
                 report = _vault_report(
-                    await _Run(lambda tell: self._services.inspect(tell, backup, discard)).run_with_progress(write)
+                    await _Run(lambda tell: self._services.verify_vault(tell, backup, discard)).run_with_progress(write)
                 )
             except* (VaultFullError, VaultUnreachableError) as errors:
                 report = answers.StoppedJob(stopped=str(errors.exceptions[0]))

@@ -110,7 +110,7 @@ class PatientMessageRoutes:
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
-        self._messages = services.messages
+        self._messages = services.messaging
 
     @route(
         "POST /v1/messages",
@@ -196,8 +196,8 @@ class PatientMessageRoutes:
         reader = authorization.caller_did(request)
         if reader is None or authorization.caller_may_read_for_patient(request, did):
             raise ProblemError(403, "http.not_yours", "this is for clinicians; patients get recalls as messages")
-        await self._services.listings.log_listing(did, reader)
-        return await self._services.messages.recall_lookup.find(did, reader)
+        await self._services.listing_logger.log_listing(did, reader)
+        return await self._services.messaging.recall_lookup.find(did, reader)
 
     async def _senders(self, reader: bytes, patient: bytes) -> dict[str, dict[bytes, None]]:
         """Return the members to ask, each with its patients. Only the reader's own hospital gets announcements."""
@@ -271,7 +271,7 @@ class NewNotice(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 async def count_open_patient_requests(services: NodeServices, request: Request) -> int:
     """Return how many requests wait for this member's answer, or for the correction that it has promised."""
     promised = await _add_ledgers_corrections(services, request)
-    return len(promised) + sum((await services.messages.store.open_counts()).values())
+    return len(promised) + sum((await services.messaging.store.open_counts()).values())
 
 
 async def _add_ledgers_corrections(services: NodeServices, request: Request) -> list[tuple[bytes, StoredMessage]]:
@@ -280,7 +280,7 @@ async def _add_ledgers_corrections(services: NodeServices, request: Request) -> 
     Return the accepted requests whose new version has not arrived, each with its patient.
     """
     promised = list[tuple[bytes, StoredMessage]]()
-    store = services.messages.store
+    store = services.messaging.store
     state = services.ledger.state
     before = None
     while MEMBERS.get(state, services.custodian.member):
@@ -312,17 +312,17 @@ class OfficerMessageRoutes:
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
-        self._store = services.messages.store
-        log = services.own_log
+        self._store = services.messaging.store
+        log = services.access_log
         names = services.patient_search.names
         zone = time_zone_by_name(hospital_time_zone_name(services.log_sources))
         self._inquiry = PrivacyOfficerQueries(
-            services.custodian.member, log, names, services.staff, services.ledger, zone
+            services.custodian.member, log, names, services.staff_lists, services.ledger, zone
         )
         self._reviews = AccessReviewLog(log, services.custodian, services.ledger, services.wall_ms)
 
     def _note(self, act: str, officer: PrivacyOfficerIdentity, patients: Iterable[bytes]) -> None:
-        numbers = self._services.own_log.ensure_row_ids([*dict.fromkeys(map(encode_did, patients))])
+        numbers = self._services.access_log.ensure_row_ids([*dict.fromkeys(map(encode_did, patients))])
         self._reviews.record_activity(act, OfficerQueryDetails(officer, patients=tuple(numbers)))
 
     @route(

@@ -180,13 +180,13 @@ class PrivacyOfficerRoutes:
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
-        self._log = services.own_log
+        self._log = services.access_log
         self._names = services.patient_search.names
         self._zone_name = hospital_time_zone_name(services.log_sources)
         member = services.custodian.member
         self._zone = time_zone_by_name(self._zone_name)
         self._inquiry = PrivacyOfficerQueries(
-            member, self._log, self._names, services.staff, services.ledger, self._zone
+            member, self._log, self._names, services.staff_lists, services.ledger, self._zone
         )
         self._reviews = AccessReviewLog(self._log, services.custodian, services.ledger, services.wall_ms)
         self._case_lists = PrivacyCaseCache(self._inquiry, services.wall_ms)
@@ -640,7 +640,7 @@ class PrivacyOfficerRoutes:
             )
             for each in affected
         ]
-        hospital = self._services.staff.of(self._services.custodian.member)
+        hospital = self._services.staff_lists.of(self._services.custodian.member)
         return BreachReport(
             hospital=hospital.hospital or hospital.member,
             contact=hospital.contact or None,

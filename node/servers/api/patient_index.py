@@ -122,9 +122,9 @@ class MrnRoutes:
         Its ``standing`` is ``known``, ``first`` or ``unfamiliar``.
         """
         did = parse_did_param(patient, "patient")
-        mrn_index = self._services.patient_numbers
+        mrn_index = self._services.mrn_index
         stated = await read_body(request, PeopleOfFile)
-        index = self._services.source.index
+        index = self._services.ehr.index
         if keep and confirmed:
             chart = await index.chart_of(*filter(None, map(index.store.own_mrn, number)))
             if chart and chart != did and await index.may_match_shown_code(chart, did):
@@ -162,11 +162,11 @@ class MrnRoutes:
         stated = await read_body(request, PeopleOfFile)
         await self._require_fit(did, number, stated)
         with translate_mpi_errors():
-            await self._services.source.index.store_delivery(did, number, stated.people, is_confirmed=False)
+            await self._services.ehr.index.store_delivery(did, number, stated.people, is_confirmed=False)
         return MatchingPatient(patient=patient)
 
     async def _require_fit(self, did: bytes, mrns: Sequence[str], stated: PeopleOfFile) -> None:
-        index = self._services.source.index
+        index = self._services.ehr.index
         if conflicts := await index.check_delivery(did, mrns, stated.people, is_update=stated.update):
             raise demographics_mismatch_error(conflicts)
 
@@ -193,7 +193,7 @@ class MrnRoutes:
         if sum(map(bool, (number, patient_id, patient))) != 1:
             raise ProblemError(400, "request.invalid", "give an MRN, an id or a patient", field="number")
         did = parse_did_param(patient, "patient") if patient else b""
-        mrn_index = self._services.patient_numbers
+        mrn_index = self._services.mrn_index
         if number:
             self._services.patient_search.names.require_current()
         known = await mrn_index.find_patient(mrn=number, patient_id=patient_id, did=did)
@@ -201,13 +201,13 @@ class MrnRoutes:
             detail = "this member knows no such patient"
             hint = "store their MRNs: POST /v1/patient-numbers"
             raise ProblemError(404, "patient.unknown", detail, hint=hint)
-        index = self._services.source.index
+        index = self._services.ehr.index
         if not patient and await in_thread(index.store.is_held, known.did):
             detail = "the EHR has reported another person under this MRN"
             hint = "ask the registration desk"
             raise ProblemError(409, "patient.unconfirmed", detail, field="number", hint=hint)
         found = PatientIdentifiers(patient=encode_did(known.did), id=known.id, numbers=list(known.mrns))
-        if not await in_thread(self._services.source.matches.known_matches, known.did, reads_only=True):
+        if not await in_thread(self._services.ehr.matches.known_matches, known.did, reads_only=True):
             return found
         shown = await in_thread(index.find_shown_did, known.did, reads_only=True)
         is_service_client = not getattr(request.scope.get("login"), "subject", "")
@@ -229,7 +229,7 @@ async def _match_shown_code(services: NodeServices, request: Request, by: str, c
     """Match an unclaimed chart with the DID that its patient has shown."""
     who = build_change_attribution(services, request, by, "").by or "operator"
     with translate_mpi_errors():
-        await services.source.index.link_charts(chart, shown, "match", who)
+        await services.ehr.index.link_charts(chart, shown, "match", who)
 
 
 def require_patient_did(services: NodeServices, text: str) -> bytes:
@@ -260,8 +260,8 @@ class MrnMoveRoutes:
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
-        self._mrn_index = services.patient_numbers
-        self._mover = MrnMover(services.filing)
+        self._mrn_index = services.mrn_index
+        self._mover = MrnMover(services.ingest_components)
         self._moving = trio.Lock()
 
     @route(operations.NUMBER_HISTORY.name, reveals=DisclosureLevel.IDENTITY)
@@ -309,7 +309,7 @@ class MrnMoveRoutes:
                     self._services.patient_search.on_move(target)
                     for mrn, source in sources.items():
                         if source != await self._mover.owner(mrn):
-                            await self._services.source.index.follow_move([mrn], source, target)
+                            await self._services.ehr.index.follow_move([mrn], source, target)
 
     async def _require_writable(self, move_request: MrnMoveRequest, target: bytes, cause: ChangeAttribution) -> None:
         """Refuse a move before it begins, if the ledger would refuse its records."""
@@ -319,7 +319,7 @@ class MrnMoveRoutes:
         plan = await self._mover.move(replace(move_request, dry_run=True), target, cause)
         owner = self._mover.owner
         detail = "nothing was moved: this hospital may not add records to that patient's chart"
-        if plan.numbers and await services.source.index.may_match_shown_code(await owner(plan.numbers[-1]), target):
+        if plan.numbers and await services.ehr.index.may_match_shown_code(await owner(plan.numbers[-1]), target):
             hint = "match both charts instead: caretrace patient name MRN --patient DID"
             raise ProblemError(409, "patient.unclaimed", detail, field="patient", hint=hint)
         if plan.left:
@@ -373,8 +373,8 @@ class PatientNameRoutes:
         """Use a node's components."""
         self._services = services
         self._search = services.patient_search
-        self._forgetting = services.forgetting
-        self._mrn_index = services.patient_numbers
+        self._forgetting = services.patient_erasure
+        self._mrn_index = services.mrn_index
         self._stating = trio.Lock()
 
     @route(operations.NAME_PATIENT.name, reveals=DisclosureLevel.IDENTITY, offices=[DESK], body=JSON.of(TypedName))
@@ -411,12 +411,12 @@ class PatientNameRoutes:
             await in_thread(names.forget, mistyped)
             with translate_mpi_errors():
                 if stated.same_person:
-                    await self._services.source.index.confirm_person(mrn, typed)
+                    await self._services.ehr.index.confirm_person(mrn, typed)
                 if did:
-                    await self._services.source.index.rematch_chart(did)
+                    await self._services.ehr.index.rematch_chart(did)
             if did and shown:
                 await _match_shown_code(self._services, request, stated.by, did, shown)
-            self._services.source.lost_mrns.rescan()
+            self._services.ehr.lost_mrns.rescan()
         member = self._services.custodian.member
         return _show_match(
             MatchedPatient(
@@ -432,7 +432,7 @@ class PatientNameRoutes:
 
     async def _chart_to_name(self, owner: bytes | None, did: bytes | None) -> tuple[bytes | None, bytes | None]:
         """Return the chart for an MRN that has an ``owner``, and the shown DID if that must be matched with it."""
-        if owner and did and owner != did and await self._services.source.index.may_match_shown_code(owner, did):
+        if owner and did and owner != did and await self._services.ehr.index.may_match_shown_code(owner, did):
             return owner, did
         self._require_free(owner, did)
         return did or owner, None
@@ -567,7 +567,7 @@ class PatientNameRoutes:
             if wanted.details and len(dids) == 1:
                 contacts = [PatientContact(*each) for each in await self._search.contacts(dids[0], context.caller.did)]
             if contacts:
-                await self._services.listings.log_listing(dids[0], context.caller.did)
+                await self._services.listing_logger.log_listing(dids[0], context.caller.did)
         shown = [replace(_show_match(each), address=None, sex=(wanted.details and each.sex) or UNSET) for each in found]
         died = [PatientDeath(patient=encode_did(did), member=member, day=day or None) for did, member, day in deaths]
         return PatientMatches(patients=shown, unanswered=silent, deaths=died or UNSET, contacts=contacts or UNSET)
@@ -597,7 +597,7 @@ class PatientNameRoutes:
         )
         did = parse_did_param(body.patient, "patient") if body.patient else found and found.did
         mrns = found.mrns if found else ()
-        for chart in (await in_thread(self._services.source.index.relations.relations, did)).matched if did else ():
+        for chart in (await in_thread(self._services.ehr.index.relations.relations, did)).matched if did else ():
             if merged := await in_thread(self._mrn_index.mrns_of, chart):
                 await self._forgetting.forget("names", chart, merged)
                 found = found or await in_thread(names.by_did, chart)

@@ -103,7 +103,7 @@ class PeopleRoutes:
         """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
-        self._named = services.named
+        self._named = services.ledger_index
         self._names = StaffNameLookupPolicy(services)
 
     @property
@@ -152,7 +152,7 @@ class PeopleRoutes:
         return await in_thread(list_moved_practitioners, self._ledger.state, patient, self._time_s, reads_only=True)
 
     async def _add_name(self, shown: answers.Person, request: Request, did: bytes, is_picking_grantee: bool) -> None:
-        shown.name = self._services.staff.name_of(did, shown.member)
+        shown.name = self._services.staff_lists.name_of(did, shown.member)
         context = request.scope.get("asked")
         if shown.name is None:
             return
@@ -198,7 +198,7 @@ class PeopleRoutes:
         typed = decode_json(await request.body(), PhysicianSearch).name
         context = request.scope.get("asked")
         state = self._ledger.state
-        staff = self._services.staff
+        staff = self._services.staff_lists
         lists = [staff.of(member) for member in MEMBER_NAMES.get(state)]
         found = list[answers.Physician]()
         for did in await in_thread(find_staff_by_name, lists, typed, reads_only=True):
@@ -392,7 +392,7 @@ class KeyRecoveryRoutes:
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._ledger = services.ledger
-        self._boxes = services.key_boxes
+        self._boxes = services.key_backups
 
     @route("GET /v1/recovery", reveals=DisclosureLevel.REGISTRATION, anybody=True)
     async def recovery(self, patient: PatientDid, new_key: NewKey) -> answers.RecoveryProgress:
@@ -421,7 +421,7 @@ class KeyBackupRoutes:
 
     def __init__(self, services: NodeServices) -> None:
         """Use a node's key boxes."""
-        self._boxes = services.key_boxes
+        self._boxes = services.key_backups
 
     @route(
         "GET /v1/people/{did}/key-boxes",
@@ -496,7 +496,7 @@ class StaffListRoutes:
 
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
-        self._staff = services.staff
+        self._staff = services.staff_lists
         self._ledger = services.ledger
         self._member = services.custodian.member
 

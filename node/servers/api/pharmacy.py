@@ -87,8 +87,8 @@ class DispensingRoutes:
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
-        self._trade = services.trade
-        self._barcodes = BarcodeReader(services.ledger, services.trade)
+        self._trade = services.supply_chain
+        self._barcodes = BarcodeReader(services.ledger, services.supply_chain)
         self._verdicts = PackFactCollector(services)
 
     @route("GET /v1/counter/scan", reveals=DisclosureLevel.GOODS, people=authorization.allow_own_pharmacists)
@@ -290,7 +290,7 @@ class GoodsReceivingRoutes:
 
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
-        self._trade = services.trade
+        self._trade = services.supply_chain
 
     @route("GET /v1/counter/arrivals", reveals=DisclosureLevel.GOODS, people=authorization.allow_own_pharmacists)
     async def arrivals(self) -> Arrivals:
@@ -345,8 +345,8 @@ class PharmacyNoticeRoutes:
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
-        self._trade = services.trade
-        self._access_log = PatientNoticeLogger(services.context, services.own_log, services.staff)
+        self._trade = services.supply_chain
+        self._access_log = PatientNoticeLogger(services.context, services.access_log, services.staff_lists)
 
     @route("GET /v1/counter/notices", reveals=DisclosureLevel.GOODS, people=authorization.allow_own_pharmacists)
     async def notices(self, request: Request) -> CounterNotices:

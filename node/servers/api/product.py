@@ -89,11 +89,11 @@ class ProductRoutes:
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._ledger = services.ledger
-        self._trade = services.trade
+        self._trade = services.supply_chain
         self._member = services.custodian.member
         self._gln = services.gln
         self._wall_ms = services.wall_ms
-        self._barcodes = BarcodeReader(services.ledger, services.trade)
+        self._barcodes = BarcodeReader(services.ledger, services.supply_chain)
         self._verdicts = PackFactCollector(services)
 
     @route(
@@ -366,7 +366,7 @@ class ImplantRoutes:
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
-        self._implants = services.trade.implants
+        self._implants = services.supply_chain.implants
 
     @route(operations.IMPLANTS.name, reveals=DisclosureLevel.RECORDS, view=OWN_DATA)
     async def listed(self, patient: OptionalDid = None, recalled: bool = False) -> ImplantList:

@@ -119,7 +119,7 @@ class RecordRoutes:
         query = SyncCoverageQuery(fresh=FRESH_KINDS, is_own=is_for_patient, is_export=is_for_patient and export)
         if not is_for_patient:
             # Attack: simultaneous entries in two trails show that both belong to one person. So only one is logged.
-            await self._services.listings.log_listing(did, caller_did(request))
+            await self._services.listing_logger.log_listing(did, caller_did(request))
         reader = None if is_own else caller_did(request)
         unlisted = () if before else patients
         charts, conversions = await self._find_gaps_and_conversions(unlisted, query, did, reader, overview)
@@ -151,11 +151,11 @@ class RecordRoutes:
         self, charts: Sequence[bytes], query: SyncCoverageQuery, patient: bytes, reader: bytes | None, overview: str
     ) -> tuple[list[ChartCompleteness], ConversionStatus]:
         """Ask for the gaps of some charts, and for an overview's converted originals, in one round trip."""
-        catalogue = self._services.catalogue
+        catalogue = self._services.record_search
         before = PEOPLE.get(self._ledger.state, patient)
 
         async def find_gaps() -> list[ChartCompleteness]:
-            return [await self._services.gaps.find(each, query) for each in charts]
+            return [await self._services.chart_gaps.find(each, query) for each in charts]
 
         if not overview or (overview == "counts" and not reader):
             return await find_gaps(), ConversionStatus()
@@ -178,7 +178,7 @@ class RecordRoutes:
         raw = parse_id_param(IdKind.RECORD, record, "record")
         shown = show_record(self._ledger.state, raw)
         if shown is None:
-            if (current := await self._services.deposits.current_id(raw)) == raw:
+            if (current := await self._services.uploads.current_id(raw)) == raw:
                 raise not_found_error("record", "record.not_found")
             return _redirect_to_new_id(IdKind.RECORD.id(current))
         select_visible = record_visibility_filter(request, parse_did_param(shown.patient, "patient"), self._services)
@@ -203,7 +203,7 @@ class RecordRoutes:
         except msgspec.DecodeError as error:
             raise ProblemError(400, "bytes.malformed", str(error), hint=hint_for_code("bytes.malformed")) from None
         try:
-            await self._services.waiting.release(
+            await self._services.delayed_releases.release(
                 parse_id_param(IdKind.RECORD, record, "record"), signing_key, signature
             )
         except DelayedReleaseError as error:
@@ -363,7 +363,7 @@ async def _find_disputes(services: NodeServices, records: Sequence[Record]) -> d
     ids = (IdKind.RECORD.parse(each.record) for each in records)
     entries = {record: entry for record in ids if (entry := CORRECTIONS.get(state, record))}
     pending = [record for record, entry in entries.items() if entry.refusal is None]
-    withdrawn = await services.messages.withdrawn_corrections.find(pending)
+    withdrawn = await services.messaging.withdrawn_corrections.find(pending)
     return {IdKind.RECORD.id(each): "open" if each in pending else "declined" for each in entries.keys() - withdrawn}
 
 
@@ -390,7 +390,7 @@ async def _relevances(
 
     async def ask(records: tuple[bytes, ...]) -> None:
         request = RecordRelevanceRequest(patient, reader, services.ledger.head.header.height, records)
-        relevances = await services.catalogue.relevances(request)
+        relevances = await services.record_search.relevances(request)
         found.update({IdKind.RECORD.id(raw): each for raw, each in relevances.items()})
 
     records = tuple(map(IdKind.RECORD.parse, checked))
@@ -439,7 +439,7 @@ async def _sort_by_date(
         limit=FOUND_MAX,
     )
     # Records of other types have no dates to sort by.
-    found = [each for each in (await services.catalogue.select(request)).found if each.kind in (kind, None)]
+    found = [each for each in (await services.record_search.select(request)).found if each.kind in (kind, None)]
     places = {IdKind.RECORD.id(each.record): place for place, each in enumerate(found)}
     dated = sorted((each for each in same if each.record in places), key=lambda each: places[each.record])
     # The last quarter is left for records that no custodian has sorted, such as a laboratory's reports.

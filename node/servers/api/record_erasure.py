@@ -55,7 +55,7 @@ class CopyAndErasureRoutes:
         self._services = services
         self._ledger = services.ledger
         self._member = services.custodian.member
-        self._copies = services.copies
+        self._copies = services.record_copies
 
     @route(
         operations.FORGET_RECORD.name,
@@ -69,7 +69,7 @@ class CopyAndErasureRoutes:
         The body is the patient's signature, as MessagePack bytes.
         """
         raw = parse_id_param(IdKind.RECORD, record, "record")
-        known = self._services.known
+        known = self._services.fact_store
         entry = RECORDS.get(self._ledger.state, raw)
         patient = PEOPLE.get(self._ledger.state, entry.patient) if entry else None
         if entry is None or patient is None:
@@ -84,8 +84,8 @@ class CopyAndErasureRoutes:
             raise ProblemError(409, "access.not_custodian", detail)
         if not known.is_erased(raw):
             raise ProblemError(409, "record.not_erased", "the patient has not asked for the erasure of this record")
-        async with self._services.turns.wait(entry.patient):
-            await in_thread(RecordConverter(self._services.filing).forget_original, raw, entry.patient)
+        async with self._services.ingest_locks.wait(entry.patient):
+            await in_thread(RecordConverter(self._services.ingest_components).forget_original, raw, entry.patient)
             await in_thread(known.forget, raw, entry.patient)
         log.info("removed the digests of record %s at its patient's request", raw.hex())
         return ForgottenRecord(record=record, forgotten=True)

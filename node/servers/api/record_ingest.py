@@ -117,7 +117,7 @@ class IngestRoutes:
         """Use a node's components."""
         self._services = services
         self._uploads = trio.CapacityLimiter(DEPOSITS_MAX)
-        self._ingest_components = IngestService(services.filing)
+        self._ingest_components = IngestService(services.ingest_components)
 
     @route(
         operations.FILE_RECORDS.name,
@@ -192,7 +192,7 @@ class IngestRoutes:
     async def _stamped(self, stamp: str, named_by: Sequence[str]) -> str:
         """Return the DID in a ``patient_cache_stamp`` that is still right."""
         did = stamp.partition("/")[0]
-        numbers = self._services.patient_numbers
+        numbers = self._services.mrn_index
         known = await numbers.find_patient(did=parse_did_param(did, "patient"))
         is_same = known is not None and stamp == patient_cache_stamp(did, known.id, known.mrns)
         if not is_same or not all(map(numbers.may_identify, named_by)):
@@ -245,7 +245,7 @@ class IngestRoutes:
         ]
         return Pairings(
             pairings=await in_thread(
-                pair_resources_with_records, self._services.known, parse_did_param(patient, "patient"), resources
+                pair_resources_with_records, self._services.fact_store, parse_did_param(patient, "patient"), resources
             )
         )
 
@@ -268,7 +268,7 @@ class IngestRoutes:
             raise ProblemError(400, "request.invalid", detail, field="basis" if options.by else "by")
         return options._replace(
             reimported_ids=tuple(
-                self._services.known.first_of(parse_id_param(IdKind.RECORD, each, "again"))
+                self._services.fact_store.first_of(parse_id_param(IdKind.RECORD, each, "again"))
                 for each in options.reimported_ids
             )
         )

@@ -80,7 +80,7 @@ class ClassificationReviewRoutes:
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
-        self._ingest_components = IngestService(services.filing)
+        self._ingest_components = IngestService(services.ingest_components)
 
     @route(operations.MISFILED_RECORDS.name, reveals=DisclosureLevel.RECORDS)
     async def list_records(self, after: After = "", unstated: Unstated = ()) -> MisfiledPage:
@@ -90,7 +90,7 @@ class ClassificationReviewRoutes:
         """
         _require_categories(unstated)
         raw = parse_id_param(IdKind.RECORD, after, "after") if after else None
-        records = await in_thread(lambda: list(islice(self._services.held.after(raw), PAGE_RECORDS)))
+        records = await in_thread(lambda: list(islice(self._services.held_records.after(raw), PAGE_RECORDS)))
         found = []
         unreadable = []
         checked = 0
@@ -99,7 +99,7 @@ class ClassificationReviewRoutes:
         for record in records:
             checked += 1
             try:
-                if reviewed := await in_thread(self._services.misfiled.review, record, unstated):
+                if reviewed := await in_thread(self._services.classification_reviewer.review, record, unstated):
                     found += await self._found(record, reviewed)
                     if is_cda_or_hl7v2(reviewed.resource) or find_cda_or_hl7v2_attachment(reviewed.resource):
                         originals.append(format_id("record", record))
@@ -144,7 +144,7 @@ class ClassificationReviewRoutes:
         if (entry := RECORDS.get(self._services.ledger.state, raw)) is None:
             raise not_found_error("record", "record.not_found")
         with translate_ingest_errors():
-            made = await withdraw_record(self._services.filing, raw, entry, by, is_misfiled=wrong_patient)
+            made = await withdraw_record(self._services.ingest_components, raw, entry, by, is_misfiled=wrong_patient)
         return ingest_response(made)
 
     @route(operations.CONVERT.name, reveals=DisclosureLevel.RECORDS)
@@ -157,7 +157,7 @@ class ClassificationReviewRoutes:
         if RECORDS.get(self._services.ledger.state, raw) is None:
             raise not_found_error("record", "record.not_found")
         with translate_ingest_errors():
-            done = await RecordConverter(self._services.filing).convert(raw, again=again)
+            done = await RecordConverter(self._services.ingest_components).convert(raw, again=again)
         records, gaps = (done.records, done.all_gaps()) if done else ({}, [])
         return RecordConversion(
             record=format_id("record", raw),
@@ -171,15 +171,13 @@ class ClassificationReviewRoutes:
     async def _found(self, record: bytes, reviewed: RecordClassificationReview) -> list[MisfiledRecord]:
         """Return what is wrong with a record; empty if nothing is."""
         # The review of mixups, which comes next, passes a stay's labels on.
-        await in_thread(self._services.known.add_missing_names, record, reviewed.resource)
-        is_anothers = await is_about_other_patient(
-            self._services.patient_numbers, reviewed.entry.patient, reviewed.resource
-        )
+        await in_thread(self._services.fact_store.add_missing_names, record, reviewed.resource)
+        is_anothers = await is_about_other_patient(self._services.mrn_index, reviewed.entry.patient, reviewed.resource)
         if not (reviewed.wrong or reviewed.is_withdrawn or is_anothers):
             return []
         versions = load_versions(self._services.ledger.state, record)
         corrections = {record: versions[-2]} if len(versions) > 1 else {}
-        if not reviewed.wrong and await self._services.known.withdrawals(corrections):
+        if not reviewed.wrong and await self._services.fact_store.withdrawals(corrections):
             return []  # It withdraws its record, so nothing is left to do.
         return [_show_misfiled(record, reviewed, is_anothers=is_anothers)]
 
@@ -230,7 +228,7 @@ class RecordMixupRoutes:
 
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
-        self._review = IngestMistakeReviewer(services.filing)
+        self._review = IngestMistakeReviewer(services.ingest_components)
 
     @route(operations.MIXED_UP_RECORDS.name, reveals=DisclosureLevel.RECORDS)
     async def list_records(self, patient: PatientDid) -> MixedUpRecords:

@@ -68,7 +68,7 @@ class PackFactCollector:
             Gs1Error: the expiry date on the pack is not a date.
         """
         request_facts = self.request_facts(is_guessed=is_guessed, in_hand=in_hand)
-        return await self._services.trade.verification.facts(pack, request_facts)
+        return await self._services.supply_chain.verification.facts(pack, request_facts)
 
     def request_facts(self, *, is_guessed: bool = False, in_hand: bool = True) -> PackVerificationFacts:
         """Return the facts about the request and this node, without any about the pack."""

@@ -50,7 +50,7 @@ class StaffAccessLogger:
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
-        self._reviews = AccessReviewLog(services.own_log, services.custodian, services.ledger, services.wall_ms)
+        self._reviews = AccessReviewLog(services.access_log, services.custodian, services.ledger, services.wall_ms)
         self._period = 0
         self._noted = set[tuple[object, ...]]()
 
@@ -71,7 +71,7 @@ class StaffAccessLogger:
     def _note(
         self, user: StaffRoleUser, route: Route, parameters: Mapping[str, str], response_body: bytes, now_ms: int
     ) -> None:
-        log = self._services.own_log
+        log = self._services.access_log
         person = user.person
         noted = self._noted
         chosen = self._patients(dict(parameters))
@@ -95,7 +95,7 @@ class StaffAccessLogger:
         state = self._services.ledger.state
         for text in set(_ids_in(value)):
             if "|" in text:
-                owner = self._services.patient_numbers.owner(text)
+                owner = self._services.mrn_index.owner(text)
                 found.add(encode_did(owner) if owner else text)
                 continue
             # Users' text may only look like a DID.

@@ -98,9 +98,9 @@ class StudyRoutes:
         """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
-        self._matching = services.matching
-        self._exports = services.study_data.exports
-        self._staff = services.staff
+        self._matching = services.study_matcher
+        self._exports = services.research.exports
+        self._staff = services.staff_lists
         self._member = services.custodian.member
         self._count_min = services.genesis.parameters.study_count_min
 
@@ -341,7 +341,7 @@ def check_read_with_encrypted_rule(
         return check(state)
     member = hospital_of(state, patient)
     if_participant = check(state_with_accepted_ticket(state, study_id, study, patient, 0))
-    shown = if_participant if services.matching.takes_part(state, study_id, study, patient) else check(state)
+    shown = if_participant if services.study_matcher.takes_part(state, study_id, study, patient) else check(state)
     # Attack: somebody who does not lead the study asks about a record, to learn its patient and that they have a rule.
     if if_participant.decision != "permit":
         return shown

@@ -285,18 +285,18 @@ def add_actor_names(services: NodeServices, response: N, actor: str, member: str
 
     If a member itself acted, this is the name of its hospital. The role comes from the practitioner's newest enrolment.
     """
-    hospital = services.staff.of(member).hospital or None
+    hospital = services.staff_lists.of(member).hospital or None
     state = services.ledger.state
     response.actor_name = None if is_did(actor) else hospital
     response.actor_role = None
     response.hospital = hospital
     if is_did(actor) and isinstance(person := PEOPLE.get(state, did := parse_did(actor)), Practitioner):
         # Attack: a member gives another member's practitioner a false name. Only the enrolling member may do so.
-        response.actor_name = services.staff.name_of(did, person.member)
+        response.actor_name = services.staff_lists.name_of(did, person.member)
         response.actor_role = person.role
         response.logged_in = bool(KEPT_KEYS.get(state, did)) or UNSET
     # After a merger, the entry keeps the old hospital's name, and the successor answers questions about it.
-    response.ask = services.staff.of(latest_successor_or_self(member, state)).contact or None
+    response.ask = services.staff_lists.of(latest_successor_or_self(member, state)).contact or None
     return response
 
 

@@ -67,7 +67,7 @@ class UnclaimedChartRoutes:
         numbers = [await self._whole(each) for each in body.numbers]
         known = await in_thread(lambda: next(filter(None, map(self._names.by_mrn, numbers)), None))
         stated = known.person if known and not body.people else demographics_of(body.people)
-        own = self._services.patient_numbers.identifying_mrns(numbers)
+        own = self._services.mrn_index.identifying_mrns(numbers)
         await self._registrar.protections.learn(own, protection_flags_from_delivery(body.people))
         try:
             did, is_new = await self._registrar.register(numbers, stated)
@@ -75,7 +75,7 @@ class UnclaimedChartRoutes:
             status = 503 if error.is_transient else 409
             raise ProblemError(status, error.code, str(error), hint=hint_for_code(error.code)) from None
         if is_new:
-            await self._services.source.index.rematch_chart(did)
+            await self._services.ehr.index.rematch_chart(did)
         unclaimed = is_unclaimed_patient(self._services.ledger.state, did)
         return FileRegistration(patient=encode_did(did), new=is_new, unclaimed=unclaimed)
 
@@ -113,7 +113,7 @@ class UnclaimedChartRoutes:
             claimed_height=CLAIMS.get(state, did),
             second_member_needed=unclaimed and not sponsor_and_custodians(state, did) <= own,
             objected=await self._registrar.has_objected(did),
-            private_from_age=self._services.guardian_limits.topics_age,
+            private_from_age=self._services.guardian_filter.topics_age,
             checks=checks,
             pages=self._services.mailer.pages or None,
             desk_recovery=may_recover or UNSET,
@@ -174,7 +174,7 @@ class UnclaimedChartRoutes:
         numbers = known.mrns if known and body.withdraw else [mrn]
         if body.withdraw and not await in_thread(objections.find, numbers):
             raise ProblemError(404, "objection.not_found", "there is no objection for this MRN", field="number")
-        kept_by = await self._services.forgetting.record_objection(numbers, cause.by, is_withdrawn=body.withdraw)
+        kept_by = await self._services.patient_erasure.record_objection(numbers, cause.by, is_withdrawn=body.withdraw)
         request.scope["change"] = "withdraw-objection" if body.withdraw else ""
         did = known.did if known else None
         return ObjectionStatus(

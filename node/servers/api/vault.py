@@ -16,7 +16,7 @@ class RefusedRecordRoutes:
 
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
-        self._registrations = services.deposits.registrations
+        self._registrations = services.uploads.registrations
 
     @route(operations.REFUSED_REGISTRATIONS.name, reveals=DisclosureLevel.RECORDS)
     async def refused_records(self) -> RefusedRegistrations:

@@ -33,7 +33,7 @@ class IdentityWorklistRoutes:
     @route(operations.WORKLIST.name, reveals=DisclosureLevel.IDENTITY, offices=[DESK], view=OWN_DATA)
     async def worklist(self) -> Worklist:
         """The questions of identity that wait for the desk, each with both entries. At most 100 are listed."""
-        return await self._services.source.worklist.show_tasks()
+        return await self._services.ehr.worklist.show_tasks()
 
     @route(
         operations.DECIDE_TASK.name,
@@ -48,7 +48,7 @@ class IdentityWorklistRoutes:
         by = build_change_attribution(self._services, request, sanitise_text(stated.by) or "operator", "").by
         try:
             with translate_mpi_errors():
-                await self._services.source.worklist.decide_task(sanitise_text(stated.task), stated.decision, by)
+                await self._services.ehr.worklist.decide_task(sanitise_text(stated.task), stated.decision, by)
         except WorklistError as error:
             status = 404 if error.code == "task.not_found" else 400
             hint = "list the tasks: caretrace patient worklist"
@@ -71,11 +71,11 @@ class IdentityWorklistRoutes:
         by = build_change_attribution(services, request, sanitise_text(stated.by) or "operator", "").by
         try:
             with translate_mpi_errors():
-                await services.source.discovery.ask_hospital(chart, member)
+                await services.ehr.discovery.ask_hospital(chart, member)
         except PatientDiscoveryError as error:
             raise ProblemError(409, "patient.not_discoverable", str(error)) from None
         log.info("%s has asked %s for a patient's chart", by, member)
-        known = await in_thread(services.source.index.relations.relations, chart)
+        known = await in_thread(services.ehr.index.relations.relations, chart)
         state = services.ledger.state
         grades = {each.grade for each in known.graded if is_sponsor_or_custodian(state, member, each.chart)}
         otherwise = "waiting" if member in known.to_ask else "none"
@@ -92,14 +92,14 @@ class IdentityWorklistRoutes:
         ``unanswered`` names the hospitals that may know more. The operator gets the matches that this hospital has.
         """
         chart = parse_did_param(patient, "patient")
-        finder = self._services.source.matches
+        finder = self._services.ehr.matches
         context = request.scope.get("asked")
         if context is None and "login" not in request.scope:
             return LinkedFiles(linked=self._show_charts(await in_thread(finder.known_matches, chart)), unanswered=[])
         if context is None or not context.is_own_staff:
             return LinkedFiles(linked=[], unanswered=[])
         reader = context.caller.did
-        gaps = (await self._services.gaps.find(chart)).gaps if finder.may_read(reader, chart) else []
+        gaps = (await self._services.chart_gaps.find(chart)).gaps if finder.may_read(reader, chart) else []
         found = await finder.find(chart, reader, gaps)
         matches = [*dict.fromkeys(each for some in found.values() for each in some)]
         shown = matches if any(finder.may_read(reader, each) for each in (chart, *matches)) else []

@@ -96,7 +96,7 @@ async def test_the_background_pass_keeps_old_records_erased_and_shuts_parts_toge
     other = await old(play, potassium(9, 4))
     report = await old(play, {"resourceType": "DiagnosticReport", "result": [{"reference": RECORD_URN + result}]})
 
-    await backfill_deduplication_facts(services_of(play.node, play.chain).filing)
+    await backfill_deduplication_facts(services_of(play.node, play.chain).ingest_components)
     erase(play, other)
 
     assert (await deliver(play, potassium(9, 4)))["code"] == "record.erased"
@@ -114,9 +114,9 @@ async def test_the_background_pass_runs_again_if_an_earlier_release_may_have_ski
     drop_old_blocks(play.chain.kept)
     play.node.data_keys.put_value(b"all records have their facts", b"\x01")
 
-    await backfill_deduplication_facts(services_of(play.node, play.chain).filing)
+    await backfill_deduplication_facts(services_of(play.node, play.chain).ingest_components)
     monkeypatch.setattr(play.node.held, "after", lambda _: pytest.fail("the pass runs only once"))
-    await backfill_deduplication_facts(services_of(play.node, play.chain).filing)
+    await backfill_deduplication_facts(services_of(play.node, play.chain).ingest_components)
 
     assert load_whole_part_links(play.node.data_keys, ADA.key).all == {
         (parse_typed_id("r", report), parse_typed_id("r", result))
@@ -190,7 +190,7 @@ async def test_lost_labels_are_added(play: Play) -> None:
 
 async def test_a_record_that_came_back_after_an_erasure_is_listed(play: Play) -> None:
     first, second = [await old(play, potassium(8, 7.9, id="k1")) for _ in "12"]
-    await backfill_deduplication_facts(services_of(play.node, play.chain).filing)
+    await backfill_deduplication_facts(services_of(play.node, play.chain).ingest_components)
     erase(play, first)
 
     assert await reviewed(play, "--correct") == [("erased", second, first, False)]

@@ -37,7 +37,7 @@ class Pharmacy:
         self.traders = traders
         self.is_connected = True
         self.services = services_of(traders.nodes["west"], traders.chain, is_connected=lambda: self.is_connected)
-        self.services.trade.handovers.is_connected = self.services.is_connected
+        self.services.supply_chain.handovers.is_connected = self.services.is_connected
         self.client: httpx.AsyncClient
 
     async def scan(self, serial: str) -> dict:
@@ -123,18 +123,18 @@ def test_a_recall_shows_telephone_numbers_only_with_an_entry_in_the_patients_acc
         services = pharmacy.services
         mrns = ["urn:west|4711"]
         patient = {"name": [{"family": "Holm"}], "telecom": [{"system": "phone", "value": "555-0100"}]}
-        await services.patient_numbers.remember(PIA.key, mrns, None)
+        await services.mrn_index.remember(PIA.key, mrns, None)
         services.patient_search.names.learn(PIA.key, mrns, demographics_of([patient]))
         await pharmacy.act("give", "0001", **FOR_PIA)
         await pharmacy.recall()
 
-        with patch.object(services.own_log, "ingest", side_effect=AccessLogStorageError("the disk is full")):
+        with patch.object(services.access_log, "ingest", side_effect=AccessLogStorageError("the disk is full")):
             assert "555-0100" not in str((await pharmacy.notices())["recalls"])
         for _ in range(2):
             pharmacy.traders.chain.time_ms += 1000
             assert "555-0100" in str(await pharmacy.notices())
 
-        (line,) = services.own_log.page(encode_did(PIA.key)).waiting
+        (line,) = services.access_log.page(encode_did(PIA.key)).waiting
         assert line.what == "telephone numbers for a recall"
 
     at_the_counter(tmp_path, work)
@@ -173,7 +173,7 @@ async def by_login(pharmacy: Pharmacy, folder: Path) -> None:
 @pytest.mark.parametrize(("version", "refusals"), [(2, ["product.recalled"]), (3, [])])
 def test_what_is_given_out_while_cut_off_is_reported_later(tmp_path: Path, version: int, refusals: list) -> None:
     async def work(pharmacy: Pharmacy) -> None:
-        report = pharmacy.services.trade.handovers.step
+        report = pharmacy.services.supply_chain.handovers.step
         pharmacy.is_connected = False
         assert (await pharmacy.scan("0001"))["answer"] == "cannot-say"
         assert await pharmacy.act("give", "0001") == "product.not_usable"
@@ -230,7 +230,7 @@ def test_two_pharmacists_give_a_pack_out_once_and_undo_ends_after_ten_days(tmp_p
 
 def test_a_recall_finds_the_patient_of_an_unreported_pack_that_was_booked_out_to_a_ward(tmp_path: Path) -> None:
     async def work(pharmacy: Pharmacy) -> None:
-        trade = pharmacy.services.trade
+        trade = pharmacy.services.supply_chain
         pharmacy.is_connected = False
         assert await pharmacy.act("give", "0001", unchecked=True, **FOR_PIA) == "given-here"
         pharmacy.is_connected = True
@@ -277,7 +277,7 @@ def test_pharmacists_receive_in_parts_unpack_and_see_each_way_on_which_a_lot_cam
 
         traders = pharmacy.traders
         screw = Product(gtin=GTIN, name="Screw")
-        pharmacy.services.trade.stock_store.change_products(put=[screw], remove=[])
+        pharmacy.services.supply_chain.stock_store.change_products(put=[screw], remove=[])
         await traders.commission(placeholder_serials(20), "S-9")
         assert await ways(**SCREW) == []
         await traders.deliver("north", "south", await pharmacy.screws("north", 9), [])
@@ -306,7 +306,7 @@ def test_pharmacists_receive_in_parts_unpack_and_see_each_way_on_which_a_lot_cam
 
         assert left == {"shipments": [], "containers": []}
         assert await ways(**SCREW) == [["made north", "received south", "received west"], direct]
-        assert {lot.lot: lot.packs for lot in pharmacy.services.trade.inventory.held().lots}["S-9"] == 8
+        assert {lot.lot: lot.packs for lot in pharmacy.services.supply_chain.inventory.held().lots}["S-9"] == 8
 
     at_the_counter(tmp_path, work, 3)
 
@@ -334,7 +334,7 @@ def test_a_task_of_a_recall_stays_done_until_the_recall_grows(tmp_path: Path) ->
 
 def test_a_serial_number_that_an_older_release_may_have_chosen_for_an_implant_is_no_fact(tmp_path: Path) -> None:
     async def work(pharmacy: Pharmacy) -> None:
-        trade = pharmacy.services.trade
+        trade = pharmacy.services.supply_chain
         pharmacy.traders.chain.grant(PIA, provision(members=("west",), actions=("share",), purposes=("PATSFTY",)))
         await trade.implants.implant(*packs(["0002"]), PIA.key)
         await trade.dispensing.dispense(*packs(["0001"]), PIA.key)

@@ -207,7 +207,7 @@ async def test_a_record_whose_key_is_lost_gets_its_content_back(play: Play) -> N
 @pytest.mark.parametrize("content", [json.dumps(result("k", **HIV)).encode(), b"%PDF-1.7 letter"], ids=range(2))
 async def test_a_record_is_moved_once_with_its_labels(play: Play, content: bytes) -> None:
     record = parse_typed_id("r", (await deliver(play, content, sensitivity="HIV"))["record"])
-    filing = IngestService(services_of(play.node, play.chain).filing)
+    filing = IngestService(services_of(play.node, play.chain).ingest_components)
     bob = parse_did(play.patient({"patient": "bob"}))
 
     moved, again = [await filing.move(record, bob, content) for _ in "12"]

@@ -25,7 +25,8 @@ async def test_a_running_nodes_ledger_is_verified_and_progress_is_told(
         chain.register(Actor(f"patient {number}"))
 
     async with operating(
-        services_of(north, chain, verify=partial(verify_open_ledger, chain.kept, chain.genesis)), tmp_path / "n.sock"
+        services_of(north, chain, verify_ledger=partial(verify_open_ledger, chain.kept, chain.genesis)),
+        tmp_path / "n.sock",
     ) as client:
         answer = await client.post("/v1/ledger/verify")
 
@@ -37,7 +38,7 @@ async def test_a_running_nodes_ledger_is_verified_and_progress_is_told(
 async def test_what_is_wrong_is_told_with_height_and_area(chain: LiveChain, north: MemberNode, tmp_path: Path) -> None:
     found = LedgerIntegrityReport(0, 9, 4, IntegrityFinding(5, "outcomes", "checksum mismatch"))
 
-    async with operating(services_of(north, chain, verify=lambda _: found), tmp_path / "n.sock") as client:
+    async with operating(services_of(north, chain, verify_ledger=lambda _: found), tmp_path / "n.sock") as client:
         answer = await client.post("/v1/ledger/verify")
 
     assert json.loads(answer.text.splitlines()[-1]) == {
@@ -64,7 +65,7 @@ async def test_one_verification_runs_at_a_time_and_ends_when_its_client_leaves(
         finally:
             ended.set()
 
-    async with operating(services_of(north, chain, verify=endless), path) as client:
+    async with operating(services_of(north, chain, verify_ledger=endless), path) as client:
         async with await trio.open_unix_socket(path) as stream:
             await stream.send_all(b"POST /v1/ledger/verify HTTP/1.1\r\nhost: n\r\n\r\n")
             await until(running.is_set)
@@ -85,9 +86,9 @@ async def test_all_records_are_verified_and_those_that_are_damaged_named(
 
     async with operating(services_of(north, chain), tmp_path / "n.sock") as client:
         good = await client.post("/v1/vault/verify")
-    async with operating(services_of(north, chain, inspect=lambda *_: damaged), tmp_path / "n.sock") as client:
+    async with operating(services_of(north, chain, verify_vault=lambda *_: damaged), tmp_path / "n.sock") as client:
         bad = await client.post("/v1/vault/verify")
-    async with operating(services_of(north, chain, inspect=unreachable), tmp_path / "n.sock") as client:
+    async with operating(services_of(north, chain, verify_vault=unreachable), tmp_path / "n.sock") as client:
         unknown = await client.post("/v1/vault/verify")
 
     reports = [json.loads(answer.text.splitlines()[-1]) for answer in (good, bad, unknown)]
@@ -127,7 +128,7 @@ class Kept:
 async def test_no_block_is_given_up(
     chain: LiveChain, north: MemberNode, tmp_path: Path, pruning: Kept, code: str
 ) -> None:
-    async with operating(services_of(north, chain, pruning=pruning), tmp_path / "n.sock") as client:
+    async with operating(services_of(north, chain, block_pruner=pruning), tmp_path / "n.sock") as client:
         answer = await client.post("/v1/ledger/prune")
 
     assert (answer.status_code, answer.json()["code"]) == (409, code)
@@ -136,7 +137,7 @@ async def test_no_block_is_given_up(
 async def test_who_would_prune_without_saying_what_may_go_is_told_the_setting(
     chain: LiveChain, north: MemberNode, tmp_path: Path
 ) -> None:
-    async with operating(services_of(north, chain, pruning=Kept(0, [])), tmp_path / "n.sock") as client:
+    async with operating(services_of(north, chain, block_pruner=Kept(0, [])), tmp_path / "n.sock") as client:
         answer = await client.post("/v1/ledger/prune")
 
     assert answer.json()["hint"].startswith("history_days = ")
@@ -145,7 +146,9 @@ async def test_who_would_prune_without_saying_what_may_go_is_told_the_setting(
 async def test_blocks_that_others_hold_are_given_up_and_it_is_said_who_does(
     chain: LiveChain, north: MemberNode, tmp_path: Path
 ) -> None:
-    async with operating(services_of(north, chain, pruning=Kept(30, ["east", "south"])), tmp_path / "n.sock") as client:
+    async with operating(
+        services_of(north, chain, block_pruner=Kept(30, ["east", "south"])), tmp_path / "n.sock"
+    ) as client:
         answer = await client.post("/v1/ledger/prune")
 
     report = json.loads(answer.text.splitlines()[-1])
