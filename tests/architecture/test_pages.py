@@ -192,7 +192,9 @@ def test_each_name_that_a_contributor_must_look_for_is_defined_in_its_file() -> 
 def test_the_table_of_folders_has_every_package_and_every_part_of_the_node() -> None:
     ((_, *rows),) = tables("architecture.md", "folder | job | I/O")
     packages = {shown(path.parent) for name in PACKAGES for path in files(ROOT / name) if path.name == "__init__.py"}
-    packages = {each for each in packages if not each.startswith("cli/commands/")}  # Named after their commands.
+    # These are named after their commands, or listed by their parent's docstring.
+    listed_elsewhere = ("cli/commands/", "node/hospital/ehr/", "node/hospital/records/")
+    packages = {each for each in packages if not each.startswith(listed_elsewhere)}
     modules = {shown(path) for path in (ROOT / "node").glob("[a-z]*.py")} - {"node/keys.py"}  # An old path.
 
     assert {row[0] for row in rows} == packages - {"node"} | modules | {"node/web"}

@@ -118,12 +118,15 @@ class IngestResult(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         deposited: the version that has this content; None if nothing was stored or found.
-        answer: how the delivery relates to its record
-        (``node.hospital.records.store.record_identity.IdentityVerdict``). first: the lasting id of the record: that of
-        its first version. version: the position of ``deposited`` among the versions, from 1. amends: the version that
-        was replaced. guesses: what was guessed about its classification, as text. why: the reason for the decision, or
-        what the sender must clarify. candidates: the records that an unclear delivery may belong to. inherited: the
-        labels that it got from other records. converts: it is an original, from which the node derives records.
+        answer: how the delivery relates to its record (``IdentityVerdict``).
+        first: the lasting id of the record: that of its first version.
+        version: the position of ``deposited`` among the versions, from 1.
+        amends: the version that was replaced.
+        guesses: what was guessed about its classification, as text.
+        why: the reason for the decision, or what the sender must clarify.
+        candidates: the records that an unclear delivery may belong to.
+        inherited: the labels that it got from other records.
+        converts: it is an original, from which the node derives records.
     """
 
     deposited: UploadedRecord | None
