@@ -5,17 +5,15 @@ Every ADT message updates the demographics. Any message has the patient's chart 
 
 import logging
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import product
 from shlex import quote
-from typing import Literal, NamedTuple
-from weakref import WeakValueDictionary
+from typing import Literal
 
-import trio
 from msgspec.structs import replace
 from typing_extensions import override
 
 from caretrace.keys.did import encode_did
-from caretrace.protocol.treatment import Reason
 from node.config import Config
 from node.formats.fhir.patient_matching import is_placeholder_identifier, traits_of
 from node.formats.hl7v2.ack import Hl7Rejection, build_ack
@@ -25,7 +23,7 @@ from node.hospital.ehr.hl7.message_store import Hl7MessageStore
 from node.hospital.ehr.hl7.mllp import Hl7MessageError
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.ehr.progress import HOSPITAL, SyncProblem, SyncStateStore, make_sync_problem
-from node.hospital.ehr.visits import Visit, VisitHistory
+from node.hospital.ehr.stays.tracker import ADMISSIONS, DISCHARGES, VISIT_MOVES, MessageSubject, VisitTracker
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import SingleJobWorker
@@ -36,36 +34,17 @@ from node.hospital.records.ingest.planner import IngestError
 from node.hospital.records.labels.service import LabelKeyUnavailableError
 from node.hospital.vault.errors import VaultError
 
-ADMISSIONS = ("A01", "A04", "A06", "A07", "A13")
-"""Admitted, registered for a visit, changed between inpatient and outpatient, or the discharge was cancelled."""
-DISCHARGES = ("A03", "A11", "A23")
-"""Discharged, or the visit was cancelled or deleted."""
 MERGES = ("A18", "A30", "A34", "A36", "A39", "A40")
 RENUMBERINGS = ("A46", "A47")
-VISIT_MOVES = ("A44", "A45")
-DISCHARGE = "A03"
-CANCELLED_DISCHARGE = "A13"
 LINK = "A24"
 UNLINK = "A37"
 MERGED = "source.merged"
 _INVALID = "source.message_invalid"
 MESSAGES_KEPT_MS = 7 * 86_400_000
-_REASONS: dict[str, Reason] = {"I": "inpatient", "B": "inpatient"}
-_PLANS = ("A05", "A14", "A27", "A38")
-"""A planned admission, or its cancellation."""
 _NEWS = {"ORU": (*RESULTS, "DocumentReference"), "OUL": RESULTS, "MDM": ("DocumentReference",)}
 """The types that a kind of message may announce. Any other message may announce all."""
 
 log = logging.getLogger("caretrace.source")
-
-
-class _Subject(NamedTuple):
-    """A message's patient with this hospital's MRNs in PID-3, first one that has a chart, and those in MRG-1."""
-
-    stated: Hl7Patient
-    mrns: list[str]
-    former: list[str]
-    report: mpi.DemographicsReceived
 
 
 class AdtHandler:
@@ -96,7 +75,7 @@ class AdtHandler:
         self._progress = progress
         self._enqueue_sync = enqueue_sync
         self._store = store
-        self._locks = WeakValueDictionary[str, trio.Lock]()
+        self._visits = VisitTracker(context, index, synchroniser, progress.histories)
         self.received_ms: int | None = None
 
     async def handle_message(self, message: bytes, fault: str = "") -> bytes:
@@ -140,14 +119,13 @@ class AdtHandler:
             raise Hl7MessageError(_INVALID, "the message has no PID segment for each of its two patients")
         subjects = [await self._read_subject(notice, event, each) for each in notice.subjects]
         for subject in subjects:
-            if event or subject.stated.protections:
-                async with self._locks.setdefault(subject.mrns[0], trio.Lock()):
-                    await self._act_once(notice, subject, subjects)
+            update_index = partial(self._update_index, notice, subject, subjects)
+            await self._visits.follow(notice, subject, subjects.index(subject), update_index)
             if chart := await self._index.chart_of(*subject.mrns):
                 await self._follow_news(notice, chart)
         await self._store.store_message(message, notice.kind, [(each.mrns, each.report) for each in subjects])
 
-    async def _read_subject(self, notice: Hl7Event, event: str, stated: Hl7Patient) -> _Subject:
+    async def _read_subject(self, notice: Hl7Event, event: str, stated: Hl7Patient) -> MessageSubject:
         charts = {each: await self._index.chart_of(each) for each in self._own(stated.identifiers, "PID-3")}
         mrns = sorted(charts, key=lambda each: not charts[each])
         former = []
@@ -161,7 +139,9 @@ class AdtHandler:
             matched = (await in_thread(self._index.relations.relations, chart)).matched
             if {*charts.values()} - {None, chart, *matched}:
                 raise Hl7MessageError("patient.another", "these MRNs belong to different patients here")
-        return _Subject(stated, mrns, former, replace(self._report_of(mrns[0], stated), event_s=notice.recorded_s))
+        return MessageSubject(
+            stated, mrns, former, replace(self._report_of(mrns[0], stated), event_s=notice.recorded_s)
+        )
 
     def _report_of(self, mrn: str, stated: Hl7Patient) -> mpi.DemographicsReceived:
         national = {self._national_system, self._settings.mllp_national_authority} - {""}
@@ -177,10 +157,7 @@ class AdtHandler:
         return replace(report, real=replace(report.real, given="", family="", birth_date="")) if is_alias else report
 
     async def _follow_news(self, notice: Hl7Event, chart: bytes) -> None:
-        """Prolong a stay that goes on, and copy what the message may announce."""
-        is_staying = notice.patient_class in _REASONS and notice.event not in (*ADMISSIONS, *DISCHARGES, *_PLANS)
-        if is_staying and not await in_thread(self._index.store.is_held, chart):
-            await self._index.treatments.renew(chart)
+        """Copy what the message may announce."""
         # After a merge, messages name only the survivor, although entries may stay with the duplicate.
         for each in (chart, *(await in_thread(self._index.relations.relations, chart)).matched):
             await self._sync_announced_types(notice, each)
@@ -192,87 +169,15 @@ class AdtHandler:
                 progress.mark_changed(kinds, with_parts=notice.is_correction)
             self._enqueue_sync(chart)
 
-    async def _mrns_of_person(self, mrns: Sequence[str]) -> tuple[list[str], list[str]]:
-        """Return some MRNs with the others of their chart; and those of the charts that are merged with it."""
-        if (chart := await self._index.chart_of(*mrns)) is None:
-            return [*mrns], []
-        own = await self._synchroniser.mrns_of(chart)
-        return [*dict.fromkeys((*mrns, *own))], await in_thread(self._index.matched_mrns, chart)
-
-    async def _act_once(self, notice: Hl7Event, subject: _Subject, subjects: Sequence[_Subject]) -> None:
-        """Carry out an event for one patient, unless this message was carried out before."""
-        own, merged = await self._mrns_of_person(subject.mrns)
-        histories = self._progress.histories
-        texts = (f"{notice.fingerprint} {subjects.index(subject)}", notice.visit, notice.former_visit)
-        history = await in_thread(histories.of, [*own, *merged], texts)
-        message, visit, former_visit = await in_thread(lambda: [*map(histories.key, texts)])
-        if message in history.messages:
-            return
-        flags = history.apply_protections(subject.stated.protections, notice.event_s)
-        await self._registrar.protections.learn(own, flags)
-        history.rename(former_visit, visit)
+    async def _update_index(
+        self, notice: Hl7Event, subject: MessageSubject, subjects: Sequence[MessageSubject]
+    ) -> None:
         if notice.event in (*MERGES, *RENUMBERINGS):
             await self._merge(subject, "merge" if notice.event in MERGES else "renumber")
         elif notice.event in (LINK, UNLINK):
             await (self._link if notice.event == LINK else self._unlink)(subject, subjects)
         elif notice.kind == "ADT":
-            await self._follow_visit(notice, subject, history, visit)
-        history.messages[message] = self._context.wall_ms()
-        await in_thread(histories.store, [*own, *merged], history)
-
-    async def _follow_visit(self, notice: Hl7Event, subject: _Subject, history: VisitHistory, key: str) -> None:
-        index = self._index
-        registrar = self._registrar
-        digest = self._progress.histories.key
-        is_back = notice.event == CANCELLED_DISCHARGE
-        is_admission = notice.event in ADMISSIONS and (is_back or not history.has_ended(key, notice.event_s))
-        may_be_protected = is_admission and registrar.is_on and registrar.protections.policy != "open"
-        if may_be_protected and not await index.chart_of(*subject.mrns):
-            await self._synchroniser.find_labels(subject.mrns)
-        await index.apply(subject.report)
-        visit = Visit(
-            state="open",
-            reason=_REASONS.get(notice.patient_class, "outpatient"),
-            event_s=notice.event_s,
-            seen_ms=self._context.wall_ms(),
-            mrn=digest(subject.mrns[0]),
-            account=digest(subject.stated.account),
-        )
-        if is_admission:
-            await self._admit(subject, visit.reason)
-            history.admit(key, visit)
-        elif notice.event in DISCHARGES:
-            end = replace(visit, state="ended" if notice.event == DISCHARGE else "cancelled")
-            await self._discharge(subject.mrns[0], history, key, end)
-        elif notice.event in VISIT_MOVES:
-            for former in {*subject.former} - {*subject.mrns}:
-                await self._move_visits(former, subject, history, {key, digest(notice.former_visit)}, visit)
-
-    async def _admit(self, subject: _Subject, reason: Reason) -> None:
-        aliases = [each for each in subject.mrns[1:] if not await self._index.chart_of(each)]
-        await self._index.apply(mpi.PatientAdmitted(subject.mrns[0], reason, subject.report.person, (*aliases,)))
-
-    async def _discharge(self, mrn: str, history: VisitHistory, key: str, end: Visit) -> None:
-        if reason := history.discharge(key, end, self._index.treatments.lapsed_before_ms()):
-            await self._index.apply(mpi.PatientDischarged(mrn, reason))
-
-    async def _move_visits(
-        self, former: str, subject: _Subject, history: VisitHistory, keys: set[str], like: Visit
-    ) -> None:
-        """Move the open visits with some numbers, or of an account, to their right patient. Review both charts."""
-        mrns = [each for some in await self._mrns_of_person([former]) for each in some]
-        theirs = await in_thread(self._progress.histories.of, mrns)
-        for key, visit in [*theirs.visits.items()]:
-            is_named = key in keys if any(keys) else bool(like.account) and visit.account == like.account
-            if is_named and visit.state == "open":
-                await self._admit(subject, visit.reason)
-                history.admit(key, replace(like, reason=visit.reason))
-                await self._discharge(former, theirs, key, replace(like, state="cancelled", reason=visit.reason))
-        await in_thread(self._progress.histories.store, mrns, theirs)
-        if chart := await self._index.chart_of(former):
-            for one, other in ((former, subject.mrns[0]), (subject.mrns[0], former)):
-                await self._index.apply(mpi.MrnReviewChanged(one, mpi.MrnReview("account", other), is_open=True))
-            await self._index.resync(chart)
+            await self._index.apply(subject.report)
 
     def _own(self, identifiers: Sequence[Hl7Identifier], field: str) -> list[str]:
         """Return the hospital's MRNs. An identifier without an assigning authority counts only if it is alone."""
@@ -292,7 +197,7 @@ class AdtHandler:
             advice = f"Set source.mllp_authority; the message names {stated}"
         raise Hl7MessageError("source.message_no_number", f"{field} has no MRN of this hospital. {advice}")
 
-    async def _merge(self, subject: _Subject, how: Literal["merge", "renumber"]) -> None:
+    async def _merge(self, subject: MessageSubject, how: Literal["merge", "renumber"]) -> None:
         index = self._index
         mrn = subject.mrns[0]
         report = subject.report
@@ -315,13 +220,13 @@ class AdtHandler:
                 await self._keep(make_sync_problem(f"Merge/{old}", MERGED, detail, self._context.wall_ms(), [mrn]))
         await index.apply(replace(report, may_hold=False))
 
-    async def _link(self, subject: _Subject, subjects: Sequence[_Subject]) -> None:
+    async def _link(self, subject: MessageSubject, subjects: Sequence[MessageSubject]) -> None:
         await self._index.apply(subject.report)
         await self._index.apply(
             mpi.MrnRelationReported(subjects[0].mrns[0], subject.mrns[0], "link", subject.report.event_s)
         )
 
-    async def _unlink(self, subject: _Subject, subjects: Sequence[_Subject]) -> None:
+    async def _unlink(self, subject: MessageSubject, subjects: Sequence[MessageSubject]) -> None:
         """Separate a patient from those that follow in the message. One who loses the chart takes their visit along."""
         index = self._index
         misfits = [mrn for each in subjects if await self._is_misfit(each) for mrn in each.mrns]
@@ -334,10 +239,8 @@ class AdtHandler:
                 "source.failed", f"a record cannot be withdrawn: {error}", is_transient=True
             ) from None
         await index.apply(replace(subject.report, may_hold=False))
-        if not await index.chart_of(*subject.mrns) and (reason := await index.open_visit_reason(subject.mrns)):
-            await self._admit(subject, reason)
 
-    async def _is_misfit(self, subject: _Subject) -> bool:
+    async def _is_misfit(self, subject: MessageSubject) -> bool:
         if (chart := await self._index.chart_of(*subject.mrns)) is None:
             return False
         mrns = await self._synchroniser.mrns_of(chart)
