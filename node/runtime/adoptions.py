@@ -54,6 +54,8 @@ from node.hospital.vault.line_files import APPENDING
 from node.hospital.vault.small_files import move_restored_files
 from node.hospital.vault.store import CustodyStore
 from node.hospital.vault.store_files import StorePaths
+from node.hospital.vault.table_rules import Import, Merge, Merger, Stage
+from node.hospital.vault.tables import DECLARED
 from node.hospital.vault.vault import Vault
 from node.ledger.contracts.entries import MEMBER_KEYS, PEOPLE, PREDECESSORS, RECORDS, Patient
 from node.ledger.contracts.log_checkpoints import LOG_CHECKPOINTS
@@ -205,24 +207,37 @@ class _Adoption:
         patients = await in_thread(self._patients, reads_only=True)
         # Access restrictions come before the data keys, because a record is served as soon as its key is here.
         renamed = partial(parts.patient_names.adopted_mrn, self._names, self._member)
+        pending = {
+            record
+            for each in (await in_thread(load_pending_registrations, self._keys)).values()
+            for record in each.records
+        }
+        merger = Merger(
+            member=self._member,
+            old=self._keys,
+            own=parts.data_keys,
+            state=self._ledger.state,
+            patients=patients,
+            mrns=await in_thread(self._names.list_mrns, patients, self._wall_ms()),
+            records=await in_thread(self._inherited_records, pending),
+            renamed=renamed,
+            components=[*vars(parts).values(), *parts.workers],
+        )
+        await _merge_tables(merger, Stage.RESTRICTIONS)
         await in_thread(inherit_opt_outs_and_id_checks, self._keys, parts.data_keys, renamed)
         await in_thread(copy_predecessor_relations, self._keys, parts.data_keys)
         moved_to = await in_thread(lambda: [*filter(self._numbers.former_charts, patients)])
         await in_thread(adopt_predecessor_sync_state, self._keys, parts.data_keys, moved_to)
         await in_thread(self._take_moves, moved_to)
         await parts.chart_holds.adopt(self._keys)
-        for patient in patients:
-            await in_thread(parts.patient_names.adopt_patient, self._names, self._member, patient)
+        await in_thread(parts.patient_names.adopt, self._names, self._member, merger.mrns)
+        await _merge_tables(merger, Stage.IDENTITIES)
         for patient in patients:
             if key := await in_thread(self._keys.find_label_key, patient):
                 await parts.label_keys.adopt(patient, key)
             await parts.wholes.add(patient, set((await in_thread(load_whole_part_links, self._keys, patient)).all))
             await in_thread(self._take_derivations, patient)
-        pending = {
-            record
-            for each in (await in_thread(load_pending_registrations, self._keys)).values()
-            for record in each.records
-        }
+        await _merge_tables(merger, Stage.CHARTS)
         for keys in (self._keys, *map(self._keys_in, older)):
             for record in await in_thread(_all_records, keys):
                 await in_thread(self._take_record, keys, record, record in pending)
@@ -230,7 +245,7 @@ class _Adoption:
         await parts.stale_keys.check_all_keys()
         await in_thread(request_full_index_scan, parts.data_keys)
         await in_thread(parts.known.drop_indexes)
-        await in_thread(parts.patient_names.adopt_keyless, self._names, self._member, self._wall_ms())
+        await _merge_tables(merger, Stage.AFTER_DATA_KEYS)
         # The predecessor may have left work unfinished, and missed blocks after its backup.
         parts.wholes.enqueue(*patients)
         parts.patient_transfers.enqueue(*patients)
@@ -253,6 +268,17 @@ class _Adoption:
 
     def _patients(self) -> list[bytes]:
         return [did for did, _ in all_patients(self._ledger)]
+
+    def _inherited_records(self, pending: set[bytes]) -> list[bytes]:
+        state = self._ledger.state
+
+        def is_inherited(record: bytes) -> bool:
+            if (entry := RECORDS.get(state, record)) is None:
+                return record in pending
+            holders = holder_entries_of(state, load_holders(state, record, entry), self._parts.config.name)
+            return any(holder.destroyed_ms is None for holder in holders)
+
+        return [*filter(is_inherited, _all_records(self._keys))]
 
     def _take_moves(self, patients: list[bytes]) -> None:
         """Import where each record went when its MRN was moved to another chart."""
@@ -372,3 +398,17 @@ class _Adoption:
 
 def _all_records(keys: DataKeyStore) -> set[bytes]:
     return {*keys.records(), *keys.pending()}
+
+
+async def _merge_tables(merger: Merger, stage: Stage) -> None:
+    """Import the declared tables of one stage."""
+    done = set[Import]()
+    for table in [*DECLARED.values()]:
+        rule = table.at_merger
+        if isinstance(rule, Merge) and rule.stage == stage:
+            await in_thread(table.merge, rule, merger)
+        elif isinstance(rule, Import) and rule.stage == stage and rule not in done:
+            done.add(rule)
+            # An async function only makes its coroutine in the thread.
+            if coroutine := await in_thread(rule.run, merger):
+                await coroutine

@@ -232,17 +232,17 @@ class DemographicsStore:
         is_same = here and there and (here.did == there.did if here.did and there.did else here.person == there.person)
         return mrn if here is None or is_same else f"{DESK_SYSTEM}:{member}:{mrn}"
 
-    def adopt_patient(self, old: "DemographicsStore", member: str, did: bytes) -> None:
-        """Add a patient's MRNs and name from a predecessor. A name that is known here stays."""
-        if found := old.by_did(did):
-            self._adopt(old, member, found)
+    def list_mrns(self, patients: Iterable[bytes], now_ms: int) -> list[str]:
+        """Return the MRNs of these charts, and of all patients without a chart. Only their birth dates list those."""
+        with_chart = (mrn for did in patients for mrn in self._mrn_index.mrns_of(did))
+        days = _birth_dates(now_ms) if self._listed(_SYSTEMS) else ()
+        born = (mrn for day in days for mrn in self._listed(_index("born", day)))
+        return [*dict.fromkeys((*with_chart, *born))]
 
-    def adopt_keyless(self, old: "DemographicsStore", member: str, now_ms: int) -> None:
-        """Add a predecessor's patients who have no key. Only the index of birth dates can list them."""
-        for born in _birth_dates(now_ms) if old._listed(_SYSTEMS) else ():
-            for found in old._patients(old._listed(_index("born", born))):
-                if found.did is None:
-                    self._adopt(old, member, found)
+    def adopt(self, old: "DemographicsStore", member: str, mrns: Iterable[str]) -> None:
+        """Add a predecessor's patients with these MRNs. A name that is known here stays."""
+        for found in old._patients(mrns):
+            self._adopt(old, member, found)
 
     def _adopt(self, old: "DemographicsStore", member: str, found: PatientWithDemographics) -> None:
         with self._changing:

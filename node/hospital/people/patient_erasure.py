@@ -35,6 +35,8 @@ from node.hospital.people.tombstone_exchange import MEMBER_BYTES_MAX, TombstoneE
 from node.hospital.people.tombstone_replay import TombstoneReplay
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultError
+from node.hospital.vault.table_rules import ForgottenPatient
+from node.hospital.vault.tables import erase_in_all_tables
 from node.hospital.vault.tombstones import TombstoneFile, tombstone_id
 from node.ledger.contracts.protocol import version_in_force
 
@@ -135,6 +137,7 @@ class _Eraser:
             else:
                 found = await data.forget_mail(tombstone.did) if tombstone.did else 0
                 await in_thread(data.names.forget, mrns)
+                await in_thread(erase_in_all_tables, ForgottenPatient(data.data_keys, tombstone.did, mrns))
             await in_thread(self._keep, name, replace(progress, step="removed"))
         return found
 

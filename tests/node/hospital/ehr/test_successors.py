@@ -49,7 +49,7 @@ def succeed(town, *, erased=b"", **settings):
         key = old.data_keys.get(record)
         new.vault.copy_from(old.vault, key.blob, old.vault.size_bytes(key.blob))
         new.data_keys.keep(record, key)
-    new.patient_search.names.adopt_patient(old.patient_search.names, "north", PIA.key)
+    new.patient_search.names.adopt(old.patient_search.names, "north", old.patient_search.names.by_did(PIA.key).mrns)
     adopt_predecessor_sync_state(old.data_keys, new.data_keys, ())
     town.start(searches=(ALLERGY,), **settings)
     town.grant()

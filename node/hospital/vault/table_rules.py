@@ -1,0 +1,145 @@
+"""The terms in which a table says what its keys are, and what a merger and ``patient forget`` do to its rows."""
+
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from dataclasses import dataclass
+from enum import IntEnum, auto
+from typing import Generic, NamedTuple, TypeVar
+
+from caretrace.protocol.declaring import StateReader
+from node.hospital.vault.data_keys import DataKeyStore
+
+K = TypeVar("K", bound=bytes | str)
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, kw_only=True)
+class Merger:
+    """The import of a predecessor's backup. After a crash it begins again, so each step must be repeatable.
+
+    Attributes:
+        member: the predecessor.
+        old, own: the predecessor's store, and this member's.
+        patients: all patients of the ledger.
+        mrns: the predecessor's MRNs, as ``system|value``.
+        records: the predecessor's records that this member holds now, or must register.
+        renamed: returns what an MRN of the predecessor is called here.
+    """
+
+    member: str
+    old: DataKeyStore
+    own: DataKeyStore
+    state: StateReader
+    patients: Sequence[bytes]
+    mrns: Sequence[str]
+    records: Sequence[bytes]
+    renamed: Callable[[str], str]
+    components: Sequence[object]
+
+    def component(self, kind: type[T]) -> T:
+        """Return the running node's component of a class. Use it for rows that are behind a lock or a cache."""
+        for each in self.components:
+            if isinstance(each, kind):
+                return each
+        raise LookupError(f"the node has no {kind.__name__}")
+
+
+class ForgottenPatient(NamedTuple):
+    """Whom ``patient forget`` erases, in this node's store or a predecessor's. ``did`` is empty without a chart."""
+
+    data_keys: DataKeyStore
+    did: bytes
+    mrns: Sequence[str]
+
+
+@dataclass(frozen=True)
+class Key(Generic[K]):
+    """What a table's keys are, and how they are found. The store can list only a ``Table`` whose keys are bytes.
+
+    Attributes:
+        adopted: returns the keys that a predecessor may have, each with what it is called here.
+        forgotten: returns the keys of a patient.
+    """
+
+    meaning: str
+    adopted: Callable[[Merger], Iterable[tuple[K, K]]] | None = None
+    forgotten: Callable[[ForgottenPatient], Iterable[K]] | None = None
+
+
+BY_PATIENT = Key[bytes](
+    "DID",
+    adopted=lambda merger: ((did, did) for did in merger.patients),
+    forgotten=lambda patient: [patient.did] if patient.did else [],
+)
+BY_MRN = Key[str](
+    "MRN",
+    adopted=lambda merger: ((mrn, merger.renamed(mrn)) for mrn in merger.mrns),
+    forgotten=lambda patient: patient.mrns,
+)
+BY_RECORD = Key[bytes]("record", adopted=lambda merger: ((record, record) for record in merger.records))
+ONLY = b""
+SINGLE = Key[bytes]("", adopted=lambda _: [(ONLY, ONLY)])
+"""For a family of one value, whose key is ``ONLY``."""
+
+
+class Stage(IntEnum):
+    """The order of a merger. All that restricts a record comes before its data key, with which it is served."""
+
+    RESTRICTIONS = auto()
+    IDENTITIES = auto()
+    CHARTS = auto()
+    DATA_KEYS = auto()
+    AFTER_DATA_KEYS = auto()
+
+
+@dataclass(frozen=True)
+class Merge(Generic[T]):
+    """At a merger, copy each row. Where both members have one, store ``combine(own, adopted)``."""
+
+    combine: Callable[[T, T], T]
+    stage: Stage = Stage.CHARTS
+
+
+def prefer_own(own: T, _adopted: T) -> T:
+    """Keep this member's value."""
+    return own
+
+
+def union(own: list[T], adopted: list[T]) -> list[T]:
+    """Append the entries that this member lacks."""
+    return own + [each for each in adopted if each not in own]
+
+
+@dataclass(frozen=True)
+class Import:
+    """At a merger, call ``run``: in a thread, unless it is async. Tables may share one ``Import``, which runs once."""
+
+    run: Callable[[Merger], Awaitable[None] | None]
+    stage: Stage = Stage.CHARTS
+
+
+@dataclass(frozen=True)
+class Rebuild:
+    """At a merger, copy nothing. The successor makes its own rows from ``source``."""
+
+    source: str
+
+
+@dataclass(frozen=True)
+class Drop:
+    """At a merger, the predecessor's rows are lost."""
+
+    reason: str
+
+
+@dataclass(frozen=True)
+class Erase:
+    """At ``patient forget``, erase the rows with the patient's keys. Or call ``run`` for that, in a thread."""
+
+    run: Callable[[ForgottenPatient], None] | None = None
+
+
+@dataclass(frozen=True)
+class Keep:
+    """At ``patient forget``, the rows stay."""
+
+    reason: str
