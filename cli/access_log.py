@@ -379,7 +379,12 @@ class AccessReportFetcher:
             CareTraceError: the node is not reachable, refused the request, or sent an invalid answer.
         """
         self._whose["pass"] = sign_passes(self._session, self._did, signer=self._signer, may_prompt=self._may_prompt)
-        trails = "all" if trail is None else "linked" if with_linked else "none"
+        if trail is None:
+            trails = "all"
+        elif with_linked:
+            trails = "linked"
+        else:
+            trails = "none"
         found = fetch_access_report(self._session, LOOKS.path(), query | self._whose | {"trails": trails})
         found.entries += _accesses_in(trail or (), self._did, found.patients)
         return found

@@ -31,7 +31,11 @@ def hospital_zone(session: Session) -> Zone:
 
 def format_zone_for_heading(zone: Zone) -> str:
     """Name a zone for the title of a column."""
-    return str(zone) if zone else "UTC" if set(time.tzname) == {"UTC"} else "LOCAL"
+    if zone:
+        return str(zone)
+    if set(time.tzname) == {"UTC"}:
+        return "UTC"
+    return "LOCAL"
 
 
 def _in_zone(text: str, zone: Zone) -> datetime:

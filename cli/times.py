@@ -170,7 +170,12 @@ class PrintedExpiryParam(click.ParamType[str]):
         """
         value = value.strip()
         month = _MONTH.match(value)
-        digits = f"{month[1][2:]}{month[2]}00" if month else value[2:].replace("-", "") if "-" in value else value
+        if month:
+            digits = f"{month[1][2:]}{month[2]}00"
+        elif "-" in value:
+            digits = value[2:].replace("-", "")
+        else:
+            digits = value
         try:
             calendar_date(digits, 2000)
         except Gs1Error:

@@ -238,9 +238,8 @@ class _Handler(BaseHTTPRequestHandler):
 def _any_token(provider: OpenIdProvider, query: dict[str, str]) -> str:
     user = query.pop("user")
     audience = query.pop("aud")
-    claims: dict[str, Any] = {
-        name: (int(value) if name in _NUMBERS else value) if value else None for name, value in query.items()
-    }
+    claims: dict[str, Any] = {name: value or None for name, value in query.items()}
+    claims |= {name: int(query[name]) for name in _NUMBERS if query.get(name)}
     return provider.token(user, audience, **claims)
 
 

@@ -180,7 +180,9 @@ def _make_key(word: bytes, parts: tuple[Any, ...], /) -> bytes:
 
 
 def _raw(part: Any) -> bytes:
-    raw: bytes = part.to_bytes(8, "big") if isinstance(part, int) else part.encode() if isinstance(part, str) else part
+    if isinstance(part, int):
+        return part.to_bytes(8, "big")
+    raw: bytes = part.encode() if isinstance(part, str) else part
     return raw
 
 

@@ -133,7 +133,12 @@ def back_up_node(
     except Exception as error:
         _record_attempt(place, None, getattr(error, "code", "system.error"))
         raise
-    failure = "record.damaged" if made.damaged else "backup.damaged" if made.older_damage else ""
+    if made.damaged:
+        failure = "record.damaged"
+    elif made.older_damage:
+        failure = "backup.damaged"
+    else:
+        failure = ""
     note = _record_attempt(place, int(now.timestamp() * 1000), failure, made.slot)
     done = _report_backup(made, folder, config, repaired).with_fields(same_disk=is_same_disk, repaired=repaired)
     return replace(done, note=note)

@@ -124,9 +124,13 @@ def run_diagnostics(session: Session) -> CommandResult:
         f"{format_count(len(findings), 'check')} found {format_count(faults, 'fault')} "
         f"and {format_count(warnings, 'warning')}."
     )
-    return CommandResult(fields, text, exit_code=Exit.OK if is_well else Exit.UNHEALTHY).with_heading(
-        sentence, StatusMark.BAD if faults else StatusMark.WARNING if warnings else StatusMark.GOOD
-    )
+    if faults:
+        mark = StatusMark.BAD
+    elif warnings:
+        mark = StatusMark.WARNING
+    else:
+        mark = StatusMark.GOOD
+    return CommandResult(fields, text, exit_code=Exit.OK if is_well else Exit.UNHEALTHY).with_heading(sentence, mark)
 
 
 def diagnose_node(home: Home, ask_status: Callable[[], Json]) -> Iterator[DiagnosticFinding]:

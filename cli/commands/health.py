@@ -33,7 +33,12 @@ def check_node_health(session: Session, only_ready: bool) -> CommandResult:
         text += "".join(f"\n\n{each.what}\n  do: {each.do}" for each in lost)
 
     def summary() -> Summary:
-        losses = "" if only_ready else ", and has lost data" if lost else ", and reports no loss"
+        if only_ready:
+            losses = ""
+        elif lost:
+            losses = ", and has lost data"
+        else:
+            losses = ", and reports no loss"
         body = "\n".join(
             [*(format_with_mark(StatusMark.BAD, each) for each in reasons), *map(format_operator_alert, lost)]
         )

@@ -70,7 +70,12 @@ def submit_pending_transactions(session: Session, call_id: str | None) -> Comman
     entries = [_find_transaction(session.wallet, call_id)] if call_id else waiting
     sent = send_outbox_entries(session, entries, session.timeout_s, may_prompt=True, insists=bool(call_id))
     states = {kept.state for kept in sent}
-    exit_code = Exit.NOT_COMMITTED if "waiting" in states else Exit.REFUSED if "failed" in states else Exit.OK
+    if "waiting" in states:
+        exit_code = Exit.NOT_COMMITTED
+    elif "failed" in states:
+        exit_code = Exit.REFUSED
+    else:
+        exit_code = Exit.OK
     return _outbox_output(session.wallet, sent, exit_code)
 
 

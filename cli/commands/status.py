@@ -88,7 +88,12 @@ def _summary(session: Session, found: Status, fields: Json) -> Summary:
         *(format_with_mark(StatusMark.WARNING, each) for each in (*(found.warnings or ()), *_unconnected(found))),
         *map(format_operator_alert, found.duties or ()),
     ]
-    mark = StatusMark.BAD if not found.ready else StatusMark.WARNING if lines else StatusMark.GOOD
+    if not found.ready:
+        mark = StatusMark.BAD
+    elif lines:
+        mark = StatusMark.WARNING
+    else:
+        mark = StatusMark.GOOD
     # A node that is not ready may know only an early block, and so an earlier version.
     if found.ready and found.protocol and FOUNDING <= (version := found.protocol.version) < RELEASED and not upgrade:
         lines.append(f"The members can vote for newer rules: caretrace members propose upgrade {version + 1}")
@@ -201,7 +206,11 @@ def _screen(session: Session) -> str:
 
 
 def _link(peer: Peer) -> str:
-    return f"through {peer.via}" if peer.via else "connected" if peer.connected else "not connected"
+    if peer.via:
+        return f"through {peer.via}"
+    if peer.connected:
+        return "connected"
+    return "not connected"
 
 
 def _role(found: Status, name: str) -> str:

@@ -49,7 +49,12 @@ def start_founder(me: JoiningMember, founded: SignedGenesis, *, starts: bool) ->
         reasons = await_readiness(me.home)
         if versions and not reasons and len(founded.voters) >= genesis.validators.quorum:
             in_force = _vote(me, founded.voters, versions)
-    state = "is not ready yet" if reasons else "is ready" if starts else "can start"
+    if reasons:
+        state = "is not ready yet"
+    elif starts:
+        state = "is ready"
+    else:
+        state = "can start"
     sentence = (
         f"{me.card.name} has founded the network with {format_count(len(body.members) - 1, 'other')}, and {state}."
     )

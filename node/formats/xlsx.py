@@ -215,10 +215,19 @@ def _as_shown(digits: str, number_format: str) -> str:
         return digits
     parts = _FORMAT_PART.findall(found[1])
     places = [at for at, part in enumerate(parts) if part in "0#"]
-    shown = ["" if part[0] in "_*[#" else part[1:] if part[0] == "\\" else part.strip('"') for part in parts]
+    shown = [_literal_of(part) for part in parts]
     for at in reversed(places):
         # The first place takes all digits that are left.
         taken = digits if at == places[0] else digits[-1:]
         shown[at] = taken or shown[at]
         digits = digits[:-1]
     return "".join(shown).strip() if places else digits
+
+
+def _literal_of(part: str) -> str:
+    """Return what a part of a number format shows if no digit takes its place."""
+    if part[0] in "_*[#":
+        return ""
+    if part[0] == "\\":
+        return part[1:]
+    return part.strip('"')

@@ -135,7 +135,7 @@ VerifyLedger = Callable[[Callable[[int, int], None]], LedgerIntegrityReport]
 """Verifies the whole ledger, blocking; reports the current height and that of the head to a callable."""
 
 VerifyVault = Callable[[Callable[[int, int], None], Path | None, bool], IntegrityReport]
-"""Decrypts and checks every record of this member, blocking. See ``Inspection.run``."""
+"""Decrypts and checks every record of this member, blocking. See ``VaultVerifier.run``."""
 
 
 class BlockPruner(Protocol):

@@ -441,7 +441,11 @@ def _irregularity(entry: AnnotatedTrailEntry, now: str) -> str | None:
         return None
     if entry.action == "read" and entry.until and entry.until < now:
         is_disclosure = entry.served_transaction == entry.transaction  # Nobody confirms a disclosure.
-        return "not-served" if not entry.served else None if entry.received or is_disclosure else "not-received"
+        if not entry.served:
+            return "not-served"
+        if entry.received or is_disclosure:
+            return None
+        return "not-received"
     if entry.action == "emergency" and entry.review_by and entry.review_by < (entry.reviewed or now):
         return "overdue"
     if entry.verdict == "unjustified":

@@ -128,7 +128,12 @@ def import_ehr_audit_log(session: Session, file: Path, source: str | None, dry_r
     notes += [f"{count} of the events have {warning}" for warning, count in report.doubts.items()]
     if unplaced := sum(report.unplaced.values()):
         notes.append(f"no patient will see {unplaced} of the events: {UNPLACED}. Let the source name the patient.")
-    exit_code = Exit.USAGE if failed else Exit.ERROR if report.refused else Exit.OK
+    if failed:
+        exit_code = Exit.USAGE
+    elif report.refused:
+        exit_code = Exit.ERROR
+    else:
+        exit_code = Exit.OK
     note = "\n".join(filter(None, [*dict.fromkeys(notes), mrn_format_mismatch_warning(sender.shortened), *failed]))
     sentence = (
         f"{'Dry run: read' if dry_run else 'Imported'} {format_count(report.lines, 'entry', 'entries')} from {file}."

@@ -41,7 +41,12 @@ def verify_access_log(session: Session) -> CommandResult:
     empty = "No change was found." if found.seals else f"Nothing was checked: {_why_no_checkpoint(session)}"
     text = f"{format_fields(shown.items())}\n\n{format_table(['CHECKPOINT', 'WHAT DIFFERS'], rows, empty)}"
     sentence = f"The log differs from {format_count(len(changed), 'checkpoint')}." if changed else empty
-    mark = StatusMark.BAD if changed else StatusMark.GOOD if found.seals and not lost else StatusMark.WARNING
+    if changed:
+        mark = StatusMark.BAD
+    elif found.seals and not lost:
+        mark = StatusMark.GOOD
+    else:
+        mark = StatusMark.WARNING
     return CommandResult(report, text, exit_code=Exit.UNVERIFIED if changed else Exit.OK).with_sentence(
         sentence, body=text if changed else format_fields(shown.items()), mark=mark
     )

@@ -116,9 +116,12 @@ def show_member(session: Session, name: str) -> CommandResult:
     words = f"\n\n{_REMOVED}" if found.removed else ""
     if found.successor:
         words = f"\n\nremoved: {found.successor} has taken over its patients, staff, records and goods"
-    standing = (
-        "was removed" if found.removed else "validates" if found.validates else "is a member, and does not validate"
-    )
+    if found.removed:
+        standing = "was removed"
+    elif found.validates:
+        standing = "validates"
+    else:
+        standing = "is a member, and does not validate"
     about = {
         "roles": found.roles,
         "addresses": found.addresses,

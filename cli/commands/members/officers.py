@@ -157,13 +157,12 @@ def submit_multisig_file(session: Session, paths: tuple[Path, ...], force: bool)
     complete = file.complete()
     if file.call.body.chain_id != session.genesis.chain_id:
         raise CareTraceError("network.other", f"{paths[0]} is for another network", exit_code=Exit.UNVERIFIED)
-    made = (
-        _officers_fields
-        if isinstance(call, SetOfficers)
-        else key_rotation_fields
-        if isinstance(call, ReplaceKeys)
-        else proposal_result_fields
-    )
+    if isinstance(call, SetOfficers):
+        made = _officers_fields
+    elif isinstance(call, ReplaceKeys):
+        made = key_rotation_fields
+    else:
+        made = proposal_result_fields
     if known := _sent_before(session, list(complete)):
         done = await_commit_result(session, known, time.monotonic(), made)
     else:

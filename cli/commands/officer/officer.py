@@ -579,7 +579,12 @@ def verify_and_list_reviews(session: Session, **asked: Any) -> CommandResult:
         result = f"The reviews are NOT as they were signed. {found.mismatch or 'See CHANGED above.'}"
     lost = "The log has lost checkpoints, as after a restore. Reviews in them are missing." * found.lost_seals
     text = "\n\n".join(filter(None, [*map(_review, found.reviews), result, lost]))
-    mark = StatusMark.BAD if not found.is_intact else StatusMark.WARNING if lost else StatusMark.GOOD
+    if not found.is_intact:
+        mark = StatusMark.BAD
+    elif lost:
+        mark = StatusMark.WARNING
+    else:
+        mark = StatusMark.GOOD
     return CommandResult(fields, text, exit_code=Exit.OK if found.is_intact else Exit.UNVERIFIED).with_heading(
         f"The reviews are {'as' if found.is_intact else 'NOT as'} they were signed.", mark
     )

@@ -118,7 +118,12 @@ def _source_of_table(
     sources = config.log_sources
     if source is not None and source not in sources:
         raise usage_error(f"config.toml has no source {source!r}", f"its sources: {', '.join(sources) or 'none'}")
-    usual = sources[source] if source else next(iter(sources.values())) if len(sources) == 1 else LogSourceSettings()
+    if source:
+        usual = sources[source]
+    elif len(sources) == 1:
+        usual = next(iter(sources.values()))
+    else:
+        usual = LogSourceSettings()
     system = system or usual.system or config.patient_number_system
     zone = usual.zone or hospital_time_zone_name(sources) or "UTC"
     return replace(usual, system=system, zone=zone, date_order=date_order or usual.date_order)

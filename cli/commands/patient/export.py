@@ -359,7 +359,11 @@ def export_chart(session: Session, who: str | None, patient: str | None, out: Pa
 
 def _exit_code(failures: list[CareTraceError | None], *, is_later: bool) -> Exit:
     is_forged = any(error and error.code == LogMismatchError.code for error in failures)
-    return Exit.UNVERIFIED if is_forged else Exit.UNREACHABLE if is_later else Exit.OK
+    if is_forged:
+        return Exit.UNVERIFIED
+    if is_later:
+        return Exit.UNREACHABLE
+    return Exit.OK
 
 
 def _notes_on_scope(exporter: ChartExporter) -> list[str]:

@@ -442,12 +442,18 @@ def move_mrns(session: Session, request: NumbersToMove) -> CommandResult:
         )
     verb, count = ("Would move", len(done.left)) if request.dry_run else ("Moved", len(done.moved))
     sentence = f"{verb} {format_count(len(done.numbers), 'MRN')} and {format_count(count, 'record')}."
+    if notes:
+        mark = StatusMark.WARNING
+    elif request.dry_run:
+        mark = None
+    else:
+        mark = StatusMark.GOOD
     return CommandResult(
         msgspec.to_builtins(done) | {"dry_run": request.dry_run},
         f"{text}\n\n{format_table(['RECORD', 'NOW'], rows, 'no records to move')}".lstrip(),
         "\n".join(notes),
         Exit.ERROR if done.refused else Exit.OK,
-    ).with_heading(sentence, StatusMark.WARNING if notes else None if request.dry_run else StatusMark.GOOD)
+    ).with_heading(sentence, mark)
 
 
 def _possible_matches(session: Session, patient: str) -> list[str]:

@@ -321,9 +321,15 @@ def with_reader_names(session: Session, proven: Json) -> Json:
 
 
 def _holder_answer(holder: Holder) -> dict[str, Any]:
+    if holder.destroyed_ms is not None:
+        answer = "destroyed"
+    elif holder.basis:
+        answer = "retained"
+    else:
+        answer = None
     return {
         "member": holder.member,
-        "answer": "destroyed" if holder.destroyed_ms is not None else "retained" if holder.basis else None,
+        "answer": answer,
         "destroyed": None if holder.destroyed_ms is None else rfc3339_from_ms(holder.destroyed_ms),
         "basis": holder.basis,
         "until": None if holder.until_s is None else rfc3339_from_ms(holder.until_s * 1000),

@@ -145,9 +145,13 @@ def _export_result(
     gaps = gap_json_fields(listed.gaps, listed.ehr_copies, is_withheld=listed.is_withheld)
     fields = {"out": str(out), "records": came, "missing": len(missing)} | gaps
     is_later = any(each.try_again for each in missing.values()) or has_transient_gap(listed.gaps)
-    done = CommandResult(
-        fields, text, notes, exit_code=Exit.UNREACHABLE if is_later else Exit.REFUSED if missing else Exit.OK
-    )
+    if is_later:
+        exit_code = Exit.UNREACHABLE
+    elif missing:
+        exit_code = Exit.REFUSED
+    else:
+        exit_code = Exit.OK
+    done = CommandResult(fields, text, notes, exit_code=exit_code)
     sentence = f"Wrote {len(came) - len(missing):,} of {format_count(len(came), 'record')} to {out}."
     failures = format_table(
         ["RECORD", "NOT READ, BECAUSE"], [[record, each.why] for record, each in missing.items()], ""

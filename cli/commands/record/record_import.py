@@ -240,7 +240,11 @@ def _add(session: Session, bundle: PatientBundle, sending: _Sending, rows: list[
 
     def count_max() -> int:
         # Before protocol version 2 each record has its own transaction. Try one before the ledger refuses many.
-        return REGISTERED_MAX if is_joint else _SINGLE_RECORDS_MAX if is_permitted else 1
+        if is_joint:
+            return REGISTERED_MAX
+        if is_permitted:
+            return _SINGLE_RECORDS_MAX
+        return 1
 
     for parcel in _batches(resources, count_max):
         stated = [_stated(resources[place], records, sending.answers.get(place + 1)) for place in parcel]

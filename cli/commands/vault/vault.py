@@ -70,7 +70,12 @@ def verify_vault(session: Session, backup: Path | None, fetch: bool, discard: bo
     """
     if discard and (backup or fetch):
         raise usage_error("use --discard alone, after --backup and --fetch have restored what they can")
-    query = f"?backup={quote(str(backup.resolve()))}" if backup else "?discard=true" if discard else ""
+    if backup:
+        query = f"?backup={quote(str(backup.resolve()))}"
+    elif discard:
+        query = "?discard=true"
+    else:
+        query = ""
     report = run_node_job(session.node, VERIFY_VAULT.path() + query, "verified", "records")
     if "stopped" in report:
         raise CareTraceError(
@@ -129,7 +134,12 @@ def list_ledger_refused_records(session: Session, retry: bool, discard: bool) ->
     """
     if retry and discard:
         raise usage_error("choose --retry or --discard")
-    operation = RETRY_REFUSED if retry else DISCARD_REFUSED if discard else REFUSED_REGISTRATIONS
+    if retry:
+        operation = RETRY_REFUSED
+    elif discard:
+        operation = DISCARD_REFUSED
+    else:
+        operation = REFUSED_REGISTRATIONS
     found, fields = call_operation(session, operation, NoQuestion())
     rows = [[each.record, each.patient, each.accepted, each.why] for each in found.records]
     empty = "they are submitted again; those that are refused again return here" if retry else "no refused records"

@@ -180,7 +180,12 @@ def classify_resource(
 
 def _categories_of_attached(resources: Iterable[dict[str, Any]], stated: Sequence[str]) -> tuple[str, ...]:
     """A stated category replaces a default. But "document" does not say that a file's results are no laboratory's."""
-    replaced = CATEGORIES.keys() if {*stated} - _MAY_BE_ANYTHING else {"document"} if stated else set[str]()
+    if {*stated} - _MAY_BE_ANYTHING:
+        replaced = {*CATEGORIES}
+    elif stated:
+        replaced = {"document"}
+    else:
+        replaced = set[str]()
     found = map(_categories_of, resources)
     return tuple(name for each in found for name in each.names if not (each.is_default and name in replaced))
 

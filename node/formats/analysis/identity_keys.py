@@ -656,7 +656,13 @@ def _digest(value: Json) -> tuple[str, tuple[str, ...]]:
         # XML does not tell a list with one item from the item.
         each = listed[0] if isinstance(listed, list) and len(listed) == 1 else listed
         if isinstance(each, dict):
-            ignored = ("id", "meta") if name == "contained" else ("display",) if "code" in each else ()
+            ignored: tuple[str, ...]
+            if name == "contained":
+                ignored = ("id", "meta")
+            elif "code" in each:
+                ignored = ("display",)
+            else:
+                ignored = ()
             ignored = ("display", "_display") if each.get("_display") in ADDED_NAME else ignored
             names = sorted(each.keys() - ignored if ignored else each)
             said.append(names)

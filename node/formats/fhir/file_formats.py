@@ -440,9 +440,11 @@ def hl7_time_to_date(time: str) -> str:
 
 def deceased_element(time: str, *, has_died: bool) -> dict[str, Any]:
     """Return a Patient's element for a death. "Alive" is left out: an older letter must not take a death back."""
-    return (
-        {"deceasedDateTime": day} if (day := hl7_time_to_date(time)) else {"deceasedBoolean": True} if has_died else {}
-    )
+    if day := hl7_time_to_date(time):
+        return {"deceasedDateTime": day}
+    if has_died:
+        return {"deceasedBoolean": True}
+    return {}
 
 
 # --- Large resources --------------------------------------------------------------------------------------------------

@@ -313,7 +313,12 @@ def traits_shared_with_patient(
 
 def missing_comparison_data(staff_member: StaffMember, patient: NormalisedDemographics) -> list[str]:
     """Return which data is missing to compare somebody with a patient."""
-    gaps = ["patient-unknown"] if not patient.family else ["patient-address"] if not patient.address else []
+    if not patient.family:
+        gaps = ["patient-unknown"]
+    elif not patient.address:
+        gaps = ["patient-address"]
+    else:
+        gaps = []
     if not staff_member.is_listed:
         return [*gaps, "staff-unknown"]
     if not staff_member.traits.address:

@@ -145,7 +145,11 @@ def _kind_of_data(resource: Any, things: list[str], records: list[str]) -> str:
 
 def _all(element: Any, name: str) -> list[Any]:
     found = element.get(name) if isinstance(element, dict) else None
-    return found if isinstance(found, list) else [] if found is None else [found]
+    if isinstance(found, list):
+        return found
+    if found is None:
+        return []
+    return [found]
 
 
 def _first(element: Any, *path: str) -> Any:
@@ -160,7 +164,11 @@ def _first(element: Any, *path: str) -> Any:
 
 def _text(element: Any, *path: str) -> str:
     found = _first(element, *path)
-    return found if isinstance(found, str) else str(found).lower() if isinstance(found, int) else ""
+    if isinstance(found, str):
+        return found
+    if isinstance(found, int):
+        return str(found).lower()
+    return ""
 
 
 def _resolved(reference: Any, resource: Any) -> Any:
@@ -232,7 +240,9 @@ def _fhir_act(resource: Any) -> str:
         return act
     if subtype.startswith("search"):
         return "query"
-    return ACTS.get(action) or (subtype if subtype in ACTS.values() else "read" if subtype == "vread" else "other")
+    if subtype == "vread":
+        subtype = "read"
+    return ACTS.get(action) or (subtype if subtype in ACTS.values() else "other")
 
 
 # --- ATNA audit messages, in the XML of RFC 3881 or of DICOM PS3.15 ---------------------------------------------------

@@ -596,7 +596,11 @@ def collapsed_group_of(entry: AccessItem) -> str | None:
     """Return the collapsed group for an item of a program or of a ward list; None for all others."""
     if entry["origin"] != EHR:
         return None
-    return "programs" if entry["actor_role"] == PROGRAM else "lists" if entry["what"] == LIST else None
+    if entry["actor_role"] == PROGRAM:
+        return "programs"
+    if entry["what"] == LIST:
+        return "lists"
+    return None
 
 
 def _person(entry: AccessItem) -> tuple[str, frozenset[str]]:

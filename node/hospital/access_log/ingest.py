@@ -306,7 +306,9 @@ def _in_zone(time: datetime, stated: str, zone: str) -> tuple[datetime, str]:
         return named, ""
     # The order of the rows could tell the two hours apart. But an overlapping extract might then get other times.
     difference = later.timestamp() - earlier.timestamp()
-    return earlier, TWICE if difference > 0 else SKIPPED if difference < 0 else ""
+    if difference == 0:
+        return earlier, ""
+    return earlier, TWICE if difference > 0 else SKIPPED
 
 
 # --- From events to entries -------------------------------------------------------------------------------------------

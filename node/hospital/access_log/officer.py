@@ -446,13 +446,13 @@ class _Comparison:
             staffer = directory.staffer(visit.account)
             tie = self._tie(visit, staffer, traits, stays)
             kinship = tuple(traits_shared_with_patient(staffer, traits, patient.ids, is_employed=employee is not None))
-            reasons = (
-                ()
-                if tie == CareRelationship.TREATS
-                else kinship
-                if tie == CareRelationship.UNKNOWN
-                else (*kinship, "no-treatment")
-            )
+            reasons: tuple[str, ...]
+            if tie == CareRelationship.TREATS:
+                reasons = ()
+            elif tie == CareRelationship.UNKNOWN:
+                reasons = kinship
+            else:
+                reasons = (*kinship, "no-treatment")
             tally.explained += tie == CareRelationship.TREATS
             if reasons:
                 tally.unusual += 1

@@ -27,5 +27,13 @@ def expired_backup_sets(names: Sequence[str], keep: timedelta) -> set[str]:
 def sets_to_thin_out(names: Sequence[str], now: datetime) -> set[str]:
     """Return the sets that may go: after an hour all but the first of each hour, and after a day of each day."""
     hour_ago, day_ago = ((now - timedelta(hours=hours)).strftime(TIME_FORMAT) for hours in (1, 24))
-    periods = groupby(names, lambda name: name[: 8 if name < day_ago else 11 if name < hour_ago else None])
+
+    def period_of(name: str) -> str:
+        if name < day_ago:
+            return name[: len("YYYYMMDD")]
+        if name < hour_ago:
+            return name[: len("YYYYMMDDTHH")]
+        return name
+
+    periods = groupby(names, period_of)
     return {name for _, sets in periods for name in [*sets][1:]}

@@ -491,7 +491,12 @@ class MrnIndex:
         find = self._data_keys.get_value
         if mrn and not self.may_identify(mrn):
             return None
-        found = self.owner(mrn) if mrn else find(_ID + patient_id.encode()) if patient_id else did
+        if mrn:
+            found = self.owner(mrn)
+        elif patient_id:
+            found = find(_ID + patient_id.encode())
+        else:
+            found = did
         if not found or not self._is_linked(found):
             return None
         mrns = self.mrns_of(found)

@@ -157,7 +157,7 @@ class StaffListService(Worker[str]):
         """Add the names from a predecessor's list that this member's list lacks.
 
         Raises:
-            DecodeError, StaffError, VaultFullError: nothing changed.
+            DecodeError, StaffListError, VaultFullError: nothing changed.
         """
         own = dict(self.of(self._custodian.member).names)
         if new := {did: name for did, name in _LIST.decode(_SIGNED.decode(signed).content).names if did not in own}:

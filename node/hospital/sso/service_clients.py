@@ -228,7 +228,13 @@ def _read_public(data: bytes) -> KeySet:
         key = load_pem_public_key(data)
     except (ValueError, JoseError):
         raise ValueError("this is neither a JWK set nor a public key as PEM") from None
-    kind = RSAKey if isinstance(key, RSAPublicKey) else ECKey if isinstance(key, EllipticCurvePublicKey) else OKPKey
+    kind: type[RSAKey | ECKey | OKPKey]
+    if isinstance(key, RSAPublicKey):
+        kind = RSAKey
+    elif isinstance(key, EllipticCurvePublicKey):
+        kind = ECKey
+    else:
+        kind = OKPKey
     return KeySet([kind.import_key(data)])
 
 

@@ -402,7 +402,7 @@ class UserEnrolmentService:
         """Return a person's entry, for requests that do not need their keys. On their first login, enrol them.
 
         Raises:
-            ScopeError, LoginError: as for ``identify_with_keys``.
+            ScopeError, StaffKeyError: as for ``identify_with_keys``.
         """
         self._require_role(login)
         did = await self.find(login)

@@ -128,7 +128,12 @@ class InventoryQueries:
             self._member, parties.receiver, self._ledger.state
         )
         answer = "received" if is_taken else "refused"
-        status = "on-its-way" if transfer else "returned" if entry.transfer else answer
+        if transfer:
+            status = "on-its-way"
+        elif entry.transfer:
+            status = "returned"
+        else:
+            status = answer
         until = None if transfer is None else format_time_ms(transfer.until_ms)
         inside = [self._stock_store.label_of(holding) for holding in entry.holdings]
         arriving = self._stock.inside([shipment]) if transfer else ()

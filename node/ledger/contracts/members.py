@@ -582,7 +582,12 @@ def _check_not_awaited(keys: dict[KeyKind, bytes], time_ms: int, state: StateRea
     named = {key for card in changes if isinstance(card, Admit) for key in _keys_of(card).values()}
     officers = {key for change in changes if isinstance(change, Reappoint) for key in change.officers.keys}
     for kind, key in keys.items():
-        proposal = "admission" if key in named else "appointment" if key in officers else ""
+        if key in named:
+            proposal = "admission"
+        elif key in officers:
+            proposal = "appointment"
+        else:
+            proposal = ""
         pending = proposal or ("recovery" if is_key_in_recovery(state, key, time_ms) else "")
         if pending:
             raise ContractError("member.key_used", f"{kind}_key", pending=pending)

@@ -364,7 +364,12 @@ def is_copy_permitted(
     ).is_permitted:
         return False
     # A member that may not read a record may not have a copy either. Version 0 does not check this.
-    readings = reading.at_holder(facts) if facts else [reading] if version else []
+    if facts:
+        readings = reading.at_holder(facts)
+    elif version:
+        readings = [reading]
+    else:
+        readings = []
     return all(evaluate_consents(consents, each).reason != "excluded" for each in readings)
 
 

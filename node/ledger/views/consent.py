@@ -178,11 +178,17 @@ def show_as_fhir(
     )
     moves_ms = [moved_practitioner_grant_cutoff_ms(state, entry.patient, each) for each in paused]
     name = entry.kind.id(consent)
+    if entry.ended_ms is not None:
+        version_id = "2"
+    elif paused:
+        version_id = f"1.{sum(moves_ms)}"
+    else:
+        version_id = "1"
     by_the_ledger = {
         "resourceType": "Consent",
         "id": name,
         "meta": {
-            "versionId": "2" if entry.ended_ms is not None else f"1.{sum(moves_ms)}" if paused else "1",
+            "versionId": version_id,
             "lastUpdated": format_time_ms(entry.ended_ms or max(moves_ms, default=entry.time_ms)),
         },
         "dateTime": format_time_ms(entry.time_ms),

@@ -115,7 +115,12 @@ def _erasure_status(state: StateReader, holders: HoldersEntry) -> str | None:
 
 
 def _answer(state: StateReader, holder: Holder) -> HolderAnswer:
-    answer = "destroyed" if holder.destroyed_ms is not None else "retained" if holder.basis else None
+    if holder.destroyed_ms is not None:
+        answer = "destroyed"
+    elif holder.basis:
+        answer = "retained"
+    else:
+        answer = None
     return HolderAnswer(
         member=holder.member,
         answer=answer,
@@ -143,9 +148,15 @@ def _shown_correction(state: StateReader, record: bytes, entry: CorrectionReques
     about = RECORDS.get(state, record)
     correction = next_record_version(state, record)
     assert about is not None, "a request is about a record that exists"
+    if correction:
+        status = "corrected"
+    elif entry.refusal:
+        status = "refused"
+    else:
+        status = "open"
     return Correction(
         record=format_id("record", record),
-        status="corrected" if correction else "refused" if entry.refusal else "open",
+        status=status,
         patient=format_id("patient", about.patient),
         custodian=about.custodian,
         category=about.category,

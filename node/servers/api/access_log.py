@@ -720,7 +720,12 @@ class AccessHistoryRoutes:
             return about, _EntryPage([])
         if found.period:
             about.since, about.until = map(format_time_ms, found.period)
-        about.state = "no-log" if not found.period else "listed" if found.knows_number else "no-number"
+        if not found.period:
+            about.state = "no-log"
+        elif found.knows_number:
+            about.state = "listed"
+        else:
+            about.state = "no-number"
         about.sources = found.sources
         about.names = found.names
         about.reason = found.reason or None

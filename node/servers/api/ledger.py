@@ -415,7 +415,12 @@ class LedgerLookupRoutes:
     async def block(self, height: Annotated[str, Path(max_length=20, description="height, or head")]) -> answers.Block:
         """A committed block: header, certificate, roots, and the outcome of each transaction."""
         head = self._ledger.head.header.height
-        number = head if height == "head" else int(height) if height.isdecimal() else -1
+        if height == "head":
+            number = head
+        elif height.isdecimal():
+            number = int(height)
+        else:
+            number = -1
         if not 0 <= number <= head:
             raise ProblemError(404, "block.not_found", f"the newest block has height {head}", field="height")
         return self._shown_block(number)

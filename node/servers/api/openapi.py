@@ -99,8 +99,11 @@ def _drop_closed_items(value: Any) -> None:
     """Remove ``items: false`` from the schemas of tuples. Generators reject it, and ``maxItems`` says the same."""
     if isinstance(value, dict) and value.get("items") is False:
         del value["items"]
-    for each in value.values() if isinstance(value, dict) else value if isinstance(value, list) else ():
-        _drop_closed_items(each)
+    if isinstance(value, dict):
+        value = list(value.values())
+    if isinstance(value, list):
+        for each in value:
+            _drop_closed_items(each)
 
 
 def _responses(route: Route, handler: Callable[..., Any], schemas: _Schemas) -> Json:

@@ -273,7 +273,11 @@ def _reading_after(refusal: str) -> Reading:
     """Classify a scan by its refusal code. If serial number lists are missing, the scan itself is fine."""
     if refusal == "product.lists_missing":
         return "exact"
-    return "other" if refusal in _OTHER_CODES else "unclear" if refusal.startswith("scan.") else "none"
+    if refusal in _OTHER_CODES:
+        return "other"
+    if refusal.startswith("scan."):
+        return "unclear"
+    return "none"
 
 
 def _pharmacist(request: Request) -> bytes:

@@ -48,7 +48,12 @@ class TrustedProxyMiddleware:
 def _address(text: str) -> IPv4Address | IPv6Address | None:
     """Read an address. Some load balancers add the port."""
     text = text.strip()
-    host = text[1:].partition("]")[0] if text.startswith("[") else text.partition(":")[0] if "." in text[:4] else text
+    if text.startswith("["):
+        host = text[1:].partition("]")[0]
+    elif "." in text[:4]:
+        host = text.partition(":")[0]
+    else:
+        host = text
     try:
         address = ip_address(host)
     except ValueError:

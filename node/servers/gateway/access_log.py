@@ -76,7 +76,12 @@ async def ingest_audit_events(request: FhirRequest) -> Response:
         counts = f"{report.refused} refused, so nothing of this transaction is stored"
     issues = [issue for each in report.refusals for issue in _outcome(each)["issue"]]
     issues += information_outcome("; ".join([f"events: {counts}", *report.doubts]))["issue"]
-    status = 400 if report.refused else 201 if report.taken else 200
+    if report.refused:
+        status = 400
+    elif report.taken:
+        status = 201
+    else:
+        status = 200
     return fhir_response({"resourceType": "OperationOutcome", "issue": issues}, status)
 
 

@@ -93,7 +93,11 @@ def _read_match_request(body: bytes) -> tuple[Json, int | None, bool]:
 
 def _grade_of(match: PatientMatch, owner: str) -> str:
     """Name and birth date alone are never certain."""
-    return "possible" if not match.exact else "certain" if match.patient == owner else "probable"
+    if not match.exact:
+        return "possible"
+    if match.patient == owner:
+        return "certain"
+    return "probable"
 
 
 async def _match_entry(request: FhirRequest, grade: str, match: PatientMatch) -> Json:

@@ -78,7 +78,7 @@ class BulkImporter:
         With an ``inventory``, also find the records that the export no longer has.
 
         Raises:
-            EhrError, FilingError, LabelKeyUnavailableError, PatientRegistrationError, VaultError: try again later.
+            EhrError, IngestError, LabelKeyUnavailableError, PatientRegistrationError, VaultError: try again later.
         """
         nothing = SyncResult({}, [])
         try:
@@ -125,7 +125,7 @@ class BulkImporter:
         ``system`` names imports or a service client whose records came from the same EHR.
 
         Raises:
-            FilingError, LabelKeyUnavailableError, VaultError: try again later.
+            IngestError, LabelKeyUnavailableError, VaultError: try again later.
         """
         origins = [(each, EHR_SYSTEM) for each in (self._ehr.base, UNKNOWN_SERVER) if each]
         count = 0

@@ -103,7 +103,7 @@ class EhrIngester:
         Binaries and Medications go into the resources that refer to them.
 
         Raises:
-            FilingError, LabelKeyUnavailableError, VaultError: nothing is wrong with the resources; try again later.
+            IngestError, LabelKeyUnavailableError, VaultError: nothing is wrong with the resources; try again later.
         """
         sync_result = SyncResult({}, [])
         denied = {
@@ -229,9 +229,12 @@ class EhrIngester:
             resource, names, datetime.fromtimestamp(self._components.wall_ms() / 1000, UTC).year + 1
         )
         lacks_document = len(filed.missing) > _count_spare_formats(resource)
-        missing_part = (
-            "its medicine" if medication_name_of(resource) == "" else "its document" if lacks_document else ""
-        )
+        if medication_name_of(resource) == "":
+            missing_part = "its medicine"
+        elif lacks_document:
+            missing_part = "its document"
+        else:
+            missing_part = ""
         return _Resource(
             type=entry.type,
             content=entry.content,

@@ -108,7 +108,7 @@ class BulkExportReconciler:
         """Find the current records of a chart that an export no longer has. Types with a newer export are skipped.
 
         Raises:
-            FilingError, LabelKeyUnavailableError, VaultError: try again later.
+            IngestError, LabelKeyUnavailableError, VaultError: try again later.
         """
         await self._mark_imported()
         async with self._chart_locks.lock(patient, person, is_live=False) as target:

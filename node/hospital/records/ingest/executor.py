@@ -68,7 +68,7 @@ class IngestExecutor:
 
         Raises:
             IngestError: the ledger has not registered a record in time that is to be corrected.
-            DepositError, InvalidLabelError, LabelKeyUnavailableError, VaultError: as for ``UploadService.upload``.
+            UploadError, InvalidLabelError, LabelKeyUnavailableError, VaultError: as for ``UploadService.upload``.
         """
         ids = Ids()
         made = dict[int, UploadedRecord]()

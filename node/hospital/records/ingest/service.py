@@ -108,7 +108,7 @@ class IngestService:
         Raises:
             IngestError: an entry is unclear, erased, or about another patient.
             FhirError: different programs could read a resource differently.
-            DeliveryError, DepositError, InvalidLabelError, LabelKeyUnavailableError, VaultFullError: an entry is
+            IngestEntryError, UploadError, InvalidLabelError, LabelKeyUnavailableError, VaultFullError: an entry is
                 refused.
         """
         largest = max(len(entry.delivery.content) for entry in entries)
@@ -443,7 +443,12 @@ class IngestService:
                 await self._storing.execute(
                     await in_thread(lambda: plan_label_propagation(IngestRecordLookup(known, metadata.patient), first))
                 )
-        answer = "different" if metadata.amends is None else "withdrawn" if metadata.withdraws else "corrected"
+        if metadata.amends is None:
+            answer = "different"
+        elif metadata.withdraws:
+            answer = "withdrawn"
+        else:
+            answer = "corrected"
         return IngestResult(
             deposited=made,
             answer=answer,

@@ -329,7 +329,7 @@ class UploadService:
         crash.
 
         Raises:
-            DepositError, VaultFullError: as for ``upload``. Then none of the records is stored.
+            UploadError, VaultFullError: as for ``upload``. Then none of the records is stored.
         """
         with ExitStack() as files:
             stated = zip(group.planned, metadata_list, contents, strict=True)

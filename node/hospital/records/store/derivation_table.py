@@ -69,7 +69,7 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
         frees_allergies: its allergies are released by their own classification.
         facts: those that any version has stated.
         records: the record of each fact of this version, by its first id.
-        disputed, outdated, misfiled: the facts whose ``Resolution`` says so of this original.
+        disputed, outdated, misfiled: the facts whose ``FactResolution`` says so of this original.
         beside_genetics: the facts of a genetic original whose context is not genetic.
     """
 

@@ -432,9 +432,15 @@ def _read_xml(text: str, left_out: set[str]) -> Json:
     events = {"eventList": [_event_in(each) for each in listed]}
     version = root.attributes.get("schemaVersion", "1" if root.name == "QueryResults" else "")
     dated = {"creationDate": root.attributes.get("creationDate", "")}
+    if is_answer:
+        document_type = "EPCISQueryDocument"
+    elif is_master_data:
+        document_type = "EPCISDocument"
+    else:
+        document_type = root.name
     return ({} if is_answer and not dated["creationDate"] else dated) | {
         "@context": [CONTEXT, reader.prefixes] if reader.prefixes else [CONTEXT],
-        "type": "EPCISQueryDocument" if is_answer else "EPCISDocument" if is_master_data else root.name,
+        "type": document_type,
         # Programs that never set the version write 0.
         "schemaVersion": "2.0" if re.fullmatch(r"[01](\.[0-9]+)*", version) else version,
         "epcisBody": {"queryResults": {"resultsBody": events}} if is_answer else events,

@@ -85,7 +85,7 @@ RECALLING_STEPS = (None, "holding")
 class FactsFromRelatedEvents(NamedTuple):
     """What other events say about the goods of an event.
 
-    ``check_log_source_states`` is called before a transformation makes packs. It refuses if packs that were used for
+    ``check_sources`` is called before a transformation makes packs. It refuses if packs that were used for
     them cannot have been used, or expire before the given time. ``made_until_s`` returns the latest expiry of packs
     that earlier events made without naming their sources. ``later_shipments`` are the later shipping events in the same
     document.
