@@ -44,6 +44,7 @@ from node.hospital.people.links import ChartLinkExchange
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.patient_erasure import PatientDataStores, PatientErasureService
 from node.hospital.people.patient_search import PatientSearch
+from node.hospital.people.person import restricting_charts
 from node.hospital.people.possible_matches import UnclaimedChartMatchWorker
 from node.hospital.people.protections import PatientProtections
 from node.hospital.people.search_log import PatientSearchLog
@@ -335,7 +336,7 @@ class MemberNode:
             notes,
             has_care_relationship,
             self.registrar,
-            self.clearance.relation_store.restricting_charts,
+            partial(restricting_charts, self.clearance.relation_store),
             self.notices.log_discovery,
         )
         self.namesakes = UnclaimedChartMatchWorker(

@@ -27,13 +27,14 @@ from node.hospital.ehr.identity.discovery_messages import (
     PatientTraits,
     name_birth_and_sex_of,
 )
-from node.hospital.ehr.identity.patient_index import BY_MERGE, MasterPatientIndex
+from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.people.demographics_store import PatientWithDemographics
 from node.hospital.people.identity_rules import grade_match, normalise_identifier
 from node.hospital.people.linked_charts import ChartLink, LinkGrade
 from node.hospital.people.patient_search import PatientSearch
+from node.hospital.people.person import BY_MERGE
 from node.hospital.people.search_log import SearchLogEntry
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.ledger.contracts.people import was_registered_without_key

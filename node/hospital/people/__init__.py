@@ -9,6 +9,7 @@
 | ``unclaimed`` | registers patients who have no key, and stores their objections |
 | ``protections`` | stores which patients the EHR protects, and whose data was erased |
 | ``linked_charts`` | stores a person's other charts, which ``possible_matches`` and ``links`` find |
+| ``person`` | derives from them which charts are one person's |
 | ``emergency_links`` | finds linked charts during a break-glass access |
 | ``patient_erasure`` | erases a patient's identifying data, and again after a restore or a merger |
 | ``tombstone``, ``tombstone_effects`` | the record of an erasure or a restriction, and what it changes in a store |

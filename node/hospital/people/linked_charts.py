@@ -8,14 +8,14 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from threading import RLock
-from typing import Annotated, Literal, NamedTuple
+from typing import Annotated, Literal
 
 import msgspec
 
 from caretrace.protocol.codec import Bytes32, Value
 from caretrace.protocol.declaring import StateReader
 from node.hospital.people.identity_rules import Trait
-from node.hospital.people.mrn_index import ChangeAttribution
+from node.hospital.people.mrn_index import ChangeAttribution, MrnIndex
 from node.hospital.people.patient_search import PatientQuery
 from node.hospital.vault.change_feed import ChangeFeed
 from node.hospital.vault.data_keys import DataKeyStore
@@ -23,7 +23,6 @@ from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.hospital.vault.rows import lookup_tag_range
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, Patient
 from node.ledger.contracts.people import LINKS, was_registered_without_key
-from node.ledger.contracts.signers import is_unclaimed_patient
 from node.ledger.views.rendering import walk_linked_list
 
 LinkGrade = Literal["match", "possible", "distinct", "ended"]
@@ -38,6 +37,8 @@ class ChartLink(msgspec.Struct, frozen=True, omit_defaults=True):
         is_confirmed_there: the other hospital's desk has identified the person.
         is_review: this hospital's desk must decide it.
         traits: for each trait that both have, whether it agrees.
+        is_suspected_duplicate: both charts are this hospital's, and only their demographics suggest the link.
+        is_emptied_duplicate: it was a match, until the MRNs and records of one chart moved to the other.
     """
 
     chart: bytes
@@ -46,6 +47,8 @@ class ChartLink(msgspec.Struct, frozen=True, omit_defaults=True):
     is_confirmed_there: bool = False
     is_review: bool = False
     traits: tuple[tuple[Trait, bool], ...] = ()
+    is_suspected_duplicate: bool = False
+    is_emptied_duplicate: bool = False
 
     @property
     def is_confirmed(self) -> bool:
@@ -96,6 +99,7 @@ class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defau
         announced: those of them whose hospital has learned of the move.
         graded: the links of the master patient index, oldest first. Each is stored under both of its charts.
         to_ask, discovered_at: the hospitals that must compare the chart, and those that have done so once.
+        discovered_ms: when the last round of discovery was complete.
         too_old: those of them whose release could not compare it.
         revision: counts the requests for that, so that an outdated response settles none.
         extended_to: the charts on which this hospital has declared a treatment only because of this one's.
@@ -118,6 +122,7 @@ class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defau
     revision: int = 0
     extended_to: frozenset[bytes] = frozenset()
     follows_restore: bool = False
+    discovered_ms: int = 0
 
     @property
     def matched(self) -> list[bytes]:
@@ -164,18 +169,6 @@ class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defau
         return self.search.members - self.compared_by if self.search else frozenset()
 
 
-class RelatedCharts(NamedTuple):
-    """A person's other charts: ``linked`` by the person, or ``possible``; and the hospitals that may know of more.
-
-    ``moved`` is as in ``StoredChartRelations``.
-    """
-
-    linked: tuple[bytes, ...] = ()
-    possible: tuple[bytes, ...] = ()
-    unanswered: frozenset[str] = frozenset()
-    moved: tuple[tuple[bytes, bytes], ...] = ()
-
-
 _JOINED_SETS = ("told_of", "former", "to_ask", "discovered_at", "too_old", "extended_to")
 _NONE = StoredChartRelations()
 _CHANGING = RLock()
@@ -205,6 +198,11 @@ class ChartRelationStore:
         self._matched_by = data_keys.rows("matchedby")
         self._peer_work = data_keys.rows(_PEER_WORK)
         self._unindexed = ChangeFeed(self._rows, _INDEXES)
+        self._mrn_index = MrnIndex(data_keys)
+
+    def has_mrn(self, chart: bytes) -> bool:
+        """Tell whether this hospital knows a chart by an MRN."""
+        return bool(self._mrn_index.mrns_of(chart))
 
     def relations(self, patient: bytes) -> StoredChartRelations:
         """Return what is stored about one chart."""
@@ -286,6 +284,7 @@ class ChartRelationStore:
                     discovered_at=after.discovered_at,
                     too_old=after.too_old,
                     revision=after.revision,
+                    discovered_ms=after.discovered_ms,
                 )
                 kept, other = (self._unrelated, self._rows) if after == asked else (self._rows, self._unrelated)
                 kept.put(patient, msgspec.msgpack.encode(after))
@@ -366,21 +365,6 @@ class ChartRelationStore:
                 links[link] = None
                 charts += [each for each in link.charts if each not in charts]
         return charts, [*links]
-
-    def related_charts(self, state: StateReader, patient: bytes) -> RelatedCharts:
-        """Return the other charts whose exclusions apply to a chart."""
-        own = self.relations(patient)
-        if own is _NONE:
-            return RelatedCharts()
-        linked, _ = self.linked(state, patient)
-        possible = {did for possible_match in own.possible_charts for did in self.linked(state, possible_match)[0]}
-        undiscovered = own.to_ask - own.discovered_at if is_unclaimed_patient(state, patient) else frozenset()
-        return RelatedCharts(tuple(linked[1:]), tuple(possible - {*linked}), own.unanswered | undiscovered, own.moved)
-
-    def restricting_charts(self, state: StateReader, patient: bytes) -> tuple[bytes, ...]:
-        """Return the DIDs of the ``related_charts``."""
-        related = self.related_charts(state, patient)
-        return (*related.linked, *related.possible)
 
 
 def has_active_exclusion(state: StateReader, patient: bytes) -> bool:

@@ -12,6 +12,7 @@ from node.formats.fhir.patient_matching import Demographics
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.people.demographics_store import DemographicsStore
+from node.hospital.people.person import person_of
 from node.hospital.records.release.release_policy import DENIED, DERIVED, FROZEN, ReleasePolicyFactory
 from node.hospital.records.store.held_records import HeldRecords, StoredRecordInfo
 from node.hospital.research.deidentify import (
@@ -76,8 +77,8 @@ class StudyRecordReader:
 
     def other_chart_causes(self, patient: bytes) -> list[str]:
         """Return the causes of the gaps that a person's other charts leave: a research rule covers only one chart."""
-        grades = {each.grade for each in self._release_policy.relation_store.relations(patient).graded}
-        return ["linked"] * ("match" in grades) + ["possible_match"] * ("possible" in grades)
+        person = person_of(self._release_policy.relation_store, self._context.state, patient)
+        return ["linked"] * bool(person.same) + ["possible_match"] * bool(person.possible)
 
     def kept(self, record: bytes) -> StoredRecordInfo | None:
         """Look a record up once, for ``refusal`` and ``source``. They do that themselves if they do not get it."""

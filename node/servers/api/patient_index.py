@@ -597,7 +597,7 @@ class PatientNameRoutes:
         )
         did = parse_did_param(body.patient, "patient") if body.patient else found and found.did
         mrns = found.mrns if found else ()
-        for chart in (await in_thread(self._services.ehr.index.relations.relations, did)).matched if did else ():
+        for chart in (await in_thread(self._services.ehr.index.person_of, did)).merged if did else ():
             if merged := await in_thread(self._mrn_index.mrns_of, chart):
                 await self._forgetting.forget("names", chart, merged)
                 found = found or await in_thread(names.by_did, chart)

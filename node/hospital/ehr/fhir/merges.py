@@ -87,7 +87,7 @@ class PatientMergeReconciler:
 
     async def resync_merged_charts(self, patient: bytes) -> None:
         """Have the person's other charts copied again: an entry that has left this one has usually moved there."""
-        for chart in (await in_thread(self._index.relations.relations, patient)).matched:
+        for chart in (await in_thread(self._index.person_of, patient)).same:
             await self._index.resync(chart)
 
     async def is_merged_away(self, patient: bytes) -> bool:

@@ -37,7 +37,7 @@ class MatchedChartFinder:
 
     def known_matches(self, chart: bytes) -> list[bytes]:
         """Return the matches that this hospital has stored, unless either side is held. This blocks."""
-        matched = self._index.relations.relations(chart).matched
+        matched = self._index.person_of(chart).same
         is_held = self._index.store.is_held
         return [each for each in matched if not is_held(each) and not is_held(chart)][:LINKS_MAX]
 
@@ -99,12 +99,13 @@ class MatchedChartFinder:
         if not mrns and not (relations.graded and is_sponsor_or_custodian(context.state, context.member, chart)):
             return []
         states = [*filter(None, map(store.state_of, mrns))]
+        person = self._index.person_of(chart)
         matches = self.known_matches(chart)
         is_reviewed = any(each.hold or any(review.kind != "link" for review in each.reviews) for each in states)
         is_treated = bool(mrns) and self._index.treatments.current(chart) is not None
         causes = {
-            "identity": is_reviewed or len(matches) < len(relations.matched),
-            "possible_match": not is_own and any(each.grade == "possible" for each in relations.graded),
+            "identity": is_reviewed or len(matches) < len(person.same),
+            "possible_match": not is_own and bool(person.possible),
             "matching": not is_own and bool(relations.to_ask - relations.discovered_at),
             OLD_PARTNER: not is_own and bool(self._index.discovery.unsearched_partners(relations)),
             "not_copied": is_treated and not may_add_records(context.state, chart, context.member, context.wall_ms()),

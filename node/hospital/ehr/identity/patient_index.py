@@ -16,13 +16,11 @@ from node.hospital.people import mpi
 from node.hospital.people.linked_charts import ChartLink, ChartRelationStore, LinkGrade
 from node.hospital.people.mpi_store import MpiStore, find_chart_by_mrns, mrn_without_hospital_system
 from node.hospital.people.mrn_index import ChangeAttribution
+from node.hospital.people.person import BY_MERGE, Person, person_of
 from node.hospital.people.protections import protection_flags_from_delivery
 from node.hospital.people.unclaimed import OBJECTED, PatientRegistrationError
 from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, is_member_or_successor
 from node.ledger.contracts.signers import is_unclaimed_patient
-
-BY_MERGE = "a merge in the EHR"
-"""Who has decided a link that a chart has inherited from one that is merged with it."""
 
 
 def _rests_on_merge(link: ChartLink) -> bool:
@@ -125,9 +123,13 @@ class MasterPatientIndex:
         """Return the chart with one of these MRNs."""
         return await in_thread(find_chart_by_mrns, self._mrn_index, mrns)
 
+    def person_of(self, chart: bytes) -> Person:
+        """Return the other charts of the person who has this one. This blocks."""
+        return person_of(self.relations, self._context.state, chart)
+
     def matched_mrns(self, chart: bytes) -> list[str]:
         """Return the MRNs of this hospital's other charts of the same person. This blocks."""
-        return [mrn for other in self.relations.relations(chart).matched for mrn in self.store.mrns_of(other)]
+        return [mrn for other in self.person_of(chart).merged for mrn in self.store.mrns_of(other)]
 
     def find_shown_did(self, chart: bytes) -> bytes | None:
         """Return the one chart with a key that this hospital has confirmed for an unclaimed chart. This blocks."""
@@ -185,7 +187,7 @@ class MasterPatientIndex:
         own, theirs = [await in_thread(self.store.mrns_of, each) for each in (chart, shown)]
         if person is None or theirs or not own:
             return False
-        if shown in (await in_thread(self.relations.relations, chart)).matched:
+        if shown in (await in_thread(self.person_of, chart)).same:
             return True
         is_foreign = not is_member_or_successor(self._context.member, person.member, state)
         return is_unclaimed_patient(state, chart) and (

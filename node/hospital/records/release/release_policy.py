@@ -25,9 +25,10 @@ from caretrace.protocol.treatment import BY_CLAIM, BY_TREATMENT
 from node.config import ProtectionPolicy
 from node.formats.analysis.identity_keys import NOT_STRICT
 from node.hospital.member.context import MemberContext
-from node.hospital.people.linked_charts import ChartRelationStore, RelatedCharts
+from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.lost_mrns import ChartsMissingMrnStore
 from node.hospital.people.mrn_index import MrnIndex
+from node.hospital.people.person import RelatedCharts, person_of
 from node.hospital.people.protections import PROTECTED, PatientProtections
 from node.hospital.people.unclaimed import OBJECTED, ChartOptOutStore
 from node.hospital.records.labels.tags import decode_label_tags, unreadable_tags
@@ -370,12 +371,13 @@ class ReleasePolicyFactory:
         state = self._context.state
         relations = self.relation_store.relations(patient)
         is_keyless = is_unclaimed_patient(state, patient)
-        numbers = [each for chart in (patient, *relations.matched) for each in self._mrn_index.mrns_of(chart)]
+        person = person_of(self.relation_store, state, patient)
+        numbers = [each for chart in (patient, *person.merged) for each in self._mrn_index.mrns_of(chart)]
         objection = self._objections.for_chart(state, patient, numbers)
         protection = self.protections.policy_for(numbers)
         if protection == "closed" and not is_keyless:
             protection = "emergency"  # A patient with a key decides about emergencies herself.
-        files = self.relation_store.related_charts(state, patient)
+        files = person.restricting
         if relations.follows_restore and is_keyless and self._lost_mrns.hides_exclusions(state):
             files = files._replace(unanswered=files.unanswered | {self._context.member})
         return _ChartFacts(

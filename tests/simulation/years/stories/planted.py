@@ -11,7 +11,7 @@ from node.hospital.ehr.fhir import client
 from node.hospital.ehr.fhir.coverage import SyncGapReporter
 from node.hospital.ehr.fhir.merges import PatientMergeReconciler
 from node.hospital.people import unclaimed
-from node.hospital.people.linked_charts import ChartRelationStore, RelatedCharts
+from node.hospital.people.person import RelatedCharts
 from node.hospital.people.tombstone_exchange import TombstoneExchange
 from node.hospital.records.release.chart_holds import ChartHolds
 from node.hospital.records.release.release_policy import RecordReleasePolicy, ReleasePolicyFactory
@@ -75,7 +75,7 @@ def stale(patch: pytest.MonkeyPatch) -> None:
 @_bug
 def second_file(patch: pytest.MonkeyPatch) -> None:
     """Exclusions do not apply to the same person's other files."""
-    patch.setattr(ChartRelationStore, "related_charts", lambda *_: RelatedCharts())
+    patch.setattr("node.hospital.people.person._restricting_charts", lambda *_: RelatedCharts())
 
 
 @_bug

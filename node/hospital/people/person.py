@@ -1,0 +1,134 @@
+"""Answers "which charts are this person's?" from the links that one hospital has stored (docs/spec/identity.md).
+
+The answer grants nothing. The ledger permits by chart, so an operation covers the charts that it may, and reports the
+others as gaps.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from caretrace.protocol.declaring import StateReader
+from node.hospital.people.linked_charts import ChartLink, ChartRelationStore, StoredChartRelations
+from node.ledger.contracts.people import was_registered_without_key
+from node.ledger.contracts.signers import is_unclaimed_patient
+
+BY_MERGE = "a merge in the EHR"
+"""Marks a link that only records what another hospital was told about a merged chart."""
+
+
+class RelatedCharts(NamedTuple):
+    """The other charts whose exclusions apply to a chart: ``linked`` by the person, or ``possible``.
+
+    ``unanswered`` are the hospitals that may know of more. ``moved`` is as in ``StoredChartRelations``.
+    """
+
+    linked: tuple[bytes, ...] = ()
+    possible: tuple[bytes, ...] = ()
+    unanswered: frozenset[str] = frozenset()
+    moved: tuple[tuple[bytes, bytes], ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Person:
+    """The other charts of the person who has ``chart``.
+
+    Attributes:
+        same: those that hospitals have matched or merged with it. Clinicians' reads and treatments cover them.
+        merged: those of ``same`` that have an MRN at this hospital.
+        linked: those that the person has linked with it, by signing with both keys.
+        possible: those about which a desk has yet to decide.
+        auditable: the unclaimed ones whose trails and access logs the owner of ``chart`` may see. They include
+            duplicates whose records have moved.
+        restricting: those whose exclusions apply to ``chart``.
+    """
+
+    chart: bytes
+    same: tuple[bytes, ...] = ()
+    merged: tuple[bytes, ...] = ()
+    linked: tuple[bytes, ...] = ()
+    possible: tuple[bytes, ...] = ()
+    auditable: tuple[bytes, ...] = ()
+    restricting: RelatedCharts = field(default_factory=RelatedCharts)
+
+    @property
+    def charts(self) -> tuple[bytes, ...]:
+        """``chart``, and then ``same``."""
+        return (self.chart, *self.same)
+
+
+def person_of(store: ChartRelationStore, state: StateReader, chart: bytes) -> Person:
+    """Return the person who has a chart. This blocks on the disk.
+
+    Charts that this hospital has merged share their links. Nothing else is transitive: otherwise one wrong match at
+    another hospital would join two patients of this one.
+    """
+    own = store.relations(chart)
+    links = [*_links_of(store, chart, own)]
+    same = tuple(dict.fromkeys(each.chart for each in links if each.grade == "match"))
+    possible = dict.fromkeys(each.chart for each in links if each.grade == "possible" and each.chart not in same)
+    linked = tuple(store.linked(state, chart)[0][1:]) if own.links else ()
+    verified = dict.fromkeys(each.chart for each in links if _is_verified(each))
+    return Person(
+        chart=chart,
+        same=same,
+        merged=tuple(filter(store.has_mrn, same)),
+        linked=linked,
+        possible=tuple(possible),
+        auditable=tuple(each for each in verified if is_unclaimed_patient(state, each)),
+        restricting=_restricting_charts(store, state, chart, own, same, linked),
+    )
+
+
+def merged_group(store: ChartRelationStore, chart: bytes) -> dict[bytes, StoredChartRelations]:
+    """Return a chart and those that this hospital has merged with it, directly or not. This blocks."""
+    own = store.relations(chart)
+    group = {chart: own}
+    pending = [chart] if own.graded and store.has_mrn(chart) else []
+    for member in pending:
+        for link in group[member].graded:
+            is_new = link.chart not in group and own.grade_of(link.chart) != "distinct"
+            if is_new and link.is_own_match and store.has_mrn(link.chart):
+                group[link.chart] = store.relations(link.chart)
+                pending.append(link.chart)
+    return group
+
+
+def _links_of(store: ChartRelationStore, chart: bytes, own: StoredChartRelations) -> Iterator[ChartLink]:
+    """Yield a chart's links, and then those that it inherits. A link of its own overrides an inherited one."""
+    yield from own.graded
+    for member, relations in merged_group(store, chart).items() if own.matched else ():
+        for link in relations.graded if member != chart else ():
+            direct = own.link_to(link.chart)
+            if link.chart != chart and link.by != BY_MERGE and (direct is None or direct.is_suspected_duplicate):
+                yield link
+
+
+def _is_verified(link: ChartLink) -> bool:
+    """Another hospital's desk may have scanned a stranger's code. Its word counts once the traits are compared."""
+    return link.is_emptied_duplicate or link.is_own_match or (link.grade == "match" and bool(link.traits))
+
+
+def _restricting_charts(
+    store: ChartRelationStore,
+    state: StateReader,
+    chart: bytes,
+    own: StoredChartRelations,
+    same: tuple[bytes, ...],
+    linked: tuple[bytes, ...],
+) -> RelatedCharts:
+    candidates = {*own.possible_charts}
+    # No hospital can put a chart that began with a key under somebody else's exclusions.
+    if same and was_registered_without_key(state, chart):
+        candidates.update(same)
+    possible = {each for candidate in candidates for each in store.linked(state, candidate)[0]}
+    unanswered = own.unanswered
+    if own.to_ask and is_unclaimed_patient(state, chart):
+        unanswered |= own.to_ask - own.discovered_at
+    return RelatedCharts(linked, tuple(sorted(possible - {chart, *linked})), unanswered, own.moved)
+
+
+def restricting_charts(store: ChartRelationStore, state: StateReader, chart: bytes) -> tuple[bytes, ...]:
+    """Return the DIDs of all other charts whose exclusions apply to a chart. This blocks."""
+    restricting = person_of(store, state, chart).restricting
+    return (*restricting.linked, *restricting.possible)
