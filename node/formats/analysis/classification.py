@@ -523,7 +523,12 @@ _OVERLAP = 128
 """A search blocks all other threads, so long texts are searched in pieces. No word is longer than the overlap."""
 # Names of imaging studies. "CT" alone is no such word: in a laboratory it is a bacterium.
 _IMAGING_WORDS = re.compile(
-    r"x-?rays?\b|r[öo]e?ntgen|radiogra|ultraso|sonogra|[ée]chogra|mammogra|tomogra|s[cz]intigra|\b(?:MRI|MRT|IRM)\b",
+    r"x-?rays?\b|r[öo]e?ntgen|radiogra|ultraso|sonogra|[ée]chogra|mammogra|tomogra|s[cz]intigra|\b(?:MRI|MRT|IRM)\b"
+    r"|\b(?:CXR|XR|CTPA|PET.CT)\b(?! level)"
+    r"|\b(?:CTA?|MRA?|US|NM|PET|DE?XA)[ ,:_-]{1,3}(?:(?:of|the|left|right|des) ){0,3}"
+    r"(?:scan|angio|head|brain|neck|chest|thora|abd|pelvi|(?:[ctl].?|cervical )?spine|lumbar|sinus|renal|kidney|liver"
+    r"|lung|cardiac|coronary|carotid|thyroid|breast|bone|knee|hip|shoulder|upper|lower|whole|kopf|sch[äa]e?del)"
+    r"|\b(?:head|brain|neck|chest|thorax|abdomen|abdominal|pelvis|spine|sch[äa]e?del)[ ,-]{1,2}(?:CTA?|MRA?|US)\b",
     re.IGNORECASE,
 )
 
@@ -572,12 +577,17 @@ def _categories_of(resource: dict[str, Any]) -> _Categories:
         if isinstance(section, dict):
             types = match_section_types(_measured(section, ("code",)), str(section.get("title", "")))
             found |= {each.category for each in types if each.category}
-    if (guess or found == {"document"}) and any(_IMAGING_WORDS.search(words) for words in _names(resource)):
+    if (guess or found == {"document"}) and any(map(names_imaging_study, _names(resource))):
         # A document stays one, for patients who exclude documents.
         return _Categories(
             sort_strictest_first({"imaging"} | (found & {"document"})), "its name is that of an imaging study"
         )
     return _Categories(sort_strictest_first(found), guess, is_default=bool(guess))
+
+
+def names_imaging_study(name: str) -> bool:
+    """Tell whether a name is that of an imaging study, such as "CT HEAD WO CONTRAST"."""
+    return _IMAGING_WORDS.search(name) is not None
 
 
 def _names_genetic_test(names: Iterable[str]) -> bool:

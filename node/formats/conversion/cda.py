@@ -22,6 +22,7 @@ from node.formats.conversion.datatypes import (
     concept_key,
     concept_name,
     drop_empty,
+    mark_contradiction,
     require_concept,
 )
 from node.formats.conversion.facts import (
@@ -32,7 +33,7 @@ from node.formats.conversion.facts import (
     Json,
     UnconvertibleError,
 )
-from node.formats.conversion.placeholders import is_uncoded_placeholder, normalise_no_known_allergy
+from node.formats.conversion.placeholders import is_uncoded_placeholder, names_substance, normalise_no_known_allergy
 from node.formats.fhir import sections
 from node.formats.xml_tree import render_text, strip_namespaces
 
@@ -233,6 +234,9 @@ class _CdaMapper:
             texts = (self._values.read_text(entry.find(each)) for each in ("value/originalText", "text"))
             if text := next(filter(None, texts), ""):
                 found[0]["text"] = f"{text} (code {concept_key(found[0])})"
+        elif not found and not is_negated(entry) and read_attribute(entry, "value", "code") in _ALLERGY_TYPES:
+            text = self._values.read_text(entry.find("value/originalText"))
+            found = [{"text": text}] if names_substance(text) else []
         return found
 
     def _map_allergy(self, entry: Element, concern: Element) -> None:
@@ -268,6 +272,9 @@ class _CdaMapper:
             for found in self._concepts(each, "value")
         ]
         others = (each for each in degrees if not reactions or concept_key(each) not in _SEVERITIES)
+        signs = [each["manifestation"][0] for each in reactions]
+        is_contradicted = is_refuted and not all(map(is_uncoded_placeholder, (*signs, *degrees)))
+        is_refuted = is_refuted and not is_contradicted
         resource = {
             "resourceType": "AllergyIntolerance",
             "clinicalStatus": build_hl7_concept(
@@ -281,7 +288,8 @@ class _CdaMapper:
             "reaction": reactions,
             "note": self._notes(entry, *(f"Severity: {concept_name(each)}" for each in others)),
         }
-        signs = (each["manifestation"][0] for each in reactions)
+        if is_contradicted:
+            resource = mark_contradiction(resource, "negation", "it describes this allergy, but codes it as ruled out.")
         if entry.get("nullFlavor") or all(map(is_uncoded_placeholder, signs)):
             allergens = [each for each in allergens if not is_uncoded_placeholder(each)]
         if len(allergens) != 1:

@@ -8,6 +8,7 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from node.formats.conversion.facts import Json, UnconvertibleError
+from node.formats.fhir.extensions import CONTRADICTION
 
 TERMINOLOGY = "http://terminology.hl7.org/CodeSystem/"
 SNOMED = "http://snomed.info/sct"
@@ -135,6 +136,21 @@ def build_no_known_allergy(category: str) -> Json:
 def build_notes(texts: Iterable[str]) -> list[Json]:
     """Return an Annotation for each distinct text."""
     return [{"text": each} for each in dict.fromkeys(texts) if each.strip()]
+
+
+def add_mark(resource: Json, extension: Json, note: str) -> Json:
+    """Return a resource with an extension for programs, and a first note that tells people the same."""
+    return resource | {
+        "extension": [*resource.get("extension", ()), extension],
+        "note": [{"text": note}, *resource.get("note", ())],
+    }
+
+
+def mark_contradiction(resource: Json, subject: str, detail: str) -> Json:
+    """Return a resource that says on what its document contradicts itself."""
+    return add_mark(
+        resource, {"url": CONTRADICTION, "valueCode": subject}, f"The document contradicts itself: {detail}"
+    )
 
 
 def require_concept(concept: Json) -> Json:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from functools import cached_property
 from itertools import groupby
 
-from node.formats.analysis.classification import category_of_code
+from node.formats.analysis.classification import category_of_code, names_imaging_study
 from node.formats.conversion.datatypes import (
     build_hl7_concept,
     build_notes,
@@ -40,6 +40,8 @@ _REPORT_STATUSES = _STATUSES | {
 }
 _UNKNOWN = ("unknown", ClinicalFactStatus.STATED)
 _OBSERVATION_CATEGORIES = ("laboratory", "vital-signs", "imaging", "procedure")
+_MODALITIES = ("BMD", "CR", "DX", "MG", "MR", "MRI", "NM", "PET", "RF", "RG", "US", "XA", "XR")
+"""Radiology systems write these into OBR-24, in place of HL7's service sections."""
 _FLAGS = ("L", "H", "LL", "HH", "LU", "HU", "<", ">", "N", "A", "AA", "S", "R", "I", "POS", "NEG", "DET", "ND", "IND")
 _REPORT_PARTS = {"GDT": "description", "IMP": "impression", "REC": "recommendation", "ADT": "addendum"}
 """The suffixes of OBX-3 for the parts of a written report."""
@@ -197,6 +199,9 @@ class _OrderMapper:
 
     @cached_property
     def _default_category(self) -> str:
+        is_named_so = names_imaging_study(concept_name(self._test)) and not self._specimen
+        if is_named_so or self._order.code(24) in _MODALITIES:
+            return "imaging"
         if "vital" in concept_name(self._test).lower():
             return "vital-signs"
         # A reference range, the time of the analysis, or the performing laboratory.

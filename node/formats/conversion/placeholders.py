@@ -21,6 +21,15 @@ _NEGATIONS, _RECORDING, _FILLERS = (
         problem problems procedure procedures section status the there this to was were yet""",
     )
 )
+_KIND_OF_ALLERGY = re.compile(
+    r"adverse|allerg(y|ies|ic)|disorder|drugs?|environmental|finding|food|intolerance|medications?|propensity|reactions?"
+    r"|substance|to"
+)
+
+
+def names_substance(text: str) -> bool:
+    """Tell whether a text says more than the kind of an allergy, such as "Propensity to adverse reactions to drug"."""
+    return not all(map(_KIND_OF_ALLERGY.fullmatch, re.findall(r"\w+", text.casefold())))
 
 
 def is_placeholder(text: str) -> bool:

@@ -485,3 +485,42 @@ def test_a_message_about_two_patients_stops_no_order():
 
     assert found.status_changes == []
     assert "several patients" in found.gaps[-1].why
+
+
+@pytest.mark.parametrize(("relation", "code"), [("MFST", "ASSERTION"), ("SUBJ", "SEV")])
+def test_a_negated_allergy_with_a_reaction_or_a_severity_is_active_and_marked(relation, code):
+    detail = observation(cda_code("Severe hives", "value")).replace("Test", code)
+    related = f'<entryRelationship typeCode="{relation}">{detail}</entryRelationship>'
+
+    (found,) = convert(ccd((ALLERGIES, cda_allergy("Penicillin", attributes=NEGATED, more=related))))
+
+    assert (found["clinicalStatus"]["coding"][0]["code"], "verificationStatus" in found) == ("active", False)
+    assert found["extension"] == [{"url": "urn:caretrace:contradiction", "valueCode": "negation"}]
+
+
+def test_an_uncoded_allergen_is_named_by_its_text_unless_that_is_only_the_kind_of_allergy():
+    entries = [
+        cda_allergy("").replace('"416098002"/>', f'"416098002"><originalText>{each}</originalText></value>')
+        for each in ("Cefazolin", "Drug allergy")
+    ]
+
+    (found,) = convert(ccd((ALLERGIES, *entries)), ["AllergyIntolerance"])
+
+    assert found["code"] == {"text": "Cefazolin"}
+
+
+@pytest.mark.parametrize(
+    ("name", "section", "is_imaging"),
+    [
+        ("CT HEAD WO CONTRAST", "", True),
+        ("Chest CT", "", True),
+        ("XR wrist", "", True),
+        ("Wrist", "MR", True),
+        ("CT/NG PCR", "", False),
+        ("US breast biopsy", "SP", False),
+    ],
+)
+def test_a_report_with_a_local_code_is_imaging_by_its_name_or_its_modality(name, section, is_imaging):
+    found = convert(hl7_message("ORU^R01", f"OBR|1||7|X1^{name}^L{'|' * 20}{section}", "OBX|1|ST|Finding||Normal"))
+
+    assert ["imaging" in str(each.get("category")) for each in found] == [is_imaging] * 2
