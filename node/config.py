@@ -77,6 +77,7 @@ _OWN_PARAMETERS = (
     *("state", "nonce", "code_challenge", "code_challenge_method"),
 )
 _Name = Annotated[str, msgspec.Meta(max_length=512)]
+_Origin = Annotated[str, msgspec.Meta(pattern=r"\Ahttps?://[A-Za-z0-9.:\[\]-]{1,255}/?\Z")]
 _Names = _Name | Annotated[tuple[_Name, ...], msgspec.Meta(max_length=16)]
 
 
@@ -118,6 +119,8 @@ class GatewaySettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
     client_auth: Literal["", "client_secret_basic", "client_secret_post"] = ""
     id_token_secret: str = ""
     provider_logout: bool = False
+    launch_origins: Annotated[tuple[_Origin, ...], msgspec.Meta(max_length=16)] = ()
+    launch_user_claim: _Name = ""
     scope: Annotated[str, msgspec.Meta(max_length=1024)] = "openid profile fhirUser user/*.rs user/Consent.c"
     idle_minutes: Annotated[int, msgspec.Meta(ge=1, le=240)] = 10
     desk_minutes: Annotated[int, msgspec.Meta(ge=5, le=840)] = 60

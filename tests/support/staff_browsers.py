@@ -30,9 +30,9 @@ class Pc:
         self.provider = provider
         self.who: Any = None
 
-    async def visit_provider(self, user: str, **changed: Any) -> str:
+    async def visit_provider(self, user: str, path: str = "/login", **changed: Any) -> str:
         """Begin a login, and return the address to which the provider sends the browser back."""
-        there = httpx.URL((await self.browser.get("/login")).headers["location"])
+        there = httpx.URL((await self.browser.get(path)).headers["location"])
         async with httpx.AsyncClient(trust_env=False, verify=False, timeout=PATIENCE_S) as client:  # noqa: S501 - plain HTTP on loopback
             return (await client.get(there.copy_merge_params({"login_hint": user, **changed}))).headers["location"]
 

@@ -32,6 +32,9 @@ SIGNED_OUT = "/?out"
 """The page that says that nobody is logged in."""
 TEST_STATE = "test."
 """The beginning of the ``state`` of ``caretrace login test``, whose code the gateway leaves alone."""
+NOT_REUSABLE = "login.not_reusable"
+"""The provider's session is too old, or not that of the user whom a link from the EHR names."""
+SESSION_S_MAX = 14 * 3600
 _IN_HEADER = "client_secret_basic"
 _IN_BODY = "client_secret_post"
 
@@ -40,31 +43,33 @@ _IN_BODY = "client_secret_post"
 class PendingLogin:
     """A login that has begun. The browser keeps it in a cookie, so that strangers cannot fill the gateway's memory.
 
-    ``replaces`` is the id of the session that ends if the login succeeds.
+    ``replaces`` is the id of the session that ends if the login succeeds. ``user_digest`` is that of the user
+    whose session at the provider may be reused; if it is empty, the provider must ask for credentials.
     """
 
     secret: str
     began_s: int
     replaces: str
+    user_digest: str
 
     @classmethod
-    def begin(cls, now_s: int, replaces: str) -> Self:
+    def begin(cls, now_s: int, replaces: str, user: str = "") -> Self:
         """Return a new attempt."""
-        return cls(secrets.token_urlsafe(32), now_s, replaces)
+        return cls(secrets.token_urlsafe(32), now_s, replaces, user and _digest_user_name(user))
 
     @classmethod
     def from_cookie(cls, cookie: str) -> Self | None:
         """Return the attempt in a cookie; None if there is none."""
         try:
-            secret, began_s, replaces = cookie.split(".")
-            return cls(secret, int(began_s), replaces)
+            secret, began_s, replaces, user_digest = cookie.split(".")
+            return cls(secret, int(began_s), replaces, user_digest)
         except ValueError:
             return None
 
     @property
     def cookie(self) -> str:
         """The attempt as the value of a cookie."""
-        return f"{self.secret}.{self.began_s}.{self.replaces}"
+        return f"{self.secret}.{self.began_s}.{self.replaces}.{self.user_digest}"
 
     def derive_parameter(self, name: str) -> str:
         """Return the ``state``, ``nonce`` or ``verifier``. None of them reveals another."""
@@ -107,7 +112,13 @@ class OpenIdClient:
             "code_challenge": _base64_digest(attempt.derive_parameter("verifier")),
             "code_challenge_method": "S256",
         }
-        return _with_query(self._address("authorization_endpoint"), self._parameters | query)
+        query = self._parameters | query
+        if attempt.user_digest:
+            query.pop("prompt", None)
+            if "max_age" in query:
+                # Without max_age, a provider may omit auth_time, which break-glass access needs.
+                query["max_age"] = str(SESSION_S_MAX)
+        return _with_query(self._address("authorization_endpoint"), query)
 
     def logout_url(self, tokens: OpenIdTokens) -> str:
         """Return the address at which a person's session at the provider ends (OpenID Connect RP-Initiated Logout).
@@ -124,7 +135,8 @@ class OpenIdClient:
     async def redeem(self, attempt: PendingLogin, response: Mapping[str, str], now_s: int) -> OpenIdTokens:
         """Return the tokens of a login. ``response`` is the query with which the provider has sent the browser back.
 
-        Attack: at a shared PC, the provider still knows the previous person. So the login must be a new one.
+        Attack: at a shared PC, the provider still knows the previous person. So the login must be a new one,
+        or that of the user whom the EHR has named.
 
         Raises:
             TokenError: the provider refuses, or its ID token is not for this attempt.
@@ -142,20 +154,34 @@ class OpenIdClient:
         tokens = await self._tokens({"grant_type": "authorization_code", **form})
         # It comes straight from the provider, so its signature needs no check (OpenID Connect Core, 3.1.3.7).
         try:
-            claims = decode_claims(parse_unverified_jwt(tokens.id_token or "").payload, Claims)
+            payload = parse_unverified_jwt(tokens.id_token or "").payload
+            claims = decode_claims(payload, Claims)
             logged_in_s = claims.logged_in_s
         except TokenError as error:
             raise TokenError("login.id_token", f"the provider sent no usable ID token: {error}") from None
+        earliest_s = attempt.began_s - SESSION_S_MAX if attempt.user_digest else attempt.began_s
+        is_old = logged_in_s is not None and logged_in_s + LEEWAY_S < earliest_s
         for is_wrong, claim in (
             (claims.iss != self.issuer, "iss"),
             (not audience_matches((self.pages.client_id,), claims.aud), "aud"),
             (claims.nonce != attempt.derive_parameter("nonce"), "nonce"),
             ((claims.exp or 0) + LEEWAY_S < now_s, "exp"),
-            (logged_in_s is not None and logged_in_s + LEEWAY_S < attempt.began_s, "auth_time"),
+            (is_old and not attempt.user_digest, "auth_time"),
         ):
             if is_wrong:
                 raise TokenError("login.id_token", f"the ID token does not belong to this login ({claim})")
+        if attempt.user_digest and (is_old or not self._is_of_user(payload, attempt.user_digest)):
+            await self.revoke(tokens.refresh_token)
+            raise TokenError(NOT_REUSABLE, "the provider's session is another user's, or too old")
         return tokens
+
+    def _is_of_user(self, id_token_payload: bytes, user_digest: str) -> bool:
+        claim = self.pages.launch_user_claim
+        user = decode_claims(id_token_payload, dict[str, Any]).get(claim)
+        if not isinstance(user, str):
+            log.warning("the ID token has no text in the claim %r, which gateway.launch_user_claim names", claim)
+            return False
+        return _digest_user_name(user) == user_digest
 
     def select_credential(self, tokens: OpenIdTokens) -> LoginCredential:
         """Return the token for the node: the access token if it is a JWT for the gateway, and else the ID token."""
@@ -234,6 +260,11 @@ class OpenIdClient:
 
 def _with_query(address: str, query: Mapping[str, str]) -> str:
     return f"{address}{'&' if '?' in address else '?'}{urlencode(query)}"
+
+
+def _digest_user_name(user: str) -> str:
+    """Return a digest that fits into a cookie. Directories ignore the case of user names."""
+    return _base64_digest(user.lower())
 
 
 def _base64_digest(text: str) -> str:

@@ -114,6 +114,8 @@ def staff_pages_settings(settings: GatewaySettings, ca: str) -> PagesSettings:
         audiences=audiences,
         client_auth=settings.client_auth,
         provider_logout=settings.provider_logout,
+        launch_origins=settings.launch_origins,
+        launch_user_claim=settings.launch_user_claim,
         parameters={name: value for name, value in parameters.items() if value},
     )
 

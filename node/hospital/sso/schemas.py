@@ -118,6 +118,8 @@ class PagesSettings(msgspec.Struct, frozen=True, kw_only=True):
     parameters: dict[str, str] | None = None
     client_auth: str = ""
     provider_logout: bool = False
+    launch_origins: tuple[str, ...] = ()
+    launch_user_claim: str = ""
 
 
 class Configuration(msgspec.Struct, frozen=True, kw_only=True):

@@ -22,7 +22,15 @@ from typing_extensions import override
 
 from caretrace.protocol.versions import PROTOCOL_HEADER
 from node.config import without_default_port
-from node.hospital.sso.openid_client import REDIRECT_PATH, TEST_STATE, OpenIdClient, OpenIdTokens, PendingLogin
+from node.hospital.sso.openid_client import (
+    NOT_REUSABLE,
+    REDIRECT_PATH,
+    SESSION_S_MAX,
+    TEST_STATE,
+    OpenIdClient,
+    OpenIdTokens,
+    PendingLogin,
+)
 from node.hospital.sso.provider import ProviderError
 from node.hospital.sso.schemas import (
     ACCESS_TOKEN_HEADER,
@@ -44,7 +52,6 @@ log = logging.getLogger("caretrace.gateway")
 
 PERSON_HEADER = "caretrace-person"
 """Names the person for whom a page works. Other sites cannot send such a header."""
-SESSION_S_MAX = 14 * 3600
 SESSIONS_PER_PERSON_MAX = 32
 ATTEMPT_S = 3600
 _PROVIDER_AGAIN_S = 5
@@ -141,12 +148,17 @@ class StaffPagesMiddleware(Authenticator):
     async def _page(self, _: Request, client: OpenIdClient) -> Response:
         """Return the page of ``caretrace web``, marked with the address at which people log in."""
         page = await trio.Path(FOLDER / "staff.html").read_text("utf-8")
-        return Response(page.replace("<html ", f'<html data-login="{client.pages.url}/login" '), media_type="text/html")
+        origins = " ".join(without_default_port(each.lower().rstrip("/")) for each in client.pages.launch_origins)
+        attributes = f'data-login="{client.pages.url}/login" data-launch-origins="{origins}"'
+        if client.pages.launch_user_claim:
+            attributes += " data-reuses-login"
+        return Response(page.replace("<html ", f"<html {attributes} "), media_type="text/html")
 
     @route("GET /login", reveals=DisclosureLevel.NETWORK, anybody=True)
     async def _login(self, request: Request, client: OpenIdClient) -> Response:
         """Send the browser to the provider. An earlier session goes on until the new login has succeeded."""
-        attempt = PendingLogin.begin(self._now_s(), _session_id(request, client))
+        user = request.query_params.get("user", "") if client.pages.launch_user_claim else ""
+        attempt = PendingLogin.begin(self._now_s(), _session_id(request, client), user)
         try:
             response = RedirectResponse(client.login_url(attempt), 303)
         except ProviderError as error:
@@ -171,7 +183,7 @@ class StaffPagesMiddleware(Authenticator):
             tokens = await client.redeem(attempt, request.query_params, self._now_s())
             who = await self._who(client, tokens)
         except (ProblemError, ProviderError, TokenError) as error:
-            response = self._failed(request, error)
+            response = RedirectResponse("/login", 303) if error.code == NOT_REUSABLE else self._failed(request, error)
         else:
             response = RedirectResponse("/", 303)
             self.events.write("login", request.scope, **_logged_as(who))

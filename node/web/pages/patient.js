@@ -1,6 +1,6 @@
 // A clinician's patients, and the records of one: those that the patient lets them read, or all in an emergency.
 import { Trouble } from '../js/errors.js';
-import { get, nowS } from '../js/node.js';
+import { get, nowS, post } from '../js/node.js';
 import { splitByChart } from './matched_charts.js';
 import { canAsk, requestsOf } from '../js/requests.js';
 import { isTestNetwork, testPerson } from '../js/testpeople.js';
@@ -9,6 +9,7 @@ import { details } from './chart/banner.js';
 import { Chart } from './chart/chart.js';
 import { codeField, didIn } from './codes.js';
 import { arrivingRecords } from './gaps.js';
+import { takeLaunch } from './launch.js';
 import { live } from './live.js';
 import { namedKinds } from './names.js';
 import { naming } from './naming.js';
@@ -22,14 +23,23 @@ const NAME_AGAIN_MS = 3000;
 /** Patients whose emergency was opened a moment ago. Their chart opens without another tap. */
 export const justOpened = new Set();
 
-export const show = (here) => (here.argument ? recordsOf(here, here.argument) : choosing(here));
+export async function show(here) {
+  const { me, argument } = here;
+  const isFromEhr = takeLaunch();
+  if (!argument) return choosing(here);
+  if (argument.startsWith('did:')) return recordsOf(here, argument, isFromEhr);
+  const { patients } = await post(me, '/v1/patient-names/find', { number: argument });
+  const exact = patients.filter((each) => each.exact);
+  if (exact.length === 1 && exact[0].patient) return recordsOf(here, exact[0].patient, isFromEhr);
+  return choosing(here, words(exact.length > 1 ? 'chart.mrnAmbiguous' : 'chart.mrnUnknown', { mrn: argument }));
+}
 
-async function choosing(here) {
+async function choosing(here, problem = '') {
   const { me, names, network } = here;
   const find = doing((form) => here.go('patient', didIn(form.elements.code)));
   const test = doing(async () => here.go('patient', (await testPerson(network, 'patient')).did));
   return [
-    h('h1', {}, words('page.patient')), lead(words('patient.lead')),
+    h('h1', {}, words('page.patient')), problem ? h('p', { class: 'card part', id: 'unknown-mrn', role: 'alert' }, problem) : lead(words('patient.lead')),
     h('div', { id: 'finding' }, searchForm(here),
       h('section', { class: 'stack', id: 'my-patients' }, h('h2', {}, words('patient.mine')), await myPatients(me, names)),
       h('form', { class: 'card stack', id: 'find', onsubmit: find },
@@ -70,7 +80,7 @@ function patientLine(names, { patient, let_in: isLetIn, until, last, emergency_u
     h('span', { class: 'soft' }, may, last && [h('br'), words('seen.last', { time: time(last) })]));
 }
 
-async function recordsOf(here, patient) {
+async function recordsOf(here, patient, isFromEhr) {
   const { me, names } = here;
   // The name and the overview each wait for other hospitals, so both are requested at once.
   const listing = RecordFile.of(here, patient, (batch) => splitByChart(me, patient, batch, cases));
@@ -107,7 +117,7 @@ async function recordsOf(here, patient) {
   const others = emergency && get(me, `/v1/cases/${emergency.case}/linked`)
     .then(({ linked, unanswered }) => ({ linked: linked.filter((each) => !file.overview.charts?.includes(each.patient)), unanswered }))
     .catch(() => ({ linked: [], unanswered: [me.member] }));
-  const records = recordsPlace(file, warnings, justOpened.delete(patient), others);
+  const records = recordsPlace(file, warnings, justOpened.delete(patient) || isFromEhr, others);
   return [
     heading(),
     others && otherFiles(here, others, cases),
@@ -138,7 +148,7 @@ function missingName(here, patient, title, silent) {
 }
 
 /** A file's records, below the warning that some are missing. */
-function recordsPlace({ here, patient, purposeOf, overview: first }, warnings, isEmergency, others) {
+function recordsPlace({ here, patient, purposeOf, overview: first }, warnings, opensAtOnce, others) {
   return arrivingRecords(here, patient, first, (overview) => {
     const file = new RecordFile(here, patient, purposeOf, overview);
     const chart = file.kinds.length > 0 && new Chart(file);
@@ -148,7 +158,7 @@ function recordsPlace({ here, patient, purposeOf, overview: first }, warnings, i
       ...linked.map(({ member }) => ({ member, cause: 'unknown', types: [] })), ...unanswered.map((member) => ({ member, cause: 'unreachable', types: [] })),
     ]));
     // While a hospital copies, other records are the newest each second. To open them each time would read the whole file.
-    if (!isEmergency) chart.resume();
+    if (!opensAtOnce) chart.resume();
     else if (overview.incomplete?.some(({ cause }) => cause === 'copying')) chart.openAllergies();
     else chart.open();
     chart.loadRecalls();

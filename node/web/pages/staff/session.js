@@ -3,6 +3,7 @@ import { base64, fromBase64, join, random, unhex, utf8 } from '../../js/bytes.js
 import { Trouble } from '../../js/errors.js';
 import { getOpen } from '../../js/node.js';
 import { hasWords, language, loadMoreWords, words } from '../../words/words.js';
+import { rememberLaunch } from '../launch.js';
 import { doing, h, say, troubleWords } from '../view.js';
 
 const DRAFT = 'caretrace.draft';
@@ -22,13 +23,17 @@ export async function loggedIn() {
   addEventListener('pageshow', ({ persisted }) => persisted && location.reload());
   // A locked page stays locked, even if the gateway has not heard of it.
   if (['failed', 'locked', 'out'].some((name) => told.has(name))) return showClosed(told, who);
-  if (!who) {
+  stored(rememberLaunch);
+  // The EHR's user may not be the one who is logged in here.
+  const user = 'reusesLogin' in document.documentElement.dataset && told.get('user');
+  if (!who || user) {
     stored(() => location.hash && sessionStorage.setItem(ADDRESS, location.hash));
-    location.replace(document.documentElement.dataset.login);
+    location.replace(document.documentElement.dataset.login + (user ? `?${new URLSearchParams({ user })}` : ''));
     return never();
   }
   const draft = await takeDraft(who);
-  const address = location.hash || draft?.address || stored(() => sessionStorage.getItem(ADDRESS)) || '';
+  // A link comes before the page that was locked, which may be another patient's.
+  const address = location.hash || stored(() => sessionStorage.getItem(ADDRESS)) || draft?.address || '';
   stored(() => sessionStorage.removeItem(ADDRESS));
   history.replaceState(null, '', `/${address}`);
   watch(who);

@@ -1,0 +1,59 @@
+"""A link from the EHR reuses the provider's session only if the hospital allows it, and only for the named user."""
+
+import httpx
+import pytest
+
+from caretrace.keys.did import encode_did
+from tests.support.fhir_gateways import PIA
+from tests.support.staff_browsers import told
+
+HOUR_S = 3600
+
+
+async def follow_link(ward, user, age_s=HOUR_S):
+    """Return the browser and where it ends, if Dr Ito logged in at the provider some time ago."""
+    ward.provider.id_claims = {"upn": "k.ito", "auth_time": ward.chain.time_s - age_s}
+    pc = await ward.pc()
+    return pc, await pc.log_in("ito", path=f"/login?user={user}", age=age_s)
+
+
+@pytest.mark.parametrize(("claim", "prompt", "max_age"), [("", "login", "0"), ("upn", None, "50400")])
+async def test_the_provider_is_told_to_ask_for_credentials_unless_reuse_is_on(ward, claim, prompt, max_age):
+    async with ward.running(launch_user_claim=claim):
+        response = await (await ward.pc()).browser.get("/login?user=k.ito")
+
+    query = httpx.URL(response.headers["location"]).params
+    assert (query.get("prompt"), query["max_age"]) == (prompt, max_age)
+
+
+async def test_the_named_user_is_logged_in_but_an_emergency_needs_a_new_login(ward):
+    emergency = {"patient": encode_did(PIA.key), "reason": "OVRER", "words": "found unconscious"}
+    async with ward.running(launch_user_claim="upn"):
+        pc, address = await follow_link(ward, "K.ITO")
+
+        assert (address, pc.who["name"]) == ("/", "Dr Kenji Ito")
+        assert told(await pc.send("POST", "/emergencies", json=emergency)) == "token.old_login"
+
+
+@pytest.mark.parametrize(
+    ("claim", "user", "age_s", "address"),
+    [
+        pytest.param("", "k.ito", HOUR_S, "/?failed=login.id_token", id="off by default"),
+        pytest.param("upn", "", HOUR_S, "/?failed=login.id_token", id="no user"),
+        pytest.param("upn", "a.berg", 0, "/login", id="another user"),
+        pytest.param("email", "k.ito", HOUR_S, "/login", id="a missing claim"),
+        pytest.param("upn", "k.ito", 15 * HOUR_S, "/login", id="yesterday's login"),
+    ],
+)
+async def test_any_other_session_of_the_provider_logs_nobody_in(ward, claim, user, age_s, address):
+    async with ward.running(launch_user_claim=claim):
+        pc, reached = await follow_link(ward, user, age_s)
+
+    assert (reached, pc.who) == (address, None)
+
+
+async def test_the_page_knows_the_origins_as_browsers_write_them(ward):
+    async with ward.running(launch_origins=("https://EHR.south.example:443/",)):
+        page = await (await ward.pc()).browser.get("/")
+
+    assert 'data-launch-origins="https://ehr.south.example"' in page.text
