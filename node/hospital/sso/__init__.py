@@ -7,4 +7,7 @@ requests, and ``socket_folder`` checks its folder.
 ``users`` holds users' keys, signs with them, and writes the login journals. ``access``, ``consent`` and ``emergency``
 carry out their requests. ``staff_roles`` has the registration desk and the privacy officers. ``confirmations`` tells
 the ledger which records were received.
+
+``batch_reads`` reads records in one step. ``search_candidates`` lists what a search must decrypt in one chart, and
+``person_search`` in all charts of a person.
 """

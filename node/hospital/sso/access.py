@@ -1,12 +1,15 @@
-"""Reads records for people who are logged in: by a disclosure, or with permits, keys and confirmations."""
+"""Gets permits and data keys for people who are logged in: by a disclosure, or by requests and confirmations.
+
+A permit serves only the login that the ledger names for it. Attack: somebody with a stolen token reads under the
+owner's permit, and the patient's trail shows only the owner's login. So each token gets its own permit, unless it
+only renews a login and a new permit would cost one of a consent's limited reads.
+"""
 
 import logging
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from functools import partial
 from typing import NamedTuple, TypeVar
-from weakref import WeakValueDictionary
 
 import trio
 from msgspec.structs import replace
@@ -14,7 +17,6 @@ from msgspec.structs import replace
 from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import RECORD_VERSION, BlobError, Release, SealError, decrypt_stream, open_data_key
 from caretrace.protocol.access import (
-    DISCLOSURES_SINCE,
     READS_MAX,
     ReadsDecided,
     ReceiveReads,
@@ -22,54 +24,34 @@ from caretrace.protocol.access import (
     disclosed_access_id,
 )
 from caretrace.protocol.codes import EMERGENCY_PURPOSE
-from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.transaction import derived_id
-from node.formats.fhir.elements import FhirError
-from node.formats.fhir.search import DATES, DOCUMENT
-from node.hospital.ehr.gap_messages import FRESH_KINDS, SyncCoverageQuery
-from node.hospital.ehr.gaps import ChartCompleteness
-from node.hospital.ehr.sync_triggers import types_in_categories
-from node.hospital.ehr.unserved import gaps_of_departed_members
-from node.hospital.member.batching import SubmissionBarrier, run_both, run_concurrently
+from node.hospital.member.batching import SubmissionBarrier, run_concurrently
 from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.member.threads import in_thread
 from node.hospital.records.release.fetcher import CustodianUnreachableError
 from node.hospital.records.release.key_release import NOT_LOGGED
 from node.hospital.records.release.read_messages import ReleasedKeyWithContent
-from node.hospital.records.search.record_search import (
-    DocumentStatus,
-    RecordRelevanceRequest,
-    RecordSearchHit,
-    RecordSearchHits,
-    RecordSearchRequest,
-)
-from node.hospital.services import NodeServices, add_custodian_fields
+from node.hospital.services import NodeServices
 from node.hospital.sso.disclosures import DisclosedRecord, DisclosureReadOperation, ReadError
 from node.hospital.sso.emergency import BreakGlassService
 from node.hospital.sso.read_alarm import ExcessiveReadingAlarm
 from node.hospital.sso.schemas import (
     SOON_S,
     USUAL_HINT,
-    Candidate,
-    CandidateRequest,
-    Candidates,
     FailedRead,
     FailureKind,
     Keys,
     Permit,
     PermitRequest,
-    ReadingRequest,
     ReadRecord,
     SsoRequestError,
-    parse_did_field,
     parse_id_field,
 )
 from node.hospital.sso.tokens import ScopeError
 from node.hospital.sso.users import (
     PATIENCE_S,
-    LoggedInPerson,
     LoginJournal,
     SentTransaction,
     UserTransactionSender,
@@ -80,18 +62,14 @@ from node.ledger.contracts.access_decisions import permit_refusal_code
 from node.ledger.contracts.entries import (
     ACCESSES,
     CONSENTS,
-    PEOPLE,
     RECORDS,
     AccessEntry,
     RecordEntry,
-    latest_successor_or_self,
 )
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.record_state import load_record_classification, load_versions
 from node.ledger.execution.quotas import RecordRequester, remaining_denial_quota
 from node.ledger.views.access import PractitionerChartRights, predict_refused_reads
 from node.ledger.views.disclosure import StateWithDisclosurePermits
-from node.ledger.views.record import show_record
 from node.ledger.views.rendering import format_time_ms
 from node.metrics import Metrics
 
@@ -99,11 +77,6 @@ K = TypeVar("K")
 V = TypeVar("V", "_PendingRequest", "_UsablePermit")
 log = logging.getLogger("caretrace.logins")
 
-
-# --- Permits and keys -------------------------------------------------------------------------------------------------
-# A permit serves only the login that the ledger names for it. Attack: somebody with a stolen token reads under the
-# owner's permit, and the patient's trail shows only the owner's login. So each token gets its own permit, unless it
-# only renews a login and a new permit would cost one of a consent's limited reads.
 
 HOUR_S = 3600
 TRANSFER_PATIENCE = 6
@@ -251,7 +224,7 @@ class ReadPermitService:
             ScopeError: the token is for other purposes.
             SsoRequestError: the ledger has not decided in time.
         """
-        purpose = _purpose_of(user, request.purpose)
+        purpose = purpose_of_read(user, request.purpose)
         permits = list[Permit]()
         refused = list[FailedRead]()
         new = dict[_PermitKey, RecordEntry]()
@@ -759,7 +732,7 @@ def _slow_custodian_error(began_s: float) -> SsoRequestError:
     return SsoRequestError(FailureKind.TIMED_OUT, "custodian.slow", detail, retry_after_s=SOON_S)
 
 
-def _purpose_of(user: UserWithKeys, requested: str) -> str:
+def purpose_of_read(user: UserWithKeys, requested: str) -> str:
     """Return the purpose of a read: the requested one, or else the token's first one.
 
     Raises:
@@ -795,319 +768,4 @@ def record_unavailable_error(error: ReleaseRefusedError | CustodianUnreachableEr
         return SsoRequestError(FailureKind.UNAVAILABLE, error.code, detail, hint=hint, retry_after_s=SOON_S)
     return SsoRequestError(
         _WITHHELD.get(error.code, FailureKind.NOT_PERMITTED), error.code, str(error), hint=USUAL_HINT
-    )
-
-
-# --- Reading in one step ----------------------------------------------------------------------------------------------
-# This requests permits from the ledger, then keys and contents from the custodians, and stores nothing. The custodian
-# checks each permit again for every read. Refusals appear in the patient's trail, except in searches, where nobody has
-# asked for that record. From protocol version 6 on, a disclosure takes the place of new permits.
-
-_Found = ReadRecord | FailedRead
-
-
-class BatchReadResult(NamedTuple):
-    """What was read and what was not. ``node.hospital.sso.schemas.Readings`` explains the fields."""
-
-    read: tuple[ReadRecord, ...]
-    refused: tuple[FailedRead, ...]
-    patients: dict[str, str]
-    versions: dict[str, str]
-
-
-class BatchRecordReader:
-    """Reads several records for a person who is logged in."""
-
-    def __init__(self, services: NodeServices, reads: ReadPermitService, emergencies: BreakGlassService) -> None:
-        """Use a node's services."""
-        self._services = services
-        self._reads = reads
-        self._emergencies = emergencies
-        self._reading = 0
-        self._counting = WeakValueDictionary[tuple[bytes, bytes], trio.Lock]()
-
-    async def read(self, user: UserWithKeys, request: ReadingRequest, *, confirms: bool = False) -> BatchReadResult:
-        """Read records of any patients. If the node ``confirms``, it does so for the small ones.
-
-        Raises:
-            ScopeError: the token is for other purposes.
-        """
-        purpose = _purpose_of(user, request.purpose)
-        of_patients = defaultdict[bytes, list[str]](list)
-        found = dict[str, _Found]()
-        versions = dict[str, str]()
-        if request.newest and not request.is_search:
-            await self._ask_ehrs(user, request.records)
-        for text in dict.fromkeys(request.records):
-            try:
-                patient, versions[text] = self._locate(text, newest=request.newest)
-                of_patients[patient].append(versions[text])
-            except SsoRequestError as error:
-                found[text] = FailedRead(text, error)
-                versions[text] = text
-
-        async def read_some(patient: bytes, records: Sequence[str]) -> None:
-            self._reading += 1
-            try:
-                async with self._turn(user, patient, records) if request.is_search else nullcontext():
-                    found.update(await self._read_of(user, patient, records, purpose, is_search=request.is_search))
-            finally:
-                self._reading -= 1
-
-        async with trio.open_nursery() as nursery:
-            for patient, records in of_patients.items():
-                nursery.start_soon(read_some, patient, records)
-        # A refusal has the id that was requested. It does not tell whether there is a newer version.
-        refused = {text: each for text, name in versions.items() if isinstance(each := found[name], FailedRead)}
-        patients = await self._ids_of(of_patients)
-        read = [each for each in found.values() if isinstance(each, ReadRecord)]
-        return BatchReadResult(
-            read=tuple(
-                self._reads.confirm_if_intact(user, each) if confirms and not each.is_confirmed else each
-                for each in read
-            ),
-            refused=tuple(each._replace(record=text) for text, each in refused.items()),
-            patients=patients,
-            versions={text: name for text, name in versions.items() if text not in refused},
-        )
-
-    def _turn(self, user: UserWithKeys, patient: bytes, records: Sequence[str]) -> AbstractAsyncContextManager[object]:
-        """Let the groups of a search wait for each other if a consent counts their reads.
-
-        Otherwise each would expect to get the last ones, and the patient's trail would be full of refusals.
-        """
-        treatment = PractitionerChartRights(
-            self._services.ledger.state, user.did, user.person, patient, self._services.wall_ms()
-        )
-        if not any(treatment.is_counted(IdKind.RECORD.parse(each)) for each in records):
-            return nullcontext()
-        return self._counting.setdefault((user.did, patient), trio.Lock())
-
-    async def _ask_ehrs(self, user: UserWithKeys, records: Sequence[str]) -> None:
-        """Have the hospitals ask their EHRs again if allergies or medicines are read by their ids."""
-        services = self._services
-        kinds = defaultdict[bytes, set[str]](set)
-        state = services.ledger.state
-        for text in records:
-            # The read itself refuses an id that is not valid.
-            with suppress(SsoRequestError):
-                if entry := RECORDS.get(state, record := parse_id_field(IdKind.RECORD, text, "record")):
-                    kinds[entry.patient].update(
-                        types_in_categories(load_record_classification(state, record, entry).categories, FRESH_KINDS)
-                    )
-        for patient, fresh in kinds.items():
-            if (
-                fresh
-                and PractitionerChartRights(state, user.did, user.person, patient, services.wall_ms()).is_under_way
-            ):
-                await services.chart_gaps.find(patient, SyncCoverageQuery(fresh=tuple(sorted(fresh))))
-
-    async def _ids_of(self, patients: Iterable[bytes]) -> dict[str, str]:
-        known = [await self._services.mrn_index.find_patient(did=patient) for patient in patients]
-        return {encode_did(each.did): each.id for each in known if each}
-
-    def _locate(self, text: str, *, newest: bool) -> tuple[bytes, str]:
-        """Return the patient of a record, and the version to read."""
-        state = self._services.ledger.state
-        name = parse_id_field(IdKind.RECORD, text, "record")
-        record = RECORDS.get(state, name)
-        if record is None:
-            detail = "the ledger of this node has no record with this id"
-            raise SsoRequestError(FailureKind.NOT_FOUND, "record.not_found", detail, hint=USUAL_HINT)
-        return record.patient, IdKind.RECORD.id(load_versions(state, name)[-1] if newest else name)
-
-    async def _read_of(
-        self, user: UserWithKeys, patient: bytes, records: Sequence[str], purpose: str, *, is_search: bool
-    ) -> dict[str, _Found]:
-        """Read records of one patient. If the custodian refuses a permit, try whatever else may permit the read."""
-        found = dict[str, _Found]()
-        left = records
-        try:
-            withheld = await self._read(user, left, purpose, found, traces=not is_search)
-            # A permit relies on one consent. The patient may have ended it since, and granted another.
-            if left := [record for record, is_new in withheld.items() if not is_new]:
-                withheld = {record: is_new for record, is_new in withheld.items() if is_new}
-                withheld |= await self._read(user, left, purpose, found, traces=not is_search)
-            # The ledger knows less than the custodian. A consent that only seemed to fit must not block an emergency.
-            for emergency_id, _ in self._emergencies.active_emergencies(user.did, patient) if withheld else ():
-                if left := [record for record in withheld if isinstance(found[record], FailedRead)]:
-                    await self._read(user, left, purpose, found, IdKind.CASE.id(emergency_id), traces=False)
-        except SsoRequestError as error:
-            # A failure for one patient does not affect the others.
-            found |= {record: FailedRead(record, error) for record in left}
-        return found
-
-    async def _read(
-        self,
-        user: UserWithKeys,
-        records: Sequence[str],
-        purpose: str,
-        found: dict[str, _Found],
-        emergency_id: str = "",
-        *,
-        traces: bool,
-        may_disclose: bool = True,
-    ) -> dict[str, bool]:
-        """Read records of one patient into ``found``. Return for each withheld one whether its request was new."""
-        wanted = PermitRequest(records=tuple(records), purpose=purpose, case=emergency_id)
-        # Concurrent single reads share blocks anyway, and each announcement costs a request.
-        is_announced = self._reading == 1 or len(records) > 1
-        discloses = may_disclose and version_in_force(self._services.ledger.state) >= DISCLOSURES_SINCE
-        permitted = await self._reads.request_permits(
-            user, wanted, traces_refusals=traces, is_announced=is_announced, discloses=discloses
-        )
-        # A record outside the emergency keeps its first refusal.
-        found |= {} if emergency_id else {each.record: each for each in permitted.refused}
-        permits = {each.access: each for each in permitted.permits}
-        withheld = dict[str, bool]()
-        for record, result in permitted.disclosed.items():
-            if isinstance(result, SsoRequestError):
-                found[record] = FailedRead(record, result)
-                withheld |= {record: True} if result.failure is FailureKind.NOT_PERMITTED else {}
-            else:
-                found[record] = replace(self._shown(*result), is_confirmed=True)
-        if withheld and traces:
-            # The holder has signed nothing about these. A request of the reader alone shows the attempt in the trail.
-            withheld = await self._read(
-                user, [*withheld], purpose, found, emergency_id, traces=True, may_disclose=False
-            )
-        for access, each in (await self._reads.fetch_records(user, tuple(permits), with_contents=True)).items():
-            permit = permits[access]
-            if isinstance(each, ReleasedKeyAndCiphertext):
-                found[permit.record] = self._shown(permit, each)
-                continue
-            found[permit.record] = FailedRead(permit.record, each)
-            if each.failure is FailureKind.NOT_PERMITTED:
-                withheld[permit.record] = permit.is_new
-        return withheld
-
-    def _shown(self, permit: Permit, opened: ReleasedKeyAndCiphertext) -> ReadRecord:
-        state = self._services.ledger.state
-        name = IdKind.RECORD.parse(permit.record)
-        record = RECORDS.get(state, name)
-        versions = load_versions(state, name)
-        assert record is not None, "a permitted record is in the state"
-        return ReadRecord(
-            permit=permit,
-            key=opened.key,
-            content=opened.data,
-            time=format_time_ms(record.time_ms),
-            patient=encode_did(record.patient),
-            newest="" if versions[-1] == name else IdKind.RECORD.id(versions[-1]),
-            version=versions.index(name) + 1,
-            custodian=record.custodian,
-        )
-
-
-# --- The records that a search has to decrypt -------------------------------------------------------------------------
-
-
-async def list_search_candidates(services: NodeServices, user: LoggedInPerson, asked: CandidateRequest) -> Candidates:
-    """List the next records of a search without decrypting them. The listing appears in the patient's trail.
-
-    Raises:
-        SsoRequestError: the person may read nothing of this patient, or the request is not valid.
-    """
-    patient = parse_did_field(asked.patient, "patient")
-    state = services.ledger.state
-    if asked.kind not in DATES:
-        raise SsoRequestError(
-            FailureKind.INVALID, "request.invalid", f"kind must be one of {', '.join(DATES)}", field="kind"
-        )
-    treatment = PractitionerChartRights(state, user.did, user.person, patient, services.wall_ms())
-    if not treatment.is_under_way:
-        detail = "only the people concerned and the node's operator can request this"
-        raise SsoRequestError(FailureKind.NOT_PERMITTED, "http.not_yours", detail)
-
-    async def is_seen(record: bytes) -> bool:
-        return await in_thread(treatment.covers, record, reads_only=True)
-
-    request = RecordSearchRequest(
-        patient=patient,
-        reader=user.did,
-        height=services.ledger.head.header.height,
-        kind=asked.kind,
-        category=asked.category,
-        records=tuple(parse_id_field(IdKind.RECORD, each, "records") for each in asked.records),
-        dates=asked.dates,
-        order=asked.order,
-        after=None if asked.after is None else (asked.after[0], parse_id_field(IdKind.RECORD, asked.after[1], "after")),
-        limit=asked.limit + 1,
-    )
-    await services.listing_logger.log_listing(patient, user.did)
-    try:
-        (gaps, ehr_copies), (found, unsorted) = await _select_with_gaps(services, request)
-    except FhirError as error:
-        raise SsoRequestError(FailureKind.INVALID, error.code, str(error), field=error.field) from None
-    gaps += await gaps_of_departed_members(state, patient, is_seen)
-    statuses = await _find_statuses(services, request, found[: asked.limit]) if asked.kind == DOCUMENT else {}
-    shown = partial(_candidate, services.ledger.state, treatment, statuses, with_entry=asked.kind == DOCUMENT)
-    response = Candidates(
-        sorted=tuple(shown(each, is_placed=True) for each in found[: asked.limit]),
-        unsorted=tuple(shown(each, is_placed=False) for each in unsorted),
-        goes_on=len(found) > asked.limit,
-        gaps=tuple(gaps),
-        ehr_copies=tuple(ehr_copies),
-    )
-    await add_custodian_fields(services, [each.entry for each in (*response.sorted, *response.unsorted) if each.entry])
-    return response
-
-
-async def _find_statuses(
-    services: NodeServices, search: RecordSearchRequest, hits: Sequence[RecordSearchHit]
-) -> dict[bytes, DocumentStatus]:
-    """Ask only about files that are no FHIR resources: those cannot state their status themselves."""
-    files = tuple(each.record for each in hits if each.kind == "")
-    return await services.record_search.statuses(
-        RecordRelevanceRequest(search.patient, search.reader, search.height, files)
-    )
-
-
-async def _select_with_gaps(
-    services: NodeServices, request: RecordSearchRequest
-) -> tuple[ChartCompleteness, RecordSearchHits]:
-    """Ask for a chart's gaps and for its records in one round trip.
-
-    Once the gaps are known, this node's ledger has all other records. If it got new ones, the search is repeated.
-    """
-    ledger = services.ledger
-    patient = request.patient
-    before = PEOPLE.get(ledger.state, patient)
-
-    async def select() -> RecordSearchHits:
-        return await services.record_search.select(replace(request, height=ledger.head.height))
-
-    is_whole_chart = request.kind == DOCUMENT and not request.records
-    completeness, selection = await run_both(
-        partial(
-            services.chart_gaps.find,
-            patient,
-            SyncCoverageQuery(fresh=FRESH_KINDS if is_whole_chart else (request.kind,)),
-        ),
-        select,
-    )
-    return completeness, selection if PEOPLE.get(ledger.state, patient) == before else await select()
-
-
-def _candidate(
-    state: StateReader,
-    treatment: PractitionerChartRights,
-    statuses: dict[bytes, DocumentStatus],
-    match: RecordSearchHit,
-    *,
-    is_placed: bool,
-    with_entry: bool,
-) -> Candidate:
-    entry = RECORDS.get(state, match.record)
-    assert entry is not None, "a search finds only registered records"
-    return Candidate(
-        record=IdKind.RECORD.id(match.record),
-        first=IdKind.RECORD.id(load_versions(state, match.record)[0]),
-        position=match.position,
-        is_placed=is_placed,
-        kind=match.kind,
-        entry=show_record(state, match.record) if with_entry else None,
-        custodian=latest_successor_or_self(entry.custodian, state),
-        is_counted=treatment.is_counted(match.record),
-        status=statuses.get(match.record, ""),
     )

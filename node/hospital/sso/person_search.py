@@ -8,9 +8,10 @@ from caretrace.answers.gaps import RecordGap
 from caretrace.keys.did import encode_did
 from node.hospital.ehr.identity.discovery import sponsor_of_chart
 from node.hospital.ehr.identity.matched_charts import LINKED
+from node.hospital.records.search.snapshot import has_records_above
 from node.hospital.services import NodeServices
-from node.hospital.sso.access import list_search_candidates
 from node.hospital.sso.schemas import CandidateRequest, Candidates, parse_did_field
+from node.hospital.sso.search_candidates import list_search_candidates
 from node.hospital.sso.users import LoggedInPerson
 from node.ledger.contracts.people import LINKS
 from node.ledger.contracts.signers import is_unclaimed_patient
@@ -36,6 +37,7 @@ async def list_records_of_matched_charts(
         matches[chart] = await finder.find(chart, user.did, found[chart].gaps)
     if not found:
         return await list_search_candidates(services, user, request)
+    found = await _at_one_height(services, user, request, found)
 
     def is_followed(chart: bytes, gap: RecordGap) -> bool:
         """A match of a match is not read, so it stays a gap."""
@@ -52,6 +54,19 @@ async def list_records_of_matched_charts(
     return replace(_merge_pages([*found.values()], request.limit), gaps=tuple(gaps))
 
 
+async def _at_one_height(
+    services: NodeServices, user: LoggedInPerson, request: CandidateRequest, pages: dict[bytes, Candidates]
+) -> dict[bytes, Candidates]:
+    """List those charts again that have changed while the others were listed. The next page names only one height."""
+    height = max(page.height for page in pages.values())
+    again = dict[bytes, Candidates]()
+    for chart, page in pages.items():
+        if page.height < height and has_records_above(services.ledger.state, chart, page.height):
+            its_request = replace(request, patient=encode_did(chart), height=height)
+            again[chart] = await list_search_candidates(services, user, its_request)
+    return pages | again
+
+
 def _merge_pages(pages: Sequence[Candidates], limit: int) -> Candidates:
     """Return the first records of several charts in one order."""
     if len(pages) == 1:
@@ -62,4 +77,6 @@ def _merge_pages(pages: Sequence[Candidates], limit: int) -> Candidates:
         unsorted=tuple(each for page in pages for each in page.unsorted),
         goes_on=len(merged) > limit or any(page.goes_on for page in pages),
         ehr_copies=tuple(each for page in pages for each in page.ehr_copies),
+        height=max(page.height for page in pages),
+        unanswered=tuple(each for page in pages for each in page.unanswered),
     )

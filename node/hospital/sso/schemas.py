@@ -356,6 +356,7 @@ class CandidateRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown
 
     ``order``, ``dates`` and ``category`` are ``_sort`` and parameters of a FHIR search; the category is only a hint.
     ``records`` restricts the search to these. ``after`` is the position and the id of the last record so far.
+    ``height`` is that of the search's first response: the chart is then listed as it was after that block.
     """
 
     patient: str
@@ -366,6 +367,7 @@ class CandidateRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown
     records: Annotated[tuple[str, ...], msgspec.Meta(max_length=CANDIDATES_MAX)] = ()
     after: tuple[Annotated[int, msgspec.Meta(gt=-(1 << 62), lt=1 << 62)], str] | None = None
     limit: Annotated[int, msgspec.Meta(ge=1, le=CANDIDATES_MAX)] = CANDIDATES_MAX
+    height: Annotated[int, msgspec.Meta(ge=1, lt=1 << 62)] | msgspec.UnsetType = msgspec.UNSET
 
 
 class Candidate(msgspec.Struct, frozen=True, kw_only=True):
@@ -392,6 +394,8 @@ class Candidates(msgspec.Struct, frozen=True, kw_only=True):
 
     ``unsorted`` are all that may match at custodians who have not sorted theirs. Only their content tells their place.
     ``gaps`` say what the hospitals have not copied from their EHRs, and ``ehr_copies`` when they last asked them.
+    ``unanswered`` are custodians who have not sorted their records, and have more than a page. They are gaps too.
+    The chart is listed as it was after the block ``height``.
     """
 
     sorted: tuple[Candidate, ...]
@@ -399,6 +403,8 @@ class Candidates(msgspec.Struct, frozen=True, kw_only=True):
     goes_on: bool
     gaps: tuple[RecordGap, ...] = ()
     ehr_copies: tuple[EhrCopy, ...] = ()
+    height: int = 0
+    unanswered: tuple[str, ...] = ()
 
 
 class DemographicsRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from caretrace.answers.gaps import EhrCopy, RecordGap
 from node.formats.fhir.elements import operation_outcome
 from node.formats.fhir.search import DOCUMENT
-from node.servers.api.responses import ProblemError
+from node.servers.api.responses import RETRY_AFTER_S, ProblemError
 from node.servers.gateway.requests import Json, Resource
 
 GAP_EXTENSION = "urn:caretrace:gap"
@@ -77,6 +77,13 @@ class SearchGaps:
                 own = gap if self._kind == DOCUMENT else replace(gap, types=[self._kind])
                 self._issues[f"source.{gap.cause}", gap.member] = _Issue(own, own.words())
                 self.is_counted = False
+
+    def add_unanswered(self, members: Iterable[str]) -> None:
+        """Let a search without matches fail, because these custodians have not answered it."""
+        for member in members:
+            detail = f"{member} has not answered the search"
+            error = ProblemError(503, "custodian.unreachable", detail, hint="try again", retry_after_s=RETRY_AFTER_S)
+            self._refusal = self._refusal or error
 
     def add_refused(self, member: str, record: str, problem: ProblemError) -> None:
         """Add a record that cannot be read. A list of DocumentReferences still has it, from the ledger."""

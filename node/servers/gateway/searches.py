@@ -1,7 +1,7 @@
 """Searches a patient's records for callers who may read them, and lists records as DocumentReferences.
 
 The node names the permitted records in order, and the gateway reads and checks them. Each page continues after the
-position of a record, so new records do not shift it.
+position of a record, in the chart as the first page saw it. So neither new records nor corrections shift it.
 """
 
 import re
@@ -57,8 +57,13 @@ from node.servers.gateway.requests import (
 
 LOOK_S = 10.0
 """How long a search reads records before it returns a page that is not full."""
+NEXT_LINK_S = 3600
+"""How long the link to the next page works. An old one would show what has been corrected since."""
 _US_CORE_CATEGORIES = "http://hl7.org/fhir/us/core/CodeSystem/us-core-documentreference-category"
-_PAGE = re.compile(rf"(-?\d{{1,16}})_({RECORD_ID.pattern})", re.ASCII)
+_PAGE = re.compile(
+    rf"(?P<position>-?\d{{1,16}})_(?P<record>{RECORD_ID.pattern})(_(?P<height>\d{{1,16}})_(?P<until_s>\d{{1,12}}))?",
+    re.ASCII,
+)
 _ASK_FOR_WITHDRAWN = ("status", "lifecycle-status", "verification-status", "_id", "identifier")
 _IN_LETTERS = ("category", "date", "identifier", "type")
 """The parameters that are compared with a letter's own elements."""
@@ -70,9 +75,10 @@ Rank = tuple[int, str]
 
 @dataclass(slots=True)
 class SearchResult:
-    """The matches with their ranks, what is missing, and where the next page begins."""
+    """The matches with their ranks, what is missing, and where the next page begins. ``height`` is the snapshot's."""
 
     gaps: SearchGaps
+    height: int = 0
     matches: list[tuple[Rank, Resource]] = field(default_factory=list)
     next_rank: Rank | None = None
     custodians: dict[str, str] = field(default_factory=dict)
@@ -113,8 +119,9 @@ async def find_search_page(
     scans = [make_scan(request, *each) for each in (await _searched_patients(request)).items()]
     # Ids name at most a page of records, but possibly of several patients.
     wants_all = is_unpaged or search.wants_total or bool(search.get("_id"))
-    after = _read_page(search.page)
-    result = SearchResult(SearchGaps(request.kind))
+    now_s = request.now_ms // 1000
+    after, height = _read_page(search.page, now_s)
+    result = SearchResult(SearchGaps(request.kind), height)
     for scan in scans:
         await (scan.run(result, None, None) if wants_all else scan.run(result, after, search.length))
     is_whole = wants_all or not (after or result.next_rank)
@@ -125,7 +132,7 @@ async def find_search_page(
     following = shown[-1][0] if shown and len(later) > len(shown) else result.next_rank
     return SearchPage(
         matches=[resource for _, resource in shown],
-        next_page="_".join(map(str, following or ())),
+        next_page="_".join(map(str, (*following, result.height, now_s + NEXT_LINK_S))) if following else "",
         total=len(result.matches) if is_whole and result.gaps.is_counted else None,
         gaps=result.gaps,
         custodians=result.custodians,
@@ -211,15 +218,22 @@ class ChartSearchScan:
         reached = after
         # The first round reads no more than a page. If that is not enough, records are read in full groups.
         limit = length or CANDIDATES_MAX
-        is_first = True
+        opened = set[str]()
         while True:
+            # A search by id names its versions, so it needs no snapshot.
+            height = result.height if result.height and not self._named else msgspec.UNSET
             found = await find_candidate_records(
-                self._asked, msgspec.structs.replace(self._request, after=reached, limit=limit)
+                self._asked, msgspec.structs.replace(self._request, after=reached, limit=limit, height=height)
             )
+            result.height = found.height
             # A search by id lacks no other records, but those that it names may be outdated or gone.
             gaps = [each for each in found.gaps if not self._named or each.as_of or self._named.keys() & each.records]
             result.gaps.add_ehr_gaps(gaps, found.ehr_copies)
-            await self._open([*found.sorted, *(found.unsorted if is_first else ())], result)
+            result.gaps.add_unanswered(found.unanswered)
+            # A custodian that answers in only some rounds has its records in both lists.
+            new = [each for each in (*found.sorted, *found.unsorted) if each.record not in opened]
+            opened.update(each.record for each in new)
+            await self._open([each for each in new if not _is_listed_above(each, found.height)], result)
             result.matches = [each for each in result.matches if after is None or each[0] > after]
             if not found.goes_on:
                 return
@@ -230,7 +244,6 @@ class ChartSearchScan:
                 result.next_rank = reached
                 return
             limit = max(limit, READS_MAX)
-            is_first = False
 
     async def _open(self, candidates: list[Candidate], result: SearchResult) -> None:
         """Read records, and add those that match to the result."""
@@ -326,11 +339,21 @@ async def _is_matched(request: FhirRequest, patient: LocalPatient, other: LocalP
     return any(each.patient == other.patient for each in (await find_matched_charts(request, patient.patient)).linked)
 
 
-def _read_page(text: str) -> Rank | None:
+def _is_listed_above(candidate: Candidate, height: int) -> bool:
+    """Tell whether a list of all versions has one that is newer than its snapshot. Release 0.8.0 names those."""
+    return candidate.entry is not None and 0 < height < candidate.entry.height
+
+
+def _read_page(text: str, now_s: int) -> tuple[Rank | None, int]:
+    """Return the rank after which a page begins, and the height of its snapshot. Links of release 0.8.0 have none."""
+    if not text:
+        return None, 0
     found = _PAGE.fullmatch(text)
-    if text and found is None:
+    if found is None:
         raise ProblemError(400, "request.invalid", "page must come from the previous page's next link", field="page")
-    return (int(found[1]), found[2]) if found else None
+    if found["until_s"] and int(found["until_s"]) < now_s:
+        raise ProblemError(410, "request.invalid", "this next link has expired", field="page", hint="search again")
+    return (int(found["position"]), found["record"]), int(found["height"] or 0)
 
 
 def build_document_reference(

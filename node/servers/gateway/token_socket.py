@@ -85,6 +85,7 @@ class _Connection:
         self.socket = trio.socket.from_stdlib_socket(self.plain)
         self.idle_since: float | None = None
         """Set while it can take another request."""
+        self.is_closed_by_node = False
         self._path = path
         self._http = h11.Connection(h11.CLIENT)
         self._patience_s = math.inf
@@ -119,7 +120,9 @@ class _Connection:
         while True:
             event = self._http.next_event()
             if event is h11.NEED_DATA:
-                self._http.receive_data(await self._patiently(self.socket.recv, _PIECE_BYTES))
+                data = await self._patiently(self.socket.recv, _PIECE_BYTES)
+                self.is_closed_by_node = not data
+                self._http.receive_data(data)
             elif isinstance(event, h11.Response):
                 status = event.status_code
                 headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in event.headers}
@@ -183,7 +186,9 @@ class ConnectionPool:
         except OSError:
             raise _unavailable("node.not_reachable", "the hospital's node is not running") from None
         except h11.ProtocolError as error:
-            detail = f"the node's response was truncated or malformed: {error}"
+            if connection.is_closed_by_node:
+                raise _unavailable("node.not_reachable", "the hospital's node has stopped before it answered") from None
+            detail = f"the node's response was malformed: {error}"
             raise ProblemError(502, "node.bad_answer", detail) from None
         finally:
             if connection.idle_since is not None and len(self._idle) < IDLE_MAX:

@@ -22,7 +22,8 @@ from node.config import Config, GatewaySettings
 from node.home import Home
 from node.hospital.member.transaction_outbox import TransactionOutbox
 from node.hospital.services import NodeServices
-from node.hospital.sso.access import BatchRecordReader, ReadPermitService
+from node.hospital.sso.access import ReadPermitService
+from node.hospital.sso.batch_reads import BatchRecordReader
 from node.hospital.sso.consent import ConsentRequester
 from node.hospital.sso.demographics import find_demographics
 from node.hospital.sso.emergency import BreakGlassService

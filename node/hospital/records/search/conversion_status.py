@@ -15,6 +15,7 @@ from node.formats.conversion.facts import ANY_TYPE, DERIVED_TYPES
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.records.release.release_policy import DAMAGED, IN_DOUBT, SILENT
+from node.hospital.records.search.snapshot import NEWEST_HEIGHT, is_registered_at, version_at
 from node.hospital.records.store.derivation_rules import resolve_fact_statements
 from node.hospital.records.store.derivation_table import (
     ConversionRoleFlags,
@@ -88,8 +89,18 @@ CONVERSION_SERVICE: PeerRpcMethod[ConversionStatusRequest, ConversionStatus | No
 class ConversionStatusReader:
     """Reads the derivation table for one practitioner's request. All methods block on the disk."""
 
-    def __init__(self, context: MemberContext, table: DerivationTable, refusal: Callable[[bytes], str]) -> None:
-        """``refusal`` returns why the practitioner may not read a record; empty if they may."""
+    def __init__(
+        self,
+        context: MemberContext,
+        table: DerivationTable,
+        refusal: Callable[[bytes], str],
+        height: int = NEWEST_HEIGHT,
+    ) -> None:
+        """``refusal`` returns why the practitioner may not read a record; empty if they may.
+
+        The request sees the records up to ``height``.
+        """
+        self._height = height
         self._state = context.state
         self._member = context.member
         self._table = table
@@ -154,7 +165,15 @@ class ConversionStatusReader:
             return None
 
     def _newest(self, record: bytes) -> bytes:
-        return load_versions(self._state, record)[-1]
+        return version_at(self._state, record, self._height) or record
+
+    def _is_derived_later(self, first: bytes, original: bytes) -> bool:
+        """Tell whether the version of a fact that an original states was registered above the request's height."""
+        later = (
+            each for each in load_versions(self._state, first) if not is_registered_at(self._state, each, self._height)
+        )
+        stated = (read_row_unless_damaged(self._table.originals_of, each) for each in later)
+        return any(each is None or original in each[1] for each in stated)
 
     def _unconverted_types(self, row: SourceConversionState, wanted: Container[str] = DERIVED_TYPES) -> tuple[str, ...]:
         """Add the types whose records are closed to the reader, by one record of each type and all labelled ones.
@@ -167,6 +186,8 @@ class ConversionStatusReader:
             if (kind := resource_type_of_fact(name)) in wanted:
                 entry = RECORDS.get(self._state, newest := self._newest(first))
                 if entry is None or ((entry.tags or kind not in checked) and self._refusal(newest)):
+                    found.add(kind)
+                if self._is_derived_later(first, row.version):
                     found.add(kind)
                 checked.add(kind)
         return tuple(sorted(ALL_KINDS if ANY_TYPE in found else found))

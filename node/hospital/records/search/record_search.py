@@ -11,7 +11,7 @@ For a chart summary, it discloses on the same terms which records are paperwork,
 import heapq
 import logging
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import cache, partial
 from itertools import chain as joined
 from itertools import islice
@@ -47,6 +47,7 @@ from node.hospital.records.search.conversion_status import (
     ConversionStatusReader,
     ConversionStatusRequest,
 )
+from node.hospital.records.search.snapshot import NEWEST_HEIGHT, is_registered_at, version_at
 from node.hospital.records.store.held_records import HeldRecords
 from node.hospital.records.store.search_index import SearchIndex, SearchIndexEntry
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
@@ -89,6 +90,7 @@ class RecordSearchRequest(Value, frozen=True, kw_only=True):
     """Asks for the first ``limit`` records that a reader may read, behind the position and the record in ``after``.
 
     ``kind`` is a FHIR type; ``category``, ``dates`` and ``order`` are as in a FHIR search. ``records`` restricts it.
+    It finds the versions that were current at ``height``.
     """
 
     patient: Bytes32
@@ -160,10 +162,15 @@ _Knowledge = Callable[[bytes], RecordFacts | None]
 
 
 class RecordSearchHits(NamedTuple):
-    """The first records of a search. ``unsorted`` are all whose position only their content can tell."""
+    """The first records of a search. ``unsorted`` are all whose position only their content can tell.
 
+    ``unanswered`` are the custodians whose records are missing, or not in their exact order.
+    """
+
+    height: int
     found: list[RecordSearchHit]
     unsorted: list[RecordSearchHit]
+    unanswered: list[str]
 
 
 class _Candidate(NamedTuple):
@@ -176,9 +183,8 @@ class _Candidate(NamedTuple):
 
 
 class _Cursor(NamedTuple):
-    """Those of ``index_entries`` that may come behind a rank, as a heap. It has no decision about a reader's rights."""
+    """The records that may come behind a rank, as a heap. It has no decision about a reader's rights."""
 
-    index_entries: Sequence[SearchIndexEntry]
     after: tuple[int, str] | None
     waiting: list[_Candidate]
 
@@ -207,7 +213,7 @@ class RecordSearchService:
             FhirError: a date of the request is not valid.
         """
         timing = DateFilterAndSort(request.kind, request.dates, request.order)
-        selection = RecordSearchHits([], [])
+        selection = RecordSearchHits(request.height, [], [], [])
 
         async def ask(member: str) -> None:
             if member == self._context.member:
@@ -216,14 +222,16 @@ class RecordSearchService:
                 response = await self._of_peer(member, request)
             if response is None:
                 guessed = await in_thread(self._by_ledger, member, request, timing, reads_only=True)
-                (selection.found if timing.sorted_by == ADDED else selection.unsorted).extend(guessed)
+                selection.found.extend(guessed.found)
+                selection.unsorted.extend(guessed.unsorted)
+                selection.unanswered.extend(guessed.unanswered)
             selection.found.extend(response or ())
 
         state = self._context.state
         async with trio.open_nursery() as nursery:
             for member in {latest_successor_or_self(name, state) for name in CUSTODIANS.get(state, request.patient)}:
                 nursery.start_soon(ask, member)
-        return RecordSearchHits(heapq.nsmallest(request.limit, selection.found, _rank), selection.unsorted)
+        return selection._replace(found=heapq.nsmallest(request.limit, selection.found, _rank))
 
     async def _of_own(self, request: RecordSearchRequest, timing: DateFilterAndSort) -> list[RecordSearchHit] | None:
         found = await in_thread(self._own, request, timing, reads_only=True)
@@ -231,8 +239,13 @@ class RecordSearchService:
         return found
 
     async def _of_peer(self, member: str, request: RecordSearchRequest) -> list[RecordSearchHit] | None:
-        response = await SEARCH_SERVICE.try_request(self._context.peers, member, request)
-        if response is None:
+        ask = partial(SEARCH_SERVICE.try_request, self._context.peers, member, request)
+        deadline = trio.current_time() + REQUEST_TIMEOUT_S
+        response = await ask()
+        # The link may just have come back, or the custodian may just have caught up.
+        if response is None and (left_s := deadline - trio.current_time()) > 0:
+            response = await ask(left_s)
+        if response is None or not await self._wait_until_registered(response):
             return None
         # Attack: a custodian names records of another patient, which the reader would take for this patient's.
         entries = ((each, RECORDS.get(self._context.state, each.record)) for each in response)
@@ -242,6 +255,17 @@ class RecordSearchService:
             for each, entry in entries
             if entry and entry.patient == request.patient and entry.custodian in names and _is_after(each, request)
         ]
+
+    async def _wait_until_registered(self, hits: Sequence[RecordSearchHit]) -> bool:
+        """Tell whether this node's ledger gets these records in time. Release 0.8.0 also names those above a height."""
+        with trio.move_on_after(REQUEST_TIMEOUT_S / 2):
+            while True:
+                height = self._context.ledger.head.height
+                if all(RECORDS.get(self._context.state, each.record) for each in hits):
+                    return True
+                if not await self._context.catch_up(height + 1):
+                    break
+        return False
 
     @SEARCH_SERVICE.handler
     async def on_request(self, peer: str, request: RecordSearchRequest) -> tuple[RecordSearchHit, ...] | None:
@@ -417,7 +441,9 @@ class RecordSearchService:
     def _conversions(self, request: _ReadersRequest) -> ConversionStatusReader:
         refusals = cache(partial(self._refusals, request))
         known = self._held.knowledge().known
-        return ConversionStatusReader(self._context, self._held.derivations, lambda record: refusals()(record, known))
+        return ConversionStatusReader(
+            self._context, self._held.derivations, lambda record: refusals()(record, known), _snapshot_height(request)
+        )
 
     async def _is_readers_member(self, peer: str, request: _ReadersRequest) -> bool:
         is_ready = await self._context.catch_up(request.height)
@@ -484,15 +510,10 @@ class RecordSearchService:
         is_offered = self._offer(request)
         known = self._held.knowledge().known
         after = _after(request)
-        search = msgspec.structs.replace(request, height=0, after=None, limit=1)
+        search = msgspec.structs.replace(request, after=None, limit=1)
         index_entries = self.index.entries_of(request.patient)
         cursor = self._cursors.pop(search)
-        if (
-            cursor
-            and after
-            and cursor.index_entries is index_entries
-            and (cursor.after is None or cursor.after <= after)
-        ):
+        if cursor and after and (cursor.after is None or cursor.after <= after):
             waiting = cursor.waiting
         else:
             waiting = list(self._unopened(self._context.member, index_entries, request, timing, with_letters=True))
@@ -524,7 +545,7 @@ class RecordSearchService:
         if len(found) == request.limit and not request.records:
             for each in kept:
                 heapq.heappush(waiting, each)
-            self._cursors.put(search, _Cursor(index_entries, after, waiting))
+            self._cursors.put(search, _Cursor(after, waiting))
         return found
 
     def _closer(
@@ -545,16 +566,35 @@ class RecordSearchService:
             RecordSearchHit(position, index_entry.record, facts.kind if facts else None),
         )
 
-    def _by_ledger(self, member: str, request: RecordSearchRequest, timing: DateFilterAndSort) -> list[RecordSearchHit]:
-        """Return the records of a member that may match, by what the ledger knows."""
+    def _by_ledger(self, member: str, request: RecordSearchRequest, timing: DateFilterAndSort) -> RecordSearchHits:
+        """Return at most a page of those records of a member that may match, by what the ledger knows."""
         refusal = self._refusals(request)
         known = self._held.knowledge().known
         unopened = self._unopened(member, self.index.entries_of(request.patient), request, timing)
-        found = (RecordSearchHit(each.position, each.index_entry.record, None) for each in sorted(unopened))
-        if timing.sorted_by != ADDED:
-            return [each for each in found if refusal(each.record, known) not in SILENT]
-        later = (each for each in found if _is_after(each, request) and refusal(each.record, known) not in SILENT)
-        return list(islice(later, request.limit))
+        hits = [RecordSearchHit(each.position, each.index_entry.record, None) for each in unopened]
+
+        def first_permitted(some: Iterable[RecordSearchHit]) -> list[RecordSearchHit]:
+            permitted = (each for each in sorted(some, key=_rank) if refusal(each.record, known) not in SILENT)
+            return list(islice(permitted, request.limit))
+
+        if timing.sorted_by == ADDED:
+            return RecordSearchHits(
+                request.height, first_permitted(each for each in hits if _is_after(each, request)), [], []
+            )
+        if len(unsorted := first_permitted(hits)) < request.limit:
+            return RecordSearchHits(request.height, [], unsorted, [])
+        # Each record that is opened only to sort it would be a read in the patient's trail. Copies stay readable while
+        # their custodian is offline: by year, and within a year in the order of their registration.
+        step = -1 if request.order.startswith("-") else 1
+        placed = (RecordSearchHit(each.position + step * place, each.record, None) for place, each in enumerate(hits))
+        copies = (each for each in placed if self._has_copy(each.record, member) and _is_after(each, request))
+        return RecordSearchHits(request.height, first_permitted(copies), [], [member])
+
+    def _has_copy(self, record: bytes, custodian: str) -> bool:
+        state = self._context.state
+        return any(
+            each != custodian for each in serving_members(state, load_holders(state, record, self._entry(record)))
+        )
 
     def _unopened(
         self,
@@ -602,10 +642,16 @@ class RecordSearchService:
         treatment = PractitionerChartRights(state, request.reader, reader, request.patient, now_ms)
         clear = self._release_policies.for_request()
         has_all_versions = isinstance(request, RecordSearchRequest) and request.kind == DOCUMENT
+        # A search by id has chosen its versions before it got its height.
+        takes_any_version = has_all_versions or (isinstance(request, RecordSearchRequest) and bool(request.records))
+        height = _snapshot_height(request)
 
         def refusal(record: bytes, known: _Knowledge) -> str:
             holders = load_holders(state, record, self._entry(record))
-            is_current = has_all_versions or load_versions(state, record)[-1] == record
+            if takes_any_version:
+                is_current = is_registered_at(state, record, height)
+            else:
+                is_current = version_at(state, record, height) == record
             if not is_current or holders.requested_ms is not None or not serving_members(state, holders):
                 return DENIED
             policy = clear(record, known(record))
@@ -630,6 +676,10 @@ class RecordSearchService:
         entry = RECORDS.get(self._context.state, record)
         assert entry is not None, "a patient's list has only registered records"
         return entry
+
+
+def _snapshot_height(request: _ReadersRequest) -> int:
+    return request.height if isinstance(request, RecordSearchRequest) else NEWEST_HEIGHT
 
 
 def _needs_days(index_entry: SearchIndexEntry, timing: DateFilterAndSort) -> bool:

@@ -252,7 +252,8 @@ async def test_a_search_names_a_closed_record_without_its_dates_so_that_the_read
     await town.keep_private()
     await town.search()
     await town.reads()
-    about = {"patient": town.second, "reader": ELI.key, "height": 0, "category": "", "records": (), "dates": ()}
+    height = town.south.context.ledger.head.height
+    about = {"patient": town.second, "reader": ELI.key, "height": height, "category": "", "records": (), "dates": ()}
 
     found = await town.south.catalogue.select(
         RecordSearchRequest(**about, kind="Condition", order="-_lastUpdated", after=None, limit=9)

@@ -88,3 +88,20 @@ async def test_a_node_that_waits_for_the_login_provider_does_not_count_as_hangin
         done = await ConnectionPool(node, PATIENCE_S).exchange("GET", "/configuration", {})
 
     assert done.status == 200
+
+
+@pytest.mark.parametrize(
+    ("sent", "status"),
+    [(b"", 503), (b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\ndo", 503), (b"SSH-2.0\r\n\r\n", 502)],
+)
+async def test_a_node_that_dies_during_a_request_is_worth_a_retry_and_another_program_is_not(tmp_path, sent, status):
+    async def die(stream):
+        async with stream:
+            await stream.receive_some(4096)
+            await stream.send_all(sent)
+
+    async with listening(tmp_path / "node.sock", die) as node:
+        with pytest.raises(ProblemError) as refused:
+            await ConnectionPool(node).exchange("POST", "/v1/records", {}, b"{}")
+
+    assert (refused.value.status, bool(refused.value.retry_after_s)) == (status, status == 503)

@@ -142,6 +142,9 @@ async def test_results_are_found_by_the_usual_parameters_whichever_release_holds
         "_lastUpdated=gt2020&_summary=true&status=preliminary": [3],
     }
 
+    if release == "older":  # Without the custodian's order, all its records must fit into a page.
+        expected = {query.partition("&_count")[0]: found for query, found in expected.items()}
+
     assert {query: await values(south, query) for query in expected} == expected
     assert sorted(await values(south, "_sort=_lastUpdated&_count=2")) == [0, 1, 2, 3, 4, 5]
     form = {"patient": DID["value"], "code": "2823-3", "_summary": "count"}
@@ -333,7 +336,7 @@ async def test_a_custodian_tells_dates_only_to_the_readers_hospital_once_the_tra
         RecordSearchRequest(
             patient=PIA.key,
             reader=reader,
-            height=0,
+            height=chain.ledger.head.height,
             kind="Observation",
             category="",
             records=(),

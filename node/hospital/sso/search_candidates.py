@@ -1,0 +1,174 @@
+"""Lists the records of one chart that a search has to decrypt, for a person who is logged in."""
+
+from collections.abc import Sequence
+from functools import partial
+
+from msgspec.structs import replace
+
+from caretrace.answers.gaps import RecordGap
+from caretrace.answers.record import Record
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.ids import IdKind
+from node.formats.fhir.elements import FhirError
+from node.formats.fhir.search import DATES, DOCUMENT
+from node.hospital.ehr.gap_messages import FRESH_KINDS, SyncCoverageQuery
+from node.hospital.ehr.gaps import ChartCompleteness
+from node.hospital.ehr.unserved import gaps_of_departed_members
+from node.hospital.member.batching import run_both
+from node.hospital.member.threads import in_thread
+from node.hospital.records.search.record_search import (
+    DocumentStatus,
+    RecordRelevanceRequest,
+    RecordSearchHit,
+    RecordSearchHits,
+    RecordSearchRequest,
+)
+from node.hospital.records.search.snapshot import has_records_above, version_at
+from node.hospital.services import NodeServices, add_custodian_fields
+from node.hospital.sso.schemas import (
+    SOON_S,
+    Candidate,
+    CandidateRequest,
+    Candidates,
+    FailureKind,
+    SsoRequestError,
+    parse_did_field,
+    parse_id_field,
+)
+from node.hospital.sso.users import (
+    LoggedInPerson,
+)
+from node.ledger.contracts.entries import (
+    RECORDS,
+    latest_successor_or_self,
+)
+from node.ledger.contracts.record_state import load_versions
+from node.ledger.views.access import PractitionerChartRights
+from node.ledger.views.record import show_record
+
+
+async def list_search_candidates(services: NodeServices, user: LoggedInPerson, asked: CandidateRequest) -> Candidates:
+    """List the next records of a search without decrypting them. The listing appears in the patient's trail.
+
+    Raises:
+        SsoRequestError: the person may read nothing of this patient, or the request is not valid.
+    """
+    patient = parse_did_field(asked.patient, "patient")
+    state = services.ledger.state
+    if asked.kind not in DATES:
+        raise SsoRequestError(
+            FailureKind.INVALID, "request.invalid", f"kind must be one of {', '.join(DATES)}", field="kind"
+        )
+    treatment = PractitionerChartRights(state, user.did, user.person, patient, services.wall_ms())
+    if not treatment.is_under_way:
+        detail = "only the people concerned and the node's operator can request this"
+        raise SsoRequestError(FailureKind.NOT_PERMITTED, "http.not_yours", detail)
+
+    if asked.height and not await services.context.catch_up(asked.height):
+        detail = "this node does not have the block at which the search began"
+        raise SsoRequestError(FailureKind.UNAVAILABLE, "node.behind", detail, retry_after_s=SOON_S)
+
+    async def is_seen(record: bytes) -> bool:
+        return await in_thread(treatment.covers, record, reads_only=True)
+
+    request = RecordSearchRequest(
+        patient=patient,
+        reader=user.did,
+        height=asked.height or services.ledger.head.height,
+        kind=asked.kind,
+        category=asked.category,
+        records=tuple(parse_id_field(IdKind.RECORD, each, "records") for each in asked.records),
+        dates=asked.dates,
+        order=asked.order,
+        after=None if asked.after is None else (asked.after[0], parse_id_field(IdKind.RECORD, asked.after[1], "after")),
+        limit=asked.limit + 1,
+    )
+    await services.listing_logger.log_listing(patient, user.did)
+    try:
+        (gaps, ehr_copies), hits = await _select_with_gaps(services, request, is_continued=bool(asked.height))
+    except FhirError as error:
+        raise SsoRequestError(FailureKind.INVALID, error.code, str(error), field=error.field) from None
+    found = hits.found
+    gaps += [RecordGap(member=member, cause="unreachable", types=[]) for member in hits.unanswered]
+    gaps += await gaps_of_departed_members(state, patient, is_seen)
+    statuses = await _find_statuses(services, request, found[: asked.limit]) if asked.kind == DOCUMENT else {}
+    shown = partial(
+        _candidate, services.ledger.state, treatment, statuses, height=hits.height, with_entry=asked.kind == DOCUMENT
+    )
+    response = Candidates(
+        sorted=tuple(shown(each, is_placed=True) for each in found[: asked.limit]),
+        unsorted=tuple(shown(each, is_placed=False) for each in hits.unsorted),
+        goes_on=len(found) > asked.limit,
+        gaps=tuple(gaps),
+        ehr_copies=tuple(ehr_copies),
+        height=hits.height,
+        unanswered=tuple(hits.unanswered),
+    )
+    await add_custodian_fields(services, [each.entry for each in (*response.sorted, *response.unsorted) if each.entry])
+    return response
+
+
+async def _find_statuses(
+    services: NodeServices, search: RecordSearchRequest, hits: Sequence[RecordSearchHit]
+) -> dict[bytes, DocumentStatus]:
+    """Ask only about files that are no FHIR resources: those cannot state their status themselves."""
+    files = tuple(each.record for each in hits if each.kind == "")
+    return await services.record_search.statuses(
+        RecordRelevanceRequest(search.patient, search.reader, search.height, files)
+    )
+
+
+async def _select_with_gaps(
+    services: NodeServices, request: RecordSearchRequest, *, is_continued: bool
+) -> tuple[ChartCompleteness, RecordSearchHits]:
+    """Ask for a chart's gaps and for its records in one round trip.
+
+    Once the gaps are known, this node's ledger has all other records. If it got new ones, a new search begins again.
+    """
+    ledger = services.ledger
+    patient = request.patient
+    is_whole_chart = request.kind == DOCUMENT and not request.records
+    completeness, selection = await run_both(
+        partial(
+            services.chart_gaps.find,
+            patient,
+            SyncCoverageQuery(fresh=FRESH_KINDS if is_whole_chart else (request.kind,)),
+        ),
+        partial(services.record_search.select, request),
+    )
+    if not is_continued and has_records_above(ledger.state, patient, request.height):
+        selection = await services.record_search.select(replace(request, height=ledger.head.height))
+    return completeness, selection
+
+
+def _candidate(
+    state: StateReader,
+    treatment: PractitionerChartRights,
+    statuses: dict[bytes, DocumentStatus],
+    match: RecordSearchHit,
+    *,
+    height: int,
+    is_placed: bool,
+    with_entry: bool,
+) -> Candidate:
+    entry = RECORDS.get(state, match.record)
+    assert entry is not None, "a search finds only registered records"
+    return Candidate(
+        record=IdKind.RECORD.id(match.record),
+        first=IdKind.RECORD.id(load_versions(state, match.record)[0]),
+        position=match.position,
+        is_placed=is_placed,
+        kind=match.kind,
+        entry=_show_at(state, match.record, height) if with_entry else None,
+        custodian=latest_successor_or_self(entry.custodian, state),
+        is_counted=treatment.is_counted(match.record),
+        status=statuses.get(match.record, ""),
+    )
+
+
+def _show_at(state: StateReader, record: bytes, height: int) -> Record | None:
+    """Show a record without the corrections above a height, which the search does not find."""
+    shown = show_record(state, record)
+    if shown and shown.height <= height and (current := version_at(state, record, height)):
+        shown.newest = IdKind.RECORD.id(current)
+    return shown

@@ -1,0 +1,114 @@
+"""A search sees one state of a chart, whatever changes meanwhile, and opens no more than its page."""
+
+import pytest
+from msgspec.structs import replace
+
+from caretrace.protocol.codec import encode
+from caretrace.protocol.versions import RELEASED
+from node.hospital.member.custodian import PeerUnreachableError
+from node.hospital.records.search.record_search import SEARCH_SERVICE
+from node.servers.gateway import searches
+from tests.support.fhir_gateways import DID, LABORATORY, PIA, code_of, observation
+from tests.support.provisions import provision
+from tests.support.sso_hospital import AUDIT, FHIR
+
+pytestmark = pytest.mark.parametrize("chain", [RELEASED], indirect=True)
+RESULTS = f"/Observation?patient={DID['value']}"
+
+
+async def put(north, name, value, day):
+    stated = {"effectiveDateTime": f"2025-01-{day:02}", "valueQuantity": {"value": value}, "code": {"text": name}}
+    number = [{"system": "urn:oid:2.999.2", "value": name}]
+    resource = observation("", id=name, identifier=number, subject={"identifier": DID}, **stated)
+    response = await north.send(LABORATORY, "PUT", f"/Observation/{name}", json=resource)
+    assert response.is_success, response.text
+    return response.json()["id"]
+
+
+@pytest.fixture
+async def ids(north, chain):
+    chain.grant(PIA, provision(members=("south",), purposes=("TREAT",)))
+    return [await put(north, name, day, day) for day, name in enumerate("abcd", 1)]
+
+
+async def page(south, path):
+    """The values of a page that has no gap, and the path of the next one."""
+    bundle = await south.ask("ito", "GET", path)
+    found = [each["resource"] for each in bundle["entry"] if each["resource"]["resourceType"] != "Patient"]
+    following = "".join(each["url"].removeprefix(FHIR) for each in bundle["link"] if each["relation"] == "next")
+    return [each["valueQuantity"]["value"] for each in found], following
+
+
+def intercept_searches(nodes, monkeypatch, change):
+    """Let ``change`` see each request before north answers it."""
+    answer = nodes["north"].catalogue.on_request
+
+    async def on_request(peer, payload):
+        return await answer(peer, encode(await change(SEARCH_SERVICE.request_codec.decode(payload))))
+
+    monkeypatch.setattr(nodes["north"].catalogue, "on_request", on_request)
+
+
+async def test_corrections_that_move_results_between_pages_neither_drop_nor_repeat_one(north, south, ids):
+    first, following = await page(south, f"{RESULTS}&_count=2")
+    await put(north, "a", 10, 9)
+    await put(north, "d", 40, 1)
+
+    assert (first, await page(south, following)) == ([4, 3], ([2, 1], ""))
+    assert await page(south, RESULTS) == ([10, 3, 2, 40], "")
+
+
+@pytest.mark.parametrize("custodian", ["this release", "0.8.0"])
+async def test_everything_keeps_a_result_that_is_corrected_between_its_pages(
+    north, south, chain, nodes, ids, monkeypatch, custodian
+):
+    async def without_snapshot(request):
+        return replace(request, height=chain.ledger.head.height)
+
+    if custodian == "0.8.0":
+        intercept_searches(nodes, monkeypatch, without_snapshot)
+    first, following = await page(south, f"/Patient/{await south.create_patient('S-1')}/$everything?_count=2")
+    await put(north, "a", 10, 1)
+
+    assert first + (await page(south, following))[0] == [4, 3, 2, 1]
+
+
+async def test_a_search_by_id_finds_a_result_that_is_corrected_during_each_request(
+    north, south, nodes, ids, monkeypatch
+):
+    values = iter((10, 20))
+
+    async def correct(request):
+        await put(north, "a", next(values), 1)
+        return request
+
+    intercept_searches(nodes, monkeypatch, correct)
+
+    assert await page(south, f"/Observation?_id={ids[0]}") == ([1], "")
+
+
+@pytest.mark.parametrize(("failures", "status", "reads"), [(1, 200, 2), (2, 503, 0)])
+async def test_a_custodian_that_does_not_answer_is_asked_again_and_its_chart_is_not_opened(
+    south, nodes, ids, monkeypatch, failures, status, reads
+):
+    left = iter(range(1, failures + 1))
+
+    async def fail(request):
+        if next(left, None):
+            raise PeerUnreachableError("the link is down")
+        return request
+
+    intercept_searches(nodes, monkeypatch, fail)
+
+    await south.ask("ito", "GET", f"{RESULTS}&_count=2", status)
+
+    trail = await south.send(AUDIT, "GET", f"/AuditEvent?patient.identifier={DID['value']}&action=R")
+    assert sum(each in trail.text for each in ids) == reads
+
+
+async def test_a_next_link_expires_and_one_without_a_snapshot_still_works(south, ids, monkeypatch):
+    monkeypatch.setattr(searches, "NEXT_LINK_S", -1)
+    _, following = await page(south, f"{RESULTS}&_count=2")
+
+    assert code_of(await south.ask("ito", "GET", following, 410)) == "request.invalid"
+    assert await page(south, following.rsplit("_", 2)[0]) == ([2, 1], "")
