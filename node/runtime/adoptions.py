@@ -25,24 +25,20 @@ from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.entries import Seal, verify_checkpoint
 from node.hospital.access_log.login_journal import decrypt_journal_entry, encrypt_journals
 from node.hospital.backup.sets import OLD_KEY_FILE, TRADE, move_restored_access_log
-from node.hospital.ehr.fhir.former_copies import adopt_predecessor_sync_state
 from node.hospital.mail.mailer import MailStore
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker
 from node.hospital.messages.store import erase_messages_in
 from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.key_backups import WrappedKeyBackupStore
-from node.hospital.people.linked_charts import copy_predecessor_relations
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.patient_erasure import PatientDataStores
 from node.hospital.people.search_log import PatientSearchLog
 from node.hospital.people.staff import StaffListError
-from node.hospital.people.unclaimed import inherit_opt_outs_and_id_checks
 from node.hospital.records.corrections.misfiled import link_related_records
 from node.hospital.records.ingest.classification import RuledOutLabelStore
 from node.hospital.records.ingest.registrations import current_record_id, load_pending_registrations
 from node.hospital.records.ingest.uploads import copy_entered_in_error_mark, inherit_entered_in_error_mark
-from node.hospital.records.labels.usage import CHAIN_LENGTH_MAX
 from node.hospital.records.release.delayed_release import inherit_clinician_release
 from node.hospital.records.store.derivation_table import DerivationTable
 from node.hospital.records.store.held_records import load_whole_part_links
@@ -54,14 +50,13 @@ from node.hospital.vault.line_files import APPENDING
 from node.hospital.vault.small_files import move_restored_files
 from node.hospital.vault.store import CustodyStore
 from node.hospital.vault.store_files import StorePaths
-from node.hospital.vault.table_rules import Import, Merge, Merger, Stage
+from node.hospital.vault.table_rules import Components, Import, Merge, Merger, Rebuild, Stage, Step
 from node.hospital.vault.tables import DECLARED
 from node.hospital.vault.vault import Vault
-from node.ledger.contracts.entries import MEMBER_KEYS, PEOPLE, PREDECESSORS, RECORDS, Patient
+from node.ledger.contracts.entries import MEMBER_KEYS, PREDECESSORS, RECORDS
 from node.ledger.contracts.log_checkpoints import LOG_CHECKPOINTS
 from node.ledger.contracts.record_state import holder_entries_of, load_holders, load_versions
 from node.ledger.views.people import all_patients
-from node.ledger.views.rendering import walk_linked_list
 from storage.sqlite import FileDamagedError
 
 if TYPE_CHECKING:
@@ -221,16 +216,10 @@ class _Adoption:
             mrns=await in_thread(self._names.list_mrns, patients, self._wall_ms()),
             records=await in_thread(self._inherited_records, pending),
             renamed=renamed,
-            components=[*vars(parts).values(), *parts.workers],
+            component=Components(*vars(parts).values(), *parts.workers),
         )
         await _merge_tables(merger, Stage.RESTRICTIONS)
-        await in_thread(inherit_opt_outs_and_id_checks, self._keys, parts.data_keys, renamed)
-        await in_thread(copy_predecessor_relations, self._keys, parts.data_keys)
-        moved_to = await in_thread(lambda: [*filter(self._numbers.former_charts, patients)])
-        await in_thread(adopt_predecessor_sync_state, self._keys, parts.data_keys, moved_to)
-        await in_thread(self._take_moves, moved_to)
         await parts.chart_holds.adopt(self._keys)
-        await in_thread(parts.patient_names.adopt, self._names, self._member, merger.mrns)
         await _merge_tables(merger, Stage.IDENTITIES)
         for patient in patients:
             if key := await in_thread(self._keys.find_label_key, patient):
@@ -279,17 +268,6 @@ class _Adoption:
             return any(holder.destroyed_ms is None for holder in holders)
 
         return [*filter(is_inherited, _all_records(self._keys))]
-
-    def _take_moves(self, patients: list[bytes]) -> None:
-        """Import where each record went when its MRN was moved to another chart."""
-        state = self._ledger.state
-        own = self._parts.mrn_index
-        for source in {source for patient in patients for _, source in self._numbers.former_charts(patient)}:
-            person = PEOPLE.get(state, source)
-            newest = person.newest_record if isinstance(person, Patient) else None
-            for record, _ in walk_linked_list(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
-                if (move := self._numbers.record_move(record)) and move.result and not own.record_move(record):
-                    own.keep_record_move(record, move)
 
     def _take_record(self, keys: DataKeyStore, record: bytes, is_pending: bool) -> None:
         """Import a record that this member holds now, or must register. Otherwise remove its ciphertext."""
@@ -402,13 +380,13 @@ def _all_records(keys: DataKeyStore) -> set[bytes]:
 
 async def _merge_tables(merger: Merger, stage: Stage) -> None:
     """Import the declared tables of one stage."""
-    done = set[Import]()
+    done = set[Step]()
     for table in [*DECLARED.values()]:
         rule = table.at_merger
         if isinstance(rule, Merge) and rule.stage == stage:
             await in_thread(table.merge, rule, merger)
-        elif isinstance(rule, Import) and rule.stage == stage and rule not in done:
-            done.add(rule)
+        elif isinstance(rule, Import | Rebuild) and rule.stage == stage and rule.run and rule.run not in done:
+            done.add(rule.run)
             # An async function only makes its coroutine in the thread.
             if coroutine := await in_thread(rule.run, merger):
                 await coroutine

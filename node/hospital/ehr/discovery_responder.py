@@ -31,8 +31,8 @@ from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.people.demographics_store import PatientWithDemographics
-from node.hospital.people.identity_rules import grade_match, normalise_identifier
-from node.hospital.people.linked_charts import ChartLink, LinkGrade
+from node.hospital.people.identity_rules import LinkGrade, grade_match, normalise_identifier
+from node.hospital.people.linked_charts import ChartLink
 from node.hospital.people.patient_search import PatientSearch
 from node.hospital.people.person import BY_MERGE
 from node.hospital.people.search_log import SearchLogEntry

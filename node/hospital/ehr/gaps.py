@@ -13,7 +13,7 @@ import trio
 from msgspec.structs import replace
 
 from caretrace.answers.gaps import EhrCopy, RecordGap
-from caretrace.protocol.codec import Bytes32, DecodeError, Form, MemberName, Uint, Value, encode
+from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value
 from node.hospital.ehr.gap_messages import (
     FRESH_KINDS,
     REREAD_S,
@@ -30,6 +30,8 @@ from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
+from node.hospital.vault.table_rules import NO_NAMES, ONLY, SINGLE, Drop
+from node.hospital.vault.tables import ValueFamily
 from node.ledger.contracts.entries import (
     CUSTODIANS,
     MEMBER_NAMES,
@@ -46,7 +48,16 @@ REQUEST_TIMEOUT_S = 2.0
 """A clinician waits for this."""
 SILENCE_S = 60.0
 """How long an unresponsive member is skipped, if its silence does not count as a gap."""
-_SOURCES = b"members with a source"
+_SOURCES = ValueFamily(
+    "members with a source",
+    SINGLE,
+    list[str],
+    content="the members with an EHR connection, whose silence is a gap",
+    on_damage="fail",
+    at_merger=Drop("the successor has its own"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
 
 log = logging.getLogger("caretrace.source")
 
@@ -102,7 +113,6 @@ GAPS_SERVICE_V1: PeerRpcMethod[ChartCoverageRequestV1, ChartCoverageResponseV1] 
     REQUEST_TIMEOUT_S,
     logger="caretrace.source",
 )
-_MEMBERS: Form[tuple[str, ...]] = Form(tuple[MemberName, ...], 64 << 10)
 _UNREACHABLE = ChartSyncCoverage(lacks=(CoverageGap("unreachable", ()),))
 _DEFAULT_QUERY = SyncCoverageQuery()
 
@@ -138,8 +148,8 @@ class ChartGapExchange:
     async def find(self, patient: bytes, query: SyncCoverageQuery = _DEFAULT_QUERY) -> ChartCompleteness:
         """Return a chart's gaps. Call this before listing records: the ledger then has all that are not in a gap."""
         if self._sources is None:
-            stored = await in_thread(self._data_keys.get_value, _SOURCES, reads_only=True)
-            self._sources = {*_MEMBERS.decode(stored)} if stored else set()
+            stored = await in_thread(_SOURCES.open(self._data_keys).get, ONLY, reads_only=True)
+            self._sources = set(stored or ())
         found = dict[str, ChartSyncCoverage]()
         sources = self._sources
         now = trio.current_time()
@@ -159,7 +169,7 @@ class ChartGapExchange:
                     nursery.start_soon(ask, member)
         if sources != before:
             try:
-                await in_thread(self._data_keys.put_value, _SOURCES, encode(sorted(sources)))
+                await in_thread(_SOURCES.open(self._data_keys).put, ONLY, sorted(sources))
             except VaultError as error:
                 log.warning("cannot store which members have an EHR connection: %s", error)
         return _completeness(found)

@@ -3,19 +3,18 @@
 The rows are encrypted, and are in backups (docs/spec/store.md). A lost row only costs a full comparison of the chart.
 """
 
-import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from copy import deepcopy
-from typing import TypeVar
 
 import msgspec
 import trio
 
 from node.hospital.ehr.visits import VisitHistoryStore
 from node.hospital.member.threads import in_thread
-from node.hospital.vault.data_keys import DataKeyStore, EncryptedRows
-from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
+from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.table_rules import BY_PATIENT, NO_NAMES, Rebuild, With
+from node.hospital.vault.tables import StoredTable, Table
 
 PROBLEMS_MAX = 100
 """How many problems of one type are listed for a patient."""
@@ -30,13 +29,6 @@ EXPORT_FAILED = "source.export_failed"
 NOT_EXPORTED = "source.not_exported"
 HOSPITAL = b"hospital"
 """Stands for the patient in problems that have none, such as a refused message."""
-COPIES = "sourced"
-"""The kind of the rows with a ``SyncedResourceIndex``."""
-_IDLE = "sourceidle"
-
-T = TypeVar("T")
-
-log = logging.getLogger("caretrace.source")
 
 
 class SyncProblem(msgspec.Struct, frozen=True, kw_only=True):
@@ -209,9 +201,9 @@ class SyncStateStore:
     def __init__(self, data_keys: DataKeyStore) -> None:
         """Read nothing yet."""
         self.files: dict[bytes, ChartSyncState] = {}
-        self._rows = data_keys.rows("source")
-        self._copies = data_keys.rows(COPIES)
-        self._idle_rows = data_keys.rows(_IDLE)
+        self._rows = _ACTIVE.open(data_keys)
+        self._copies = COPIES.open(data_keys)
+        self._idle_rows = _IDLE.open(data_keys)
         self.idle_count = 0
         self.on_change: Callable[[bytes], None] = lambda _: None
         self.histories = VisitHistoryStore(data_keys)
@@ -223,7 +215,7 @@ class SyncStateStore:
         if not self._is_loaded:
             async with self._changing:
                 self.files = self.files or await in_thread(self._read_all, reads_only=True)
-                self.idle_count, _ = await in_thread(self._rows.store.count_after, _IDLE, 0, reads_only=True)
+                self.idle_count, _ = await in_thread(self._rows.rows.store.count_after, _IDLE.name, 0, reads_only=True)
                 self._is_loaded = True
         return self.files
 
@@ -263,36 +255,55 @@ class SyncStateStore:
                 self.idle_count += 1
 
     async def _read_idle(self, patient: bytes) -> ChartSyncState | None:
-        return await in_thread(load_sync_row, self._idle_rows, patient, ChartSyncState, reads_only=True)
+        return await in_thread(self._idle_rows.get, patient, reads_only=True)
 
-    def _write(self, patient: bytes, state: ChartSyncState | None, kept: EncryptedRows) -> None:
-        with kept.store.transaction():
+    def _write(self, patient: bytes, state: ChartSyncState | None, kept: StoredTable[bytes, ChartSyncState]) -> None:
+        with kept.transaction():
             for rows in (self._rows, self._idle_rows):
                 if state and rows is kept:
-                    rows.put(patient, msgspec.msgpack.encode(state))
+                    rows.put(patient, state)
                 else:
                     rows.remove(patient)
 
     async def copies(self, patient: bytes) -> SyncedResourceIndex:
         """Return a chart's copy index."""
-        return (
-            await in_thread(load_sync_row, self._copies, patient, SyncedResourceIndex, reads_only=True)
-            or SyncedResourceIndex()
-        )
+        return await in_thread(self._copies.get, patient, reads_only=True) or SyncedResourceIndex()
 
     async def store_copies(self, patient: bytes, copies: SyncedResourceIndex) -> None:
         """Store a chart's copy index. Call it only after the ledger has registered the records."""
-        await in_thread(self._copies.put, patient, msgspec.msgpack.encode(copies))
+        await in_thread(self._copies.put, patient, copies)
 
     def _read_all(self) -> dict[bytes, ChartSyncState]:
-        return {patient: msgspec.msgpack.decode(row, type=ChartSyncState) for patient, row in self._rows.items()}
+        return dict(self._rows.items())
 
 
-def load_sync_row(rows: EncryptedRows, patient: bytes, form: type[T]) -> T | None:
-    """Return a stored copy index or sync state; None if there is none, or it is damaged. This blocks."""
-    try:
-        row = rows.get(patient)
-    except (RowDamagedError, DataKeyDamagedError) as error:
-        log.error("the list of a patient's copied resources is damaged, and will be rebuilt: %s", error)
-        return None
-    return None if row is None else msgspec.msgpack.decode(row, type=form)
+_ACTIVE = Table(
+    "source",
+    BY_PATIENT,
+    ChartSyncState,
+    content="how far a chart is [copied from the EHR](../operating/ehr.md), with its problems",
+    on_damage="rebuild",
+    at_merger=Rebuild("the successor's EHR"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
+_IDLE = Table(
+    "sourceidle",
+    BY_PATIENT,
+    ChartSyncState,
+    content="in place of `source`, while nobody reads or treats the patient. A start does not load it",
+    on_damage="rebuild",
+    at_merger=Rebuild("the successor's EHR"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
+COPIES = Table(
+    "sourced",
+    BY_PATIENT,
+    SyncedResourceIndex,
+    content="type, id, digest and record of each copied resource",
+    on_damage="rebuild",
+    at_merger=With("adoptedcopies"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)

@@ -4,7 +4,6 @@ Integration engines send a message again after an outage, and not always in its 
 digests and times.
 """
 
-import logging
 from collections.abc import Mapping, Sequence
 from hashlib import blake2b
 from typing import Literal
@@ -13,7 +12,8 @@ import msgspec
 
 from caretrace.protocol.treatment import Reason
 from node.hospital.vault.data_keys import DataKeyStore
-from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
+from node.hospital.vault.table_rules import NO_NAMES, ONLY, SINGLE, Import, Keep, Key, With
+from node.hospital.vault.tables import Table, ValueFamily
 
 DAY_MS = 86_400_000
 KEPT_MS = 365 * DAY_MS
@@ -21,9 +21,6 @@ EXPIRY_CHECKS_AT_ONCE = 1000
 KEPT_MAX = 256
 """How many visits, and how many messages, are kept under one MRN."""
 _PURPOSE = b"CARETRACE/visits/1"
-_FORMER_KEYS = b"keys of adopted visits"
-
-log = logging.getLogger("caretrace.source")
 
 
 class Visit(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
@@ -115,7 +112,7 @@ class VisitHistoryStore:
     def __init__(self, data_keys: DataKeyStore) -> None:
         """Read nothing yet."""
         self._expired_ms = 0
-        self._rows = data_keys.rows("visits")
+        self._rows = _VISITS.open(data_keys)
         self._data_keys = data_keys
 
     def adopt(self, old: DataKeyStore) -> None:
@@ -124,8 +121,8 @@ class VisitHistoryStore:
         keys = self._former_keys()
         if rows := [*theirs._rows.items()]:
             keys += [each for each in (old.derived_key(_PURPOSE), *theirs._former_keys()) if each not in keys]
-            self._data_keys.put_value(_FORMER_KEYS, msgspec.msgpack.encode(keys))
-        with self._rows.store.transaction():
+            _FORMER_KEYS.open(self._data_keys).put(ONLY, keys)
+        with self._rows.transaction():
             for name, row in rows:
                 self._rows.put(name, row)
 
@@ -134,8 +131,7 @@ class VisitHistoryStore:
         return blake2b(text.encode(errors="surrogatepass"), digest_size=12, key=key).hexdigest()
 
     def _former_keys(self) -> list[bytes]:
-        stored = self._data_keys.get_value(_FORMER_KEYS)
-        return msgspec.msgpack.decode(stored, type=list[bytes]) if stored else []
+        return _FORMER_KEYS.open(self._data_keys).get(ONLY) or []
 
     def key(self, text: str) -> str:
         """Return the digest by which a history names a visit or a message; empty for no text."""
@@ -160,26 +156,43 @@ class VisitHistoryStore:
         visits = [*history.visits.items()][-KEPT_MAX:]
         messages = [*history.messages.items()][-KEPT_MAX:]
         newest = VisitHistory(dict(visits), dict(messages), history.protected_s)
-        with self._rows.store.transaction():
+        with self._rows.transaction():
             for each in mrns:
-                self._rows.put(self._digest(each).encode(), msgspec.msgpack.encode(newest))
+                self._rows.put(self._digest(each).encode(), newest)
 
     def expire(self, now_ms: int) -> None:
         """Drop the histories without a message in ``KEPT_MS``. Each call checks some, in at most one pass a day."""
         if now_ms < self._expired_ms + DAY_MS:
             return
-        names, has_more = self._rows.sweep_names(EXPIRY_CHECKS_AT_ONCE)
+        names, has_more = self._rows.rows.sweep_names(EXPIRY_CHECKS_AT_ONCE)
         if not has_more:
             self._expired_ms = now_ms
         for name in names:
-            with self._rows.store.transaction():
+            with self._rows.transaction():
                 if max(self._read(name).messages.values(), default=0) < now_ms - KEPT_MS:
                     self._rows.remove(name)
 
     def _read(self, name: bytes) -> VisitHistory:
-        try:
-            row = self._rows.get(name)
-        except (RowDamagedError, DataKeyDamagedError) as error:
-            log.error("the list of a patient's visits is damaged, and was reset: %s", error)
-            return VisitHistory()
-        return msgspec.msgpack.decode(row, type=VisitHistory) if row else VisitHistory()
+        return self._rows.get(name) or VisitHistory()
+
+
+_VISITS = Table(
+    "visits",
+    Key[bytes]("keyed hash of an MRN"),
+    VisitHistory,
+    content="keyed hashes and times of a patient's visits and HL7 messages",
+    on_damage="rebuild",
+    at_merger=Import(lambda merger: VisitHistoryStore(merger.own).adopt(merger.old)),
+    at_forget=Keep("it has only hashes, and goes a year after the last message"),
+    after_restore="backup",
+)
+_FORMER_KEYS = ValueFamily(
+    "keys of adopted visits",
+    SINGLE,
+    list[bytes],
+    content="the keys of the hashes in predecessors' `visits`",
+    on_damage="fail",
+    at_merger=With("visits"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)

@@ -16,16 +16,16 @@ from msgspec.structs import replace
 
 from node.formats.fhir.patient_matching import Demographics, preferred_mrn, traits_of
 from node.hospital.people.identity_rules import normalise_identifier
-from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex, load_patient_value
+from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex
+from node.hospital.people.mrn_states import MRN_STATES
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultUnreachableError
+from node.hospital.vault.table_rules import BY_MRN, NO_NAMES, Drop, Erase, Import, Keep, Key, Merger, Stage, With
+from node.hospital.vault.tables import ValueFamily
 
 _FIRST_BIRTH = date(1900, 1, 1)
 _SYSTEMS_MAX = 32
-_SYSTEMS = b"systems of numbers"
 _PATTERNS_MAX = 32
-_PATTERNS = b"patterns of numbers"
-"""Lists how the numbers of imported tables are written: ``urn:north|P-00000`` for ``urn:north|P-04711``."""
 _PATTERNED = re.compile(r"(.+\|[^0-9|]{0,3})([0-9]{1,20})")
 
 
@@ -56,11 +56,66 @@ class _Entry(msgspec.Struct, frozen=True):
     typed_for: bytes = b""
 
 
+class _Index(NamedTuple):
+    """One list of texts, such as the MRNs of the patients who were born on one day."""
+
+    family: ValueFamily[str, list[str]]
+    term: str = ""
+
+
+def _adopt_people(merger: Merger) -> None:
+    old = DemographicsStore(merger.old, MrnIndex(merger.old))
+    merger.component(DemographicsStore).adopt(old, merger.member, merger.mrns)
+
+
+def _declare_index(name: str, key: str, content: str, at_forget: With | Keep) -> ValueFamily[str, list[str]]:
+    return ValueFamily(
+        name,
+        Key[str](key),
+        list[str],
+        content=f"index: {content}",
+        on_damage="fail",
+        at_merger=With("person"),
+        at_forget=at_forget,
+        after_restore="backup",
+    )
+
+
+_PEOPLE = ValueFamily(
+    "person ",
+    BY_MRN,
+    _Entry,
+    content="a patient's names, birth date, address and other demographics",
+    on_damage="fail",
+    at_merger=Import(_adopt_people, Stage.IDENTITIES),
+    at_forget=Erase(lambda patient: patient.component(DemographicsStore).forget(patient.mrns)),
+    after_restore="backup",
+)
+_BORN = _declare_index("born ", "date", "the MRNs with a birth date", With("person"))
+_NAMED = _declare_index("named ", "word", "the MRNs with a word in the family name", With("person"))
+_NATIONAL = _declare_index("national ", "identifier", "the MRNs with a national identifier", With("person"))
+_VALUES = _declare_index(
+    "value ", "normalised MRN", "the MRNs that a typed one may mean", Keep("a chart keeps its MRN")
+)
+_SYSTEMS = _Index(_declare_index("systems of numbers", "", "the systems of MRNs", NO_NAMES))
+_PATTERN_LIST = ValueFamily(
+    "patterns of numbers",
+    Key[str](""),
+    list[str],
+    content="index: how imported MRNs are written, such as `P-00000` for `P-04711`",
+    on_damage="fail",
+    at_merger=Drop("each adopted MRN is listed under `value`"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
+_PATTERNS = _Index(_PATTERN_LIST)
+
+
 class _Batch(local):
     """The indexes that this thread has read or changed while it stores many patients, and the names of the changed."""
 
-    lists: dict[bytes, list[str]] | None = None
-    changed: set[bytes]
+    lists: dict[_Index, list[str]] | None = None
+    changed: set[_Index]
 
 
 class DemographicsStore:
@@ -77,6 +132,7 @@ class DemographicsStore:
     def __init__(self, data_keys: DataKeyStore, mrn_index: MrnIndex, system: str = "") -> None:
         """``system`` is that of the MRNs which people type without one."""
         self._data_keys = data_keys
+        self._people = _PEOPLE.open(data_keys)
         self._mrn_index = mrn_index
         self._system = system
         self._changing = RLock()
@@ -102,18 +158,18 @@ class DemographicsStore:
     def by_birth_date(self, day: str) -> list[PatientWithDemographics]:
         """Return the patients who were born on a day, and those of whom only its month or year is known."""
         dates = (day, day[:7], day[:4])
-        mrns = [mrn for each in dates for mrn in self._listed(_index("born", each))]
+        mrns = [mrn for each in dates for mrn in self._listed(_Index(_BORN, each))]
         found = self._patients(sorted(mrns, key=lambda each: not each.startswith(f"{self._system}|")))
         return [each for each in found if any(version.birth_date in dates for version in each.person.versions)]
 
     def by_national_id(self, national_id: str) -> list[PatientWithDemographics]:
         """Return the patients with a national identifier. Letter case and separators do not count."""
-        index = _index("national", normalise_identifier(national_id))
+        index = _Index(_NATIONAL, normalise_identifier(national_id))
         return [each for each in self._patients(self._listed(index)) if index in _indexes(each.person)]
 
     def by_family_word(self, word: str) -> list[PatientWithDemographics]:
         """Return the patients who have or had a family name, given as one of ``Demographics.family_tokens``."""
-        found = self._patients(self._listed(_index("named", word)))
+        found = self._patients(self._listed(_Index(_NAMED, word)))
         return [each for each in found if word in each.person.family_tokens]
 
     def qualify_mrn(self, typed: str) -> str:
@@ -213,8 +269,8 @@ class DemographicsStore:
                     for index in _indexes(entry.person):
                         self._unlist(index, mrn)
                 self._mrn_index.forget_traits(mrn)
-                self._data_keys.erase_value(_index("person", mrn))
-                self._data_keys.erase_value(mrn_state_storage_key(mrn))
+                self._people.erase(mrn)
+                MRN_STATES.open(self._data_keys).erase(mrn)
                 if self._mrn_index.owner(mrn) is None:
                     self._unlist(_value_index(mrn), mrn)
                 self.removals += 1
@@ -236,7 +292,7 @@ class DemographicsStore:
         """Return the MRNs of these charts, and of all patients without a chart. Only their birth dates list those."""
         with_chart = (mrn for did in patients for mrn in self._mrn_index.mrns_of(did))
         days = _birth_dates(now_ms) if self._listed(_SYSTEMS) else ()
-        born = (mrn for day in days for mrn in self._listed(_index("born", day)))
+        born = (mrn for day in days for mrn in self._listed(_Index(_BORN, day)))
         return [*dict.fromkeys((*with_chart, *born))]
 
     def adopt(self, old: "DemographicsStore", member: str, mrns: Iterable[str]) -> None:
@@ -282,7 +338,7 @@ class DemographicsStore:
             )
 
     def _stored(self, mrn: str) -> _Entry | None:
-        return load_patient_value(self._data_keys, _index("person", mrn), _Entry)
+        return self._people.get(mrn)
 
     def _entry(self, mrn: str) -> _Entry | None:
         self.require_current()
@@ -304,7 +360,7 @@ class DemographicsStore:
         for index in indexes:
             self._list(index, mrn)
         if before or entry.person != Demographics():
-            self._data_keys.put_value(_index("person", mrn), msgspec.msgpack.encode(entry))
+            self._people.put(mrn, entry)
         for index in _indexes(before.person) - indexes if before else ():
             self._unlist(index, mrn)
 
@@ -318,27 +374,27 @@ class DemographicsStore:
                 return
         self._list(_value_index(mrn), mrn)
 
-    def _listed(self, index: bytes) -> list[str]:
+    def _listed(self, index: _Index) -> list[str]:
         lists = {} if self._batch.lists is None else self._batch.lists
         if index not in lists:
-            lists[index] = load_patient_value(self._data_keys, index, list[str]) or []
+            lists[index] = index.family.open(self._data_keys).get(index.term) or []
         return lists[index]
 
-    def _list(self, index: bytes, text: str) -> None:
+    def _list(self, index: _Index, text: str) -> None:
         if text not in (listed := self._listed(index)):
             self._keep_list(index, [*listed, text])
 
-    def _unlist(self, index: bytes, text: str) -> None:
+    def _unlist(self, index: _Index, text: str) -> None:
         self._keep_list(index, [each for each in self._listed(index) if each != text])
 
-    def _keep_list(self, index: bytes, texts: list[str]) -> None:
+    def _keep_list(self, index: _Index, texts: list[str]) -> None:
         if self._batch.lists is not None:
             self._batch.lists[index] = texts
             self._batch.changed.add(index)
         elif texts:
-            self._data_keys.put_value(index, msgspec.msgpack.encode(texts))
+            index.family.open(self._data_keys).put(index.term, texts)
         else:
-            self._data_keys.erase_value(index)
+            index.family.open(self._data_keys).erase(index.term)
 
 
 def _birth_dates(now_ms: int) -> Iterable[str]:
@@ -346,15 +402,6 @@ def _birth_dates(now_ms: int) -> Iterable[str]:
     tomorrow = datetime.fromtimestamp(now_ms / 1000, UTC).toordinal() + 1
     days = (date.fromordinal(each).isoformat() for each in range(_FIRST_BIRTH.toordinal(), tomorrow + 1))
     return dict.fromkeys(each for day in days for each in (day, day[:7], day[:4]))
-
-
-def _index(kind: str, text: str) -> bytes:
-    return f"{kind} {text}".encode()
-
-
-def mrn_state_storage_key(mrn: str) -> bytes:
-    """Return the name of the value with an MRN's state in the master patient index. It is erased with the name."""
-    return _index("state", mrn)
 
 
 def normalise_mrn(mrn: str) -> str:
@@ -367,11 +414,11 @@ def _in_pattern(pattern: str, plain: str) -> str:
     return start + plain.removeprefix(normalise_mrn(start)).zfill(len(pattern) - len(start))
 
 
-def _value_index(mrn: str) -> bytes:
-    return _index("value", normalise_mrn(mrn))
+def _value_index(mrn: str) -> _Index:
+    return _Index(_VALUES, normalise_mrn(mrn))
 
 
-def _indexes(person: Demographics) -> set[bytes]:
-    born = {_index("born", each.birth_date) for each in person.versions if each.birth_date}
-    national = {_index("national", normalise_identifier(person.national_id))} if person.national_id else set()
-    return born | national | {_index("named", word) for word in person.family_tokens}
+def _indexes(person: Demographics) -> set[_Index]:
+    born = {_Index(_BORN, each.birth_date) for each in person.versions if each.birth_date}
+    national = {_Index(_NATIONAL, normalise_identifier(person.national_id))} if person.national_id else set()
+    return born | national | {_Index(_NAMED, word) for word in person.family_tokens}

@@ -8,6 +8,8 @@ from msgspec.structs import replace
 
 from node.formats.fhir.patient_matching import KEPT_MAX, Demographics, name_tokens
 
+LinkGrade = Literal["match", "possible", "distinct", "ended"]
+"""One person, perhaps one person, two people; or one chart has lost its MRNs to another."""
 Trait = Literal["given name", "family name", "birth date", "birth order", "national identifier", "address", "MRN"]
 
 _UNIDENTIFIED = frozenset({"unknown", "unidentified", "unk", "trauma", "anonymous", "unbekannt", "notfall", "nn"})

@@ -33,7 +33,9 @@ from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker, run_jobs_concurrently
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.small_files import sqlite_transaction, vacuum_database
-from node.hospital.vault.store import ROWS_AT_ONCE, CustodyStore, ErasableRows
+from node.hospital.vault.store import ROWS_AT_ONCE, CustodyStore
+from node.hospital.vault.table_rules import BY_PATIENT, Keep, With
+from node.hospital.vault.tables import PlainTable
 from node.ledger.contracts.entries import MEMBER_NAMES, PEOPLE, Patient, former_hospitals, latest_successor_or_self
 from node.ledger.contracts.signers import active_members_or_successors, load_signing_keys
 
@@ -79,6 +81,18 @@ class _PlaceTakenError(Exception):
     """A list names the place of another patient's box."""
 
 
+_BOXES = PlainTable(
+    "boxes",
+    BY_PATIENT,
+    _Row,
+    content="a patient's signed list of [key boxes](key-boxes.md)",
+    on_damage="fail",
+    at_merger=With("key_boxes.db"),
+    at_forget=Keep("the patient logs in with them"),
+    after_restore="peers",
+)
+
+
 class WrappedKeyBackupStore:
     """Stores one signed list for each patient. Every call blocks on the disk.
 
@@ -90,7 +104,7 @@ class WrappedKeyBackupStore:
     def __init__(self, path: Path, store: CustodyStore) -> None:
         """Use a file, which is created with the first list."""
         self.path = path
-        self._rows = ErasableRows(store, "boxes")
+        self._rows = _BOXES.rows(store)
 
     def load(self, patient: bytes) -> bytes:
         """Return a patient's list; empty if there is none."""

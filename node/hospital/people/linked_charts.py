@@ -8,25 +8,24 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from threading import RLock
-from typing import Annotated, Literal
+from typing import Annotated
 
 import msgspec
 
 from caretrace.protocol.codec import Bytes32, Value
 from caretrace.protocol.declaring import StateReader
-from node.hospital.people.identity_rules import Trait
+from node.hospital.people.identity_rules import LinkGrade, Trait
 from node.hospital.people.mrn_index import ChangeAttribution, MrnIndex
 from node.hospital.people.patient_search import PatientQuery
 from node.hospital.vault.change_feed import ChangeFeed
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.hospital.vault.rows import lookup_tag_range
+from node.hospital.vault.table_rules import BY_PATIENT, NO_NAMES, Drop, Import, Keep, Rebuild, Stage, With
+from node.hospital.vault.tables import MARK, Table
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, Patient
 from node.ledger.contracts.people import LINKS, was_registered_without_key
 from node.ledger.views.rendering import walk_linked_list
-
-LinkGrade = Literal["match", "possible", "distinct", "ended"]
-"""One person, perhaps one person, two people; or one chart has lost its MRNs to another."""
 
 
 class ChartLink(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -172,13 +171,12 @@ class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defau
 _JOINED_SETS = ("told_of", "former", "to_ask", "discovered_at", "too_old", "extended_to")
 _NONE = StoredChartRelations()
 _CHANGING = RLock()
-_PEER_WORK = "peerwork"
 _INDEXES = "chart relation indexes"
 SWEEP_ROWS = 250
 
 
 def _decoded(rows: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, StoredChartRelations]]:
-    return ((did, msgspec.msgpack.decode(row, type=StoredChartRelations)) for did, row in rows)
+    return ((did, RELATIONS.decode(row)) for did, row in rows)
 
 
 def _has_peer_work(relations: StoredChartRelations) -> bool:
@@ -190,14 +188,14 @@ class ChartRelationStore:
 
     def __init__(self, data_keys: DataKeyStore) -> None:
         """Store them with the data keys, so that every backup has them."""
-        self._rows = data_keys.rows("otherfiles")
-        self._unsettled = data_keys.rows("unsettled")
+        self._rows = RELATIONS.open(data_keys)
+        self._unsettled = _UNSETTLED.open(data_keys)
         # Most admitted patients have no other chart. Their rows are kept apart, so that ``all`` stays short.
-        self._unrelated = data_keys.rows("unrelated")
+        self._unrelated = _UNRELATED.open(data_keys)
         # Two indexes. They lag behind, so each query also reads the rows that are not indexed yet.
-        self._matched_by = data_keys.rows("matchedby")
-        self._peer_work = data_keys.rows(_PEER_WORK)
-        self._unindexed = ChangeFeed(self._rows, _INDEXES)
+        self._matched_by = _MATCHED_BY.open(data_keys)
+        self._peer_work = _PEER_WORK.open(data_keys)
+        self._unindexed = ChangeFeed(self._rows.rows, _INDEXES)
         self._mrn_index = MrnIndex(data_keys)
 
     def has_mrn(self, chart: bytes) -> bool:
@@ -206,18 +204,17 @@ class ChartRelationStore:
 
     def relations(self, patient: bytes) -> StoredChartRelations:
         """Return what is stored about one chart."""
-        row = self._rows.get(patient) or self._unrelated.get(patient)
-        return msgspec.msgpack.decode(row, type=StoredChartRelations) if row else _NONE
+        return self._rows.get(patient) or self._unrelated.get(patient) or _NONE
 
     def all(self) -> Iterator[tuple[bytes, StoredChartRelations]]:
         """Yield every chart about which more is stored than which hospitals were asked for it."""
-        return _decoded(self._rows.items())
+        return self._rows.items()
 
     def with_peer_work(self) -> Iterator[tuple[bytes, StoredChartRelations]]:
         """Yield the charts that have signed links, or await other hospitals."""
 
         def indexed() -> list[bytes]:
-            rows = self._rows.store.rows(*lookup_tag_range(_PEER_WORK), strict=True)
+            rows = self._rows.rows.store.rows(*lookup_tag_range(_PEER_WORK.name), strict=True)
             return [bytes.fromhex(name.partition("-")[2]) for name, _ in rows]
 
         return self._select(_has_peer_work, indexed)
@@ -235,13 +232,12 @@ class ChartRelationStore:
         return ((did, each) for did, each in found if is_wanted(each))
 
     def _charts_matching(self, other: bytes) -> list[bytes]:
-        row = self._matched_by.get(other)
-        return msgspec.msgpack.decode(row, type=list[bytes]) if row else []
+        return self._matched_by.get(other) or []
 
     def update_indexes(self) -> Iterator[bool]:
         """Index the new rows, and yield True after each batch. Only one task may do this."""
         for batch in self._unindexed.batches():
-            with self._rows.store.transaction():
+            with self._rows.transaction():
                 for did, known in _decoded(batch):
                     self._index(did, known)
             yield True
@@ -249,8 +245,11 @@ class ChartRelationStore:
     def check_indexes(self) -> None:
         """Index the next rows of an endless pass again. Only the task of ``update_indexes`` may do this."""
         # The feed does not report a removed row, so the marks need a pass too.
-        charts = {*self._rows.sweep_names(SWEEP_ROWS, _INDEXES)[0], *self._peer_work.sweep_names(SWEEP_ROWS)[0]}
-        with self._rows.store.transaction():
+        charts = {
+            *self._rows.rows.sweep_names(SWEEP_ROWS, _INDEXES)[0],
+            *self._peer_work.rows.sweep_names(SWEEP_ROWS)[0],
+        }
+        with self._rows.transaction():
             for chart in charts:
                 # A damaged row keeps its entries. The store's own check reports it.
                 with suppress(RowDamagedError, DataKeyDamagedError):
@@ -265,18 +264,18 @@ class ChartRelationStore:
     def _index(self, chart: bytes, known: StoredChartRelations) -> None:
         if not self._is_mark_correct(chart, known):
             if _has_peer_work(known):
-                self._peer_work.put(chart, b"\x01")
+                self._peer_work.put(chart, MARK)
             else:
                 self._peer_work.remove(chart)
         for other in known.namesakes:
             # A damaged entry must stay damaged: written again, it would lack its other charts.
             with suppress(RowDamagedError, DataKeyDamagedError):
                 if chart not in (charts := self._charts_matching(other)):
-                    self._matched_by.put(other, msgspec.msgpack.encode([*charts, chart]))
+                    self._matched_by.put(other, [*charts, chart])
 
     def change(self, patient: bytes, changed: Callable[[StoredChartRelations], StoredChartRelations]) -> None:
         """Replace what is stored about a chart by the result of a function."""
-        with _CHANGING, self._rows.store.transaction():
+        with _CHANGING, self._rows.transaction():
             before = self.relations(patient)
             if (after := changed(before)) != before:
                 asked = StoredChartRelations(
@@ -287,10 +286,10 @@ class ChartRelationStore:
                     discovered_ms=after.discovered_ms,
                 )
                 kept, other = (self._unrelated, self._rows) if after == asked else (self._rows, self._unrelated)
-                kept.put(patient, msgspec.msgpack.encode(after))
+                kept.put(patient, after)
                 other.remove(patient)
             if after.is_unsettled and not before.is_unsettled:
-                self._unsettled.put(patient, b"\x01")
+                self._unsettled.put(patient, MARK)
             elif before.is_unsettled and not after.is_unsettled:
                 self._unsettled.remove(patient)
 
@@ -301,7 +300,7 @@ class ChartRelationStore:
         """
         back = msgspec.structs.replace(link, chart=chart, is_review=False)
         restricted = []
-        with _CHANGING, self._rows.store.transaction():
+        with _CHANGING, self._rows.transaction():
             for did, each in ((chart, link), (link.chart, back)):
                 restricts = each.grade in ("match", "possible") and was_registered_without_key(state, did)
                 if restricts and each.chart not in self.relations(did).namesakes:
@@ -391,3 +390,55 @@ def copy_predecessor_relations(old: DataKeyStore, own: DataKeyStore) -> None:
             return msgspec.structs.replace(known, search=known.search or theirs.search, **more, **sets)
 
         files.change(patient, joined)
+
+
+RELATIONS = Table(
+    "otherfiles",
+    BY_PATIENT,
+    StoredChartRelations,
+    content="a chart's [links and possible matches](identity.md#links-between-charts)",
+    on_damage="fail",
+    at_merger=Import(lambda merger: copy_predecessor_relations(merger.old, merger.own), Stage.RESTRICTIONS),
+    at_forget=Keep("the exclusions of the other charts still apply"),
+    after_restore="peers",
+)
+_UNRELATED = Table(
+    "unrelated",
+    BY_PATIENT,
+    StoredChartRelations,
+    content="in place of `otherfiles`, if no other chart was found: which hospitals were asked",
+    on_damage="fail",
+    at_merger=Drop("the successor asks again at the next visit"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
+_UNSETTLED = Table(
+    "unsettled",
+    BY_PATIENT,
+    bytes,
+    content="says that a chart waits for another hospital, or for the desk",
+    on_damage="fail",
+    at_merger=With("otherfiles"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
+_MATCHED_BY = Table(
+    "matchedby",
+    BY_PATIENT,
+    list[bytes],
+    content="index: the charts that may match this one",
+    on_damage="fail",
+    at_merger=Rebuild("`otherfiles`"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
+_PEER_WORK = Table(
+    "peerwork",
+    BY_PATIENT,
+    bytes,
+    content="index: says that a chart has signed links, or awaits another hospital",
+    on_damage="fail",
+    at_merger=Rebuild("`otherfiles`"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)

@@ -24,6 +24,8 @@ from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
 from node.hospital.people.linked_charts import ChartRelationStore, SignedChartLink, has_active_exclusion
 from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.table_rules import NO_NAMES, ONLY, SINGLE, Drop
+from node.hospital.vault.tables import MARK, ValueFamily
 from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, Patient, former_hospitals, is_member_or_successor
 from node.ledger.contracts.people import LINKS
 from node.ledger.contracts.record_state import load_holders, serving_members
@@ -35,7 +37,16 @@ log = logging.getLogger("caretrace.custody")
 
 LINKS_TOLD_MAX = 256
 _ALL = 1 << 40
-_SCANNED = b"the links of earlier releases are opened"
+_SCANNED = ValueFamily(
+    "the links of earlier releases are opened",
+    SINGLE,
+    bytes,
+    content="says that the whole ledger was searched for links",
+    on_damage="rebuild",
+    at_merger=Drop("the successor has its own"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
 
 
 class ChartLinkNotice(Value, frozen=True):
@@ -84,12 +95,12 @@ class ChartLinkExchange(PersistentPatientWorker):
             )
             self._linked = stored
             self.enqueue(*stored)
-        is_scanned = await in_thread(self._data_keys.get_value, _SCANNED, reads_only=True)
+        is_scanned = await in_thread(_SCANNED.open(self._data_keys).get, ONLY, reads_only=True)
         if not is_scanned:
             self.enqueue(*await in_thread(self._with_links, reads_only=True))
         due = await super().pending_jobs()
         if not is_scanned:
-            await in_thread(self._data_keys.put_value, _SCANNED, b"\x01")
+            await in_thread(_SCANNED.open(self._data_keys).put, ONLY, MARK)
         return due
 
     def _with_links(self) -> list[bytes]:

@@ -17,13 +17,13 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import SingleJobWorker
 from node.hospital.people.linked_charts import ChartRelationStore, has_active_exclusion
-from node.hospital.people.mrn_index import MrnIndex, load_patient_value
+from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.table_rules import NO_NAMES, ONLY, SINGLE, Import, Merger, Stage
+from node.hospital.vault.tables import ValueFamily
 from node.ledger.contracts.entries import is_member_or_successor
 from node.ledger.contracts.signers import is_unclaimed_patient
 from node.ledger.views.people import all_patients
-
-_NAME = b"patients with lost MRNs"
 
 
 class _LostMrns(msgspec.Struct, frozen=True):
@@ -34,6 +34,23 @@ class _LostMrns(msgspec.Struct, frozen=True):
     patients: tuple[bytes, ...] = ()
 
 
+def _adopt_patients(merger: Merger) -> None:
+    if patients := ChartsMissingMrnStore(merger.old).patients():
+        ChartsMissingMrnStore(merger.own).add(patients)
+
+
+_LOST_MRNS = ValueFamily(
+    "patients with lost MRNs",
+    SINGLE,
+    _LostMrns,
+    content="the patients with a key whose MRNs a restore may have lost",
+    on_damage="fail",
+    at_merger=Import(_adopt_patients, Stage.RESTRICTIONS),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
+
+
 class ChartsMissingMrnStore:
     """The list of one hospital. All methods block on the disk."""
 
@@ -41,7 +58,7 @@ class ChartsMissingMrnStore:
 
     def __init__(self, data_keys: DataKeyStore) -> None:
         """Store it with the data keys, so that the next backup has it."""
-        self._data_keys = data_keys
+        self._stored = _LOST_MRNS.open(data_keys)
         self._mrn_index = MrnIndex(data_keys)
         self._relations = ChartRelationStore(data_keys)
 
@@ -61,6 +78,10 @@ class ChartsMissingMrnStore:
         """Tell whether one of these patients may have an exclusion."""
         return not self._load().is_scanned or any(has_active_exclusion(state, each) for each in self.patients())
 
+    def add(self, patients: list[bytes]) -> None:
+        """List more patients."""
+        self._change(lambda now: replace(now, patients=tuple(sorted({*now.patients, *patients}))))
+
     def dismiss(self, patient: bytes) -> None:
         """Store that a patient has no MRN at this hospital."""
         self._change(lambda now: replace(now, patients=tuple(each for each in now.patients if each != patient)))
@@ -77,11 +98,11 @@ class ChartsMissingMrnStore:
         self._change(lambda now: replace(now, is_scanned=True, patients=listed))
 
     def _load(self) -> _LostMrns:
-        return load_patient_value(self._data_keys, _NAME, _LostMrns) or _LostMrns()
+        return self._stored.get(ONLY) or _LostMrns()
 
     def _change(self, changed: Callable[[_LostMrns], _LostMrns]) -> None:
         with self._changing:
-            self._data_keys.put_value(_NAME, msgspec.msgpack.encode(changed(self._load())))
+            self._stored.put(ONLY, changed(self._load()))
 
 
 class ChartsMissingMrnScanner(SingleJobWorker):

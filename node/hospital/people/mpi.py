@@ -14,13 +14,13 @@ from msgspec.structs import replace
 from caretrace.protocol.treatment import Reason
 from node.formats.fhir.patient_matching import Demographics, name_tokens
 from node.hospital.people.identity_rules import (
+    LinkGrade,
     apply_demographics_update,
     compare_traits,
     conflicting_traits,
     fill_missing_traits,
     is_mistyped_date,
 )
-from node.hospital.people.linked_charts import LinkGrade
 
 NOBODY = Demographics()
 

@@ -7,7 +7,6 @@ state. For their MRNs, the stored demographics are the baseline of the overlay c
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-import msgspec
 from msgspec.structs import replace
 
 from node.config import Config
@@ -22,7 +21,7 @@ from node.formats.fhir.patient_matching import (
     traits_of,
 )
 from node.hospital.member.context import MemberContext
-from node.hospital.people.demographics_store import DemographicsStore, mrn_state_storage_key
+from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.identity_rules import (
     compare_traits,
     fill_missing_traits,
@@ -40,7 +39,8 @@ from node.hospital.people.mpi import (
     apply_mpi_event,
     find_demographic_conflicts,
 )
-from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex, load_patient_value
+from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex
+from node.hospital.people.mrn_states import MRN_STATES, MRNS_WITH_TASKS
 from node.hospital.people.unclaimed import PatientRegistrar
 from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.signers import is_unclaimed_patient
@@ -74,12 +74,12 @@ class MpiStore:
         """Store them with the data keys, so that every backup has them."""
         self._context = context
         self._config = config
-        self._data_keys = data_keys
+        self._states = MRN_STATES.open(data_keys)
         self.mrn_index = mrn_index
         self.names = names
         self.registrar = registrar
         self.system = config.patient_number_system
-        self._with_tasks = data_keys.rows("mrntasks")
+        self._with_tasks = MRNS_WITH_TASKS.open(data_keys)
 
     def apply(self, event: IndexEvent) -> tuple[IndexEffect, ...]:
         """Store what an event changes, in one transaction. Return its effects."""
@@ -110,11 +110,11 @@ class MpiStore:
 
     def state_of(self, mrn: str) -> MrnState | None:
         """Return the stored state of an MRN."""
-        return load_patient_value(self._data_keys, mrn_state_storage_key(self._stored_spelling(mrn)), MrnState)
+        return self._states.get(self._stored_spelling(mrn))
 
     def reset_state(self, mrn: str) -> None:
         """Take the baseline of an MRN that has moved to another chart from that chart."""
-        self._data_keys.erase_value(mrn_state_storage_key(self._stored_spelling(mrn)))
+        self._states.erase(self._stored_spelling(mrn))
 
     def own_mrn(self, mrn: str) -> str:
         """Return an identifier as an MRN of this index; empty if it is of another system."""
@@ -132,7 +132,7 @@ class MpiStore:
 
     def entries_with_tasks(self) -> Iterator[MpiEntry]:
         """Yield the entries that may have a hold or a review."""
-        return (self.load(mrn.decode()) for _, mrn in self._with_tasks.items())
+        return map(self.load, self._with_tasks.values())
 
     def real_traits(self, person: Demographics) -> Demographics:
         """Return demographics without this hospital's placeholders."""
@@ -220,9 +220,8 @@ class MpiStore:
             self.names.store_reported(spelling, entry.person)
             if entry.chart:
                 self.mrn_index.store_traits(entry.chart, [spelling], traits_of([entry.person.resource()]))
-        self._data_keys.put_value(mrn_state_storage_key(spelling), msgspec.msgpack.encode(state))
-        name = self._data_keys.digest(entry.mrn).encode()
+        self._states.put(spelling, state)
         if state.hold or state.reviews:
-            self._with_tasks.put(name, entry.mrn.encode())
+            self._with_tasks.put(entry.mrn, entry.mrn)
         elif before.state.hold or before.state.reviews:
-            self._with_tasks.remove(name)
+            self._with_tasks.remove(entry.mrn)

@@ -9,11 +9,11 @@ given patient, and correct a wrong link. For this, it compares names and birth d
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from functools import reduce
+from functools import partial, reduce
 from itertools import count
 from secrets import token_hex
 from threading import RLock
-from typing import Literal, NamedTuple, TypeVar
+from typing import Literal, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -22,30 +22,28 @@ from node.formats.fhir.patient_matching import IdentityTraits, is_placeholder_id
 from node.hospital.member.threads import in_thread
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
-
-T = TypeVar("T")
-
-
-def load_patient_value(data_keys: DataKeyStore, name: bytes, form: type[T]) -> T | None:
-    """Decode the value that is stored under a name; None if there is none."""
-    content = data_keys.get_value(name)
-    try:
-        return None if content is None else msgspec.msgpack.decode(content, type=form)
-    except msgspec.DecodeError as error:
-        raise DataKeyDamagedError(f"a patient's stored MRN or name is malformed: {error}") from None
-
+from node.hospital.vault.table_rules import (
+    BY_MRN,
+    BY_PATIENT,
+    BY_RECORD,
+    NO_NAMES,
+    Drop,
+    Import,
+    Keep,
+    Key,
+    Merger,
+    Stage,
+    With,
+)
+from node.hospital.vault.tables import MARK, Table, ValueFamily
+from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
+from node.ledger.views.rendering import walk_linked_list
 
 MrnMatch = Literal["known", "first", "unfamiliar", "another"]
 
 DESK_SYSTEM = "urn:caretrace:patient-number"
 """The system of an MRN that somebody has typed, if the settings name none."""
 
-_CONFIRMED = b"confirmed "
-_ID = b"patient by id "
-_ID_OF = b"id of patient "
-_ABOUT = b"about "
-_DELIVERY = b"delivery of "
-_MOVE = b"move of "
 _NO_TRAITS = IdentityTraits()
 
 
@@ -133,7 +131,16 @@ class MrnIndex:
         self.named_systems = frozenset(filter(None, (own_system, *systems)))
         self._is_strict = bool(systems)
         self._changing = RLock()
-        self._moved = data_keys.rows("moved")
+        self._charts = _CHARTS.open(data_keys)
+        self._info = _INFO.open(data_keys)
+        self._confirmed = _CONFIRMED.open(data_keys)
+        self._linked = _LINKED.open(data_keys)
+        self._mrns = _MRNS.open(data_keys)
+        self._by_fhir_id = _BY_FHIR_ID.open(data_keys)
+        self._fhir_ids = _FHIR_IDS.open(data_keys)
+        self._deliveries = _DELIVERIES.open(data_keys)
+        self._record_moves = _RECORD_MOVES.open(data_keys)
+        self._moved = MRN_MOVES.open(data_keys)
         self._move_count = 0
         self.on_move: Callable[[], None] = lambda: None
 
@@ -209,7 +216,7 @@ class MrnIndex:
     def keep_delivery(self, records: Sequence[bytes], mrns: Sequence[str]) -> None:
         """Do what ``record_delivery`` does, as a part of this thread's transaction."""
         if records and mrns:
-            self._keep(_DELIVERY + records[0], _Delivery(tuple(records), self.digests(mrns)))
+            self._deliveries.put(records[0], _Delivery(tuple(records), self.digests(mrns)))
 
     def check_traits(self, patient: bytes, mrn: str, traits: IdentityTraits) -> Literal["", "known", "contradicted"]:
         """Tell whether exactly this name and birth date came with an MRN before, or contradict all that did."""
@@ -221,7 +228,7 @@ class MrnIndex:
 
     def owner(self, mrn: str) -> bytes | None:
         """Return the patient that an MRN belongs to."""
-        return self._data_keys.get_value(_number(mrn))
+        return self._charts.get(mrn)
 
     def mrns_of(self, patient: bytes) -> list[str]:
         """Return the MRNs that belong to a patient now, the oldest first."""
@@ -272,16 +279,16 @@ class MrnIndex:
 
     def _repeat_registration(self, move: MrnMoveInTombstone) -> None:
         if not (self.owner(move.mrn) or self._is_linked(move.target)):
-            with self._moved.store.transaction():
+            with self._moved.transaction():
                 self._link(move.target, [move.mrn], None)
-                self._keep(_ABOUT + _number(move.mrn), _MrnInfo(is_restored=True))
+                self._info.put(move.mrn, _MrnInfo(is_restored=True))
 
     def restored_mrns(self, patient: bytes) -> list[str]:
         """Return the MRNs that a chart has got back from a tombstone, and with which no name has come since."""
         return [each for each in self.mrns_of(patient) if self._about(each).is_restored]
 
     def _note_move(self, move: MrnMoveInTombstone) -> None:
-        self._moved.put(self._move_row_name(move), msgspec.msgpack.encode(move))
+        self._moved.put(self._move_row_name(move), move)
         self._move_count += 1
 
     def digests(self, mrns: Collection[str]) -> frozenset[str]:
@@ -290,7 +297,7 @@ class MrnIndex:
 
     def deliveries(self, records: Collection[bytes]) -> dict[bytes, frozenset[str]]:
         """Return the digests of the MRNs that each record came by, if known. Give all records of a patient."""
-        found = (load_patient_value(self._data_keys, _DELIVERY + record, _Delivery) for record in records)
+        found = map(self._deliveries.get, records)
         return {record: each.numbers for each in found if each for record in each.records}
 
     def adopt(
@@ -303,24 +310,24 @@ class MrnIndex:
             self._link(patient, [renamed], None)
             if is_new:
                 came_with = tuple(names[each] for each in old._about(mrn).came_with if each in names)
-                self._keep(_ABOUT + _number(renamed), _MrnInfo(came_with=came_with))
+                self._info.put(renamed, _MrnInfo(came_with=came_with))
             self.store_traits(patient, [renamed], traits)
             if renamed == mrn and (former := old._about(mrn).replaces):
                 self.record_renumbering(former, mrn)
             if renamed == mrn and (survivor := old._about(mrn).merged_into):
                 self.record_merge(mrn, survivor)
             if old._is_confirmed(mrn) and self.owner(renamed) == patient and not self._is_confirmed(renamed):
-                self._data_keys.put_value(_CONFIRMED + _number(renamed), b"\x01")
+                self._confirmed.put(renamed, MARK)
 
     def record_renumbering(self, old: str, new: str) -> None:
         """Store that the EHR has given a patient a new MRN."""
         with self._changing:
-            self._keep(_ABOUT + _number(new), msgspec.structs.replace(self._about(new), replaces=old))
+            self._info.put(new, msgspec.structs.replace(self._about(new), replaces=old))
 
     def record_merge(self, duplicate: str, survivor: str) -> None:
         """Store that the EHR has merged one of a chart's MRNs into another."""
         with self._changing:
-            self._keep(_ABOUT + _number(duplicate), replace(self._about(duplicate), merged_into=survivor))
+            self._info.put(duplicate, replace(self._about(duplicate), merged_into=survivor))
 
     def renumberings(self, mrns: Collection[str], patient: bytes) -> list[str]:
         """Return a patient's other MRNs that have replaced these or were replaced by them, directly or not.
@@ -342,22 +349,22 @@ class MrnIndex:
     def unlink(self, mrn: str) -> None:
         """Remove an MRN that was typed by mistake, so that its real patient can get it."""
         with self._changing:
-            for prefix in (_CONFIRMED, _ABOUT, b""):
-                self._data_keys.erase_value(prefix + _number(mrn))
+            for table in (self._confirmed, self._info, self._charts):
+                table.erase(mrn)
 
     def forget_traits(self, mrn: str) -> None:
         """Remove the digests of the names and birth dates that came with an MRN."""
         with self._changing:
             if (about := self._about(mrn)).traits != _NO_TRAITS:
-                self._keep(_ABOUT + _number(mrn), msgspec.structs.replace(about, traits=_NO_TRAITS))
+                self._info.put(mrn, msgspec.structs.replace(about, traits=_NO_TRAITS))
 
     def record_move(self, record: bytes) -> RecordMove | None:
         """Return how far a record has moved with an MRN; None if it has not. Give its first version."""
-        return load_patient_value(self._data_keys, _MOVE + record, RecordMove)
+        return self._record_moves.get(record)
 
     def keep_record_move(self, record: bytes, move: RecordMove) -> None:
         """Store how far a record has moved."""
-        self._keep(_MOVE + record, move)
+        self._record_moves.put(record, move)
 
     def companions(self, mrns: Sequence[str], *, only_ids: bool) -> list[str]:
         """Return the other MRNs of the same patient that came with these, and that the patient did not have before.
@@ -422,7 +429,7 @@ class MrnIndex:
             for mrn in mrns:
                 about = self._about(mrn)
                 if self.owner(mrn) == patient and (joined := about.traits.joined(known)) != about.traits:
-                    self._keep(_ABOUT + _number(mrn), replace(about, traits=joined, is_restored=False))
+                    self._info.put(mrn, replace(about, traits=joined, is_restored=False))
 
     def _remember(self, patient: bytes, mrns: Sequence[str], confirmation: ChangeAttribution | None) -> None:
         with self._changing:
@@ -432,9 +439,9 @@ class MrnIndex:
                 about = self._about(mrn)
                 owner = self.owner(mrn)
                 if mrn not in deciding and owner not in (None, patient):
-                    self._keep(_ABOUT + _number(mrn), msgspec.structs.replace(about, is_shared=True))
-                    for prefix in (_CONFIRMED, b""):
-                        self._data_keys.erase_value(prefix + _number(mrn))
+                    self._info.put(mrn, msgspec.structs.replace(about, is_shared=True))
+                    for table in (self._confirmed, self._charts):
+                        table.erase(mrn)
                 elif not about.is_shared:
                     own.append(mrn)
             if own:
@@ -446,8 +453,8 @@ class MrnIndex:
             for mrn in mrns:
                 if self.owner(mrn) is None:
                     others = tuple(each for each in mrns if each != mrn)
-                    self._keep(_ABOUT + _number(mrn), _MrnInfo(came_with=others))
-                    self._data_keys.put_value(_number(mrn), patient)
+                    self._info.put(mrn, _MrnInfo(came_with=others))
+                    self._charts.put(mrn, patient)
                 if confirmation:
                     self._confirm(mrn, patient, confirmation)
 
@@ -458,43 +465,42 @@ class MrnIndex:
             # After a crash, the trace may have this move although it did not happen.
             before = about.moves[:-1] if about.moves and about.moves[-1].target != owner else about.moves
             moves = (*before, MrnMove(owner, patient, cause))
-            self._keep(_ABOUT + _number(mrn), msgspec.structs.replace(about, moves=moves))
+            self._info.put(mrn, msgspec.structs.replace(about, moves=moves))
         if not self._is_confirmed(mrn):
-            self._data_keys.put_value(_CONFIRMED + _number(mrn), b"\x01")
+            self._confirmed.put(mrn, MARK)
         if owner != patient:
-            self._data_keys.put_value(_number(mrn), patient)
+            self._charts.put(mrn, patient)
             if owner:
                 self._note_move(MrnMoveInTombstone(cause.time_ms, mrn, owner, patient, cause.by))
 
     def _list(self, patient: bytes, mrns: Sequence[str]) -> None:
         if not self._is_linked(patient):
-            self._data_keys.put_value(b"patient " + patient, b"\x01")
+            self._linked.put(patient, MARK)
         listed = list(self._listed(patient))
         for place, mrn in enumerate((each for each in dict.fromkeys(mrns) if each not in listed), len(listed)):
-            self._data_keys.put_value(_place(patient, place), mrn.encode())
+            self._mrns.put(_place(patient, place), mrn)
 
     def _listed(self, patient: bytes) -> Iterator[str]:
         """Yield all numbers that were ever stored for a patient, the oldest first."""
         for place in count():
-            mrn = self._data_keys.get_value(_place(patient, place))
+            mrn = self._mrns.get(_place(patient, place))
             if mrn is None:
                 return
-            yield mrn.decode()
+            yield mrn
 
     def _is_linked(self, patient: bytes) -> bool:
-        return self._data_keys.get_value(b"patient " + patient) is not None
+        return self._linked.get(patient) is not None
 
     def _is_confirmed(self, mrn: str) -> bool:
-        return self._data_keys.get_value(_CONFIRMED + _number(mrn)) is not None
+        return self._confirmed.get(mrn) is not None
 
     def _find_patient(self, mrn: str, patient_id: str, did: bytes) -> IndexedPatient | None:
-        find = self._data_keys.get_value
         if mrn and not self.may_identify(mrn):
             return None
         if mrn:
             found = self.owner(mrn)
         elif patient_id:
-            found = find(_ID + patient_id.encode())
+            found = self._by_fhir_id.get(patient_id)
         else:
             found = did
         if not found or not self._is_linked(found):
@@ -503,27 +509,136 @@ class MrnIndex:
         if mrn and mrn not in mrns:
             mrns.append(mrn)
         with self._changing:
-            known_id = find(_ID_OF + found)
+            known_id = self._fhir_ids.get(found)
             if known_id is None:
-                known_id = token_hex(16).encode()
-                self._data_keys.put_value(_ID + known_id, found)
-                self._data_keys.put_value(_ID_OF + found, known_id)
-        return IndexedPatient(found, tuple(mrns), known_id.decode())
+                known_id = token_hex(16)
+                self._by_fhir_id.put(known_id, found)
+                self._fhir_ids.put(found, known_id)
+        return IndexedPatient(found, tuple(mrns), known_id)
 
     def _about(self, mrn: str) -> _MrnInfo:
-        return load_patient_value(self._data_keys, _ABOUT + _number(mrn), _MrnInfo) or _MrnInfo()
-
-    def _keep(self, name: bytes, value: msgspec.Struct) -> None:
-        self._data_keys.put_value(name, msgspec.msgpack.encode(value))
+        return self._info.get(mrn) or _MrnInfo()
 
 
 def _is_local(mrn: str) -> bool:
     return mrn.startswith(("|", DESK_SYSTEM))
 
 
-def _number(mrn: str) -> bytes:
-    return b"number " + mrn.encode()
-
-
 def _place(patient: bytes, place: int) -> bytes:
-    return b"number of " + patient + place.to_bytes(2)
+    return patient + place.to_bytes(2)
+
+
+def _adopt_record_moves(merger: Merger) -> None:
+    """Import where each record went when its MRN was moved to another chart. The record itself may be erased."""
+    old = MrnIndex(merger.old)
+    own = MrnIndex(merger.own)
+    for source in {source for patient in merger.patients for _, source in old.former_charts(patient)}:
+        person = PEOPLE.get(merger.state, source)
+        newest = person.newest_record if isinstance(person, Patient) else None
+        for record, _ in walk_linked_list(newest, partial(RECORDS.get, merger.state), 1 << 40):
+            if (move := old.record_move(record)) and move.result and not own.record_move(record):
+                own.keep_record_move(record, move)
+
+
+_FINDS_CHART = Keep("the MRN must not get a second chart")
+_OWN_IDS = Drop("each FHIR server has its own ids")
+_CHARTS = ValueFamily(
+    "number ",
+    BY_MRN,
+    bytes,
+    content="an MRN's chart",
+    on_damage="fail",
+    at_merger=With("person"),
+    at_forget=_FINDS_CHART,
+    after_restore="peers",
+)
+_INFO = ValueFamily(
+    "about number ",
+    BY_MRN,
+    _MrnInfo,
+    content="an MRN's moves and merges, and keyed digests of the names and birth dates that came with it",
+    on_damage="fail",
+    at_merger=With("person"),
+    at_forget=Keep("it loses the digests with `person`"),
+    after_restore="backup",
+)
+_CONFIRMED = ValueFamily(
+    "confirmed number ",
+    BY_MRN,
+    bytes,
+    content="says that somebody has confirmed whose MRN it is",
+    on_damage="fail",
+    at_merger=With("person"),
+    at_forget=_FINDS_CHART,
+    after_restore="backup",
+)
+_LINKED = ValueFamily(
+    "patient ",
+    BY_PATIENT,
+    bytes,
+    content="says that a chart has had an MRN",
+    on_damage="fail",
+    at_merger=With("person"),
+    at_forget=_FINDS_CHART,
+    after_restore="peers",
+)
+_MRNS = ValueFamily(
+    "number of ",
+    Key[bytes]("DID, position"),
+    str,
+    content="one of the MRNs that a chart has had",
+    on_damage="fail",
+    at_merger=With("person"),
+    at_forget=_FINDS_CHART,
+    after_restore="peers",
+)
+_BY_FHIR_ID = ValueFamily(
+    "patient by id ",
+    Key[str]("FHIR id"),
+    bytes,
+    content="the chart with an id at the gateway",
+    on_damage="fail",
+    at_merger=_OWN_IDS,
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
+_FHIR_IDS = ValueFamily(
+    "id of patient ",
+    BY_PATIENT,
+    str,
+    content="a chart's id at the gateway",
+    on_damage="fail",
+    at_merger=_OWN_IDS,
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
+_DELIVERIES = ValueFamily(
+    "delivery of ",
+    BY_RECORD,
+    _Delivery,
+    content="the records that came together, and keyed digests of the MRNs that named their patient",
+    on_damage="fail",
+    at_merger=Drop("the digests have another key"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
+_RECORD_MOVES = ValueFamily(
+    "move of ",
+    BY_RECORD,
+    RecordMove,
+    content="where a record went when its MRN was moved",
+    on_damage="fail",
+    at_merger=Import(_adopt_record_moves, Stage.RESTRICTIONS),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
+MRN_MOVES = Table(
+    "moved",
+    Key[bytes]("keyed hash"),
+    MrnMoveInTombstone,
+    content="a move of an MRN to another chart, for its tombstone",
+    on_damage="fail",
+    at_merger=Drop("the moves are carried out in the backup first"),
+    at_forget=_FINDS_CHART,
+    after_restore="peers",
+)

@@ -35,8 +35,8 @@ from node.hospital.people.tombstone_exchange import MEMBER_BYTES_MAX, TombstoneE
 from node.hospital.people.tombstone_replay import TombstoneReplay
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultError
-from node.hospital.vault.table_rules import ForgottenPatient
-from node.hospital.vault.tables import erase_in_all_tables
+from node.hospital.vault.table_rules import Components, Drop, ForgottenPatient, Keep, Key
+from node.hospital.vault.tables import Table, erase_in_all_tables
 from node.hospital.vault.tombstones import TombstoneFile, tombstone_id
 from node.ledger.contracts.protocol import version_in_force
 
@@ -73,6 +73,18 @@ class _Progress(msgspec.Struct, frozen=True):
     is_marked: bool = False
 
 
+_PROGRESS = Table(
+    "forgot",
+    Key[bytes]("tombstone"),
+    _Progress,
+    content="how far a [tombstone](forgetting.md) is carried out",
+    on_damage="fail",
+    at_merger=Drop("the tombstones are carried out in the backup first"),
+    at_forget=Keep("it loses the name when the erasure is done"),
+    after_restore="peers",
+)
+
+
 class PatientDataStores(NamedTuple):
     """Where one home has data about patients. Both functions say what they have found."""
 
@@ -107,7 +119,7 @@ class _Eraser:
 
     def __init__(self, data: PatientDataStores) -> None:
         self._data = data
-        self._progress = data.data_keys.rows("forgot")
+        self._progress = _PROGRESS.open(data.data_keys)
         self._protections = PatientProtections(data.data_keys)
 
     def unfinished(self, erasures: Mapping[bytes, Tombstone]) -> dict[bytes, Tombstone]:
@@ -116,7 +128,7 @@ class _Eraser:
 
     def _is_done(self, name: bytes) -> bool:
         try:
-            return bool((step := self._load(name)) and step.is_marked)
+            return bool((step := self._progress.get(name)) and step.is_marked)
         except (RowDamagedError, DataKeyDamagedError):
             # ``remove`` then fails for this erasure alone.
             return False
@@ -128,24 +140,24 @@ class _Eraser:
         mrns = await in_thread(data.names.mrns_to_forget, tombstone.did, tombstone.numbers)
         if tombstone.subject == "names":
             await in_thread(self._protections.mark_forgotten, mrns)
-        if (progress := await in_thread(self._load, name)) is None:
+        if (progress := await in_thread(self._progress.get, name)) is None:
             people = await in_thread(data.names.stored, mrns) if tombstone.subject == "names" else []
-            await in_thread(self._keep, name, progress := _Progress("begun", tuple(people)))
+            await in_thread(self._progress.put, name, progress := _Progress("begun", tuple(people)))
         if progress.step == "begun":
             if tombstone.subject == "log":
                 found = await in_thread(data.forget_in_log, tombstone.ids)
             else:
                 found = await data.forget_mail(tombstone.did) if tombstone.did else 0
-                await in_thread(data.names.forget, mrns)
-                await in_thread(erase_in_all_tables, ForgottenPatient(data.data_keys, tombstone.did, mrns))
-            await in_thread(self._keep, name, replace(progress, step="removed"))
+                patient = ForgottenPatient(data.data_keys, tombstone.did, mrns, Components(*data))
+                await in_thread(erase_in_all_tables, patient)
+            await in_thread(self._progress.put, name, replace(progress, step="removed"))
         return found
 
     async def redact_search_log(self, tombstones: dict[bytes, Tombstone]) -> None:
         """Remove the patients from the search log, in one pass, and finish their tombstones."""
         if not tombstones:
             return
-        progress = await in_thread(lambda: [self._load(name) for name in tombstones])
+        progress = await in_thread(lambda: [self._progress.get(name) for name in tombstones])
         redactions = [
             (each, step.people if step else ()) for each, step in zip(tombstones.values(), progress, strict=True)
         ]
@@ -168,17 +180,10 @@ class _Eraser:
                 search_log.mark_redacted(path)
 
     def _finish(self, names: Iterable[bytes]) -> None:
-        with self._progress.store.transaction():
+        with self._progress.transaction():
             for name in names:
                 self._progress.erase(name)
-                self._keep(name, _Progress("done", is_marked=True))
-
-    def _load(self, name: bytes) -> _Progress | None:
-        content = self._progress.get(name)
-        return None if content is None else msgspec.msgpack.decode(content, type=_Progress)
-
-    def _keep(self, name: bytes, progress: _Progress) -> None:
-        self._progress.put(name, msgspec.msgpack.encode(progress))
+                self._progress.put(name, _Progress("done", is_marked=True))
 
 
 def _without(

@@ -4,11 +4,9 @@ Both are flags on the hospital's MRNs, because such a patient may have neither a
 ``node.hospital.people.patient_erasure`` has the other members keep the flags, so that they outlast the disk.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from threading import Lock
 from typing import Any, NamedTuple
-
-import msgspec
 
 from node.config import ProtectionPolicy
 from node.formats.fhir.patient_matching import patient_security_labels
@@ -16,6 +14,8 @@ from node.hospital.member.threads import in_thread
 from node.hospital.people.demographics_store import normalise_mrn
 from node.hospital.people.mrn_index import DESK_SYSTEM
 from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.table_rules import Import, Keep, Key, Merger, Stage
+from node.hospital.vault.tables import Table
 
 PROTECTED = "patient.protected"
 FORGOTTEN = "patient.forgotten"
@@ -69,8 +69,7 @@ class PatientProtections:
         self, data_keys: DataKeyStore, policy: ProtectionPolicy = "closed", wall_ms: Callable[[], int] = lambda: 0
     ) -> None:
         """Store them with the data keys, so that every backup has them."""
-        self._digest = data_keys.digest
-        self._rows = data_keys.rows("protected")
+        self._rows = PROTECTIONS.open(data_keys)
         self._wall_ms = wall_ms
         self.policy = policy
         self.on_change: Callable[[], None] = lambda: None
@@ -132,21 +131,15 @@ class PatientProtections:
 
     def merge(self, reported_flags: Iterable[ProtectionFlag]) -> None:
         """Store the flags that are newer than the stored ones. Their order does not matter."""
-        with self._changing, self._rows.store.transaction():
+        with self._changing, self._rows.transaction():
             self._keep(reported_flags)
-
-    def adopt(self, old: DataKeyStore, renamed: Callable[[str], str]) -> None:
-        """Add a predecessor's flags. ``renamed`` returns what one of its MRNs is called here."""
-        for each in PatientProtections(old)._all():
-            if each.is_set:
-                self.set_flags([renamed(each.mrn)], {each.reason: True})
 
     def _keep(self, marks: Iterable[ProtectionFlag]) -> None:
         for mark in marks:
             before = self._read(mark.mrn)
             newest = {(each.mrn, each.reason): each for each in sorted([*before, mark])}
             if (after := [*newest.values()]) != before:
-                self._rows.put(self._name(mark.mrn), msgspec.msgpack.encode(after))
+                self._rows.put(normalise_mrn(mark.mrn), after)
 
     def _reasons(self, mrns: Iterable[str]) -> set[str]:
         return {each.reason for mrn in filter(_has_system, mrns) for each in self._of(mrn) if each.is_set}
@@ -154,18 +147,9 @@ class PatientProtections:
     def _of(self, mrn: str) -> list[ProtectionFlag]:
         return [each for each in self._read(mrn) if _has_same_system(mrn, each.mrn)]
 
-    def _all(self) -> Iterator[ProtectionFlag]:
-        return (
-            each for _, row in self._rows.items() for each in msgspec.msgpack.decode(row, type=list[ProtectionFlag])
-        )
-
     def _read(self, mrn: str) -> list[ProtectionFlag]:
         """Return the flags of each MRN that has this value."""
-        row = self._rows.get(self._name(mrn))
-        return msgspec.msgpack.decode(row, type=list[ProtectionFlag]) if row else []
-
-    def _name(self, mrn: str) -> bytes:
-        return self._digest(normalise_mrn(mrn)).encode()
+        return self._rows.get(normalise_mrn(mrn)) or []
 
 
 def _has_system(mrn: str) -> bool:
@@ -176,3 +160,23 @@ def _has_same_system(mrn: str, other: str) -> bool:
     """An MRN that was typed without a system may be of any."""
     systems = {mrn.rpartition("|")[0], other.rpartition("|")[0]}
     return len(systems) == 1 or DESK_SYSTEM in systems
+
+
+def _adopt_flags(merger: Merger) -> None:
+    own = PatientProtections(merger.own)
+    for flags in PROTECTIONS.open(merger.old).values():
+        for flag in flags:
+            if flag.is_set:
+                own.set_flags([merger.renamed(flag.mrn)], {flag.reason: True})
+
+
+PROTECTIONS = Table(
+    "protected",
+    Key[str]("normalised MRN"),
+    list[ProtectionFlag],
+    content="whether a patient is [protected or forgotten](ehr.md#protected-and-forgotten-patients)",
+    on_damage="fail",
+    at_merger=Import(_adopt_flags, Stage.RESTRICTIONS),
+    at_forget=Keep("it keeps the EHR from bringing the name back"),
+    after_restore="peers",
+)

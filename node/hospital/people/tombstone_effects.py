@@ -6,14 +6,12 @@ Each call reads only the rows of the MRNs and charts that it is given. All calls
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
 
-import msgspec
-
 from caretrace.keys.did import encode_did, parse_did
-from node.hospital.people.linked_charts import ChartRelationStore, StoredChartRelations
-from node.hospital.people.mrn_index import ChangeAttribution, MrnIndex, MrnMoveInTombstone
-from node.hospital.people.protections import PatientProtections, ProtectionFlag
+from node.hospital.people.linked_charts import RELATIONS, ChartRelationStore
+from node.hospital.people.mrn_index import MRN_MOVES, ChangeAttribution, MrnIndex, MrnMoveInTombstone
+from node.hospital.people.protections import PROTECTIONS, PatientProtections, ProtectionFlag
 from node.hospital.people.tombstone import Tombstone
-from node.hospital.people.unclaimed import ChartOptOutStore, RegistrationOptOut
+from node.hospital.people.unclaimed import OBJECTIONS, ChartOptOutStore, RegistrationOptOut
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 
@@ -86,31 +84,31 @@ def _objection_tombstone(objection: RegistrationOptOut) -> Tombstone:
 
 
 def _objections_in(_name: bytes, row: bytes) -> list[Tombstone]:
-    return [*map(_objection_tombstone, msgspec.msgpack.decode(row, type=list[RegistrationOptOut]))]
+    return [*map(_objection_tombstone, OBJECTIONS.decode(row))]
 
 
 def _protections_in(_name: bytes, row: bytes) -> list[Tombstone]:
     return [
         Tombstone("protection" if each.is_set else "release", each.time_ms, b"", (each.mrn,), each.reason)
-        for each in msgspec.msgpack.decode(row, type=list[ProtectionFlag])
+        for each in PROTECTIONS.decode(row)
         if not each.marks_erasure
     ]
 
 
 def _moves_in(_name: bytes, row: bytes) -> list[Tombstone]:
-    move = msgspec.msgpack.decode(row, type=MrnMoveInTombstone)
+    move = MRN_MOVES.decode(row)
     return [Tombstone("move", move.time_ms, move.target, (move.mrn,), move.by, encode_did(move.source))]
 
 
 def _matches_in(chart: bytes, row: bytes) -> list[Tombstone]:
-    others = msgspec.msgpack.decode(row, type=StoredChartRelations).namesakes
+    others = RELATIONS.decode(row).namesakes
     return [match_tombstone(chart, other) for other in others]
 
 
 TOMBSTONES_BY_ROW_KIND: dict[str, Callable[[bytes, bytes], list[Tombstone]]] = {
-    "objection": _objections_in,
-    "protected": _protections_in,
-    "moved": _moves_in,
-    "otherfiles": _matches_in,
+    OBJECTIONS.name: _objections_in,
+    PROTECTIONS.name: _protections_in,
+    MRN_MOVES.name: _moves_in,
+    RELATIONS.name: _matches_in,
 }
 """For each kind of row, the tombstones that a name and its content need. The numerous matches come last."""

@@ -47,6 +47,23 @@ from node.hospital.people.patient_search import MatchedPatient
 from node.hospital.people.protections import PROTECTED, PatientProtections
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultUnreachableError
+from node.hospital.vault.table_rules import (
+    BY_MRN,
+    BY_PATIENT,
+    NO_NAMES,
+    ONLY,
+    SINGLE,
+    Drop,
+    Import,
+    Keep,
+    Key,
+    Merge,
+    Merger,
+    Stage,
+    prefer_own,
+    union,
+)
+from node.hospital.vault.tables import Table, ValueFamily
 from node.ledger.contracts.consent import is_chart_closed_by_patient
 from node.ledger.contracts.entries import PEOPLE, AccessEntry, RecordEntry
 from node.ledger.contracts.people import was_registered_without_key
@@ -64,9 +81,6 @@ EMERGENCY_WAIT_S = 2.5
 _TOMBSTONES_WAIT_S = 15.0
 _PERIOD_S = 300
 _SEEDS = b"CARETRACE/registration/1"
-_ADOPTED_SEEDS = b"keys of registrations by predecessors"
-_PENDING = b"registration of "
-_IN_PLACE_OF = b"file in place of "
 
 
 class PatientRegistrationError(Exception):
@@ -128,8 +142,7 @@ class ChartOptOutStore:
 
     def __init__(self, data_keys: DataKeyStore) -> None:
         """Store them with the data keys, so that every backup has them."""
-        self._digest = data_keys.digest
-        self._rows = data_keys.rows("objection")
+        self._rows = OBJECTIONS.open(data_keys)
         self._protections = PatientProtections(data_keys)
 
     def find(self, mrns: Sequence[str]) -> RegistrationOptOut | None:
@@ -147,7 +160,7 @@ class ChartOptOutStore:
         with self._changing:
             near = self.with_value_of(objection.number)
             if all(each.number != objection.number for each in near):
-                self._rows.put(self._name(objection.number), msgspec.msgpack.encode([*near, objection]))
+                self._rows.put(normalise_mrn(objection.number), [*near, objection])
 
     def merge(self, noted: Sequence[RegistrationOptOut], withdrawals: Sequence[RegistrationOptOut]) -> None:
         """Store the ``noted`` objections, and remove those with a later withdrawal. Give all of an MRN together.
@@ -174,24 +187,18 @@ class ChartOptOutStore:
                 if {*row} == {*self.with_value_of(plain)}:
                     continue
                 if row:
-                    self._rows.put(self._name(plain), msgspec.msgpack.encode(row))
+                    self._rows.put(plain, row)
                 else:
-                    self._rows.remove(self._name(plain))
+                    self._rows.remove(plain)
 
     def all(self) -> list[RegistrationOptOut]:
         """Return all objections, the newest first."""
-        found = (
-            each for _, row in self._rows.items() for each in msgspec.msgpack.decode(row, type=list[RegistrationOptOut])
-        )
+        found = (each for row in self._rows.values() for each in row)
         return sorted(found, key=lambda each: -each.cause.time_ms)
 
     def with_value_of(self, mrn: str) -> list[RegistrationOptOut]:
         """Return the objections of each MRN that has this value, in any system."""
-        row = self._rows.get(self._name(mrn))
-        return msgspec.msgpack.decode(row, type=list[RegistrationOptOut]) if row else []
-
-    def _name(self, mrn: str) -> bytes:
-        return self._digest(normalise_mrn(mrn)).encode()
+        return self._rows.get(normalise_mrn(mrn)) or []
 
 
 class IdentityCheckStore:
@@ -199,23 +206,18 @@ class IdentityCheckStore:
 
     def __init__(self, data_keys: DataKeyStore) -> None:
         """Store them with the data keys, so that every backup has them."""
-        self._rows = data_keys.rows("checked")
+        self._rows = _ID_CHECKS.open(data_keys)
         self._changing = Lock()
 
     def of(self, patient: bytes) -> list[IdentityCheck]:
         """Return the checks about a patient, in the order in which they were added."""
-        row = self._rows.get(patient)
-        return msgspec.msgpack.decode(row, type=list[IdentityCheck]) if row else []
+        return self._rows.get(patient) or []
 
     def add(self, patient: bytes, check: IdentityCheck) -> None:
         """Store a check. None is ever removed."""
         with self._changing:
             if check not in (earlier := self.of(patient)):
-                self._rows.put(patient, msgspec.msgpack.encode([*earlier, check]))
-
-    def patients(self) -> list[bytes]:
-        """Return the patients who have checks."""
-        return [patient for patient, _ in self._rows.items()]
+                self._rows.put(patient, [*earlier, check])
 
 
 def _first_mrn(identifiers: Sequence[str]) -> str:
@@ -224,22 +226,69 @@ def _first_mrn(identifiers: Sequence[str]) -> str:
 
 def _seed_keys(data_keys: DataKeyStore) -> list[bytes]:
     """Return the key from which this hospital derives its registrations, and then those of its predecessors."""
-    adopted = data_keys.get_value(_ADOPTED_SEEDS)
-    return [data_keys.derived_key(_SEEDS), *(msgspec.msgpack.decode(adopted, type=list[bytes]) if adopted else ())]
+    return [data_keys.derived_key(_SEEDS), *(_ADOPTED_SEEDS.open(data_keys).get(ONLY) or ())]
 
 
-def inherit_opt_outs_and_id_checks(old: DataKeyStore, own: DataKeyStore, renamed: Callable[[str], str]) -> None:
-    """Add a predecessor's objections, checks and flags. ``renamed`` returns what one of its MRNs is called."""
-    objections = ChartOptOutStore(own)
-    old_checks = IdentityCheckStore(old)
-    checks = IdentityCheckStore(own)
-    for objection in ChartOptOutStore(old).all():
-        objections.add(msgspec.structs.replace(objection, number=renamed(objection.number)))
-    PatientProtections(own).adopt(old, renamed)
-    own.put_value(_ADOPTED_SEEDS, msgspec.msgpack.encode(sorted({*_seed_keys(own)[1:], *_seed_keys(old)})))
-    for patient in old_checks.patients():
-        for check in old_checks.of(patient):
-            checks.add(patient, check)
+def _adopt_objections(merger: Merger) -> None:
+    own = ChartOptOutStore(merger.own)
+    for objection in ChartOptOutStore(merger.old).all():
+        own.add(msgspec.structs.replace(objection, number=merger.renamed(objection.number)))
+
+
+def _adopt_seed_keys(merger: Merger) -> None:
+    _ADOPTED_SEEDS.open(merger.own).put(ONLY, sorted({*_seed_keys(merger.own)[1:], *_seed_keys(merger.old)}))
+
+
+OBJECTIONS = Table(
+    "objection",
+    Key[str]("normalised MRN"),
+    list[RegistrationOptOut],
+    content="[objections](unclaimed.md) to a chart without a key",
+    on_damage="fail",
+    at_merger=Import(_adopt_objections, Stage.RESTRICTIONS),
+    at_forget=Keep("the objection still holds"),
+    after_restore="peers",
+)
+_ID_CHECKS = Table(
+    "checked",
+    BY_PATIENT,
+    list[IdentityCheck],
+    content="who has checked the identity of a person who claims a chart",
+    on_damage="fail",
+    at_merger=Merge(union),
+    at_forget=Keep("it shows who gave the chart to whom"),
+    after_restore="backup",
+)
+_ADOPTED_SEEDS = ValueFamily(
+    "keys of registrations by predecessors",
+    SINGLE,
+    list[bytes],
+    content="the keys from which predecessors derived their unclaimed charts",
+    on_damage="fail",
+    at_merger=Import(_adopt_seed_keys, Stage.RESTRICTIONS),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
+_PENDING = ValueFamily(
+    "registration of ",
+    BY_MRN,
+    bytes,
+    content="the key of a chart whose registration is under way",
+    on_damage="fail",
+    at_merger=Drop("the successor derives the same key"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
+_IN_PLACE_OF = ValueFamily(
+    "file in place of ",
+    BY_PATIENT,
+    bytes,
+    content="the chart that replaces one which the wrong person has claimed",
+    on_damage="fail",
+    at_merger=Merge(prefer_own),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
 
 
 class PatientRegistrar:
@@ -258,6 +307,7 @@ class PatientRegistrar:
         """``is_on`` is the setting ``register_without_key``."""
         self._context = context
         self._data_keys = data_keys
+        self._pending_seeds = _PENDING.open(data_keys)
         self._mrn_index = mrn_index
         self._names = names
         self.is_on = is_on
@@ -354,17 +404,17 @@ class PatientRegistrar:
 
         Raises the same errors as ``register``.
         """
-        name = _IN_PLACE_OF + wrong
-        pending = f"{_IN_PLACE_OF.decode()}{encode_did(wrong)}"
-        if (did := await in_thread(self._data_keys.get_value, name)) is None:
+        replacements = _IN_PLACE_OF.open(self._data_keys)
+        pending = f"{_IN_PLACE_OF.name}{encode_did(wrong)}"
+        if (did := await in_thread(replacements.get, wrong)) is None:
             if obstacle := self.why_unavailable():
                 raise obstacle
             async with self._changing:
                 seed = await in_thread(self._seed_for, [pending])
             await self._commit(seed, COMMIT_TIMEOUT_S)
             did = public_key_of(seed)
-            await in_thread(self._data_keys.put_value, name, did)
-        await in_thread(self._data_keys.erase_value, _PENDING + pending.encode())
+            await in_thread(replacements.put, wrong, did)
+        await in_thread(self._pending_seeds.erase, pending)
         return did
 
     async def for_emergency(self, matches: Sequence[MatchedPatient]) -> tuple[list[MatchedPatient], bool]:
@@ -541,11 +591,11 @@ class PatientRegistrar:
 
     def _seed_for(self, mrns: Sequence[str], person: Demographics | None = None) -> bytes:
         """Return the key of a pending registration, or store a new one. It is stored before the submission."""
-        names = [_PENDING + each.encode() for each in mrns if not each.startswith("|")]
-        seed = next(filter(None, map(self._data_keys.get_value, names)), None)
+        names = [each for each in mrns if not each.startswith("|")]
+        seed = next(filter(None, map(self._pending_seeds.get, names)), None)
         seed = seed or (self._derived_seed(mrns, person) if person else None) or random(32)
         for name in names:
-            self._data_keys.put_value(name, seed)
+            self._pending_seeds.put(name, seed)
         return seed
 
     def _derived_seed(self, mrns: Sequence[str], person: Demographics) -> bytes | None:
@@ -602,7 +652,7 @@ class PatientRegistrar:
         await self._mrn_index.learn(did, mrns, traits)
         await in_thread(self._names.learn, did, mrns, person)
         for name in pending:
-            await in_thread(self._data_keys.erase_value, name)
+            await in_thread(self._pending_seeds.erase, name)
 
-    def _pending(self, mrns: Sequence[str]) -> list[bytes]:
-        return [name for name in (_PENDING + each.encode() for each in mrns) if self._data_keys.get_value(name)]
+    def _pending(self, mrns: Sequence[str]) -> list[str]:
+        return [*filter(self._pending_seeds.get, mrns)]

@@ -3,13 +3,31 @@
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum, auto
-from typing import Generic, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 
 from caretrace.protocol.declaring import StateReader
 from node.hospital.vault.data_keys import DataKeyStore
 
 K = TypeVar("K", bound=bytes | str)
 T = TypeVar("T")
+
+
+class Components:
+    """The objects that own rows. A rule needs its owner if the rows are behind a lock or a cache."""
+
+    def __init__(self, *components: object) -> None:
+        """Take at most one object of each class."""
+        self._components = components
+
+    def __call__(self, kind: type[T]) -> T:
+        """Return the component of a class."""
+        for each in self.all(kind):
+            return each
+        raise LookupError(f"there is no {kind.__name__}")
+
+    def all(self, kind: type[T]) -> set[T]:
+        """Return the components of a class that only some nodes have."""
+        return {each for each in self._components if isinstance(each, kind)}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -23,6 +41,7 @@ class Merger:
         mrns: the predecessor's MRNs, as ``system|value``.
         records: the predecessor's records that this member holds now, or must register.
         renamed: returns what an MRN of the predecessor is called here.
+        component: returns a component or a worker of the running node.
     """
 
     member: str
@@ -33,14 +52,7 @@ class Merger:
     mrns: Sequence[str]
     records: Sequence[bytes]
     renamed: Callable[[str], str]
-    components: Sequence[object]
-
-    def component(self, kind: type[T]) -> T:
-        """Return the running node's component of a class. Use it for rows that are behind a lock or a cache."""
-        for each in self.components:
-            if isinstance(each, kind):
-                return each
-        raise LookupError(f"the node has no {kind.__name__}")
+    component: Components
 
 
 class ForgottenPatient(NamedTuple):
@@ -49,6 +61,8 @@ class ForgottenPatient(NamedTuple):
     data_keys: DataKeyStore
     did: bytes
     mrns: Sequence[str]
+    component: Components
+    """Returns one of that home's ``PatientDataStores``."""
 
 
 @dataclass(frozen=True)
@@ -81,6 +95,10 @@ SINGLE = Key[bytes]("", adopted=lambda _: [(ONLY, ONLY)])
 """For a family of one value, whose key is ``ONLY``."""
 
 
+Step = Callable[[Merger], Awaitable[None] | None]
+"""A step of a merger. It runs in a thread, unless it is async, and once, also if several tables name it."""
+
+
 class Stage(IntEnum):
     """The order of a merger. All that restricts a record comes before its data key, with which it is served."""
 
@@ -104,24 +122,26 @@ def prefer_own(own: T, _adopted: T) -> T:
     return own
 
 
-def union(own: list[T], adopted: list[T]) -> list[T]:
+def union(own: list[Any], adopted: list[Any]) -> list[Any]:
     """Append the entries that this member lacks."""
     return own + [each for each in adopted if each not in own]
 
 
 @dataclass(frozen=True)
 class Import:
-    """At a merger, call ``run``: in a thread, unless it is async. Tables may share one ``Import``, which runs once."""
+    """At a merger, ``run`` copies the rows."""
 
-    run: Callable[[Merger], Awaitable[None] | None]
+    run: Step
     stage: Stage = Stage.CHARTS
 
 
 @dataclass(frozen=True)
 class Rebuild:
-    """At a merger, copy nothing. The successor makes its own rows from ``source``."""
+    """At a merger, copy nothing. The successor makes its own rows from ``source``. ``run`` starts that."""
 
     source: str
+    run: Step | None = None
+    stage: Stage = Stage.AFTER_DATA_KEYS
 
 
 @dataclass(frozen=True)
@@ -143,3 +163,13 @@ class Keep:
     """At ``patient forget``, the rows stay."""
 
     reason: str
+
+
+NO_NAMES = Keep("it has no name, birth date or address")
+
+
+@dataclass(frozen=True)
+class With:
+    """The rows are imported, or erased, together with what they belong to: another table, or a file of the home."""
+
+    owner: str

@@ -16,7 +16,9 @@ from typing_extensions import override
 
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
+from node.hospital.vault.store import CustodyStore, ErasableRows
 from node.hospital.vault.table_rules import (
+    BY_PATIENT,
     Drop,
     Erase,
     ForgottenPatient,
@@ -28,6 +30,7 @@ from node.hospital.vault.table_rules import (
     Merger,
     Rebuild,
     T,
+    With,
 )
 
 MARK = b"\x01"
@@ -56,8 +59,8 @@ class Declaration(ABC, Generic[K, T]):
     _: KW_ONLY
     content: str
     on_damage: Literal["fail", "rebuild"]
-    at_merger: Merge[T] | Import | Rebuild | Drop
-    at_forget: Erase | Keep
+    at_merger: Merge[T] | Import | With | Rebuild | Drop
+    at_forget: Erase | With | Keep
     after_restore: Literal["backup", "peers"]
 
     def __post_init__(self) -> None:
@@ -116,13 +119,25 @@ class Table(Declaration[K, T]):
 
     @override
     def open(self, data_keys: DataKeyStore) -> "StoredTable[K, T]":
-        return StoredTable(self, data_keys)
+        return StoredTable(self, data_keys, data_keys.rows(self.name))
 
     @override
     def _adopted_rows(self, merger: Merger) -> Iterable[tuple[K, T]]:
-        if self.key.adopted:
+        if self.key.adopted and self.key is not BY_PATIENT:
             return super()._adopted_rows(merger)
         return cast("Iterable[tuple[K, T]]", self.open(merger.old).items())
+
+
+class PlainTable(Table[bytes, T]):
+    """A table without the second layer of encryption: its contents are no secrets, or their owner encrypts them."""
+
+    @override
+    def open(self, data_keys: DataKeyStore) -> "StoredTable[bytes, T]":
+        return StoredTable(self, data_keys, self.rows(data_keys.store))
+
+    def rows(self, store: CustodyStore) -> ErasableRows:
+        """Return its rows, not decoded. That needs no key of the member."""
+        return ErasableRows(store, self.name)
 
 
 class ValueFamily(Declaration[K, T]):
@@ -153,13 +168,17 @@ class StoredValues(ABC, Generic[K, T]):
             RowDamagedError, DataKeyDamagedError: the row is damaged, and cannot be rebuilt.
         """
         try:
-            content = self._read(key)
-            return None if content is None else self._declared.decode(content)
+            return self.get_or_fail(key)
         except (RowDamagedError, DataKeyDamagedError) as error:
             if self._declared.on_damage == "fail":
                 raise
             log.error("a row of the table %s is damaged, and will be rebuilt: %s", self._declared.name.strip(), error)
             return None
+
+    def get_or_fail(self, key: K) -> T | None:
+        """Like ``get``, for a caller that cannot rebuild the row: damage always raises an error."""
+        content = self._read(key)
+        return None if content is None else self._declared.decode(content)
 
     @abstractmethod
     def put(self, key: K, value: T) -> None:
@@ -197,10 +216,10 @@ class StoredTable(StoredValues[K, T]):
         rows: the same rows, not decoded, for a ``ChangeFeed``.
     """
 
-    def __init__(self, declared: Table[K, T], data_keys: DataKeyStore) -> None:
+    def __init__(self, declared: Table[K, T], data_keys: DataKeyStore, rows: ErasableRows) -> None:
         """Use ``Table.open``."""
         super().__init__(declared, data_keys)
-        self.rows = data_keys.rows(declared.name)
+        self.rows = rows
 
     @override
     def put(self, key: K, value: T) -> None:

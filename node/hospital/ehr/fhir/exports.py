@@ -21,11 +21,31 @@ from node.hospital.people.protections import FORGOTTEN, PROTECTED, protection_fl
 from node.hospital.people.unclaimed import PatientRegistrar, PatientRegistrationError
 from node.hospital.records.ingest.request import EHR_SYSTEM
 from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.table_rules import NO_NAMES, Drop, Key
+from node.hospital.vault.tables import ValueFamily
 
 UNKNOWN_SERVER = "https://ehr.invalid"
 """Stands for the address of an EHR that gives only exports."""
-_PATIENT = b"number at the source of "
-_MEDICATION = b"medicine at the source: "
+_PATIENTS = ValueFamily(
+    "number at the source of ",
+    Key[str]("Patient/id"),
+    bytes,
+    content="the MRNs and the merge of a Patient in an earlier export",
+    on_damage="fail",
+    at_merger=Drop("the ids are those of another EHR"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
+_MEDICATIONS = ValueFamily(
+    "medicine at the source: ",
+    Key[str]("Medication/id"),
+    bytes,
+    content="a Medication of an earlier export",
+    on_damage="fail",
+    at_merger=Drop("the ids are those of another EHR"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
 
 
 class ChartImportResult(NamedTuple):
@@ -148,14 +168,14 @@ class BulkImporter:
 
     async def _undo_merge(self, name: str, person: EhrPerson) -> None:
         """Remove a patient from the chart of the survivor that an earlier export named."""
-        before = await in_thread(self._data_keys.get_value, _PATIENT + name.encode())
+        before = await in_thread(_PATIENTS.open(self._data_keys).get, name)
         if before and (successor := merge_survivor_of(parse_resource(before))):
             survivor = await self._patient(successor, b"")
             mrn = person.mrn_of(person.ids[0], self._system)
             patient = await self._owner(person._replace(resources=(survivor,))) if survivor else None
             if patient and await self._synchroniser.mrns_of(patient) != (mrn,):
                 await self._merges.separate(patient, [mrn])
-            await in_thread(self._data_keys.erase_value, _PATIENT + name.encode())
+            await in_thread(_PATIENTS.open(self._data_keys).erase, name)
 
     def _obstacle(self, mrns: Sequence[str], is_known: bool) -> str:
         """Return the code of the reason why an export must not register a patient, if any."""
@@ -170,7 +190,7 @@ class BulkImporter:
         """Return a Patient. An export of changes lacks those that have not changed."""
         content: bytes | None = stated
         if not content:
-            content = await in_thread(self._data_keys.get_value, _PATIENT + name.encode())
+            content = await in_thread(_PATIENTS.open(self._data_keys).get, name)
         if not content and self._ehr.base:
             content = await run_ehr_request(self._ehr.read, name)
         resource = parse_resource(content) if content else None
@@ -188,9 +208,9 @@ class BulkImporter:
         }
         earlier = dict[str, bytes]()
         for name in (each for each in named if each.startswith("Medication/") and NAME.fullmatch(each)):
-            stored = self._data_keys.get_value(_MEDICATION + name.encode())
+            stored = _MEDICATIONS.open(self._data_keys).get(name)
             if name in resources and resources[name] != stored:
-                self._data_keys.put_value(_MEDICATION + name.encode(), resources[name])
+                _MEDICATIONS.open(self._data_keys).put(name, resources[name])
             elif stored:
                 earlier[name] = stored
         return earlier
@@ -203,4 +223,4 @@ class BulkImporter:
             patient: dict[str, Any] = {"resourceType": "Patient", "id": own_id, "identifier": identifiers}
             if own_id != person.ids[0]:
                 patient["link"] = [{"type": "replaced-by", "other": {"reference": f"Patient/{person.ids[0]}"}}]
-            self._data_keys.put_value(_PATIENT + f"Patient/{own_id}".encode(), msgspec.json.encode(patient))
+            _PATIENTS.open(self._data_keys).put(f"Patient/{own_id}", msgspec.json.encode(patient))

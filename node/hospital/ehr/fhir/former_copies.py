@@ -6,25 +6,33 @@ EHR, and an undone merge would be applied again. Everything here blocks on the d
 
 from collections.abc import Iterable, Iterator
 
-import msgspec
 from msgspec.structs import replace
 
 from caretrace.protocol.ids import IdKind
-from node.hospital.ehr.progress import COPIES, SyncedResourceIndex, load_sync_row
-from node.hospital.ehr.visits import VisitHistoryStore
+from node.hospital.ehr.progress import COPIES, SyncedResourceIndex
 from node.hospital.member.context import MemberContext
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.table_rules import BY_PATIENT, NO_NAMES, Import
+from node.hospital.vault.tables import Table
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_versions
 
-_ADOPTED = "adoptedcopies"
+_ADOPTED = Table(
+    "adoptedcopies",
+    BY_PATIENT,
+    list[SyncedResourceIndex],
+    content="the `sourced` rows of predecessors",
+    on_damage="rebuild",
+    at_merger=Import(lambda merger: adopt_predecessor_sync_state(merger.old, merger.own, merger.patients)),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
 
 
 def adopt_predecessor_sync_state(old: DataKeyStore, own: DataKeyStore, patients: Iterable[bytes]) -> None:
-    """Adopt a predecessor's visits and copy indexes. The indexes apply once this hospital reads the same EHR."""
-    VisitHistoryStore(own).adopt(old)
-    for patient in {name for kind in (COPIES, _ADOPTED) for name, _ in old.rows(kind).items()}:
+    """Adopt a predecessor's copy indexes. They apply once this hospital reads the same EHR."""
+    for patient in {name for table in (COPIES, _ADOPTED) for name, _ in table.open(old).items()}:
         _adopt(own, patient, _all_lists(old, patient))
     # A chart that nobody has read since it got an MRN is still indexed under the MRN's former chart.
     mrn_index = MrnIndex(old)
@@ -36,18 +44,18 @@ def adopt_predecessor_sync_state(old: DataKeyStore, own: DataKeyStore, patients:
 
 def _adopt(own: DataKeyStore, patient: bytes, lists: list[SyncedResourceIndex]) -> None:
     others = [each for each in _adopted(own, patient) if each not in lists]
-    own.rows(_ADOPTED).put(patient, msgspec.msgpack.encode(lists + others))
+    _ADOPTED.open(own).put(patient, lists + others)
 
 
 def _all_lists(data_keys: DataKeyStore, patient: bytes) -> list[SyncedResourceIndex]:
     return [
-        *filter(None, [load_sync_row(data_keys.rows(COPIES), patient, SyncedResourceIndex)]),
+        *filter(None, [COPIES.open(data_keys).get(patient)]),
         *_adopted(data_keys, patient),
     ]
 
 
 def _adopted(data_keys: DataKeyStore, patient: bytes) -> list[SyncedResourceIndex]:
-    return load_sync_row(data_keys.rows(_ADOPTED), patient, list[SyncedResourceIndex]) or []
+    return _ADOPTED.open(data_keys).get(patient) or []
 
 
 class InheritedSyncIndexMerger:
@@ -79,7 +87,7 @@ class InheritedSyncIndexMerger:
 
     def _lists(self, patient: bytes, own: SyncedResourceIndex) -> Iterator[SyncedResourceIndex]:
         for did in dict.fromkeys((patient, *(source for _, source in self._mrn_index.former_charts(patient)))):
-            if did != patient and (left := load_sync_row(self._data_keys.rows(COPIES), did, SyncedResourceIndex)):
+            if did != patient and (left := COPIES.open(self._data_keys).get(did)):
                 yield left
             for adopted in _adopted(self._data_keys, did):
                 # Another EHR has other resources under the same ids.

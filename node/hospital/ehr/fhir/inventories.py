@@ -23,11 +23,22 @@ from node.hospital.ehr.progress import (
 )
 from node.hospital.member.threads import in_thread
 from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.table_rules import NO_NAMES, ONLY, SINGLE, Drop
+from node.hospital.vault.tables import ValueFamily
 
 _Kind = Annotated[str, msgspec.Meta(pattern=r"\A[A-Z][A-Za-z]{1,63}\Z")]
 _Kinds = Annotated[list[_Kind], msgspec.Meta(max_length=256)]
 _Time = Annotated[int, msgspec.Meta(ge=0, le=1 << 45)]
-_IMPORTED = b"the source has imported an export"
+_IMPORTED = ValueFamily(
+    "the source has imported an export",
+    SINGLE,
+    bytes,
+    content="says that charts may have come from a bulk export",
+    on_damage="fail",
+    at_merger=Drop("the successor has its own"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
 _FAILED = "an export is incomplete. Repeat it and import it with its manifest.json, or import a whole export"
 _MISSING = "a later export no longer has it. If the EHR has deleted it, import that export with --missing withdraw"
 
@@ -73,7 +84,7 @@ class BulkExportReconciler:
     async def has_any(self) -> bool:
         """Tell whether the hospital has ever imported an export."""
         if self._has_any is None:
-            self._has_any = bool(await in_thread(self._data_keys.get_value, _IMPORTED, reads_only=True))
+            self._has_any = bool(await in_thread(_IMPORTED.open(self._data_keys).get, ONLY, reads_only=True))
         return self._has_any
 
     async def coverage(self, patient: bytes, kinds: Collection[str]) -> ChartSyncCoverage:
@@ -121,7 +132,7 @@ class BulkExportReconciler:
 
     async def _mark_imported(self) -> None:
         if not await self.has_any():
-            await in_thread(self._data_keys.put_value, _IMPORTED, b"1")
+            await in_thread(_IMPORTED.open(self._data_keys).put, ONLY, b"1")
             self._has_any = True
 
     async def _compare(self, target: ChartSyncTarget, inventory: ExportedResourceList) -> SyncResult:

@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 
-import msgspec
 from typing_extensions import override
 
 from caretrace.protocol.codec import DecodeError
@@ -22,15 +21,15 @@ from node.hospital.member.patient_worker import PersistentPatientWorker
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock
 from node.hospital.people.demographics_store import DemographicsStore
-from node.hospital.people.mrn_index import load_patient_value
 from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.table_rules import BY_PATIENT, NO_NAMES, ONLY, SINGLE, Keep, Key, Merger, Rebuild
+from node.hospital.vault.tables import MARK, Table, ValueFamily
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, Patient, is_member_or_successor
 from node.ledger.contracts.signers import active_member_or_successor
 from node.ledger.network.peers import NO_SUCH_SERVICE
 from node.ledger.views.people import all_patients
 from node.ledger.views.rendering import walk_linked_list
 
-_SCANNED = b"the consents of earlier releases are indexed"
 _UNNAMED_PER_RESCAN = 256
 _UNNAMED_PER_VISIT = 4
 
@@ -75,7 +74,8 @@ class ConsentingPatientIndex(PersistentPatientWorker):
         super().__init__(context, data_keys)
         self._names = names
         self._on_possible_match = on_possible_match
-        self._unnamed = data_keys.rows("unnamed")
+        self._unnamed = _UNNAMED.open(data_keys)
+        self._consenting = _CONSENTING.open(data_keys)
         self._newest_unnamed = deque[bytes](maxlen=_UNNAMED_PER_VISIT)
         self._turns: Iterator[bytes] = iter(())
 
@@ -95,12 +95,12 @@ class ConsentingPatientIndex(PersistentPatientWorker):
     @override
     async def pending_jobs(self) -> set[bytes]:
         """Return the unfinished patients. Once, add those who consented before this worker first ran."""
-        if await in_thread(self._data_keys.get_value, _SCANNED, reads_only=True):
+        if await in_thread(_SCANNED.open(self._data_keys).get, ONLY, reads_only=True):
             return await super().pending_jobs() | await in_thread(self._next_unnamed, reads_only=True)
         patients = (did for did, _ in all_patients(self._context.ledger))
         self.enqueue(*await in_thread(lambda: [*filter(self._hospital_of, patients)], reads_only=True))
         due = await super().pending_jobs()
-        await in_thread(self._data_keys.put_value, _SCANNED, b"\x01")
+        await in_thread(_SCANNED.open(self._data_keys).put, ONLY, MARK)
         return due
 
     @override
@@ -135,7 +135,7 @@ class ConsentingPatientIndex(PersistentPatientWorker):
         if is_unnamed == bool(await in_thread(self._unnamed.get, patient, reads_only=True)):
             return
         if is_unnamed:
-            await in_thread(self._unnamed.put, patient, b"\x01")
+            await in_thread(self._unnamed.put, patient, MARK)
             self._newest_unnamed.append(patient)
         else:
             await in_thread(self._unnamed.remove, patient)
@@ -152,12 +152,12 @@ class ConsentingPatientIndex(PersistentPatientWorker):
         """Return this hospital's other charts with the same name and birth date."""
         names = _row_names(person)
         for name in names:
-            self._data_keys.put_value(name, msgspec.msgpack.encode(sorted({*self._listed(name), patient})))
+            self._consenting.put(name, sorted({*self._listed(name), patient}))
         born = self._names.by_birth_date(person.birth_date) if names else []
         return [each.did for each in born if each.did and each.did != patient and names & _row_names(each.person)]
 
-    def _listed(self, name: bytes) -> list[bytes]:
-        return load_patient_value(self._data_keys, name, list[bytes]) or []
+    def _listed(self, name: str) -> list[bytes]:
+        return self._consenting.get(name) or []
 
     def _hospital_of(self, patient: bytes) -> str:
         """Return the hospital of a patient who has consented to this one; empty for any other patient."""
@@ -172,9 +172,44 @@ class ConsentingPatientIndex(PersistentPatientWorker):
         )
 
 
-def _row_names(person: Demographics) -> set[bytes]:
+def _row_names(person: Demographics) -> set[str]:
     """The store keeps the name of a value only as a keyed hash."""
     givens = name_tokens(person.given)[:1] if person.birth_date else []
-    return {
-        f"consenting {person.birth_date} {one} {other}".encode() for one in givens for other in person.family_tokens
-    }
+    return {f"{person.birth_date} {one} {other}" for one in givens for other in person.family_tokens}
+
+
+def _scan_again(merger: Merger) -> None:
+    """Have those indexed who have consented to the predecessor."""
+    _SCANNED.open(merger.own).erase(ONLY)
+
+
+_SCANNED = ValueFamily(
+    "the consents of earlier releases are indexed",
+    SINGLE,
+    bytes,
+    content="says that the whole ledger was searched for consents to this hospital",
+    on_damage="rebuild",
+    at_merger=Rebuild("the ledger's consents", _scan_again),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
+_CONSENTING = ValueFamily(
+    "consenting ",
+    Key[str]("birth date, name"),
+    list[bytes],
+    content="index: other hospitals' patients who have consented to this one",
+    on_damage="fail",
+    at_merger=Rebuild("the ledger's consents"),
+    at_forget=Keep("the name is another hospital's, and only a keyed hash"),
+    after_restore="backup",
+)
+_UNNAMED = Table(
+    "unnamed",
+    BY_PATIENT,
+    bytes,
+    content="says that the hospital of such a patient knows no name yet",
+    on_damage="fail",
+    at_merger=Rebuild("the ledger's consents"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)

@@ -8,8 +8,7 @@ from caretrace.operations.patient_names import NameText
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from node.formats.fhir.patient_matching import KEPT_MAX, Demographics, sanitise_text
 from node.hospital.member.peer_service import PeerRpcMethod
-from node.hospital.people.identity_rules import Trait
-from node.hospital.people.linked_charts import LinkGrade
+from node.hospital.people.identity_rules import LinkGrade, Trait
 
 LINKS_MAX = 16
 _Texts = Annotated[tuple[NameText, ...], msgspec.Meta(max_length=KEPT_MAX)]

@@ -13,7 +13,8 @@ from node.hospital.ehr.visits import VisitHistoryStore
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.people import mpi
-from node.hospital.people.linked_charts import ChartLink, ChartRelationStore, LinkGrade
+from node.hospital.people.identity_rules import LinkGrade
+from node.hospital.people.linked_charts import ChartLink, ChartRelationStore
 from node.hospital.people.mpi_store import MpiStore, find_chart_by_mrns, mrn_without_hospital_system
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.person import BY_MERGE, Person, person_of

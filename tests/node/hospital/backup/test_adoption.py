@@ -29,7 +29,7 @@ from node.hospital.backup.backups import AdoptedPredecessorBackup, adopt_predece
 from node.hospital.backup.sets import OLD_KEY_FILE, BackupError, BackupFolder
 from node.hospital.mail.mailer import BlockScanProgress, MailStore, NotificationAddress, Subscriber
 from node.hospital.member.custodian import payer_for
-from node.hospital.people import demographics_store, mrn_index, unclaimed
+from node.hospital.people import demographics_store, mrn_index
 from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.key_backups import WrappedKeyBackup, WrappedKeyBackupList
 from node.hospital.people.unclaimed import IdentityCheck, RegistrationOptOut
@@ -206,7 +206,7 @@ async def test_a_record_that_was_erased_after_the_backup_does_not_come_back(merg
         merger.adopt()
         assert await merger.take_in() == []
         # A successor keeps the key of its predecessor's registrations, which is about no patient.
-        merger.east.data_keys.erase_value(unclaimed._ADOPTED_SEEDS)
+        merger.east.data_keys.erase_value(b"keys of registrations by predecessors")
         merger.east.data_keys.erase_value(b"position of " + CopyConsentWorker.stored_as)
         assert merger.east.files() == ["datakeys/names.key"]
 

@@ -5,6 +5,7 @@ import pytest
 from caretrace.protocol.record import RequestErasure
 from node.formats.fhir.patient_matching import demographics_of
 from node.hospital.ehr.fhir.former_copies import adopt_predecessor_sync_state
+from node.hospital.ehr.visits import VisitHistoryStore
 from node.ledger.contracts.treatment import TREATMENTS
 from tests.node.hospital.ehr.test_merges import (
     ALLERGY,
@@ -50,6 +51,7 @@ def succeed(town, *, erased=b"", **settings):
         new.vault.copy_from(old.vault, key.blob, old.vault.size_bytes(key.blob))
         new.data_keys.keep(record, key)
     new.patient_search.names.adopt(old.patient_search.names, "north", old.patient_search.names.by_did(PIA.key).mrns)
+    VisitHistoryStore(new.data_keys).adopt(old.data_keys)
     adopt_predecessor_sync_state(old.data_keys, new.data_keys, ())
     town.start(searches=(ALLERGY,), **settings)
     town.grant()
