@@ -143,10 +143,13 @@ class MailSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     password_file: str = ""
 
 
-EHR_SEARCHES = (
+CHART_TYPES = (
     *("AllergyIntolerance", "MedicationRequest", "MedicationStatement", "Condition", "Encounter", "DiagnosticReport"),
-    *("Observation", "Immunization", "Procedure", "Device", "DocumentReference", "MedicationAdministration"),
+    *("Observation", "Immunization", "Procedure", "Device", "DocumentReference", "MedicationAdministration", "Flag"),
 )
+"""The types that readers expect in every chart. Another type that is not copied is a gap only in a search for it."""
+EHR_SEARCHES = (*CHART_TYPES, "ServiceRequest?directives", "Consent?directives", "DeviceUseStatement", "CarePlan")
+"""The default searches, which fill each section of the patient summary."""
 _WebAddress = Annotated[str, msgspec.Meta(pattern=r"\A(https?://[^\s@?#]{1,500})?\Z")]
 _ResourceType = Annotated[str, msgspec.Meta(pattern=r"\A[A-Z][A-Za-z]{1,63}\Z")]
 _Search = Annotated[str, msgspec.Meta(pattern=r"\A[A-Z][A-Za-z]{1,63}(\?[!-\"$-~]{1,500})?\Z")]

@@ -11,6 +11,7 @@ _CAUSES = {
     "refused": "{member} has {what} in its EHR that could not be copied; ask that hospital",
     "withheld": "the EHR of {member} has withheld {what}; ask that hospital",
     "not_copied": "{member} does not copy all {what} from its EHR; ask that hospital",
+    "only_directives": "of the {what} in its EHR, {member} copies only advance directives; ask that hospital",
     "identity": "{member} is not sure who the patient is in its EHR, so {what} may be missing; ask that hospital",
     "linked": "{member} knows another chart of this patient, whose {what} are not included",
     "matching": "{member} is still asking other hospitals for this patient, so {what} may be missing",
@@ -28,7 +29,7 @@ class RecordGap(Struct, kw_only=True):
     """A response may lack data that the hospital ``member`` has. Treat a ``cause`` that you do not know as a gap too.
 
     The causes are ``copying``, ``outdated``, ``unreachable``, ``refused``, ``withheld``, ``not_copied``, ``identity``,
-    ``linked``, ``matching``, ``old_partner``, ``possible_match``, ``converted``,
+    ``linked``, ``matching``, ``old_partner``, ``possible_match``, ``converted``, ``only_directives``,
     ``lost``, ``left``, ``not_permitted``, ``not_searched`` and ``unknown``. ``types`` are FHIR types; none mean all.
     ``as_of`` is when the hospital last read them from its EHR. ``records`` are those concerned, if the ledger has them.
     """

@@ -47,6 +47,8 @@ def entry(kind: str, own_id: str, text: str, of: str = "p1", **more: Any) -> Jso
         "MedicationRequest": {"subject": subject, "status": "active", "intent": "order", "authoredOn": "2026-03-01"}
         | ({} if "medicationReference" in more else {"medicationCodeableConcept": concept}),
         "DocumentReference": {"subject": subject, "status": "current", "type": concept},
+        "Flag": {"subject": subject, "status": "active", "code": concept},
+        "ServiceRequest": {"subject": subject, "status": "active", "intent": "order", "code": concept},
     }.get(kind, {"subject": subject, "status": "final", "code": concept, "effectiveDateTime": "2026-03-01"})
     return {"resourceType": kind, "id": own_id} | own | more
 

@@ -547,7 +547,7 @@ class Demographics(_Particulars, frozen=True, kw_only=True):
             national_id=new.national_id or self.national_id,
             other_mrns=tuple(dict.fromkeys((*self.other_mrns, *new.other_mrns)))[-KEPT_MAX:],
             earlier=self.earlier,
-            contacts=self.contacts if is_old else new.contacts or self.contacts,
+            contacts=self.contacts if is_old else _updated_contacts(self.contacts, new.contacts),
         )
 
     def resource(self) -> dict[str, Any]:
@@ -579,6 +579,13 @@ def demographics_of(people: Sequence[dict[str, Any]]) -> Demographics:
         death=next(filter(None, map(_death, people)), ""),
         contacts=next(filter(None, map(_phone_contacts, people)), ()),
     )
+
+
+def _updated_contacts(old: Sequence[PhoneContact], new: Sequence[PhoneContact]) -> tuple[PhoneContact, ...]:
+    """Replace the patient's own numbers and the next of kin separately: most messages state only the former."""
+    own = [each for each in new if not each.relationship] or [each for each in old if not each.relationship]
+    kin = [each for each in new if each.relationship] or [each for each in old if each.relationship]
+    return (*own, *kin)[:CONTACTS_MAX]
 
 
 def _phone_contacts(person: dict[str, Any]) -> tuple[PhoneContact, ...]:

@@ -13,7 +13,7 @@ from node.formats.hl7v2.contacts import read_contact_elements
 if TYPE_CHECKING:
     from node.formats.hl7v2.parser import Hl7Message
 
-_SEGMENTS = (b"MSH", b"EVN", b"PID", b"PD1", b"PV1", b"PV2", b"MRG", b"ARV")
+_SEGMENTS = (b"MSH", b"EVN", b"PID", b"PD1", b"PV1", b"PV2", b"MRG", b"ARV", b"NK1")
 _LINE = re.compile(rb"[^\r\n]+")
 _TIME = re.compile(r"([0-9]{8,14})(?:\.[0-9]*)?([+-][0-9]{4})?")
 _INDICATORS = (("PD1", 12), ("PV2", 22))
@@ -86,7 +86,7 @@ def parse_hl7_event(message: bytes) -> Hl7Event:
     if len(header) < 9:
         raise ValueError("the message does not begin with a whole MSH segment")
     lines = [each for line in _LINE.finditer(message) if (each := line[0].lstrip())[:3] in _SEGMENTS]
-    lines = [each for each in lines if each.rstrip() not in (b"PD1", b"PV2")]
+    lines = [each for each in lines if each.rstrip() not in (b"PD1", b"PV2", b"NK1")]
     if sum(map(len, lines)) > SEGMENTS_BYTES_MAX:
         raise ValueError(f"its segments about patients have more than {SEGMENTS_BYTES_MAX} bytes")
     if sum(each.startswith(b"MSH") for each in lines) > 1:
@@ -129,7 +129,9 @@ def msh_fields_of(message: bytes) -> list[str]:
 def _fingerprint(header: Sequence[str], segments: Sequence[bytes]) -> str:
     """Hash sender, event, id and patients: some senders use an id twice. The time stands in for a missing id."""
     named = (*header[2:4], header[8], "".join(header[9:10]) or header[6])
-    return blake2b(repr((named, [each.rstrip() for each in segments])).encode(), digest_size=16).hexdigest()
+    # The stored fingerprints of release 0.8.0 do not cover NK1.
+    said = [each.rstrip() for each in segments if not each.startswith(b"NK1")]
+    return blake2b(repr((named, said)).encode(), digest_size=16).hexdigest()
 
 
 def _seconds(text: str) -> int:

@@ -10,7 +10,7 @@ from caretrace.protocol.consent import ConsentGranted, ConsentRevoked, Provision
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.emergency import EmergencyOpened
 from caretrace.protocol.treatment import TreatmentDeclared
-from node.config import EHR_SEARCHES
+from node.config import CHART_TYPES
 from node.hospital.ehr.progress import ChartSyncState
 from node.hospital.member.context import MemberContext
 from node.hospital.member.workers import CommittedBlock
@@ -37,6 +37,9 @@ _USUAL_CATEGORIES = {kind: (name,) for name, each in CATEGORIES.items() for kind
     "DiagnosticReport": _OF_RESULTS,
     "DocumentReference": ("document", "note", "imaging"),
     "Observation": _OF_RESULTS,
+    "Flag": ("document",),
+    "Consent": ("document",),
+    "ServiceRequest": ("procedure",),
 }
 """The categories under which resources of a type are registered. Other types may have any."""
 
@@ -68,7 +71,7 @@ class SyncTriggers:
     def __init__(self, context: MemberContext, searched: Sequence[str]) -> None:
         """Begin without demands."""
         self._context = context
-        self.kinds = [*dict.fromkeys((*searched, *EHR_SEARCHES))]
+        self.kinds = [*dict.fromkeys((*searched, *CHART_TYPES))]
         self._demands: dict[bytes, _Demand] = {}
         self._rereads: dict[bytes, dict[str, int]] = {}
 

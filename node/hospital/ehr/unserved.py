@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from caretrace.answers.gaps import RecordGap
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.ids import IdKind
-from node.config import EHR_SEARCHES
+from node.config import CHART_TYPES
 from node.hospital.ehr.sync_triggers import types_in_categories
 from node.hospital.member.threads import in_thread
 from node.hospital.records.labels.sensitive import current_records
@@ -28,9 +28,7 @@ async def gaps_of_departed_members(
             records[member].append(IdKind.RECORD.id(record))
             categories[member].update(names)
     return [
-        RecordGap(
-            member=member, cause="left", types=types_in_categories(categories[member], EHR_SEARCHES), records=each
-        )
+        RecordGap(member=member, cause="left", types=types_in_categories(categories[member], CHART_TYPES), records=each)
         for member, each in sorted(records.items())
     ]
 

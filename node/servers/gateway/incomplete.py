@@ -85,6 +85,10 @@ class SearchGaps:
             error = ProblemError(503, "custodian.unreachable", detail, hint="try again", retry_after_s=RETRY_AFTER_S)
             self._refusal = self._refusal or error
 
+    def discard(self, cause: str) -> None:
+        """Drop the gaps with a cause that does not matter to this response."""
+        self._issues = {key: each for key, each in self._issues.items() if key[0] != f"source.{cause}"}
+
     def add_refused(self, member: str, record: str, problem: ProblemError) -> None:
         """Add a record that cannot be read. A list of DocumentReferences still has it, from the ledger."""
         cause = _CAUSES.get(problem.code, "unknown")

@@ -102,6 +102,8 @@ class ChartOperationHandlers:
         pages += await run_concurrently([partial(search, kind) for kind in SUMMARY_TYPES if kind not in _SAFETY_TYPES])
         if dict(pages)["Observation"].next_page:  # A day of vital signs must not displace the laboratory results.
             pages.append(await search("Observation", ("category", "laboratory")))
+        for _, page in pages:
+            page.gaps.discard("only_directives")  # A summary has no other orders.
         if not any(page.matches for _, page in pages):
             for _, page in pages:
                 page.raise_if_refused()

@@ -2,19 +2,29 @@
 
 from node.formats.fhir.file_formats import read_file_as_resource
 from node.formats.fhir.patient_matching import demographics_of, patients_in
-from node.formats.hl7v2.contacts import read_contact_elements
-from node.formats.hl7v2.parser import Hl7Message
+from node.formats.hl7v2.events import parse_hl7_event
 from tests.support.clinical_files import ccd
 
 
+def person_in(*segments):
+    message = "\r".join((r"MSH|^~\&|HIS|NORTH|||20260101||ADT^A01|1|P|2.5", *segments))
+    return demographics_of([parse_hl7_event(message.encode()).subjects[0].resource])
+
+
+def test_a_later_message_without_next_of_kin_keeps_them() -> None:
+    admitted = person_in("PID|1||7||Holm^Greta||||||||555-0100", "NK1|1|Holm^Per|SPO^Spouse||555-0101")
+
+    person = admitted.updated(person_in("PID|1||7||Holm^Greta||||||||555-0177", "NK1"))
+
+    assert person.contacts == (("555-0177", "", ""), ("555-0101", "Per Holm", "Spouse"))
+
+
 def test_numbers_are_read_whole_or_in_parts_and_a_fax_is_none() -> None:
-    segments = (
-        r"MSH|^~\&|HIS|NORTH|||20260101||ADT^A01|1|P|2.5",
+    person = person_in(
         "PID|1||7||Holm^Greta||||||||555-0199^PRN^FX~^NET^Internet^g@example.org~^PRN^PH^^1^555^0100",
         "NK1|1|Holm^Ida|MTH^Mother",
         "NK1|2|Holm^Per|SPO^Spouse||555-0101",
     )
-    person = demographics_of([read_contact_elements(Hl7Message("\r".join(segments)))])
 
     assert person.contacts == (("+1 555 0100", "", ""), ("555-0101", "Per Holm", "Spouse"))
 

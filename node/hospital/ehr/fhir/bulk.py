@@ -18,7 +18,7 @@ import msgspec
 
 from caretrace.keys.private_file import private_writer, write_private
 from caretrace.protocol.codes import CATEGORIES
-from node.config import EHR_SEARCHES
+from node.config import CHART_TYPES
 from node.formats.analysis.bundles import INLINED_TYPES
 from node.formats.analysis.classification import PEOPLE_AND_PLACES
 from node.formats.analysis.identity_keys import references_and_urls_in, to_relative_reference, without_version
@@ -36,6 +36,7 @@ from node.hospital.ehr.fhir.client import (
     decode_ehr_response,
 )
 from node.hospital.ehr.fhir.outcomes import issue_message, issues_of, may_have_missing_results
+from node.hospital.ehr.fhir.presets import SUPPLEMENTARY_TYPES
 from storage.sqlite import FileSchema
 
 # --- Fetching ---------------------------------------------------------------------------------------------------------
@@ -148,7 +149,7 @@ PARCEL_BYTES_MAX = 16 << 20
 FAULTS_SHOWN = 20
 _RANKS = {"EpisodeOfCare": 0, "Encounter": 1, "AllergyIntolerance": 2, "DiagnosticReport": 3}
 """Stays and reports come first, because they pass their labels on."""
-_KINDS = {*EHR_SEARCHES, *(kind for each in CATEGORIES.values() for kind in each.resource_types)}
+_KINDS = {*CHART_TYPES, *SUPPLEMENTARY_TYPES, *(kind for each in CATEGORIES.values() for kind in each.resource_types)}
 _NARROWING = ("_since", "_until", "_typeFilter")
 ALL_KINDS = "Patient"
 _SCHEMA = FileSchema(

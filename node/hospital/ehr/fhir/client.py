@@ -306,12 +306,15 @@ class EhrClient:
         Raises:
             EhrError: it does not answer.
         """
+        with self._detecting_outage():
+            self._read_capabilities()
+        return self._offered
+
+    def _read_capabilities(self) -> None:
         if self._offered is None:
-            with self._detecting_outage():
-                reply = self._send_with_retries(f"{self.base}/metadata", {"Accept": FHIR_JSON})
+            reply = self._send_with_retries(f"{self.base}/metadata", {"Accept": FHIR_JSON})
             kinds = frozenset(map(str, values_at(_as_json(reply.body), "rest.resource.type")))
             self._offered = kinds if "Patient" in kinds else None
-        return self._offered
 
     def read(self, name: str, gone: tuple[int, ...] = GONE) -> bytes | None:
         """Return a resource by its type and id; None if the EHR answers with a status of ``gone``.
@@ -343,7 +346,9 @@ class EhrClient:
         Raises:
             EhrError: the request has failed.
         """
-        request_headers = {"Accept": FHIR_JSON, "Prefer": "handling=strict", **(headers or {})}
+        # By default, HAPI answers a repeated search from its cache for a minute.
+        usual = {"Accept": FHIR_JSON, "Prefer": "handling=strict", "Cache-Control": "no-cache"}
+        request_headers = {**usual, **(headers or {})}
         with self._detecting_outage():
             reply = self._with_token(url, request_headers, method, into)
             if reply.status >= 500:
@@ -480,9 +485,11 @@ class EhrClient:
         def form(algorithm: str, scope: str) -> bytes:
             return urlencode(build_token_request(keys[algorithm], client, url, scope, int(self._now_s()))).encode()
 
+        with suppress(EhrError):  # The scopes are then found by trial.
+            self._read_capabilities()
         refusals = list[EhrResponse]()
         for algorithm in sorted(algorithms, key=lambda each: each != self._last_login[0]):
-            for scope in sorted(self.plan.scopes(), key=lambda each: each != self._last_login[1]):
+            for scope in sorted(self.plan.scopes(self._offered), key=lambda each: each != self._last_login[1]):
                 reply = self._send_with_retries(url, headers, "POST", partial(form, algorithm, scope))
                 if reply.status not in (400, 401):
                     self._last_login = algorithm, scope

@@ -8,6 +8,7 @@ import trio
 
 from caretrace.answers.gaps import RecordGap
 from node.config import EhrSettings
+from node.formats.analysis.bundles import INLINED_TYPES
 from node.formats.fhir.search import DOCUMENT
 from node.hospital.ehr.fhir.client import EhrClient
 from node.hospital.ehr.fhir.inventories import BulkExportReconciler
@@ -114,6 +115,8 @@ class SyncGapReporter:
             lacks=(
                 *self._gaps(patient, wanted, progress),
                 *gaps_for_types("unreachable" if is_failing else "outdated", old, progress),
+                *gaps_for_types("not_copied", self._unusual_types(query), progress),
+                *gaps_for_types("only_directives", self._filtered_types(query), progress),
             ),
             read_ms=tuple((kind, each.time_ms) for kind, each in progress.readings.items() if kind in wanted),
             is_rereading=(bool(old) and not is_failing and self.rereads.is_worth_waiting(patient))
@@ -202,7 +205,16 @@ class SyncGapReporter:
         wanted = synchroniser.triggers.kinds if is_own else await synchroniser.wanted_types(patient)
         if not wanted:
             return await self._of_unsynced(patient, query)
-        return await self._inventories.coverage(patient, [each for each in wanted if each not in self._ehr.plan.absent])
+        kinds = [each for each in wanted if each not in self._ehr.plan.absent]
+        return await self._inventories.coverage(patient, [*kinds, *self._unusual_types(query)])
+
+    def _unusual_types(self, query: SyncCoverageQuery) -> list[str]:
+        """Return the types of a reader's search that the node neither copies, nor expects in every chart."""
+        known = (*self._synchroniser.triggers.kinds, *self._ehr.plan.absent, *INLINED_TYPES)
+        return [kind for kind in query.fresh if kind not in known]
+
+    def _filtered_types(self, query: SyncCoverageQuery) -> list[str]:
+        return [kind for kind in query.fresh if kind in self._ehr.plan.only_directives]
 
     async def _of_unsynced(self, patient: bytes, query: SyncCoverageQuery) -> ChartSyncCoverage:
         """Return the coverage of a chart that is not synchronised."""

@@ -4,12 +4,12 @@ A preset holds the documented requirements of one vendor's EHR. Without one, the
 falls back to the searches that US Core requires every server to support.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 from urllib.parse import parse_qsl
 
-from node.config import EhrSettings
+from node.config import CHART_TYPES, EHR_SEARCHES, EhrSettings
 
 BirthSearch = Literal["birthdate", "given and family", "family", "name"]
 """What a search for a patient states: the birth date alone, or with parts of the name."""
@@ -34,6 +34,7 @@ _RARE_INTENTS = "proposal,original-order,reflex-order,filler-order,instance-orde
 US_CORE: Mapping[str, ResourceTypeSearchFilters] = {
     "AllergyIntolerance": ResourceTypeSearchFilters(("clinical-status=active,inactive,resolved",)),
     "MedicationRequest": ResourceTypeSearchFilters(("intent=order", "intent=plan"), (f"intent={_RARE_INTENTS}",)),
+    "CarePlan": ResourceTypeSearchFilters(_categories("assess-plan")),
     "Condition": ResourceTypeSearchFilters(_categories("problem-list-item encounter-diagnosis health-concern")),
     "DiagnosticReport": ResourceTypeSearchFilters(_categories("LAB"), _categories("RAD LP29684-5 LP29708-2 LP7839-6")),
     "DocumentReference": ResourceTypeSearchFilters(_categories("clinical-note")),
@@ -44,6 +45,10 @@ US_CORE: Mapping[str, ResourceTypeSearchFilters] = {
 """The parameters that an EHR may require, with all their values."""
 BEYOND_US_CORE = ("MedicationStatement", "MedicationAdministration")
 """An EHR need not have these types. US Core writes what a patient reports taking as a MedicationRequest."""
+SUPPLEMENTARY_TYPES = ("Flag", "ServiceRequest", "Consent", "DeviceUseStatement", "CarePlan")
+"""Many EHRs lack these types, or do not permit them to the node. That must not stop a login or an export."""
+DIRECTIVES = "directives"
+"""A condition that the node applies itself: no search parameter tells a directive from a laboratory order."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -82,7 +87,7 @@ PRESETS: Mapping[str, EhrVendorPreset] = {
     ),
     # Only some of its searches take _count.
     "oracle-health": EhrVendorPreset(
-        absent=("MedicationStatement",),
+        absent=("MedicationStatement", "Flag"),
         births=("birthdate",),
         permissions=("rs", "read"),
         page_length=0,
@@ -113,6 +118,7 @@ class EhrSearchPlan:
         kinds: these types.
         absent: the types that this kind of EHR does not have. They are no gap.
         narrowed: the types of which the operator's parameters may leave something out.
+        only_directives: the types of which only advance directives are copied.
         parameters: what every search adds to its query.
     """
 
@@ -126,25 +132,36 @@ class EhrSearchPlan:
             if kind not in self.absent:
                 self.conditions.setdefault(kind, []).append(condition)
         self.kinds = [*self.conditions]
+        self.only_directives = [kind for kind, each in self.conditions.items() if each == [DIRECTIVES]]
+        for conditions in self.conditions.values():
+            conditions[:] = ["" if each == DIRECTIVES else each for each in conditions]
         self.narrowed = [kind for kind, each in self.conditions.items() if all(map(_narrows, each))]
         count = self.preset.page_length
         practice = settings.practice
         self.parameters = f"&_count={count}" if count else ""
         self.parameters += f"&ah-practice=Organization/a-1.Practice-{practice}" if practice else ""
 
-    def scopes(self) -> list[str]:
-        """Return the scopes to ask for, and those to try if the EHR calls them invalid. Some refuse a wildcard."""
+    def scopes(self, offered: Collection[str] | None = None) -> list[str]:
+        """Return the scopes to ask for, and those to try if the EHR calls them invalid. Some refuse a wildcard.
+
+        ``offered`` are the types in the EHR's CapabilityStatement.
+        """
         if self._settings.scope:
             return [self._settings.scope]
         kinds = [*dict.fromkeys(("Patient", *self.kinds, "Encounter", "Medication", "Binary"))]
+        optional = (*BEYOND_US_CORE, *SUPPLEMENTARY_TYPES)
+        unsupported = [each for each in optional if offered and each not in offered]
         choices = (
-            " ".join(f"system/{kind}.{permission}" for kind in some)
-            for some in (kinds, [each for each in kinds if each not in BEYOND_US_CORE])
+            " ".join(f"system/{kind}.{permission}" for kind in kinds if kind not in omitted)
+            for omitted in ((), unsupported, BEYOND_US_CORE, SUPPLEMENTARY_TYPES, optional)
             for permission in self.preset.permissions
         )
         return [*dict.fromkeys(choices)]
 
-    def export_types(self) -> list[str]:
-        """Return the types of a Bulk Data export."""
-        usual = (each for each in self.kinds if each not in self.preset.unexported)
+    def export_types(self, offered: Collection[str] | None = None) -> list[str]:
+        """Return the types of a Bulk Data export. One type that the EHR does not export may fail all of it."""
+        omitted = {*self.preset.unexported, *self.only_directives}
+        if self._settings.searches == EHR_SEARCHES:
+            omitted |= {*SUPPLEMENTARY_TYPES} - {*CHART_TYPES}.intersection(offered or ())
+        usual = (each for each in self.kinds if each not in omitted)
         return [*dict.fromkeys(("Patient", *(self._settings.export_types or usual)))]

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from node.hospital.ehr.fhir.client import EhrClient, EhrDownError, EhrError, EhrRefusedError, EhrSearchResult
-from node.hospital.ehr.fhir.presets import BEYOND_US_CORE, US_CORE, ResourceTypeSearchFilters
+from node.hospital.ehr.fhir.presets import BEYOND_US_CORE, SUPPLEMENTARY_TYPES, US_CORE, ResourceTypeSearchFilters
 
 _MAY_LACK_PARAMETER = (400, 403, 422)
 """athenahealth answers 403 if a parameter is missing."""
@@ -36,12 +36,13 @@ def search_resource_type(ehr: EhrClient, kind: str, patient: str, condition: str
 
 
 def is_type_unsupported(ehr: EhrClient, kind: str) -> bool:
-    """Tell whether the EHR says that it does not have a type, and US Core allows that.
+    """Tell whether the EHR says that it does not have a type, and need not have it.
 
     Raises:
         EhrError: it does not answer.
     """
-    return kind in BEYOND_US_CORE and (offered := ehr.supported_types()) is not None and kind not in offered
+    is_optional = kind in (*BEYOND_US_CORE, *SUPPLEMENTARY_TYPES)
+    return is_optional and (offered := ehr.supported_types()) is not None and kind not in offered
 
 
 def _search_each(ehr: EhrClient, kind: str, patient: str, conditions: ResourceTypeSearchFilters) -> EhrSearchResult:

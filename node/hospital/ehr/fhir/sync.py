@@ -20,6 +20,7 @@ from node.formats.analysis.bundles import INLINED_TYPES
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import parse_resource
 from node.formats.fhir.patient_matching import contained_resources_by_id, subject_references_of
+from node.formats.fhir.relevance import clinical_relevance_of
 from node.hospital.ehr.fhir.chart_locks import NOBODY, ChartLocks
 from node.hospital.ehr.fhir.client import (
     GONE,
@@ -54,7 +55,7 @@ from node.hospital.records.release.release_policy import FROZEN
 from node.ledger.contracts.entries import PEOPLE, former_hospitals, is_member_or_successor
 from node.ledger.contracts.signers import is_unclaimed_patient
 
-FIRST_KINDS = ("AllergyIntolerance", "MedicationRequest", "MedicationStatement", "Condition")
+FIRST_KINDS = ("AllergyIntolerance", "MedicationRequest", "MedicationStatement", "Condition", "Flag")
 """What a physician needs first, in this order."""
 RESULTS = ("DiagnosticReport", "Observation")
 """They are ingested together, because a report passes its labels to its results."""
@@ -404,6 +405,8 @@ class ChartSynchroniser:
                 )
         if is_restricted or all(each.code == PARTIAL for each in sync_result.problems if each.entry == kind):
             await self._registrar.protections.learn(target.copies.numbers, {f"restricted {kind}": is_restricted})
+        if kind in self._ehr.plan.only_directives:
+            return await in_thread(_directives_among, found, target)
         return found
 
     async def _read_missing(
@@ -531,6 +534,18 @@ def _in_order_of_attempt(resources: Mapping[str, bytes], failed_ms: Mapping[str,
     salt = max(failed_ms.values())
     names = sorted(resources, key=lambda name: (resource_type_of(name), resource_digest(f"{salt}{name}".encode())))
     return {name: resources[name] for name in names}
+
+
+def _directives_among(resources: Mapping[str, bytes], target: ChartSyncTarget) -> dict[str, bytes]:
+    """Return the advance directives, and the copied resources that were one: a revocation must arrive too."""
+    return {name: each for name, each in resources.items() if name in target.copies.entries or _may_be_directive(each)}
+
+
+def _may_be_directive(content: bytes) -> bool:
+    try:
+        return clinical_relevance_of(parse_resource(content)) == "lasting"
+    except (FhirError, ValueError, RecursionError):
+        return True  # Its ingest reports the problem.
 
 
 def _has_changed(target: ChartSyncTarget, name: str, content: bytes) -> bool:

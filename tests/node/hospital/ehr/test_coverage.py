@@ -12,6 +12,7 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Provision
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.people import ChooseMember, Delegate
+from node.formats.fhir.elements import URI_SYSTEM
 from node.hospital.ehr import gaps
 from node.hospital.ehr.fhir import refresh
 from node.hospital.ehr.gap_messages import SyncCoverageQuery
@@ -167,6 +168,26 @@ async def test_a_type_that_the_hospital_does_not_search_is_a_gap(town):
     assert (await town.texts(ALLERGY), await town.search(MEDICINE)) == (["Penicillin"], ([], ["source.not_copied"]))
 
 
+async def test_alerts_and_directives_are_copied_and_other_types_are_a_gap_only_in_their_own_search(town, monkeypatch):
+    monkeypatch.setattr("tests.support.fhir_gateways.faults", lambda _: [])  # The tests' schema lacks these types.
+    directive = entry("ServiceRequest", "s1", "Do not resuscitate")
+    alert = entry("Flag", "f1", "Difficult airway")
+    await copy(town, alert, directive, entry("ServiceRequest", "s2", "Sodium"))
+
+    (copied,), codes = await town.search("ServiceRequest")
+    assert (copied["code"], codes) == (directive["code"], ["source.only_directives"])
+    assert await town.texts("Flag") == ["Difficult airway"]
+    assert (await town.search("ImagingStudy"), await lacks(town.south)) == (([], ["source.not_copied"]), [])
+    query = {"identifier": f"{URI_SYSTEM}|{encode_did(PIA.key)}"}
+    summary = str(await town.gateway.ask("ito", "GET", "/Patient/$summary", params=query))
+    assert [each in summary for each in ("Difficult airway", "resuscitate", "OperationOutcome")] == [True, True, False]
+
+    town.ehr.put(directive | {"status": "revoked"})
+    await town.refresh()
+
+    assert [each["status"] for each in (await town.search("ServiceRequest"))[0]] == ["revoked"]
+
+
 async def test_results_that_arrive_by_mllp_are_no_gap(town):
     town.start(searches=(ALLERGY,), mllp="127.0.0.1:2575", mllp_store=("ORU",))
     await copy(town, PENICILLIN)
@@ -278,7 +299,7 @@ async def test_another_look_costs_the_ehr_nothing_and_an_export_compares_everyth
         "copying"
     ]
     await town.settle()
-    assert (len(searched(town)), await lacks(town.north, OWN)) == (12, [])
+    assert (len(searched(town)), await lacks(town.north, OWN)) == (17, [])
 
 
 async def test_neither_the_operator_nor_a_hospital_that_is_not_hers_can_claim_that_a_patient_looks(town):

@@ -78,7 +78,7 @@ async def test_nothing_is_copied_before_a_consent_and_searches_are_incomplete_un
     await town.settle()
     assert await town.texts("Observation") == [f"Test {each}" for each in range(7)]
     assert searched(town)[:4] == [ALLERGY, MEDICINE, "MedicationStatement", "Condition"]
-    assert len(searched(town)) == len({*searched(town)}) == 12
+    assert len(searched(town)) == len({*searched(town)}) == 17
 
 
 async def test_a_file_is_kept_in_step_until_nobody_may_read_it(town):
@@ -374,7 +374,7 @@ async def test_a_type_that_fails_or_is_refused_holds_up_no_other(town):
 
 
 async def test_a_type_that_is_no_longer_searched_is_no_longer_a_problem(town):
-    town.ehr.intercept = lambda path: outcome(404, "unknown type") if path.startswith("Device") else None
+    town.ehr.intercept = lambda path: outcome(404, "unknown type") if path.startswith("Device?") else None
     await copy(town)
     assert await town.problems() == [("Device", "source.refused")]
 
