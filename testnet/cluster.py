@@ -19,7 +19,8 @@ from urllib.request import ProxyHandler, build_opener
 
 import click
 
-from caretrace.client.errors import CareTraceError
+from caretrace.answers.status import Status
+from caretrace.client.errors import CareTraceError, UnreachableError
 from caretrace.client.http import NodeClient
 from caretrace.client.locator import DAMAGED_HINT, TESTNET_FILE, pid_holding_lock
 from caretrace.protocol.genesis import Genesis, load_file
@@ -52,6 +53,8 @@ _LASTING = (
 # These may hold for a moment: after a node has got new keys, and until it has reached enough upgraded peers.
 _SOON_LASTING = ("refuse its key", "which these members do not support")
 _MOMENT_S = 10.0
+_OTHERS_S = 5.0
+_REQUEST_S = 30.0
 
 testnet_folder = click.option(
     "--dir",
@@ -72,7 +75,7 @@ class ClusterError(CareTraceError):
         super().__init__(code, message, hint=hint)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterNode:
     """One node of a test network: its name, home, addresses and process."""
 
@@ -84,6 +87,8 @@ class ClusterNode:
     """The addresses of other nodes, by name, if a relay is between them."""
     gateway: str = ""
     """Where its hospital answers FHIR (HOST:PORT), if it does."""
+    mllp: str = ""
+    """Where it receives HL7 v2 (HOST:PORT), if it does."""
 
     @property
     def web(self) -> str:
@@ -115,6 +120,13 @@ class Cluster:
     places: tuple[ClusterNode, ...]
     provider: str = ""
     """Where the OpenID provider of the hospitals with a gateway answers (HOST:PORT)."""
+    ehr: str = ""
+    """Where South's EHR answers (HOST:PORT), if this is the reference pilot."""
+
+    @property
+    def ehr_url(self) -> str:
+        """The FHIR address of the pilot's EHR."""
+        return f"http://{self.ehr}/fhir"
 
     @property
     def is_relayed(self) -> bool:
@@ -142,11 +154,14 @@ class Cluster:
         nodes = [
             {"name": p.name, "home": p.home.name, "http": p.http, "p2p": p.p2p, "reach": dict(p.reach)}
             | ({"gateway": p.gateway} if p.gateway else {})
+            | ({"mllp": p.mllp} if p.mllp else {})
             for p in self.places
         ]
         content = {"schema": _SCHEMA, "network": self.network, "wallet": "wallet", "nodes": nodes}
         if self.provider:
             content["provider"] = self.provider
+        if self.ehr:
+            content["ehr"] = self.ehr
         (self.folder / TESTNET_FILE).write_text(json.dumps(content, indent=1) + "\n")
 
 
@@ -160,16 +175,19 @@ def load_cluster(folder: Path) -> Cluster:
         content: dict[str, Any] = json.loads((folder / TESTNET_FILE).read_text())
         places = [
             ClusterNode(
-                n["name"],
-                (folder / n["home"]).resolve(),
-                n["http"],
-                n["p2p"],
-                tuple(n.get("reach", {}).items()),
-                n.get("gateway", ""),
+                name=n["name"],
+                home=(folder / n["home"]).resolve(),
+                http=n["http"],
+                p2p=n["p2p"],
+                reach=tuple(n.get("reach", {}).items()),
+                gateway=n.get("gateway", ""),
+                mllp=n.get("mllp", ""),
             )
             for n in content["nodes"]
         ]
-        return Cluster(folder.resolve(), content["network"], tuple(places), content.get("provider", ""))
+        return Cluster(
+            folder.resolve(), content["network"], tuple(places), content.get("provider", ""), content.get("ehr", "")
+        )
     except OSError:
         words = f"{folder} contains no test network; create one with: caretrace testnet up"
         raise ClusterError(words, "testnet.not_found") from None
@@ -357,6 +375,32 @@ def why_not_responding(node: ClusterNode) -> str:
     return ""
 
 
+def catch_up(cluster: Cluster, node: ClusterNode) -> int:
+    """Wait until a node has all blocks that the others have now, and return that height.
+
+    Raises:
+        CareTraceError: it does not answer, or does not get them in time.
+    """
+    newest = 0
+    for other in cluster.places:
+        with suppress(UnreachableError):  # Somebody has stopped or frozen it.
+            newest = max(newest, _height(other, _OTHERS_S))
+    if not _wait(lambda: _height(node, _REQUEST_S) >= newest, READY_TIMEOUT_S):
+        raise ClusterError(f"{node.name} is at block {_height(node, _REQUEST_S)} of {newest}")
+    return newest
+
+
+def _height(node: ClusterNode, timeout_s: float) -> int:
+    return NodeClient(node.name, node.socket, timeout_s).get("/v1/status", Status).height
+
+
+def read_metrics(node: ClusterNode) -> dict[str, float]:
+    """Return a node's metrics by their names and labels, without the prefix ``caretrace_``."""
+    lines = NodeClient(node.name, node.socket, _REQUEST_S).get_bytes("/metrics").decode().splitlines()
+    samples = (line.rsplit(" ", 1) for line in lines if line.startswith("caretrace_"))
+    return {name.removeprefix("caretrace_"): float(value) for name, value in samples}
+
+
 def tail_node_log(node: ClusterNode, count: int = 8) -> str:
     """Return the end of a node's log."""
     try:
@@ -432,7 +476,7 @@ def _gateway_settings(cluster: Cluster, node: ClusterNode, keys: Path) -> str:
 
 
 def start_gateways(cluster: Cluster) -> "list[subprocess.Popen[bytes]]":
-    """Start the provider, and the gateways that are not running."""
+    """Start those of the provider, the EHR and the gateways that are not running."""
     started = []
     for name, command in _gateway_commands(cluster).items():
         with _log_file(cluster, name).open("ab") as output:
@@ -440,14 +484,16 @@ def start_gateways(cluster: Cluster) -> "list[subprocess.Popen[bytes]]":
     return [process for process in started if process]
 
 
-def await_openid_provider(cluster: Cluster) -> None:
-    """Wait until the provider answers. A node that does not find it would try again only some time later.
+def await_hospital_systems(cluster: Cluster) -> None:
+    """Wait until the provider and the EHR answer. A node that does not find one would try again only some time later.
 
     Raises:
         ClusterError: it has ended, or does not answer in time.
     """
     if cluster.provider:
         _await_answers(cluster, {"provider": f"http://{cluster.provider}/jwks"})
+    if cluster.ehr:
+        _await_answers(cluster, {"ehr": f"{cluster.ehr_url}/metadata"})
 
 
 def await_gateways(cluster: Cluster) -> None:
@@ -475,6 +521,8 @@ def _gateway_commands(cluster: Cluster) -> dict[str, list[str]]:
     found = {}
     if cluster.provider:
         found["provider"] = [*python, "testnet.openid_provider", cluster.provider.rpartition(":")[2]]
+    if cluster.ehr:
+        found["ehr"] = [*python, "testnet.pilot.ehr", cluster.ehr.rpartition(":")[2], str(cluster.folder / "ehr.db")]
     for node in cluster.places:
         if node.gateway:
             socket = node.home / "run" / "gateway.sock"
@@ -485,7 +533,7 @@ def _gateway_commands(cluster: Cluster) -> dict[str, list[str]]:
 
 
 def stop_gateways(cluster: Cluster) -> None:
-    """Stop the provider and all gateways."""
+    """Stop the provider, the EHR and all gateways."""
     for name in _gateway_commands(cluster):
         stop_by_pid_file(_pid_file(cluster, name))
 

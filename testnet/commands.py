@@ -49,7 +49,7 @@ from testnet.cluster import (
     ClusterError,
     ClusterNode,
     await_gateways,
-    await_openid_provider,
+    await_hospital_systems,
     choose_ports,
     deferring_signals,
     end_processes,
@@ -71,12 +71,15 @@ from testnet.cluster import (
     why_not_responding,
     why_not_started,
 )
+from testnet.histories.model import SOUTH
+from testnet.histories.rosa import ROSA
 from testnet.people import (
     are_test_people_unregistered,
     create_test_people_files,
     people_wallet_folder,
     register_test_people,
 )
+from testnet.pilot.network import complete_pilot, configure_pilot
 from testnet.relay import (
     LinkImpairment,
     NetworkFaults,
@@ -115,10 +118,12 @@ def create_or_start_network(
     protocol: int = RELEASED,
     has_gateways: bool = False,
     has_tour: bool = False,
+    is_pilot: bool = False,
 ) -> Cluster:
     """Create a network in a folder, or use the existing one, and start all nodes that do not run.
 
-    With ``has_tour``, the desk of a new network's first hospital can print activation letters.
+    With ``has_tour``, the desk of a new network's first hospital can print activation letters. With ``is_pilot``, it
+    gets the settings of the reference pilot, and ``complete_pilot`` does the rest.
 
     Raises:
         ClusterError: a node does not get ready; then the nodes started here are stopped again. Or a relay is required
@@ -137,9 +142,12 @@ def create_or_start_network(
             is_relayed=is_relayed,
             allow_fewer=allow_fewer,
             protocol=protocol,
-            has_gateways=has_gateways,
+            has_gateways=has_gateways or is_pilot,
+            is_pilot=is_pilot,
         )
-        if has_tour and protocol >= _UNCLAIMED_CHARTS_SINCE:
+        if is_pilot:
+            configure_pilot(cluster, has_patients=has_tour)
+        elif has_tour and protocol >= _UNCLAIMED_CHARTS_SINCE:
             settings = Home(cluster.places[0].home).config_file
             settings.write_text(f"register_without_key = true\n{settings.read_text('utf-8')}", encoding="utf-8")
     started: list[subprocess.Popen[bytes]] = []
@@ -147,7 +155,7 @@ def create_or_start_network(
         with deferring_signals():
             started += filter(None, [start_relay(cluster)])
             started += start_gateways(cluster)
-        await_openid_provider(cluster)
+        await_hospital_systems(cluster)
         for node in cluster.places:
             if node.pid is None:
                 report_progress(f"starting {node.name}")
@@ -188,6 +196,7 @@ def _create_network(
     allow_fewer: bool = False,
     protocol: int = RELEASED,
     has_gateways: bool = False,
+    is_pilot: bool = False,
 ) -> Cluster:
     """Create homes, organisation keys (outside the homes), and a genesis file that every founder has signed."""
     if folder.exists() and any(folder.iterdir()):
@@ -197,7 +206,9 @@ def _create_network(
     parameters = parameters_for_validator_count(count, default_parameters(engine), engine, allow_fewer=allow_fewer)
     gateways = min(GATEWAYS, count) if has_gateways else 0
     relayed = count * (count - 1) if is_relayed else 0
-    ports = iter(choose_ports(2 * count + relayed + (gateways and gateways + 1), base_port))
+    for_logins = gateways + 1 if gateways else 0
+    for_feeds = gateways + 1 if is_pilot else 0
+    ports = iter(choose_ports(2 * count + relayed + for_logins + for_feeds, base_port))
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     folder = folder.resolve()
     names = [_NAMES[n] if n < len(_NAMES) else f"node-{n + 1}" for n in range(count)]
@@ -209,7 +220,7 @@ def _create_network(
         cold = folder / "cold" / f"{name}-organisation.key"
         others = [other for other in names if other != name] if is_relayed else []
         reach = tuple((other, format_multiaddr(HOST, next(ports))) for other in others)
-        places.append(ClusterNode(name, folder / name, http, address, reach))
+        places.append(ClusterNode(name=name, home=folder / name, http=http, p2p=address, reach=reach))
         wanted = NewHomeSettings(
             home=Home(folder / name),
             name=name,
@@ -235,6 +246,9 @@ def _create_network(
         speaking = [replace(node, gateway=f"{HOST}:{next(ports)}") for node in places[:gateways]]
         cluster = replace(cluster, places=(*speaking, *places[gateways:]), provider=f"{HOST}:{next(ports)}")
         prepare_gateways(cluster)
+    if is_pilot:
+        fed = [replace(node, mllp=f"{HOST}:{next(ports)}") for node in cluster.places[:gateways]]
+        cluster = replace(cluster, places=(*fed, *places[gateways:]), ehr=f"{HOST}:{next(ports)}")
     cluster.save()
     return cluster
 
@@ -257,7 +271,7 @@ def _refuse_changes(cluster: Cluster, count: int | None, engine: EngineName | No
 
 
 @testnet.command(
-    example="caretrace testnet up\ncaretrace testnet up --nodes 7 --dir /tmp/seven\n"
+    example="caretrace testnet up\ncaretrace testnet up --pilot\ncaretrace testnet up --nodes 7 --dir /tmp/seven\n"
     "caretrace testnet up --engine raft --nodes 3",
 )
 @click.option("--nodes", "count", default=4, show_default=True, type=click.IntRange(1, 16), help="How many hospitals.")
@@ -280,6 +294,12 @@ def _refuse_changes(cluster: Cluster, count: int | None, engine: EngineName | No
     is_flag=True,
     help="Give two hospitals of a new network a FHIR server and pages for staff, at which anybody can log in.",
 )
+@click.option(
+    "--pilot",
+    "is_pilot",
+    is_flag=True,
+    help="Create the reference pilot: gateways, an HL7 v2 feed at north, a FHIR EHR at south, and patients of both.",
+)
 @click.option("--no-people", is_flag=True, help="Do not register test people on a new network. It then has no tour.")
 @click.option(
     "--tour-port", type=click.IntRange(1024, 65000), help=f"First of {TOUR_PORTS} ports for the tour.  [any free ones]"
@@ -296,6 +316,7 @@ def up(
     allow_fewer: bool,
     protocol: int,
     has_gateways: bool,
+    is_pilot: bool,
     no_people: bool,
     tour_port: int | None,
     folder: Path,
@@ -316,6 +337,12 @@ def up(
             raise CareTraceError(
                 "testnet.exists", f"the network in {folder} was made without gateways", hint="choose another --dir"
             )
+        if is_pilot and not load_cluster(folder).ehr:
+            raise CareTraceError(
+                "testnet.exists", f"the network in {folder} was made without --pilot", hint="choose another --dir"
+            )
+    elif is_pilot:
+        require_pilot_options(count, protocol)
     report_progress = partial(click.echo, err=True)
     cluster = create_or_start_network(
         folder,
@@ -328,12 +355,24 @@ def up(
         protocol=protocol,
         has_gateways=has_gateways,
         has_tour=not no_people,
+        is_pilot=is_pilot,
     )
     if is_new and not no_people:
         create_test_people_files(cluster)
+    complete_pilot(cluster, report_progress)
     if people_wallet_folder(cluster).exists():
         open_tour(cluster, report_progress, tour_port)
     return _answer(cluster, is_tour_first=True)
+
+
+def require_pilot_options(count: int, protocol: int) -> None:
+    """Refuse a network that cannot be the reference pilot.
+
+    Raises:
+        CareTraceError: it lacks South, or charts without a key.
+    """
+    if count < GATEWAYS or protocol < _UNCLAIMED_CHARTS_SINCE:
+        raise usage_error(f"the pilot requires at least --nodes {GATEWAYS} and --protocol {_UNCLAIMED_CHARTS_SINCE}")
 
 
 def open_tour(cluster: Cluster, report_progress: Callable[[str], None], first_port: int | None = None) -> str:
@@ -459,10 +498,21 @@ def _answer(cluster: Cluster, *, is_tour_first: bool = False) -> CommandResult:
             _format_faults(relay) if relay["running"] else "the relay is not running, so no node reaches another"
         )
     fields = {"dir": str(cluster.folder), "network": cluster.network, "nodes": nodes, "relay": relay}
+    if cluster.ehr:
+        fields["ehr"] = cluster.ehr_url
+        text += f"\n{_format_pilot(cluster)}"
     if tour := tour_address(cluster):
         fields["tour"] = tour
         text = f"Open {tour}\n\n{text}" if is_tour_first else f"{text}\ntour: {tour}"
     return replace(shown, fields=fields, text=text)
+
+
+def _format_pilot(cluster: Cluster) -> str:
+    lines = [f"{node.name} receives HL7 v2 by MLLP at {node.mllp}" for node in cluster.places if node.mllp]
+    lines.append(f"south's EHR answers FHIR at {cluster.ehr_url}")
+    if people_wallet_folder(cluster).exists():
+        lines.append(f"Log in at south as Dr Ito, and find {ROSA.given} {ROSA.family} by her MRN {ROSA.mrns[SOUTH]}.")
+    return "\n".join(lines)
 
 
 def _relay(cluster: Cluster) -> dict[str, Any] | None:
@@ -487,6 +537,7 @@ def _describe(node: ClusterNode) -> dict[str, Any]:
         "pages": f"http://{node.http}/",
         "web": node.web,
         "p2p": node.p2p,
+        **({"mllp": node.mllp} if node.mllp else {}),
         "running": node.pid is not None,
         "ready": bool(known and known.ready),
         "height": known.height if known else None,

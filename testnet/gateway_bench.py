@@ -4,7 +4,6 @@ All requests go through the gateways. Costs are the processor time of all nodes 
 confirmation is committed. The load's own time and that of the login provider are left out.
 """
 
-import json
 import os
 import random
 import statistics
@@ -12,14 +11,12 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing
 from dataclasses import dataclass, field
 from functools import partial
-from http.client import HTTPConnection, HTTPException, HTTPResponse
 from typing import Any, Literal, get_args
-from urllib.parse import urlsplit
 
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json, NodeClient
@@ -32,13 +29,13 @@ from testnet.cluster import (
     Cluster,
     deferring_signals,
     gateway_pid,
-    gateway_urls_and_tokens,
     physician_token,
     start_node,
     stop_node,
     wait_for_nodes,
     why_not_started,
 )
+from testnet.fhir_client import FhirClient, service_client
 from testnet.machine import cpu_seconds, memory_mib, process_cpu_seconds, signature_check_seconds
 from testnet.population import make_signed_envelope, post_and_wait, register_member_population
 from testnet.relay import LinkImpairment, NetworkFaults, set_network_faults
@@ -68,7 +65,6 @@ ALLERGIES = 2
 QUIET_S = 1.5
 """A case ends when no block has come for so long."""
 _TIMEOUT_S = 120.0
-_IDLE_S = 5.0
 _LABORATORY = {"system": "http://terminology.hl7.org/CodeSystem/observation-category", "code": "laboratory"}
 _ACTIVE = {"system": "http://terminology.hl7.org/CodeSystem/allergyintolerance-clinical", "code": "active"}
 
@@ -80,60 +76,6 @@ def _failed(detail: str) -> CareTraceError:
 
 
 # --- The load ---------------------------------------------------------------------------------------------------------
-
-
-class FhirClient:
-    """One login at a gateway, with a connection that stays open."""
-
-    def __init__(self, base: str, token: str) -> None:
-        """Connect when the first request is sent."""
-        self.base = base
-        self.token = token
-        self._connection = HTTPConnection(urlsplit(base).netloc, timeout=_TIMEOUT_S)
-        self._used = 0.0
-
-    def close(self) -> None:
-        """Close the connection."""
-        self._connection.close()
-
-    @contextmanager
-    def response(self, path: str, resource: Json | None = None) -> Iterator[HTTPResponse]:
-        """Get a path, or post a resource to it.
-
-        Raises:
-            CareTraceError: the gateway refuses, or does not answer.
-        """
-        headers = {"authorization": f"Bearer {self.token}", "content-type": "application/fhir+json"}
-        if time.monotonic() - self._used > _IDLE_S:
-            self.close()  # The gateway may close it at any moment.
-        try:
-            body = json.dumps(resource).encode() if resource else None
-            self._connection.request("POST" if body else "GET", urlsplit(self.base).path + path, body, headers)
-            response = self._connection.getresponse()
-            if response.status >= 300:
-                raise _failed(f"the gateway answered {response.status} for {path}: {response.read(1000)!r}")
-            yield response
-        except (OSError, HTTPException) as error:
-            raise _failed(f"the gateway did not answer for {path}: {error}") from None
-        self._used = time.monotonic()
-
-    def ask(self, path: str, resource: Json | None = None) -> Json:
-        """Return the resource that the gateway answers."""
-        with self.response(path, resource) as response:
-            answer: Json = json.load(response)
-            return answer
-
-    def matches(self, search: str) -> Iterator[Json]:
-        """Follow all pages of a search, and yield its matches."""
-        while search:
-            page = self.ask(search)
-            yield from (each["resource"] for each in page.get("entry", ()) if each["search"]["mode"] == "match")
-            following = (each["url"] for each in page["link"] if each["relation"] == "next")
-            search = next(following, "").removeprefix(self.base)
-
-    def count(self, search: str) -> int:
-        """Count the matches of a search."""
-        return sum(1 for _ in self.matches(search))
 
 
 @dataclass(slots=True)
@@ -165,8 +107,7 @@ def make_synthetic_resource(kind: str, chart: BenchPatient, serial: int) -> Json
 
 
 def _laboratory(cluster: Cluster) -> FhirClient:
-    described = gateway_urls_and_tokens(cluster, cluster.places[0])
-    return FhirClient(described["programs_fhir"], described["program_token"])
+    return service_client(cluster, cluster.places[0])
 
 
 def register_bench_patients(cluster: Cluster, count: int) -> list[BenchPatient]:

@@ -1,21 +1,17 @@
 """The people of the tour, and how they reach their hospitals."""
 
 import threading
-import time
-from contextlib import suppress
 from typing import Any, NamedTuple
 
 from caretrace.answers.consent import Consent
-from caretrace.answers.status import Status
 from caretrace.api import Client
-from caretrace.client.errors import UnreachableError
 from caretrace.client.http import NodeClient
 from caretrace.keys.keyfile import KeyFile, load_key_file
 from testnet.cluster import (
     READY_TIMEOUT_S,
     Cluster,
-    ClusterError,
     ClusterNode,
+    catch_up,
     start_node,
     wait_for_nodes,
     why_not_responding,
@@ -24,8 +20,6 @@ from testnet.demo_runner import DemoRunner
 from testnet.people import PHYSICIAN_NAME, did_of, people_wallet_folder
 
 _TIMEOUT_S = 30.0
-_OTHERS_S = 5.0
-_LOOK_S = 0.05
 
 
 class TourPersona(NamedTuple):
@@ -58,9 +52,9 @@ class TourActors:
         """Return a node by its position. In a small network, several positions have the same node."""
         return self.cluster.places[position % len(self.cluster.places)]
 
-    def node(self, place: ClusterNode, timeout_s: float = _TIMEOUT_S) -> NodeClient:
+    def node(self, place: ClusterNode) -> NodeClient:
         """Return the operator's connection to a node."""
-        return NodeClient(place.name, place.socket, timeout_s)
+        return NodeClient(place.name, place.socket, _TIMEOUT_S)
 
     def did(self, person: TourPersona) -> str:
         """Return a person's DID."""
@@ -96,16 +90,7 @@ class TourActors:
         Raises:
             CareTraceError: it does not answer, or does not get them in time.
         """
-        newest = 0
-        for other in self.cluster.places:
-            with suppress(UnreachableError):  # Somebody has stopped or frozen it.
-                newest = max(newest, self.node(other, _OTHERS_S).get("/v1/status", Status).height)
-        deadline = time.monotonic() + READY_TIMEOUT_S
-        while (height := self.node(place).get("/v1/status", Status).height) < newest:
-            if time.monotonic() > deadline:
-                raise ClusterError(f"{place.name} is at block {height} of {newest}")
-            time.sleep(_LOOK_S)
-        return newest
+        return catch_up(self.cluster, place)
 
     def start(self, *places: ClusterNode) -> None:
         """Start those of these nodes that do not run, and wait until they answer."""

@@ -11,18 +11,16 @@ from datetime import date, timedelta
 
 from msgspec import Struct
 
-from caretrace.answers.members import ProposalPage
 from caretrace.answers.status import Status
-from caretrace.client.http import Json, response_field
 from caretrace.client.wallet import Wallet
 from caretrace.protocol.gs1 import check_digit
 from node.home import Home, load_config
-from testnet.cluster import ClusterNode
 from testnet.people import MRN_SYSTEM, is_registered, people_wallet_folder
 from testnet.tour import chart, ward_log
 from testnet.tour.cast import PATIENT, PHARMACIST, PHYSICIAN, RESCUER, VISITOR, TourActors, TourPersona
 from testnet.tour.process import tour_folder
 from testnet.tour.request import send_and_answer_complaint
+from testnet.votes import vote_for
 
 _CONSENT_LASTS = timedelta(days=180)
 _SOURCE = "test-ehr"
@@ -106,7 +104,7 @@ def recall(actors: TourActors, week: SampleWeek) -> None:
     """Have a hospital make two lots for the pharmacy, and recall one after the patient has got a pack of it."""
     maker = actors.place(_MAKER)
     pharmacy = actors.place(PHARMACIST.hospital)
-    _grant_prefix(actors, maker)
+    vote_for(actors.cluster, ("prefix", maker.name, _PREFIX), lambda proposal: proposal.change.prefix == _PREFIX)
     actors.run(pharmacy, "product", "import", _write(actors, "products.csv", _CATALOG))
     # New numbers for each attempt: the ledger keeps the packs of one that has failed.
     batch = f"{secrets.randbelow(10_000):04}"
@@ -160,23 +158,3 @@ def _read_newest(
 
 def _packs(serials: list[str]) -> list[str]:
     return ["--gtin", _GTIN, *(f"--serial={serial}" for serial in serials)]
-
-
-def _grant_prefix(actors: TourActors, maker: ClusterNode) -> None:
-    """Have the members vote that a hospital makes products, unless they have already."""
-    for voter in (place for place in actors.cluster.places if place.pid is not None):
-        actors.catch_up(voter)
-        if _has_prefix(actors, voter):
-            return
-        key = ("--key", str(actors.cluster.folder / "cold" / f"{voter.name}-organisation.key"))
-        proposals = actors.node(voter).get("/v1/proposals", ProposalPage).proposals
-        proposal = next((each for each in proposals if (each.status, each.change.prefix) == ("open", _PREFIX)), None)
-        if proposal is None:
-            actors.run(voter, "members", "propose", "prefix", maker.name, _PREFIX, *key)
-        elif all(vote.member != voter.name for vote in proposal.votes):
-            actors.run(voter, "members", "vote", proposal.proposal, *key)
-
-
-def _has_prefix(actors: TourActors, place: ClusterNode) -> bool:
-    prefixes = response_field(actors.node(place).get("/v1/products/rights", Json), "prefixes", list[Json])
-    return any(each["prefix"] == _PREFIX for each in prefixes)

@@ -14,7 +14,7 @@ import tomlkit
 
 from testnet.cluster import physician_token
 from testnet.demo_transfer import send_by_mllp
-from testnet.gateway_bench import FhirClient
+from testnet.fhir_client import FhirClient
 from tests.compatibility.make_fixtures import pack
 from tests.compatibility.test_move_to_version_6 import ask
 from tests.support.running_network import RunningNetwork, running_network, until

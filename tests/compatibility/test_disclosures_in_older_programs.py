@@ -16,7 +16,7 @@ import pytest
 from caretrace.client.http import Json
 from caretrace.protocol.versions import LIMITS_OF_OLDER_PROGRAMS
 from testnet.cluster import physician_token
-from testnet.gateway_bench import FhirClient
+from testnet.fhir_client import FhirClient
 from tests.support.past_release import VERSION_4, VERSION_5, PastRelease, past_release
 from tests.support.running_network import RunningNetwork, running_network, until
 from tests.support.source_tree import ROOT

@@ -17,7 +17,7 @@ import pytest
 
 from caretrace.client.http import Json
 from testnet.cluster import physician_token
-from testnet.gateway_bench import FhirClient
+from testnet.fhir_client import FhirClient
 from tests.support.founding import cold_key
 from tests.support.past_release import VERSION_3, VERSION_4, VERSION_5, past_release
 from tests.support.patience import pause

@@ -149,7 +149,7 @@ def copy_of(network: RunningNetwork, name: str) -> ClusterNode:
     home = network.folder / "twin"
     port = base_port()
     shutil.copytree(own.home, home, ignore=shutil.ignore_patterns("run"))
-    twin = ClusterNode(name, home, f"127.0.0.1:{port + 1}", format_multiaddr("127.0.0.1", port))
+    twin = ClusterNode(name=name, home=home, http=f"127.0.0.1:{port + 1}", p2p=format_multiaddr("127.0.0.1", port))
     config = Home(home).config_file
     listen = f'listen = ["{own.p2p}"]'
     text = config.read_text()

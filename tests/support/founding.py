@@ -29,7 +29,9 @@ def found(
     """
     ports = iter(range(base_port(), 1 << 16))
     places = [
-        ClusterNode(name, network.folder / name, f"{HOST}:{next(ports)}", format_multiaddr(HOST, next(ports)))
+        ClusterNode(
+            name=name, home=network.folder / name, http=f"{HOST}:{next(ports)}", p2p=format_multiaddr(HOST, next(ports))
+        )
         for name in (*founders, *later)
     ]
     Cluster(network.folder, "four", tuple(places)).save()

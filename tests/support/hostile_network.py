@@ -49,7 +49,7 @@ def found(
         cold = folder / "cold" / f"{name}-organisation.key"
         address = format_multiaddr("127.0.0.1", next(ports))
         http = f"127.0.0.1:{next(ports)}"
-        places.append(ClusterNode(name, folder / name, http, address))
+        places.append(ClusterNode(name=name, home=folder / name, http=http, p2p=address))
         wanted = NewHomeSettings(
             home=Home(folder / name),
             name=name,

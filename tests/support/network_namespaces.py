@@ -148,7 +148,7 @@ def _found(folder: Path, wires: Wires) -> None:
     for name in NAMES:
         cold = folder / "cold" / f"{name}-organisation.key"
         address = format_multiaddr(wires.address(name), PORT)
-        places.append(ClusterNode(name, folder / name, "off", address))
+        places.append(ClusterNode(name=name, home=folder / name, http="off", p2p=address))
         cards.append(
             create_home(
                 NewHomeSettings(

@@ -40,7 +40,7 @@ pytestmark = pytest.mark.slow
 def place_in(folder: Path, name: str = "north") -> ClusterNode:
     home = folder / name
     (home / "run").mkdir(parents=True)
-    return ClusterNode(name, home, "127.0.0.1:1", "/ip4/127.0.0.1/tcp/2")
+    return ClusterNode(name=name, home=home, http="127.0.0.1:1", p2p="/ip4/127.0.0.1/tcp/2")
 
 
 def test_a_network_is_found_again_by_its_file(tmp_path: Path) -> None:
@@ -156,7 +156,7 @@ def test_waiting_ends_when_all_are_ready_and_tells_the_last_words_of_who_has_end
 
 
 def test_a_node_that_needs_new_keys_is_not_waited_for_because_it_gets_no_further(tmp_path: Path) -> None:
-    place = ClusterNode("north", tmp_path / "north", "127.0.0.1:1", "/ip4/127.0.0.1/tcp/2")
+    place = ClusterNode(name="north", home=tmp_path / "north", http="127.0.0.1:1", p2p="/ip4/127.0.0.1/tcp/2")
     reasons = []
 
     with operated(tmp_path) as network:
@@ -170,7 +170,7 @@ def test_a_node_that_needs_new_keys_is_not_waited_for_because_it_gets_no_further
 def test_the_log_of_the_previous_run_does_not_end_the_wait_for_a_node_without_a_socket(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    place = ClusterNode("north", tmp_path, "127.0.0.1:1", "/ip4/127.0.0.1/tcp/2")
+    place = ClusterNode(name="north", home=tmp_path, http="127.0.0.1:1", p2p="/ip4/127.0.0.1/tcp/2")
     place.log_file.parent.mkdir()
     place.log_file.write_text(f"{LOG_LOST}\nvault takes no writes\n")
     monkeypatch.setattr(ClusterNode, "pid", 1)
@@ -180,7 +180,7 @@ def test_the_log_of_the_previous_run_does_not_end_the_wait_for_a_node_without_a_
 
 
 def test_a_node_that_cannot_become_ready_is_not_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    place = ClusterNode("north", tmp_path, "127.0.0.1:1", "/ip4/127.0.0.1/tcp/2")
+    place = ClusterNode(name="north", home=tmp_path, http="127.0.0.1:1", p2p="/ip4/127.0.0.1/tcp/2")
     monkeypatch.setattr(ClusterNode, "pid", 1)
     reasons = iter(["it is 9 blocks behind and catches up", MountGuard(tmp_path / "vault", tmp_path).problem])
 

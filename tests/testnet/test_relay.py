@@ -35,8 +35,8 @@ class Lab:
         port = base_port()
         north, south, north_to_south, south_to_north = (format_multiaddr("127.0.0.1", port + n) for n in range(4))
         places = (
-            ClusterNode("north", folder / "north", "off", north, (("south", north_to_south),)),
-            ClusterNode("south", folder / "south", "off", south, (("north", south_to_north),)),
+            ClusterNode(name="north", home=folder / "north", http="off", p2p=north, reach=(("south", north_to_south),)),
+            ClusterNode(name="south", home=folder / "south", http="off", p2p=south, reach=(("north", south_to_north),)),
         )
         self.cluster = Cluster(folder, "testnet", places)
         self._door = parse_multiaddr(north_to_south)

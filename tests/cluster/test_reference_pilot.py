@@ -1,0 +1,40 @@
+"""``caretrace testnet up --pilot``: real nodes with North's HL7 feed and South's EHR."""
+
+from contextlib import closing
+
+import pytest
+
+from caretrace.protocol.versions import RELEASED
+from testnet.fhir_client import FhirClient
+from testnet.histories import codes
+from tests.support.patience import until
+from tests.support.running_network import running_network
+
+pytestmark = pytest.mark.cluster
+
+
+@pytest.fixture(scope="module")
+def pilot(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("pilot") / "net"
+    with running_network(folder, "--pilot", "--protocol", str(RELEASED), has_people=True) as network:
+        yield network
+
+
+def search_rosa_at_south(pilot, kind, query=""):
+    south = pilot.ask("testnet", "status")["nodes"][1]
+    with closing(FhirClient(south["fhir"], south["token"])) as physician:
+        return list(physician.matches(f"/{kind}?patient.identifier=urn:oid:2.999.2%7CS8001&{query}"))
+
+
+def creatinine_of_rosa(pilot):
+    found = search_rosa_at_south(pilot, "Observation", f"code={codes.CREATININE.test.code}")
+    return {each["valueQuantity"]["value"] for each in found}
+
+
+def test_a_physician_at_south_finds_what_north_has_sent_by_mllp_and_ccda_beside_the_own_ehr(pilot):
+    (allergy, *_) = search_rosa_at_south(pilot, "AllergyIntolerance")
+
+    assert allergy["code"]["coding"][0]["code"] == codes.CEFTRIAXONE.code
+    until(lambda: creatinine_of_rosa(pilot) == {0.9, 2.6, 2.1, 1.6})
+    for name in ("north", "south"):
+        assert pilot.ask("source", "problems", "--node", name)["problems"] == []
