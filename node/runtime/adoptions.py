@@ -41,7 +41,7 @@ from node.hospital.records.ingest.registrations import current_record_id, load_p
 from node.hospital.records.ingest.uploads import copy_entered_in_error_mark, inherit_entered_in_error_mark
 from node.hospital.records.release.delayed_release import inherit_clinician_release
 from node.hospital.records.store.derivation_table import DerivationTable
-from node.hospital.records.store.held_records import load_whole_part_links
+from node.hospital.records.store.part_links import load_whole_part_links
 from node.hospital.records.store.search_index import request_full_index_scan
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError, DataKeyDamagedError, VaultError

@@ -20,7 +20,8 @@ from caretrace.protocol.consent import Exclude
 from caretrace.protocol.record import RequestErasure
 from node.hospital.records.ingest.uploads import is_entered_in_error_version
 from node.hospital.records.labels.tags import label_tags
-from node.hospital.records.store.held_records import load_whole_part_links, read_record_categories_and_dates
+from node.hospital.records.store.held_records import read_record_categories_and_dates
+from node.hospital.records.store.part_links import load_whole_part_links
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
 from node.ledger.contracts.record_state import load_versions
 from tests.support.api_server import operating, services_of

@@ -11,5 +11,6 @@
 | ``peer_service`` | declares a request between members |
 | ``older_clients`` | counts the clients of older releases that still write |
 | ``threads`` | runs blocking functions |
+| ``priorities`` | lets those of readers go before feeds, and feeds before backfills |
 | ``batching`` | combines concurrent requests |
 """

@@ -5,6 +5,7 @@ from abc import abstractmethod
 from collections.abc import Iterable, Sequence
 from typing import ClassVar, NamedTuple, TypeVar
 
+import trio
 from typing_extensions import override
 
 from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, encode
@@ -52,6 +53,7 @@ class PersistentPatientWorker(Worker[bytes]):
         self._data_keys = data_keys
         self._start_height = context.ledger.head.height
         self._stored: set[bytes] = set()
+        self._storing = trio.Lock()
         self._position: _Position | None = None
 
     @abstractmethod
@@ -75,7 +77,7 @@ class PersistentPatientWorker(Worker[bytes]):
             if first <= (last_unread := await self._read(first, min(last, ledger.head.height), patients)):
                 unread.append((first, last_unread))
         position = _Position(ledger.head.height, tuple(unread[-RANGES_MAX:]))
-        await self._store({*self._stored, *self.pending, *patients})
+        await self._store({*self.pending, *patients})
         if position != stored:
             await in_thread(self._data_keys.put_value, name, encode(position))
         self._position = position
@@ -85,7 +87,7 @@ class PersistentPatientWorker(Worker[bytes]):
     async def work(self, keys: Sequence[bytes]) -> set[bytes]:
         """Call ``work_for``, and store the unfinished patients."""
         unfinished = {*await self.work_for(keys)}
-        await self._store(self._stored - {*keys} | unfinished)
+        await self._store(unfinished, tried=keys)
         return unfinished
 
     async def _read(self, first: int, last: int, patients: set[bytes]) -> int:
@@ -116,7 +118,9 @@ class PersistentPatientWorker(Worker[bytes]):
             log.warning("cannot read the %s: %s", name.decode(), error)
             return otherwise
 
-    async def _store(self, patients: set[bytes]) -> None:
-        if patients != self._stored:
-            await in_thread(self._data_keys.put_value, self.stored_as, encode(sorted(patients)))
-            self._stored = patients
+    async def _store(self, unfinished: set[bytes], tried: Sequence[bytes] = ()) -> None:
+        async with self._storing:
+            patients = self._stored - {*tried} | unfinished
+            if patients != self._stored:
+                await in_thread(self._data_keys.put_value, self.stored_as, encode(sorted(patients)))
+                self._stored = patients

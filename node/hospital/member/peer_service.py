@@ -11,6 +11,7 @@ from typing import Any, Generic, TypeVar
 
 from caretrace.protocol.codec import DecodeError, Form, encode
 from node.hospital.member.custodian import Peers, PeerUnreachableError
+from node.hospital.member.priorities import Priority, at_priority
 
 T = TypeVar("T")
 Request = TypeVar("Request")
@@ -46,6 +47,7 @@ class PeerRpcMethod(Generic[Request, Answer]):
 
     Attributes:
         if_malformed: returns the response to a request that cannot be decoded. Without it, the response is empty.
+        priority: that of the work for a response.
     """
 
     name: str
@@ -54,6 +56,7 @@ class PeerRpcMethod(Generic[Request, Answer]):
     timeout_s: float
     if_malformed: Callable[[DecodeError], Answer] | None = None
     logger: str = "caretrace.custody"
+    priority: Priority | None = None
 
     async def request(self, peers: Peers, member: str, request: Request, timeout_s: float | None = None) -> Answer:
         """Return a member's response.
@@ -89,7 +92,8 @@ class PeerRpcMethod(Generic[Request, Answer]):
             except DecodeError as error:
                 logging.getLogger(self.logger).warning("%s sent a malformed request to %s: %s", peer, self.name, error)
                 return b"" if self.if_malformed is None else _encode(self.response_codec, self.if_malformed(error))
-            return _encode(self.response_codec, await method(part, peer, request))
+            with at_priority(self.priority):
+                return _encode(self.response_codec, await method(part, peer, request))
 
         vars(handle)["service"] = self
         return handle

@@ -6,6 +6,8 @@ from typing import TypeVar, TypeVarTuple
 
 import trio
 
+from node.hospital.member.priorities import thread_turn
+
 THREADS_MAX = 16
 SWITCH_S = 0.0005
 
@@ -40,6 +42,7 @@ async def in_thread(function: Callable[[*Arguments], T], *arguments: *Arguments,
 
     With ``reads_only``, a cancelled caller does not wait for the end of the call. So a node can stop at once.
     """
-    return await trio.to_thread.run_sync(  # type: ignore[call-arg]  # The types are of an older trio.
-        function, *arguments, limiter=disk_thread_limiter(), abandon_on_cancel=reads_only
-    )
+    async with thread_turn():
+        return await trio.to_thread.run_sync(  # type: ignore[call-arg]  # The types are of an older trio.
+            function, *arguments, limiter=disk_thread_limiter(), abandon_on_cancel=reads_only
+        )

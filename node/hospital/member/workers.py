@@ -8,6 +8,7 @@ import logging
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Sequence
+from functools import partial
 from typing import ClassVar, Generic, NamedTuple, TypeVar
 
 import trio
@@ -133,34 +134,41 @@ class Worker(ABC, Generic[Key]):
             while self.needs_current_ledger and not self._context.is_current():  # noqa: ASYNC110
                 await trio.sleep(CURRENT_EVERY_S)
             self._wake = trio.Event()
-            try:
-                await self.step(retries=trio.current_time() >= self._retry_at)
-            except* (VaultFullError, VaultUnreachableError) as errors:
-                # The node's status names the disk.
-                log.debug("%s is interrupted, and continues in %g s: %s", self.name, self.retry_s, errors.exceptions)
-                await trio.sleep(self.retry_s)
-            except* (RowDamagedError, DataKeyDamagedError) as errors:
-                log.error("%s cannot load its pending jobs; see caretrace health: %s", self.name, errors.exceptions)
-                await trio.sleep(DAMAGE_RETRY_S)
+            await self._pausing_after_disk_errors(partial(self.step, retries=trio.current_time() >= self._retry_at))
+
+    async def _pausing_after_disk_errors(self, act: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await act()
+        except* (VaultFullError, VaultUnreachableError) as errors:
+            # The node's status names the disk.
+            log.debug("%s is interrupted, and continues in %g s: %s", self.name, self.retry_s, errors.exceptions)
+            await trio.sleep(self.retry_s)
+            self._retry_at = -math.inf
+        except* (RowDamagedError, DataKeyDamagedError) as errors:
+            log.error("%s cannot load its pending jobs; see caretrace health: %s", self.name, errors.exceptions)
+            await trio.sleep(DAMAGE_RETRY_S)
+            self._retry_at = -math.inf
 
     async def step(self, *, retries: bool = True) -> None:
         """Do one round: call ``pending_jobs`` if it is due, and run the new jobs. With ``retries``, run all."""
-        try:
-            if trio.current_time() >= self._rescan_at:
-                await self._scan()
-            keys = [key for key in self.pending if retries or key in self._fresh]
-            self._fresh = set()
-            unfinished = await self._work_around_damage(keys) if keys else set()
-        except BaseException:
-            self._retry_at = -math.inf
-            raise
+        if trio.current_time() >= self._rescan_at:
+            await self._scan()
+        keys = [key for key in self.pending if retries or key in self._fresh]
+        self._fresh = set()
+        if retries:
+            self._retry_at = math.inf
+        if keys:
+            await self._run_jobs(keys)
+
+    async def _run_jobs(self, keys: Sequence[Key]) -> None:
+        unfinished = await self._work_around_damage(keys)
         for key in keys:
             if key not in unfinished:
                 del self.pending[key]
                 if key in self._fresh:  # New work under the same key, with an age of its own.
                     self.enqueue(key)
-        retry_at = trio.current_time() + self.retry_s if unfinished else math.inf
-        self._retry_at = retry_at if retries else min(retry_at, self._retry_at)
+        if unfinished:
+            self._retry_at = min(self._retry_at, trio.current_time() + self.retry_s)
 
     async def _work_around_damage(self, keys: Sequence[Key]) -> set[Key]:
         """Return the unfinished jobs. A damaged row of the store stops only the jobs that need it."""
@@ -183,6 +191,54 @@ class Worker(ABC, Generic[Key]):
             self._rescan_at = -math.inf
             raise
         self._is_starting = False
+
+
+class LaneWorker(Worker[Key]):
+    """A worker without rounds. The jobs of one lane, such as a patient, run in order, and no lane waits for another."""
+
+    def __init__(self, context: MemberContext) -> None:
+        """Do nothing before ``run``."""
+        super().__init__(context)
+        self._nursery: trio.Nursery | None = None
+        # The first job of each lane is running.
+        self._lanes: dict[Hashable, dict[Key, None]] = {}
+
+    @abstractmethod
+    def lane_of(self, key: Key) -> Hashable:
+        """Return the lane of a job. This must not block."""
+
+    @override
+    async def run(self) -> None:
+        try:
+            async with trio.open_nursery() as self._nursery:
+                await super().run()
+        finally:
+            self._nursery = None
+            self._lanes.clear()
+
+    @override
+    async def _run_jobs(self, keys: Sequence[Key]) -> None:
+        if self._nursery is None:  # A single ``step`` waits for its jobs.
+            await super()._run_jobs(keys)
+            return
+        for key in keys:
+            lane = self.lane_of(key)
+            if lane not in self._lanes:
+                self._lanes[lane] = {}
+                self._nursery.start_soon(self._run_lane, lane)
+            elif next(iter(self._lanes[lane])) == key:
+                self._fresh.add(key)  # It runs again when it has ended.
+            self._lanes[lane][key] = None
+
+    async def _run_lane(self, lane: Hashable) -> None:
+        jobs = self._lanes[lane]
+        while jobs:
+            key = next(iter(jobs))
+            await self._pausing_after_disk_errors(partial(super()._run_jobs, [key]))
+            del jobs[key]
+            if key in self.pending:
+                self._wake.set()  # The time of the next retry has changed.
+        del self._lanes[lane]
 
 
 class SingleJobWorker(Worker[None]):

@@ -20,6 +20,7 @@ from typing_extensions import override
 from caretrace.keys.did import encode_did
 from node.config import Config, GatewaySettings
 from node.home import Home
+from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.transaction_outbox import TransactionOutbox
 from node.hospital.services import NodeServices
 from node.hospital.sso.access import ReadPermitService
@@ -328,7 +329,8 @@ class TokenSocketRoutes:
     async def readings(self, request: Request, confirm: bool = False) -> Readings:
         """Read records: return permits, keys and contents together. Contents get 1 MiB for each 64 records."""
         body = decode_json(await request.body(), ReadingRequest)
-        found = await self._logins.batch_reader.read(await self._reader(request), body, confirms=confirm)
+        with at_priority(Priority.READER):
+            found = await self._logins.batch_reader.read(await self._reader(request), body, confirms=confirm)
         refused = tuple(map(_refused, found.refused))
         return Readings(read=found.read, refused=refused, patients=found.patients, versions=found.versions)
 
@@ -347,7 +349,8 @@ class TokenSocketRoutes:
     async def candidates(self, request: Request) -> Candidates:
         """Name the records that a search has to read, in their order."""
         body = decode_json(await request.body(), CandidateRequest)
-        return await self._logins.candidates(await self._logins.people.identify(_person(request)), body)
+        with at_priority(Priority.READER):
+            return await self._logins.candidates(await self._logins.people.identify(_person(request)), body)
 
     @route(
         f"POST {CONSENT_REQUESTS}",

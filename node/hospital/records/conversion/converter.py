@@ -16,8 +16,9 @@ from node.formats.conversion.originals import WRAPPING_CATEGORIES
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.patient_worker import PersistentPatientWorker
+from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
+from node.hospital.member.workers import CommittedBlock, LaneWorker, run_jobs_concurrently
 from node.hospital.records.conversion.planner import (
     UNREADABLE,
     ConversionCache,
@@ -46,13 +47,17 @@ from node.hospital.records.store.derivation_table import (
 )
 from node.hospital.records.store.erasure import destroy_record, has_member_confirmed_destruction
 from node.hospital.records.store.search_index import erase_search_index
+from node.hospital.vault.store import deferred_fsync
 from node.hospital.vault.vault import Vault
 from node.ledger.contracts.entries import RECORDS, is_member_or_successor
 from node.ledger.contracts.record_state import load_versions
 
 log = logging.getLogger("caretrace.custody")
 
-CONVERSIONS_AT_ONCE = 4
+CONVERSIONS_AT_ONCE = 16
+"""Most of them wait for a block."""
+LARGE_BYTES = 256 << 10
+"""Larger originals are converted two at a time, and give way to the others."""
 
 
 class RecordConverter:
@@ -76,7 +81,7 @@ class RecordConverter:
         if (entry := RECORDS.get(state, version)) is None:
             return None
         waiting = [first := load_versions(state, version)[0]]
-        async with self._components.patient_locks.wait(entry.patient):
+        async with self._components.patient_locks.converting(entry.patient):
             parsed = self._components.held.just_parsed.pop(version)
             row = await self._find(first)
             newest = load_versions(state, first)[-1]
@@ -120,11 +125,11 @@ class RecordConverter:
             return set()
         made = list[tuple[str, UploadedRecord | None]]()
         for start in range(0, len(plan.deliveries), REGISTERED_MAX):
-            made += await self._deliver(plan, plan.deliveries[start : start + REGISTERED_MAX])
-        made += [
-            (chart.type(each), await self._revise(chart, plan, first, each))
-            for each in (*plan.withdrawals, *plan.unlabelled)
-        ]
+            async with components.patient_locks.wait(patient):
+                made += await self._deliver(plan, plan.deliveries[start : start + REGISTERED_MAX])
+        for record in (*plan.withdrawals, *plan.unlabelled):
+            async with components.patient_locks.wait(patient):
+                made.append((chart.type(record), await self._revise(chart, plan, first, record)))
         for transaction in {each.transaction for _, each in made if each and each.transaction}:
             if refusal := await await_acceptance_or_refusal(
                 components.ledger, components.commits, transaction, COMMIT_S
@@ -137,9 +142,13 @@ class RecordConverter:
                 plan.records.clear()
         if not all(map(plan.records.get, plan.stated)):
             chart = await in_thread(IngestRecordLookup, components.fact_store, patient)
-        missing = await in_thread(self._store_records, chart, first, plan)
-        await components.part_links.link(patient, {first: (*plan.converted.records.values(), *plan.stated_earlier)})
-        if missing and await self._executor.register_again(chart, IdKind.RECORD.id(first), missing):
+        async with components.patient_locks.wait(patient):
+            with deferred_fsync():  # They are durable once the conversion is marked as done.
+                missing = await in_thread(self._store_records, chart, first, plan)
+                parts = (*plan.converted.records.values(), *plan.stated_earlier)
+                await components.part_links.link(patient, {first: parts})
+            corrected = missing and await self._executor.register_again(chart, IdKind.RECORD.id(first), missing)
+        if corrected:
             newest = await self._executor.newest(chart, IdKind.RECORD.id(first))
             return plan.others | (
                 await self._convert_one(patient, first, cache) if newest != plan.converted.version else set()
@@ -227,7 +236,7 @@ class RecordConverter:
             self._table.forget_statements(self._components.ledger.state, version)
 
 
-class ConversionWorker(PersistentPatientWorker):
+class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
     """Converts originals once the ledger has them, whichever way they came. Its jobs are records, not patients."""
 
     name = "conversions"
@@ -242,6 +251,13 @@ class ConversionWorker(PersistentPatientWorker):
         self._converter = RecordConverter(components)
         self._table = DerivationTable(self._data_keys)
         self._slots = trio.CapacityLimiter(CONVERSIONS_AT_ONCE)
+        self._large_slots = trio.CapacityLimiter(2)
+
+    @override
+    def lane_of(self, key: bytes) -> bytes:
+        """Return the patient of a record."""
+        entry = RECORDS.get(self._context.state, key)
+        return entry.patient if entry else b""
 
     @override
     def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
@@ -253,9 +269,9 @@ class ConversionWorker(PersistentPatientWorker):
                 if ConversionRoleFlags.ORIGINAL in self._table.role_of(RECORDS.get(state, record)):
                     yield record
         for each in calls_of(block.transactions, AmendRecord, AmendRecordOfKinds, RequestErasure, DestroyedRecord):
-            if (entry := RECORDS.get(state, each.arguments.record)) and is_member_or_successor(
-                member, entry.custodian, state
-            ):
+            entry = RECORDS.get(state, each.arguments.record)
+            is_own = entry is not None and is_member_or_successor(member, entry.custodian, state)
+            if is_own and ConversionRoleFlags.DERIVED not in self._table.role_of(entry):
                 yield each.arguments.record
 
     @override
@@ -272,14 +288,20 @@ class ConversionWorker(PersistentPatientWorker):
             has_role or read_row_unless_damaged(self._table.find_original, load_versions(state, version)[0]) is not None
         )
 
+    def _is_large(self, version: bytes) -> bool:
+        outline = self._components.held.knowledge().outline(load_versions(self._context.state, version)[-1])
+        return outline is not None and outline.size_bytes > LARGE_BYTES
+
     async def _convert(self, version: bytes) -> bool:
+        is_large = self._is_large(version)
         try:
-            async with self._slots:
+            async with self._large_slots if is_large else self._slots:
                 # A restored store has the keys again.
                 is_destroyed = has_member_confirmed_destruction(self._context.state, self._context.member, version)
                 if is_destroyed and not await self.destroy_derived(version):
                     return False
-                row = await self._converter.convert(version)
+                with at_priority(Priority.BACKFILL if is_large else Priority.FEED):
+                    row = await self._converter.convert(version)
         except UNREADABLE as error:
             log.error("record %s is not converted; see caretrace vault verify: %s", version.hex(), error)
         except (IngestError, UploadError, LabelKeyUnavailableError) as error:
@@ -297,8 +319,9 @@ class ConversionWorker(PersistentPatientWorker):
         entry = RECORDS.get(self._context.state, version)
         if entry is None or not await in_thread(self._is_original, version):
             return True
+        locks = self._components.patient_locks
         try:
-            async with self._components.patient_locks.wait(entry.patient):
+            async with locks.converting(entry.patient), locks.wait(entry.patient):
                 await in_thread(self._destroy_orphans, version, entry.patient)
         except IngestError:
             return False

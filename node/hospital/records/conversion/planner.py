@@ -145,7 +145,7 @@ def _add_statement(history: ClinicalFactHistory, statement: SourceFactStatement)
 
 
 class ConversionPlanner:
-    """Plans for the newest version of one original. The caller must hold the patient's lock."""
+    """Plans for the newest version of one original. The caller must hold the patient's lock for conversions."""
 
     def __init__(
         self, components: IngestComponents, chart: IngestRecordLookup, first: bytes, cache: ConversionCache

@@ -1,7 +1,7 @@
 """Executes an ingest plan: stores new versions through ``uploads``, with their facts, links and labels."""
 
 import logging
-from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -9,7 +9,7 @@ from msgspec.structs import replace as changed
 
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.ids import IdKind
-from caretrace.protocol.record import RegisterRecords
+from caretrace.protocol.record import REGISTERED_MAX, RegisterRecords
 from caretrace.protocol.refusals import refusal_of
 from node.formats.analysis.identity_keys import (
     DeduplicationKeys,
@@ -39,6 +39,7 @@ from node.hospital.records.ingest.uploads import RecordMetadata, UploadedRecord,
 from node.hospital.records.store.derivation_table import ConversionRoleFlags, read_row_unless_damaged
 from node.hospital.records.store.identity_index import VersionDeduplicationFacts
 from node.hospital.records.store.record_identity import find_wrongly_merged_versions
+from node.hospital.vault.store import deferred_fsync
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_state import load_versions
@@ -77,9 +78,8 @@ class IngestExecutor:
             ids |= {step.record: IdKind.RECORD.id(streamed.record) for step in plan.steps if step.record[0] == PLANNED}
         else:
             made |= await self._add_new(plan, ids)
-            for place, step in enumerate(plan.steps):
-                if step.decision.verdict in CORRECTING:
-                    made[place] = await self._take(plan, step, ids)
+            for steps in _correction_batches(plan):
+                made |= zip(steps, await self._correct(plan, [*steps.values()], ids), strict=True)
         await self._link(plan, ids)
         stricter = await self._tighten(plan, ids)
         if any(step.decision.verdict in REPEATING for step in plan.steps):
@@ -229,7 +229,9 @@ class IngestExecutor:
         groups = await self._uploads.plan(plan.chart_records.patient, abouts) if left else []
         planned = [each.record for group in groups for each in group.planned]
         ids |= {step.record: IdKind.RECORD.id(record) for (_, step), record in zip(left, planned, strict=True)}
-        await self._link(plan, ids)
+        if groups:
+            with deferred_fsync():  # They are durable once the records are.
+                await self._link(plan, ids)
         for group in groups:
             count = len(group.planned)
             part = left[:count]
@@ -249,6 +251,20 @@ class IngestExecutor:
             self._keep(plan, step, version, ids)
         self._components.mrn_index.keep_delivery(versions, plan.patient_mrns)
 
+    async def _correct(self, plan: IngestPlan, steps: Sequence[IngestStep], ids: Ids) -> list[UploadedRecord]:
+        """Register new versions of different records."""
+        if len(steps) == 1:  # It may share its sync with other requests.
+            return [await self._take(plan, steps[0], ids)]
+        metadata_list = [await self.prepare(plan, step, ids) for step in steps]
+        contents = [replace_references_with_records(step.delivery.content, plan.links(step, ids)) for step in steps]
+        with deferred_fsync():  # They are durable once the corrections are.
+            await self._link(plan, ids)
+        made = await self._uploads.upload_corrections(
+            metadata_list, contents, lambda versions: self._keep_all(plan, steps, ids, *versions)
+        )
+        await in_thread(self._end_denials, metadata_list)
+        return made
+
     async def _take(self, plan: IngestPlan, step: IngestStep, ids: Ids) -> UploadedRecord:
         """Register one new version in a transaction of its own."""
         metadata = await self.prepare(plan, step, ids)
@@ -260,15 +276,16 @@ class IngestExecutor:
             keep=partial(self._keep_all, plan, [step], ids),
             gather=self._components.patient_locks.gather if len(plan.steps) == 1 else None,
         )
-        await self._end_denials(metadata)
+        if metadata.amends:
+            await in_thread(self._end_denials, [metadata])
         return made
 
-    async def _end_denials(self, metadata: RecordMetadata) -> None:
-        """Forget that a label was denied, once the source itself states it."""
-        if metadata.amends:
-            denied = self._components.classification_reviewer.denied
-            stated = {*metadata.categories, *metadata.sensitivities}
-            await in_thread(denied.keep, metadata.amends, {*await in_thread(denied.find, metadata.amends)} - stated)
+    def _end_denials(self, corrections: Sequence[RecordMetadata]) -> None:
+        """Forget that a label was denied, once the source itself states it. This blocks."""
+        denied = self._components.classification_reviewer.denied
+        for each in corrections:
+            if each.amends and (labels := {*denied.find(each.amends)}):
+                denied.keep(each.amends, labels - {*each.categories, *each.sensitivities})
 
     async def _tighten(self, plan: IngestPlan, ids: Ids) -> dict[str, tuple[UploadedRecord, bytes]]:
         """Register stored contents again that lack a label or a category. Return the new versions by their records."""
@@ -277,7 +294,7 @@ class IngestExecutor:
         others = plan.topics.keys() - written
         for record, (metadata, known) in (await in_thread(self._missing, plan, others) if others else {}).items():
             if done := await self.register_again(plan.chart_records, record, metadata, version_facts=known):
-                await self._end_denials(replace(metadata, amends=done[1]))
+                await in_thread(self._end_denials, [replace(metadata, amends=done[1])])
                 stricter[record] = done
         # The sender only waits for the transactions of its own entries.
         for record in stricter.keys() - {ids.get(step.record, step.record) for step in plan.steps}:
@@ -450,6 +467,20 @@ class IngestExecutor:
         return changed(
             filed, candidates=decision.candidates, inherited=tuple(sorted(step.inherited)), moved_from=moved_from
         )
+
+
+def _correction_batches(plan: IngestPlan) -> Iterator[dict[int, IngestStep]]:
+    """Yield the corrections by their places, in order. A record's second one must wait for the block of its first."""
+    batch = dict[int, IngestStep]()
+    for place, step in enumerate(plan.steps):
+        if step.decision.verdict not in CORRECTING:
+            continue
+        if len(batch) == REGISTERED_MAX or any(each.record == step.record for each in batch.values()):
+            yield batch
+            batch = {}
+        batch[place] = step
+    if batch:
+        yield batch
 
 
 def with_identifiers_of_duplicate(

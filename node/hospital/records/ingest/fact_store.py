@@ -70,6 +70,8 @@ log = logging.getLogger("caretrace.custody")
 
 PATIENTS_MAX = 64
 """The indexes of so many patients stay in memory."""
+LOADED_VERSIONS_MAX = 2048
+"""Together they keep the facts of so many versions, of which each takes about 10 KB."""
 SMALL_BYTES_MAX = 4 << 20
 """Larger pictures of earlier releases are only opened when a content of the same length arrives."""
 AGAIN_S = 60.0
@@ -115,13 +117,23 @@ class DeduplicationFactStore:
                 self._learn(record, found, None)
             found.unopened.pop(size_bytes, None)
             found.save_if_due()
+        self._limit_memory()
         return found
+
+    def _limit_memory(self) -> None:
+        """Let go of the indexes that were used longest ago. The next request begins with only their pages."""
+        with self._choosing:
+            loaded = sum(each.loaded_count for each in self._indexes.values())
+            while self._indexes and loaded > LOADED_VERSIONS_MAX:
+                loaded -= self._indexes.popitem(last=False)[1].loaded_count
 
     def _index(self, patient: bytes) -> StoredDeduplicationIndex:
         with self._choosing:
             found = self._in_use.get(patient) or StoredDeduplicationIndex(self.data_keys, patient, self._find_or_read)
-            self._indexes[patient] = self._in_use[patient] = found
-            self._indexes.move_to_end(patient)
+            self._in_use[patient] = found
+            self._indexes.pop(patient, None)
+            if found.loaded_count <= LOADED_VERSIONS_MAX:
+                self._indexes[patient] = found
             if len(self._indexes) > PATIENTS_MAX:
                 self._indexes.popitem(last=False)
         return found

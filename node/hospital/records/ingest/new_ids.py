@@ -8,7 +8,8 @@ from caretrace.protocol.ids import IdKind
 from node.hospital.member.threads import in_thread
 from node.hospital.records.ingest.fact_store import DeduplicationFactStore
 from node.hospital.records.ingest.uploads import copy_entered_in_error_mark
-from node.hospital.records.store.held_records import WholePartLinkService, load_whole_part_links
+from node.hospital.records.store.held_records import WholePartLinkService
+from node.hospital.records.store.part_links import load_whole_part_links
 
 
 async def copy_metadata_to_new_ids(

@@ -162,21 +162,24 @@ class RecordRegistrationWorker(Worker[bytes]):
         """Store a registration, in the transaction that stores its records. This blocks."""
         self._rows.put(key or registration.records[0], msgspec.msgpack.encode(registration))
 
-    async def submit(self, registration: PendingRegistration) -> TransactionRejection | None:
-        """Submit a new, stored registration. If this node rejects it, remove its records and return the reason."""
-        key = registration.records[0]
-        self._note(key, registration)
+    async def submit(self, *registrations: PendingRegistration) -> TransactionRejection | None:
+        """Submit new, stored registrations. If this node rejects some, remove their records and return one reason."""
+        keys = [each.records[0] for each in registrations]
+        for key, registration in zip(keys, registrations, strict=True):
+            self._note(key, registration)
+        rejection = None
         try:
-            (answer,) = await self._context.submit((registration.envelope,))
-            # After a rescan, the worker may have been faster.
-            if not isinstance(answer, bytes) and not RECORDS.get(self._context.state, key):
-                await self._discard(key)
-                return answer
-            self._pending_at[key] = -1
-            return None
+            answers = await self._context.submit([each.envelope for each in registrations])
+            for key, answer in zip(keys, answers, strict=True):
+                # After a rescan, the worker may have been faster.
+                if isinstance(answer, bytes) or RECORDS.get(self._context.state, key):
+                    self._pending_at[key] = -1
+                else:
+                    await self._discard(key)
+                    rejection = answer
+            return rejection
         finally:
-            if key in self._registrations:
-                self.enqueue(key)
+            self.enqueue(*(key for key in keys if key in self._registrations))
 
     async def retry_refused(self) -> None:
         """Ask the ledger again about all refused records whose transaction is known."""

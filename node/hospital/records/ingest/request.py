@@ -1,15 +1,17 @@
 """The entries, options and results of an ingest request, and the components and locks that it uses."""
 
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from dataclasses import dataclass
 from typing import NamedTuple
+from weakref import WeakValueDictionary
 
 import msgspec
 import trio
 
 from node.hospital.member.batching import SubmissionBarrier
 from node.hospital.member.custodian import CommitFeed
+from node.hospital.member.priorities import Priority, at_priority, current_priority
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.records.ingest.classification import ClassificationReviewer
 from node.hospital.records.ingest.fact_store import DeduplicationFactStore
@@ -67,7 +69,8 @@ class PatientIngestLocks:
 
     def __init__(self) -> None:
         """Start with no lock held."""
-        self._locks: dict[bytes, trio.Lock] = {}
+        self._locks = WeakValueDictionary[bytes, trio.Lock]()
+        self._conversion_locks = WeakValueDictionary[bytes, trio.Lock]()
         self._gathering = SubmissionBarrier()
 
     async def gather(self) -> None:
@@ -76,24 +79,36 @@ class PatientIngestLocks:
 
     @asynccontextmanager
     async def wait(self, patient: bytes) -> AsyncIterator[None]:
-        """Hold the patient's lock for the duration of the context.
+        """Hold the patient's lock for the duration of the context. Work without a priority counts as a feed's.
 
         Raises:
             IngestError: earlier requests have taken too long.
         """
-        lock = self._locks.setdefault(patient, trio.Lock())
-        with trio.move_on_after(TURN_WAIT_S) as waiting:
-            await lock.acquire()
-        if waiting.cancelled_caught:
-            detail = f"other records of this patient have kept the node busy for {TURN_WAIT_S:g} s"
-            raise IngestError(IngestErrorKind.BUSY, "http.busy", detail)
-        try:
-            with self._gathering.preparing():
+        priority = current_priority(Priority.FEED)
+        async with _holding(self._locks.setdefault(patient, trio.Lock())):
+            # A backfill fills its own blocks, so nobody waits for it.
+            with at_priority(priority), nullcontext() if priority is Priority.BACKFILL else self._gathering.preparing():
                 yield
-        finally:
-            lock.release()
-            if not lock.locked():
-                self._locks.pop(patient, None)
+
+    def converting(self, patient: bytes) -> AbstractAsyncContextManager[None]:
+        """Let one task at a time change a patient's derivation table. Take this before ``wait``, which raises alike.
+
+        A conversion holds this throughout, and ``wait`` only for each step. So new messages are stored meanwhile.
+        """
+        return _holding(self._conversion_locks.setdefault(patient, trio.Lock()))
+
+
+@asynccontextmanager
+async def _holding(lock: trio.Lock) -> AsyncIterator[None]:
+    with trio.move_on_after(TURN_WAIT_S) as waiting:
+        await lock.acquire()
+    if waiting.cancelled_caught:
+        detail = f"other records of this patient have kept the node busy for {TURN_WAIT_S:g} s"
+        raise IngestError(IngestErrorKind.BUSY, "http.busy", detail)
+    try:
+        yield
+    finally:
+        lock.release()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

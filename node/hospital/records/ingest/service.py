@@ -41,6 +41,7 @@ from node.formats.fhir.patient_matching import (
     patients_in,
     traits_of,
 )
+from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.threads import in_thread
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.classification import RecordClassificationReview, classify_with_metadata
@@ -65,6 +66,7 @@ from node.hospital.records.ingest.planner import (
 )
 from node.hospital.records.ingest.request import (
     DEFAULT_INGEST_OPTIONS,
+    EHR_SYSTEM,
     PIECE_BYTES,
     IngestComponents,
     IngestEntry,
@@ -80,6 +82,8 @@ from node.ledger.contracts.protocol import version_in_force
 
 log = logging.getLogger("caretrace.custody")
 
+BACKFILL_ENTRIES = 32
+"""A request with so many entries gives way to single messages."""
 QUICK_BYTES_MAX = 4096
 SMALL_BYTES_MAX = 4 << 20
 """Larger resources are read one at a time, because each needs many times its size in memory."""
@@ -103,7 +107,7 @@ class IngestService:
         """Add or correct records of one patient. The node decides about all entries before it stores any.
 
         From protocol version 2 on, one transaction registers all new ones, unless they have too many labels. Each
-        correction has its own transaction. References to the patient's records are replaced by links to them.
+        correction has its own, but they share a block. References to the patient's records become links to them.
 
         Raises:
             IngestError: an entry is unclear, erased, or about another patient.
@@ -112,9 +116,10 @@ class IngestService:
                 refused.
         """
         largest = max(len(entry.delivery.content) for entry in entries)
-        # Always take the limit for large contents before the lock. Otherwise two requests could wait for each other.
-        async with self._reading(largest), self._turns.wait(entries[0].delivery.about.patient):
-            return await self._deliver(entries, options)
+        with at_priority(_priority_of(entries)):
+            # Always take the limit for large contents before the lock. Otherwise two requests could block each other.
+            async with self._reading(largest), self._turns.wait(entries[0].delivery.about.patient):
+                return await self._deliver(entries, options)
 
     async def ingest_stream(
         self, content: AsyncIterable[bytes], entry: IngestEntry, options: IngestOptions, *, once: bool
@@ -548,6 +553,12 @@ class IngestService:
         _require_guessed(denied, filed, found.guessed_labels)
         filed = replace(filed, withdraws=found.is_withdrawn, resource_id=stable_resource_id(delivery.facts))
         return filed, (*found.guesses, *delivery.warnings)
+
+
+def _priority_of(entries: Sequence[IngestEntry]) -> Priority:
+    # A chart is often copied from the EHR because somebody has just opened it.
+    is_backfill = len(entries) >= BACKFILL_ENTRIES and entries[0].system != EHR_SYSTEM
+    return Priority.BACKFILL if is_backfill else Priority.FEED
 
 
 async def _with_documents(entries: Sequence[IngestEntry]) -> list[tuple[IngestItem, list[dict[str, Any]]]]:

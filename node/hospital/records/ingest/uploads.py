@@ -10,6 +10,7 @@ from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Iterat
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from typing import NamedTuple
 
 import msgspec
 import trio
@@ -154,6 +155,15 @@ class RecordRegistrationBatch:
     planned: tuple[PlannedRecord, ...]
 
 
+class _EncryptedContent(NamedTuple):
+    """A ciphertext that is not stored yet, its key, and what the ledger gets of it."""
+
+    data_key: DataKey
+    file: BlobWriter
+    commitment: bytes
+    pointer: bytes
+
+
 class UploadService:
     """Encrypts and stores new records, and submits their registration.
 
@@ -245,13 +255,13 @@ class UploadService:
                     await in_thread(note)
                 if remember:
                     await remember(record)
-            store = partial(self._store, registration, [(DataKey(key, blob, 0), file)], partial(keep, record))
+            store = partial(self._store, [registration], [(DataKey(key, blob, 0), file)], partial(keep, record))
             if gather and sealer.size_bytes <= JOINT_BYTES_MAX:
                 await gather()
                 await self._store_with_others(store)
             else:
                 await in_thread(store)
-        await self._submit(registration, [metadata])
+        await self._submit([registration], [metadata])
         return UploadedRecord(record, registration.transaction, sealer.size_bytes)
 
     async def _store_with_others(self, store: _Storing) -> None:
@@ -272,9 +282,11 @@ class UploadService:
                     errors[store] = error
         return errors
 
-    async def _submit(self, registration: PendingRegistration, metadata_list: Sequence[RecordMetadata]) -> None:
-        self._abouts |= zip(registration.records, metadata_list, strict=True)
-        if rejection := await self.registrations.submit(registration):
+    async def _submit(
+        self, registrations: Sequence[PendingRegistration], metadata_list: Sequence[RecordMetadata]
+    ) -> None:
+        self._abouts |= zip(_records_of(registrations), metadata_list, strict=True)
+        if rejection := await self.registrations.submit(*registrations):
             raise UploadError(rejection.code, rejection.detail)
 
     async def plan(self, patient: bytes, metadata_list: Sequence[RecordMetadata]) -> list[RecordRegistrationBatch]:
@@ -332,19 +344,54 @@ class UploadService:
             UploadError, VaultFullError: as for ``upload``. Then none of the records is stored.
         """
         with ExitStack() as files:
-            stated = zip(group.planned, metadata_list, contents, strict=True)
-            sealed = await in_thread(lambda: [self._encrypt(files, *each) for each in stated])
-            registration = self.registrations.sign(
-                self._group_payload(group, metadata_list, [new_records for new_records, _, _ in sealed])
-            )
-            await in_thread(self._store, registration, [(data_key, file) for _, data_key, file in sealed], keep)
-        await self._submit(registration, metadata_list)
+            encrypted = await in_thread(lambda: [*map(partial(self._encrypt, files), metadata_list, contents)])
+            new_records = [
+                NewRecord(planned.kinds, planned.tags, each.commitment, each.pointer)
+                for planned, each in zip(group.planned, encrypted, strict=True)
+            ]
+            registration = self.registrations.sign(self._group_payload(group, metadata_list, new_records))
+            await in_thread(self._store, [registration], [(each.data_key, each.file) for each in encrypted], keep)
+        await self._submit([registration], metadata_list)
         sizes = zip(registration.records, map(len, contents), strict=True)
         return [UploadedRecord(record, registration.transaction, size_bytes) for record, size_bytes in sizes]
 
-    def _encrypt(
-        self, files: ExitStack, planned: PlannedRecord, metadata: RecordMetadata, content: bytes
-    ) -> tuple[NewRecord, DataKey, BlobWriter]:
+    async def upload_corrections(
+        self, metadata_list: Sequence[RecordMetadata], contents: Sequence[bytes], keep: Callable[[list[bytes]], None]
+    ) -> list[UploadedRecord]:
+        """Store corrections of different records with one sync, and submit them together, so that they share a block.
+
+        The protocol has one transaction for each. ``keep`` gets their ids in the store's transaction.
+
+        Raises the same errors as ``upload``.
+        """
+        tags = [await self._labels.for_record(each.patient, each.sensitivities) for each in metadata_list]
+
+        def store() -> tuple[list[PendingRegistration], list[RecordMetadata]]:
+            completed = [*map(self.complete_metadata, metadata_list)]
+            with ExitStack() as files:
+                encrypted = [*map(partial(self._encrypt, files), completed, contents)]
+                signed = [
+                    self.registrations.sign(self._registration(metadata, its_tags, each.commitment, each.pointer))
+                    for metadata, its_tags, each in zip(completed, tags, encrypted, strict=True)
+                ]
+                parts = [(each.data_key, each.file) for each in encrypted]
+                self._store(signed, parts, partial(keep_with_marks, _records_of(signed)))
+            return signed, completed
+
+        def keep_with_marks(versions: list[bytes]) -> None:
+            for version, metadata in zip(versions, metadata_list, strict=True):
+                assert metadata.amends, "each is a correction"
+                _mark_correction(self._data_keys, version, metadata.amends, withdraws=metadata.withdraws)
+            keep(versions)
+
+        registrations, stored_metadata = await in_thread(store)
+        await self._submit(registrations, stored_metadata)
+        return [
+            UploadedRecord(each.records[0], each.transaction, len(content))
+            for each, content in zip(registrations, contents, strict=True)
+        ]
+
+    def _encrypt(self, files: ExitStack, metadata: RecordMetadata, content: bytes) -> _EncryptedContent:
         """Write the ciphertext of one record under a temporary name. ``_store`` makes it permanent. This blocks."""
         if not content:
             raise UploadError("record.empty", "the record is empty")
@@ -353,7 +400,7 @@ class UploadService:
         sealer = BlobSealer(key)
         files.enter_context(file).write(sealer.update(content) + sealer.finish())
         pointer = self._pointer(metadata, blob, len(content), sealer.commitment)
-        return NewRecord(planned.kinds, planned.tags, sealer.commitment, pointer), DataKey(key, blob, 0), file
+        return _EncryptedContent(DataKey(key, blob, 0), file, sealer.commitment, pointer)
 
     def _begin(self, metadata: RecordMetadata) -> tuple[bytes, BlobWriter]:
         blob = new_blob_id(self._data_keys.digest, metadata.resource_id)
@@ -451,15 +498,19 @@ class UploadService:
             await in_thread(file.write, bytes(waiting))
 
     def _store(
-        self, registration: PendingRegistration, parts: Sequence[tuple[DataKey, BlobWriter]], keep: Callable[[], None]
+        self,
+        registrations: Sequence[PendingRegistration],
+        parts: Sequence[tuple[DataKey, BlobWriter]],
+        keep: Callable[[], None],
     ) -> None:
         is_complete = False
         try:
             with self._data_keys.store.transaction():
-                for record, (data_key, file) in zip(registration.records, parts, strict=True):
+                for record, (data_key, file) in zip(_records_of(registrations), parts, strict=True):
                     self._data_keys.keep(record, data_key)
                     file.keep()
-                self.registrations.store(registration)
+                for registration in registrations:
+                    self.registrations.store(registration)
                 keep()
                 is_complete = True
         except VaultError as error:
@@ -470,6 +521,10 @@ class UploadService:
                         with suppress(VaultError):
                             self._vault.remove(data_key.blob)
             raise
+
+
+def _records_of(registrations: Iterable[PendingRegistration]) -> list[bytes]:
+    return [record for each in registrations for record in each.records]
 
 
 def _spanning(before: tuple[int, int], metadata: RecordMetadata) -> tuple[int, int]:

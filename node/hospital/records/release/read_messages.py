@@ -18,6 +18,7 @@ from node.hospital.member.custodian import (
     to_peer_refusal,
 )
 from node.hospital.member.peer_service import RAW, PeerRpcMethod
+from node.hospital.member.priorities import Priority
 
 CONTENTS_BYTES_MAX = 1 << 20
 """The maximum ciphertext in a response with several keys, for all records together."""
@@ -98,8 +99,12 @@ CONTENT_REQUEST: Form[CiphertextRequest] = Form(CiphertextRequest, 64)
 CONTENT_ANSWER: Form[CiphertextChunk | PeerRefusal] = Form(CiphertextChunk | PeerRefusal, CHUNK_BYTES_MAX + 1024)
 KEY_TIMEOUT_S = 30.0
 CONTENT_SERVICE = PeerRpcMethod("custody.content", CONTENT_REQUEST, CONTENT_ANSWER, 15.0, to_peer_refusal)
-KEY_SERVICE = PeerRpcMethod("custody.key", KEY_REQUEST, KEY_ANSWER, KEY_TIMEOUT_S, to_peer_refusal)
-KEYS_SERVICE = PeerRpcMethod("custody.keys", KEYS_REQUEST, KEYS_ANSWER, KEY_TIMEOUT_S, to_peer_refusal)
+KEY_SERVICE = PeerRpcMethod(
+    "custody.key", KEY_REQUEST, KEY_ANSWER, KEY_TIMEOUT_S, to_peer_refusal, priority=Priority.READER
+)
+KEYS_SERVICE = PeerRpcMethod(
+    "custody.keys", KEYS_REQUEST, KEYS_ANSWER, KEY_TIMEOUT_S, to_peer_refusal, priority=Priority.READER
+)
 
 # A member may have four requests open at another one, and a request for keys stays open until a block is committed.
 # So the requests of many readers travel in groups. Otherwise only four reads could share a block.
@@ -112,6 +117,7 @@ GROUP_SERVICE: PeerRpcMethod[tuple[RecordKeysRequest, ...], tuple[ReleasedKeys |
     Form(KeysGroup, GROUP_MAX * (GROUPED_READS_MAX * 34 + 64)),
     Form(tuple[ReleasedKeys | PeerRefusal, ...], CONTENTS_BYTES_MAX + GROUP_MAX * GROUPED_READS_MAX * 2048),
     KEY_TIMEOUT_S,
+    priority=Priority.READER,
 )
 
 
@@ -157,6 +163,7 @@ DISCLOSE_SERVICE: PeerRpcMethod[tuple[DisclosureRequest, ...], tuple[DisclosureR
         Form(DisclosureGroup, GROUP_MAX * (GROUPED_READS_MAX * 34 + 512)),
         Form(tuple[DisclosureResponse | PeerRefusal, ...], 5 * CONTENTS_BYTES_MAX),
         KEY_TIMEOUT_S,
+        priority=Priority.READER,
     )
 )
 """Takes one full page, or the small requests of several readers."""

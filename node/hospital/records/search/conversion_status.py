@@ -14,6 +14,7 @@ from node.formats.analysis.unsearchable import ALL_KINDS
 from node.formats.conversion.facts import ANY_TYPE, DERIVED_TYPES
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerRpcMethod
+from node.hospital.member.priorities import Priority
 from node.hospital.records.release.release_policy import DAMAGED, IN_DOUBT, SILENT
 from node.hospital.records.search.snapshot import NEWEST_HEIGHT, is_registered_at, version_at
 from node.hospital.records.store.derivation_rules import resolve_fact_statements
@@ -83,6 +84,7 @@ CONVERSION_SERVICE: PeerRpcMethod[ConversionStatusRequest, ConversionStatus | No
     Form(ConversionStatus | None, 8 << 20),
     TIMEOUT_S,
     lambda _: None,
+    priority=Priority.READER,
 )
 
 

@@ -37,6 +37,7 @@ from node.formats.fhir.search import (
 )
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerRpcMethod
+from node.hospital.member.priorities import Priority
 from node.hospital.member.threads import in_thread
 from node.hospital.records.ingest.uploads import is_entered_in_error_version
 from node.hospital.records.release.release_classes import cached_release_refusal_code
@@ -137,7 +138,12 @@ _Fact = TypeVar("_Fact")
 
 REQUEST_TIMEOUT_S = 10.0
 SEARCH_SERVICE: PeerRpcMethod[RecordSearchRequest, tuple[RecordSearchHit, ...] | None] = PeerRpcMethod(
-    "custody.search", Form(RecordSearchRequest, 128 * 1024), SEARCH_ANSWER, REQUEST_TIMEOUT_S, lambda _: None
+    "custody.search",
+    Form(RecordSearchRequest, 128 * 1024),
+    SEARCH_ANSWER,
+    REQUEST_TIMEOUT_S,
+    lambda _: None,
+    priority=Priority.READER,
 )
 RELEVANCE_SERVICE: PeerRpcMethod[RecordRelevanceRequest, _Relevances] = PeerRpcMethod(
     "custody.relevance",
@@ -145,6 +151,7 @@ RELEVANCE_SERVICE: PeerRpcMethod[RecordRelevanceRequest, _Relevances] = PeerRpcM
     Form(_Relevances, FOUND_MAX * 64),
     REQUEST_TIMEOUT_S / 2,  # In an emergency, the medicines wait for the answer.
     lambda _: None,
+    priority=Priority.READER,
 )
 STATUS_SERVICE: PeerRpcMethod[RecordRelevanceRequest, _Statuses] = PeerRpcMethod(
     "custody.statuses",
@@ -152,6 +159,7 @@ STATUS_SERVICE: PeerRpcMethod[RecordRelevanceRequest, _Statuses] = PeerRpcMethod
     Form(_Statuses, FOUND_MAX * 64),
     REQUEST_TIMEOUT_S / 2,
     lambda _: None,
+    priority=Priority.READER,
 )
 FIRST = -(1 << 50)
 """The position of a letter that may hold facts of the wanted type, so that the first page names it."""

@@ -5,12 +5,11 @@ That metadata is all categories and dates of a record, and its links to wholes a
 """
 
 import logging
-from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date
-from functools import cache, lru_cache, partial
+from functools import cache, partial
 from typing import NamedTuple
 
 import trio
@@ -18,7 +17,7 @@ from msgspec.structs import replace
 from typing_extensions import override
 
 from caretrace.keys.encryption import Location, SealError, decrypt_stream, sealed_size_bytes
-from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value, encode
+from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from caretrace.protocol.codes import CATEGORIES, marks_in
 from caretrace.protocol.consent import Exclude, Grant, Provision
 from caretrace.protocol.declaring import StateReader
@@ -50,6 +49,7 @@ from node.hospital.records.store.lost_exclusions import (
     LostDeniedRecords,
     is_lost_version_reingested,
 )
+from node.hospital.records.store.part_links import Link, load_whole_part_links, store_whole_part_links
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, VaultError
 from node.hospital.vault.lru_cache import BoundedCache
@@ -410,9 +410,6 @@ FRESH_S = 30.0
 GATHER_S = 1.0
 _PATIENTS_MAX = 4096
 
-Link = tuple[bytes, bytes]
-"""A whole and one of its parts, each by any of its versions."""
-
 
 class WholePartLinksRequest(Value, frozen=True):
     """Asks for the links between a patient's records, as of ``height`` or later."""
@@ -429,73 +426,6 @@ WHOLES_SERVICE: PeerRpcMethod[WholePartLinksRequest, tuple[Link, ...] | None] = 
     WHOLES_TIMEOUT_S,
     lambda _: None,
 )
-
-
-_SOME_LOST: Link = (bytes(32), bytes(32))
-"""Takes the place of links that were damaged."""
-
-
-class WholePartLinks:
-    """The whole/part links between one patient's records."""
-
-    def __init__(self, links: Iterable[Link] = ()) -> None:
-        """Index the links in both directions."""
-        self.all = frozenset(links)
-        self._parts = defaultdict[bytes, list[bytes]](list)
-        self._wholes = defaultdict[bytes, list[bytes]](list)
-        for whole, part in self.all:
-            self._parts[whole].append(part)
-            self._wholes[part].append(whole)
-
-    @property
-    def is_complete(self) -> bool:
-        """Whether none was lost by damage."""
-        return _SOME_LOST not in self.all
-
-    def together(self, state: StateReader, record: bytes) -> tuple[bytes, ...]:
-        """Return all versions of a record's wholes and of their wholes, and likewise of its parts."""
-        if not self.all:
-            return ()
-        own = load_versions(state, record)
-        return tuple({*_reached(state, own, self._parts), *_reached(state, own, self._wholes)} - {*own})
-
-
-def _reached(state: StateReader, start: Iterable[bytes], steps: Mapping[bytes, list[bytes]]) -> set[bytes]:
-    left = list(start)
-    found = set(left)
-    while left:
-        for other in steps.get(left.pop(), ()):
-            if other not in found:
-                versions = load_versions(state, other)
-                found.update(versions)
-                left += versions
-    return found
-
-
-def load_whole_part_links(data_keys: DataKeyStore, patient: bytes) -> WholePartLinks:
-    """Return the links that this member knows. This blocks on the disk."""
-    try:
-        return _read_links(data_keys, patient)
-    except VaultError as error:
-        log.error("the links between a patient's records cannot be read now: %s", error)
-        return WholePartLinks([_SOME_LOST])
-
-
-def _read_links(data_keys: DataKeyStore, patient: bytes) -> WholePartLinks:
-    try:
-        return _decode_links(data_keys.get_value(_links_name(patient)))
-    except (DataKeyDamagedError, DecodeError) as error:
-        log.error("record links are damaged, so an exclusion now covers all possibly linked records: %s", error)
-        return WholePartLinks([_SOME_LOST])
-
-
-@lru_cache(maxsize=16)
-def _decode_links(content: bytes | None) -> WholePartLinks:
-    return WholePartLinks(WHOLES.decode(content) if content else ())
-
-
-def _links_name(patient: bytes) -> bytes:
-    return b"wholes " + patient
 
 
 class _LastFetch(NamedTuple):
@@ -520,7 +450,6 @@ class WholePartLinkService(PersistentPatientWorker):
     def __init__(self, context: MemberContext, data_keys: DataKeyStore) -> None:
         """Store the links beside the data keys."""
         super().__init__(context, data_keys)
-        self._writing = trio.Lock()
         self._fetched: dict[bytes, _LastFetch] = {}
         # The newest rules of patients whose rules deny no record.
         self._without_denials: dict[bytes, bytes | None] = {}
@@ -537,17 +466,8 @@ class WholePartLinkService(PersistentPatientWorker):
 
     async def add(self, patient: bytes, links: set[Link]) -> None:
         """Add links between a patient's wholes and their parts."""
-
-        def add() -> None:
-            known = _read_links(self._data_keys, patient).all
-            if not links <= known:
-                with self._data_keys.store.transaction():
-                    self._data_keys.put_value(_links_name(patient), encode(sorted(known | links)))
-                    self._data_keys.patients_with_copies.touch(patient)
-
         if links:
-            async with self._writing:
-                await in_thread(add)
+            await in_thread(store_whole_part_links, self._data_keys, patient, links)
 
     async def refresh(self, patient: bytes) -> None:
         """Fetch the links from the other custodians, if one of the patient's rules denies single records."""
@@ -634,11 +554,11 @@ class WholePartLinkService(PersistentPatientWorker):
     def _links_for(self, peer: str, patient: bytes) -> list[Link]:
         state = self._context.state
         links = load_whole_part_links(self._data_keys, patient)
-        if not links.all or self._holds_any(peer, patient):
+        if not links or self._holds_any(peer, patient):
             return sorted(links.all)
         denied = explicitly_denied_record_ids(state, patient)
         shut = {each for record in denied for each in (*load_versions(state, record), *links.together(state, record))}
-        return sorted(link for link in links.all if shut.issuperset(link))
+        return sorted((whole, part) for whole in shut for part in shut.intersection(links.parts_of(whole)))
 
     def _holds_any(self, member: str, patient: bytes) -> bool:
         state = self._context.state

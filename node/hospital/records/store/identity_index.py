@@ -31,6 +31,7 @@ FACTS = b"facts of "
 PAGE_VERSIONS = 512
 UNSAVED_MAX = 32
 """With so many new or changed versions, the pages are written. Until then, their facts are opened one by one."""
+_SEARCHED_MAX = 2048
 _ID_BYTES = 32
 _PLACE_BITS = 16
 _AFTER_PAGES = 1 << 40
@@ -128,9 +129,11 @@ class _Page:
         self.ids = ids
         self.numbers = numbers
 
-    def places(self, hashed: int) -> Iterator[int]:
-        for at in range(bisect_left(self.numbers, hashed), bisect_left(self.numbers, hashed + (1 << _PLACE_BITS))):
-            yield self.numbers[at] - hashed
+    def places(self, hashed: int) -> list[int]:
+        first = end = bisect_left(self.numbers, hashed)
+        while end < len(self.numbers) and self.numbers[end] < hashed + (1 << _PLACE_BITS):
+            end += 1
+        return [each - hashed for each in self.numbers[first:end]] if end > first else []
 
     def version(self, place: int) -> bytes:
         return self.ids[place * _ID_BYTES : (place + 1) * _ID_BYTES]
@@ -171,6 +174,7 @@ class StoredDeduplicationIndex(DeduplicationIndex):
         self._head: _Head | None = None
         self._pages: list[_Page] = []
         self._unsaved: dict[bytes, None] = {}
+        self._searched = set[int]()
         self._is_dropped = False
 
     def open(self, origin: Callable[[], str]) -> None:
@@ -203,6 +207,11 @@ class StoredDeduplicationIndex(DeduplicationIndex):
         self._unsaved = dict.fromkeys(head.changed)
 
     @property
+    def loaded_count(self) -> int:
+        """How many versions have their facts in memory."""
+        return len(self._known)
+
+    @property
     def is_empty(self) -> bool:
         """Whether the patient has no records with facts."""
         return not self._pages and not self._versions
@@ -210,10 +219,14 @@ class StoredDeduplicationIndex(DeduplicationIndex):
     @override
     def records(self, key: Key) -> list[str]:
         """Return the records under a key, in the order in which they got it."""
-        hashed = _hashed(key) if self._pages else 0
-        for number, page in enumerate(self._pages):
-            for place in page.places(hashed):
-                self._load(page.version(place), number * PAGE_VERSIONS + place)
+        # Versions that get a key later are in memory anyway.
+        if self._pages and (hashed := _hashed(key)) not in self._searched:
+            for number, page in enumerate(self._pages):
+                for place in page.places(hashed):
+                    self._load(page.version(place), number * PAGE_VERSIONS + place)
+            if len(self._searched) >= _SEARCHED_MAX:
+                self._searched.clear()
+            self._searched.add(hashed)
         return super().records(key)
 
     def all_versions(self, record: str) -> dict[bytes, VersionDeduplicationFacts]:

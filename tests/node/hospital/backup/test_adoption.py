@@ -36,8 +36,8 @@ from node.hospital.people.unclaimed import IdentityCheck, RegistrationOptOut
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.labels.patient_transfers import PatientTransferWorker
 from node.hospital.records.release.copy_consents import CopyConsentWorker
-from node.hospital.records.store.held_records import load_whole_part_links
 from node.hospital.records.store.maintenance import ErasedRecordKeyCleaner
+from node.hospital.records.store.part_links import load_whole_part_links
 from node.hospital.supply_chain.epcis.store import EventStore
 from node.hospital.vault.errors import VaultFullError
 from node.hospital.vault.vault import Vault

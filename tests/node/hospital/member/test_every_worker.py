@@ -30,8 +30,8 @@ from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.labels.keys import LANDING_S
 from node.hospital.records.labels.patient_transfers import PatientTransferWorker
-from node.hospital.records.store.held_records import load_whole_part_links
 from node.hospital.records.store.maintenance import ErasedRecordKeyCleaner, StoreMigration
+from node.hospital.records.store.part_links import load_whole_part_links
 from node.hospital.records.store.scrubbing import VaultScrubber
 from node.hospital.research.study import ParticipantCountWorker
 from node.hospital.sso.users import ReadConfirmationBatcher

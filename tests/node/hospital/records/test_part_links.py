@@ -12,13 +12,8 @@ from caretrace.protocol.consent import Exclude
 from caretrace.protocol.emergency import OpenEmergency
 from caretrace.protocol.transaction import derived_id
 from node.hospital.records.ingest.uploads import RecordMetadata
-from node.hospital.records.store.held_records import (
-    WHOLES,
-    Link,
-    WholePartLinkService,
-    WholePartLinksRequest,
-    load_whole_part_links,
-)
+from node.hospital.records.store.held_records import WHOLES, Link, WholePartLinkService, WholePartLinksRequest
+from node.hospital.records.store.part_links import load_whole_part_links
 from node.hospital.vault.errors import DiskMissingError
 from tests.node.hospital.records.test_release_policy import deposit, exclude, is_served
 from tests.support.api_server import operating, services_of

@@ -14,7 +14,7 @@ from caretrace.protocol.record import RequestErasure
 from node.formats.analysis.identity_keys import DeduplicationKeys
 from node.hospital.records.ingest.registrations import REFUSED_DAYS, load_pending_registrations
 from node.hospital.records.ingest.uploads import RecordMetadata, is_entered_in_error_version
-from node.hospital.records.store.held_records import load_whole_part_links
+from node.hospital.records.store.part_links import load_whole_part_links
 from node.hospital.vault.data_keys import DataKey
 from node.ledger.contracts.entries import PEOPLE, RECORDS
 from node.ledger.contracts.record_state import load_versions

@@ -13,7 +13,7 @@ from caretrace.protocol.record import RequestErasure
 from node.formats.analysis.identity_keys import RECORD_URN
 from node.hospital.records.corrections.misfiled import backfill_deduplication_facts
 from node.hospital.records.ingest.uploads import RecordMetadata
-from node.hospital.records.store.held_records import load_whole_part_links
+from node.hospital.records.store.part_links import load_whole_part_links
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_versions
 from tests.support.api_server import services_of

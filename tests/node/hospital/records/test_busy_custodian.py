@@ -1,0 +1,152 @@
+"""Long charts, large documents and corrections cost a custodian no more than their own work, and delay nobody else."""
+
+import threading
+
+import pytest
+import trio
+
+from caretrace.protocol.codec import encode
+from node.hospital.member import priorities
+from node.hospital.member.priorities import Priority, at_priority
+from node.hospital.member.threads import in_thread
+from node.hospital.records.conversion.converter import RecordConverter
+from node.hospital.records.ingest import fact_store
+from node.hospital.records.store import identity_index, part_links
+from node.hospital.records.store.held_records import WHOLES
+from node.hospital.records.store.part_links import load_whole_part_links, store_whole_part_links
+from tests.support.clinical_files import ccd, cda_allergy, oru
+from tests.support.converting_town import converting_town
+from tests.support.fhir_gateways import PIA
+from tests.support.small_ledger import Actor
+
+LOST = (bytes(32), bytes(32))
+NEWEST_LINKS = b"wholes " + PIA.key
+
+
+@pytest.fixture
+async def town(tmp_path):
+    async with converting_town(tmp_path) as made:
+        yield made
+
+
+def panel(status, count=5):
+    return oru(*((f"T{each}", each + 1, status) for each in range(count)))
+
+
+async def test_results_that_become_final_share_one_block(town):
+    await town.ingest(panel("P"))
+    before = town.chain.kept.head.height
+
+    await town.ingest(panel("F"))
+
+    assert town.chain.kept.head.height - before == 2  # The other one has the message.
+    assert [each["status"] for each in (await town.resources("Observation"))[0]] == ["final"] * 5
+
+
+async def test_during_a_long_conversion_her_messages_are_stored_and_those_of_others_converted(town, monkeypatch):
+    town.chain.register(paul := Actor("paul"))
+    conversions = town.workers.pop()
+    may_go_on = threading.Event()
+    plan = RecordConverter._plan
+
+    def plan_slowly(converter, patient, *more):
+        if patient == PIA.key:
+            may_go_on.wait()
+        return plan(converter, patient, *more)
+
+    async def until_converted(record):
+        while record in conversions.pending:  # noqa: ASYNC110
+            await trio.sleep(0.01)
+
+    monkeypatch.setattr(RecordConverter, "_plan", plan_slowly)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(conversions.run)
+        try:
+            document = await town.ingest(ccd(("48765-2", cda_allergy("Heparin"))))
+            hers = await town.ingest(panel("F", 1))
+            his = await town.ingest(panel("F", 2).replace(b"\rPID|", b"\rZID|"), patient=paul)
+            await until_converted(his)
+            assert [*conversions.pending] == [document, hers]
+            assert town.north.filing.held.derivations.find_original(his).is_done
+        finally:
+            may_go_on.set()
+        await until_converted(hers)
+        nursery.cancel_scope.cancel()
+
+    assert (await town.search("AllergyIntolerance"), await town.search("Observation")) == (["Heparin"], ["T0 1"])
+
+
+@pytest.mark.parametrize(
+    ("wait_s", "expected"), [(600, ["READER", "FEED", "BACKFILL"]), (0, ["BACKFILL", "FEED", "READER"])]
+)
+async def test_readers_go_before_feeds_and_feeds_before_backfills_but_not_forever(monkeypatch, wait_s, expected):
+    monkeypatch.setattr(priorities, "WAIT_S_MAX", wait_s)
+    may_end = threading.Event()
+    ended = []
+
+    async def call(priority, work):
+        with at_priority(priority):
+            await in_thread(lambda: (work(), ended.append(priority.name)))
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(call, Priority.READER, may_end.wait)
+        for priority in (Priority.BACKFILL, Priority.FEED):
+            await trio.testing.wait_all_tasks_blocked()
+            if wait_s:
+                nursery.start_soon(call, priority, int)
+            else:
+                await call(priority, int)
+        await trio.testing.wait_all_tasks_blocked()
+        may_end.set()
+
+    assert ended == expected
+
+
+async def test_the_facts_of_a_long_chart_leave_the_memory_and_still_find_a_correction(town, monkeypatch):
+    monkeypatch.setattr(fact_store, "LOADED_VERSIONS_MAX", 4)
+    monkeypatch.setattr(identity_index, "UNSAVED_MAX", 2)
+    await town.ingest(panel("P"))
+    assert not town.north.filing.fact_store._indexes
+
+    await town.ingest(panel("F"))
+
+    assert [each["status"] for each in (await town.resources("Observation"))[0]] == ["final"] * 5
+
+
+def numbered_links(numbers):
+    return {((each // 10 + 1).to_bytes(32), (each + 10_000).to_bytes(32)) for each in numbers}
+
+
+async def test_links_of_an_earlier_release_stay_and_no_new_one_rewrites_them(town, monkeypatch):
+    keys = town.north.data_keys
+    keys.put_value(NEWEST_LINKS, encode(sorted(numbered_links(range(2000)))))
+    store_whole_part_links(keys, PIA.key, numbered_links([2000]))
+    written = []
+    put = keys.put_value
+    monkeypatch.setattr(keys, "put_value", lambda name, value: (written.append(value), put(name, value)))
+
+    for first in range(1900, 3000, 20):
+        store_whole_part_links(keys, PIA.key, numbered_links(range(first, first + 20)))
+
+    assert load_whole_part_links(keys, PIA.key).all == numbered_links(range(3000))
+    assert max(len(WHOLES.decode(each)) for each in written) < part_links.PAGE_LINKS + 20
+    # Release 0.8.0 reads only this row. It must not take it for all links.
+    assert LOST in WHOLES.decode(keys.get_value(NEWEST_LINKS))
+
+
+@pytest.mark.parametrize("loss", ["a page", "before the first page", "at a predecessor"])
+async def test_lost_links_stay_known_as_lost_however_many_follow(town, loss):
+    keys = town.north.data_keys
+    if loss == "before the first page":
+        keys.put_value(NEWEST_LINKS, b"damaged")
+    store_whole_part_links(keys, PIA.key, numbered_links(range(300)))
+    if loss == "a page":
+        part_links.LINK_PAGES.open(keys).erase(WHOLES.decode(keys.get_value(NEWEST_LINKS))[-1][1])
+    elif loss == "at a predecessor":
+        store_whole_part_links(keys, PIA.key, [LOST])
+
+    store_whole_part_links(keys, PIA.key, numbered_links(range(300, 600)))
+
+    links = load_whole_part_links(keys, PIA.key)
+    assert not links.is_complete
+    assert numbered_links(range(300, 600)) <= links.all
